@@ -436,7 +436,7 @@ static double anon_bytes(void)
 static void idle(uint64_t count)
 {
     struct sti_storage_partition **parts = calloc(count, sizeof(*parts));
-    struct sti_storage_usage usage, sum = {0};
+    struct sti_storage_usage usage = {.struct_size = sizeof usage}, sum = usage;
     if (parts == NULL) {
         raw_die("memory");
     }

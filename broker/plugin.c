@@ -198,11 +198,11 @@ static int broker_bind(struct broker *broker, struct sti_err *err)
 {
     const struct sti_host *host = broker->host;
     const struct brk_conf *conf = STI_CONTAINER_OF(broker->defaults, struct brk_conf, defaults);
-    int rc = host->bind(host->ctx, STI_METADATA_ID, conf->metadata, STI_METADATA_MAJOR,
-                        STI_METADATA_MINOR, &broker->metadata, err);
+    int rc = host->bind(host->ctx, STI_METADATA_ID, conf->metadata, STI_METADATA_MAJOR, 0,
+                        &broker->metadata, err);
     if (rc == STI_OK) {
-        rc = host->bind(host->ctx, STI_REPLICATION_ID, conf->replication, STI_REPLICATION_MAJOR,
-                        STI_REPLICATION_MINOR, &broker->partitions->replication, err);
+        rc = host->bind(host->ctx, STI_REPLICATION_ID, conf->replication, STI_REPLICATION_MAJOR, 0,
+                        &broker->partitions->replication, err);
     }
     if (rc == STI_OK) {
         broker->clustered = (broker->metadata.vtable->caps & STI_METADATA_REPLICATED) != 0;
@@ -385,24 +385,21 @@ static const struct gate_provider gate_vtable = {
     .meter = brk_pauses_meter};
 static const struct sti_iface *const provides[] = {&vtable.iface, &gate_vtable.iface, NULL};
 
-#define NEED(name, id, prefix, how)                                                                \
+#define NEED(name, prefix, oldest, how)                                                            \
     static const struct sti_requirement need_##name = {.struct_size =                              \
                                                            sizeof(struct sti_requirement),         \
                                                        .major = prefix##_MAJOR,                    \
-                                                       .minor = prefix##_MINOR,                    \
-                                                       .iface = id,                                \
+                                                       .minor = (oldest),                          \
+                                                       .iface = prefix##_ID,                       \
                                                        .flags = how}
-/* Features of newer storage plugins are detected with STI_IFACE_HAS. */
-#define BRK_STORAGE_MAJOR STI_STORAGE_MAJOR
-#define BRK_STORAGE_MINOR BRK_STORAGE_MINOR_MIN
-#define BRK_AUTH_MAJOR    STI_AUTH_MAJOR
-NEED(storage, STI_STORAGE_ID, BRK_STORAGE, 0);
-NEED(metadata, STI_METADATA_ID, STI_METADATA, 0);
-NEED(replication, STI_REPLICATION_ID, STI_REPLICATION, 0);
-NEED(auth, STI_AUTH_ID, BRK_AUTH, STI_NEED_OPTIONAL);
-NEED(peer, STI_PEER_ID, STI_PEER, STI_NEED_OPTIONAL);
-NEED(assignment, STI_ASSIGNMENT_ID, STI_ASSIGNMENT, STI_NEED_OPTIONAL);
-NEED(objects, STI_OBJECTS_ID, STI_OBJECTS, STI_NEED_OPTIONAL);
+/* The broker asks for the oldest minor that it can use, and tests later slots with STI_IFACE_HAS. */
+NEED(storage, STI_STORAGE, 0, 0);
+NEED(metadata, STI_METADATA, 0, 0);
+NEED(replication, STI_REPLICATION, 0, 0);
+NEED(auth, STI_AUTH, STI_AUTH_MINOR_MIN, STI_NEED_OPTIONAL);
+NEED(peer, STI_PEER, 0, STI_NEED_OPTIONAL);
+NEED(assignment, STI_ASSIGNMENT, 0, STI_NEED_OPTIONAL);
+NEED(objects, STI_OBJECTS, 0, STI_NEED_OPTIONAL);
 static const struct sti_requirement *const needs[] = {
     &need_storage, &need_metadata,   &need_replication, &need_auth,
     &need_peer,    &need_assignment, &need_objects,     NULL};
@@ -421,7 +418,7 @@ const struct sti_plugin sti_broker_plugin = {
     .magic = STI_PLUGIN_MAGIC,
     .struct_size = sizeof(struct sti_plugin),
     .abi_major = STI_ABI_MAJOR,
-    .abi_minor = STI_ABI_MINOR,
+    .abi_minor = 0,
     .flags = 0,
     .name = "broker",
     .version = "0.1.0",

@@ -50,8 +50,8 @@ int brk_cluster_bind(struct broker *broker, struct sti_err *err)
     report_catching_up(broker, true);
     broker->cluster->controller.monitor.timer.strand = host->urgent;
     broker->cluster->watchdog.ticker.timer.strand = host->urgent;
-    return host->bind(host->ctx, STI_PEER_ID, broker->cluster->conf->peer, STI_PEER_MAJOR,
-                      STI_PEER_MINOR, &broker->cluster->peer, err);
+    return host->bind(host->ctx, STI_PEER_ID, broker->cluster->conf->peer, STI_PEER_MAJOR, 0,
+                      &broker->cluster->peer, err);
 }
 
 int brk_cluster_start(struct broker *broker, struct sti_err *err)

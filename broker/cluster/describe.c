@@ -27,12 +27,13 @@ int brk_find_node(void *self, const struct sti_request *request, int32_t node_id
     const struct cat_node *node = cat_node(image, node_id);
     const struct cat_listener *listener = node == NULL ? NULL : brk_listener_of(node, request);
     host[0] = '\0';
-    *out = (struct sti_node_info){
-        .struct_size = sizeof *out, .node_id = node_id, .host = host, .leader_epoch = -1};
+    struct sti_node_info info = {
+        .struct_size = sizeof info, .node_id = node_id, .host = host, .leader_epoch = -1};
     if (listener != NULL) {
         snprintf(host, HOST_MAX, "%s", listener->host);
-        out->port = listener->port;
+        info.port = listener->port;
     }
+    sti_result_copy(out, &info);
     cat_unref(image);
     return listener != NULL || node_id == broker->host->node->node_id ? STI_OK : STI_E_NOT_FOUND;
 }
@@ -311,15 +312,11 @@ void brk_cluster_stats_start(struct broker *broker)
     const struct sti_host *host = broker->host;
     broker->cluster->stats.broker = broker;
     broker->cluster->stats.collector.collect = collect;
-    if (STI_HAS(host, collector_add)) {
-        host->collector_add(host->ctx, &broker->cluster->stats.collector);
-    }
+    host->collector_add(host->ctx, &broker->cluster->stats.collector);
 }
 
 void brk_cluster_stats_stop(struct broker *broker)
 {
     const struct sti_host *host = broker->host;
-    if (STI_HAS(host, collector_remove)) {
-        host->collector_remove(host->ctx, &broker->cluster->stats.collector);
-    }
+    host->collector_remove(host->ctx, &broker->cluster->stats.collector);
 }

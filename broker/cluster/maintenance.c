@@ -149,8 +149,7 @@ static int check_outcome(struct broker *broker, const struct sti_cluster_change 
 
 static bool has_rows(const struct sti_cluster_change *call)
 {
-    return call->struct_size > offsetof(struct sti_cluster_change, row_count) &&
-           call->rows != NULL && call->operation >= STI_CLUSTER_ELECT &&
+    return call->rows != NULL && call->operation >= STI_CLUSTER_ELECT &&
            call->operation <= STI_CLUSTER_CANCEL;
 }
 

@@ -267,8 +267,7 @@ struct grp_times {
 /* True if a poll is a heartbeat of KIP-848. */
 static inline bool grp_is_heartbeat(const struct sti_group_poll *call)
 {
-    return call->struct_size > offsetof(struct sti_group_poll, heartbeat) &&
-           call->heartbeat != NULL;
+    return call->heartbeat != NULL;
 }
 
 /* The epoch in which the next change is stored. It does not overflow. */

@@ -90,7 +90,7 @@ static void assignor_add(void *arg, const struct sti_binding *binding)
     const struct sti_iface *iface = binding->vtable;
     for (int i = 0; i < GRP_ASSIGNORS; i++) {
         if (groups->assignors[i].vtable == NULL && (iface->caps & caps[i]) != 0 &&
-            iface->major == STI_ASSIGNMENT_MAJOR && iface->minor >= STI_ASSIGNMENT_MINOR) {
+            iface->major == STI_ASSIGNMENT_MAJOR) {
             groups->assignors[i] = *binding;
         }
     }
@@ -101,7 +101,7 @@ int brk_groups_bind(struct broker *broker, struct sti_err *err)
     const struct sti_host *host = broker->host;
     struct brk_groups *groups = broker->groups;
     int rc = host->bind(host->ctx, STI_ASSIGNMENT_ID, groups->conf->assignment,
-                        STI_ASSIGNMENT_MAJOR, STI_ASSIGNMENT_MINOR, &groups->assignment, err);
+                        STI_ASSIGNMENT_MAJOR, 0, &groups->assignment, err);
     if (rc == STI_E_NOT_FOUND && groups->conf->assignment == NULL) {
         groups->assignment.vtable = NULL; /* polls then fail with STI_E_UNSUPPORTED */
         sti_err_clear(err);

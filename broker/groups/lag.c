@@ -506,15 +506,11 @@ void grp_metrics_start(struct broker *broker)
         host->ctx, "streamit_group_rebalance_seconds", NULL,
         "Duration of a rebalance, until every partition of the group had its member");
     groups->collector.collect = collect;
-    if (STI_HAS(host, collector_add)) {
-        host->collector_add(host->ctx, &groups->collector);
-    }
+    host->collector_add(host->ctx, &groups->collector);
 }
 
 void grp_metrics_stop(struct broker *broker)
 {
     const struct sti_host *host = broker->host;
-    if (STI_HAS(host, collector_remove)) {
-        host->collector_remove(host->ctx, &broker->groups->collector);
-    }
+    host->collector_remove(host->ctx, &broker->groups->collector);
 }

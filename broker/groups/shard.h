@@ -78,10 +78,7 @@ static inline struct grp_call_state *grp_call_state(struct sti_group_call *call)
 /* The transaction of a commit, or NULL. */
 static inline const struct sti_transaction *grp_transaction_of(const struct sti_group_call *call)
 {
-    return call->operation == STI_GROUP_COMMIT &&
-                   call->struct_size > offsetof(struct sti_group_call, transaction)
-               ? call->transaction
-               : NULL;
+    return call->operation == STI_GROUP_COMMIT ? call->transaction : NULL;
 }
 
 /* Work on the strand whose time is charged to a client, like that of matching. */

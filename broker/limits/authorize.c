@@ -23,7 +23,7 @@ int brk_audit(struct broker *broker, struct sti_audit event, struct sti_err *err
 {
     const struct sti_host *host = broker->host;
     event.struct_size = sizeof event;
-    return !STI_HAS(host, audit) || host->audit(host->ctx, &event) == STI_OK
+    return host->audit(host->ctx, &event) == STI_OK
                ? STI_OK
                : sti_err_set(
                      err, STI_E_THROTTLED,
@@ -70,10 +70,8 @@ int brk_authenticate(void *self, const struct sti_credentials *credentials, char
         principal[principal_max - 1] = '\0';
         return brk_check_auth_plugin(broker, err);
     }
-    struct sti_credentials from = {0}; /* an older transport passes a shorter struct */
+    struct sti_credentials from = *credentials;
     struct sti_err own;
-    memcpy(&from, credentials,
-           credentials->struct_size < sizeof from ? credentials->struct_size : sizeof from);
     from.struct_size = sizeof from;
     if (err == NULL) {
         err = &own;

@@ -37,7 +37,7 @@ static int bind_auth(struct broker *broker, struct sti_err *err)
 {
     const struct sti_host *host = broker->host;
     const char *wanted = broker->limits->conf->auth;
-    int rc = host->bind(host->ctx, STI_AUTH_ID, wanted, STI_AUTH_MAJOR, BRK_AUTH_MINOR,
+    int rc = host->bind(host->ctx, STI_AUTH_ID, wanted, STI_AUTH_MAJOR, STI_AUTH_MINOR_MIN,
                         &broker->limits->auth, err);
     broker->limits->has_auth = rc == STI_OK;
     return rc == STI_OK ? rc : sti_err_wrap(err, rc, "broker.auth = \"%s\"", wanted);

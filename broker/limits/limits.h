@@ -12,8 +12,7 @@
 
 enum {
     BRK_SHARE_COUNTERS = 2048, /* counters in each row of the sketch: see admission.c */
-    BRK_SHARE_ROWS = 2,
-    BRK_AUTH_MINOR = 2 /* the oldest supported minor version of the auth interface */
+    BRK_SHARE_ROWS = 2
 };
 
 struct brk_limits_conf {

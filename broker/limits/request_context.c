@@ -23,16 +23,14 @@ int brk_check_serving(struct broker *broker, struct sti_err *err)
 
 void brk_retry_after(const struct sti_request *request, uint32_t retry_after_ms)
 {
-    if (request != NULL && STI_REQUEST_HAS(request, retry_after_ms) &&
-        request->retry_after_ms != NULL) {
+    if (request != NULL && request->retry_after_ms != NULL) {
         *request->retry_after_ms = retry_after_ms;
     }
 }
 
 int brk_request_status_at(const struct sti_request *request, uint64_t now_us)
 {
-    if (request != NULL && STI_REQUEST_HAS(request, cancelled) &&
-        __atomic_load_n(&request->cancelled, __ATOMIC_RELAXED) != 0) {
+    if (request != NULL && __atomic_load_n(&request->cancelled, __ATOMIC_RELAXED) != 0) {
         return STI_E_CANCELLED;
     }
     return now_us >= brk_deadline_us(request) ? STI_E_TIMED_OUT : STI_OK;

@@ -169,10 +169,9 @@ static uint32_t append_hints(const struct brk_partition *part)
 {
     const struct brk_batch *first = part->append.batches;
     bool unread = first != NULL && first->replicated && !atomic_load(&part->config.keyed);
-    uint32_t minor = sti_storage_of(&part->storage)->iface.minor;
-    uint32_t hints = unread && minor >= 9 ? STI_APPEND_NO_READERS : 0;
+    uint32_t hints = unread ? STI_APPEND_NO_READERS : 0;
     if (part->load != NULL && atomic_load(&part->load->syncs_soon) && first != NULL &&
-        !first->replicated && minor >= 10) {
+        !first->replicated) {
         hints |= STI_APPEND_SYNC_SOON;
     }
     return hints;

@@ -29,8 +29,8 @@ static bool is_volatile(struct broker *broker, const struct cat_topic *topic)
     struct topic_config values;
     struct sti_binding binding;
     topic_config_of(broker->defaults, topic, &values);
-    return host->bind(host->ctx, STI_STORAGE_ID, values.storage, STI_STORAGE_MAJOR,
-                      BRK_STORAGE_MINOR_MIN, &binding, NULL) == STI_OK &&
+    return host->bind(host->ctx, STI_STORAGE_ID, values.storage, STI_STORAGE_MAJOR, 0, &binding,
+                      NULL) == STI_OK &&
            (binding.vtable->caps & STI_STORAGE_DURABLE) == 0;
 }
 

@@ -39,7 +39,7 @@ static uint32_t find_batches(const struct brk_partition *part, const struct sti_
                              const struct sti_append_batch *out[FORWARD_BATCHES_MAX])
 {
     STI_ASSERT_LOCKED(&part->mu);
-    const struct sti_storage_read *read = &op->read;
+    const struct sti_storage_read *read = op->read;
     const struct brk_batch *batch = part->acks.queue.head;
     uint32_t count = 0, count_max = MIN(read->slice_max / 2, (uint32_t)FORWARD_BATCHES_MAX);
     int64_t next = read->offset;
@@ -65,7 +65,7 @@ static uint32_t find_batches(const struct brk_partition *part, const struct sti_
 bool brk_forward(struct brk_partition *part, struct sti_replica_read *op)
 {
     const struct sti_append_batch *entries[FORWARD_BATCHES_MAX];
-    struct sti_storage_read *read = &op->read;
+    struct sti_storage_read *read = op->read;
     pthread_mutex_lock(&part->mu);
     uint32_t count = find_batches(part, op, entries);
     struct heads *heads = count > 0 ? malloc(sizeof *heads) : NULL;

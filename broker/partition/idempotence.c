@@ -669,8 +669,7 @@ static int check_producer(struct brk_partition *part, struct brk_batch *batch, s
 /* Return the order of the stream to which the batch belongs, or NULL if there is none. */
 static struct sti_produce_order *order_of(const struct brk_batch *batch)
 {
-    return batch->row == NULL || batch->row->struct_size < sizeof *batch->row ? NULL
-                                                                              : batch->row->order;
+    return batch->row == NULL ? NULL : batch->row->order;
 }
 
 int brk_sequence_check(struct brk_partition *part, struct brk_batch *batch, struct sti_err *err)

@@ -257,7 +257,7 @@ static int open_storage(struct brk_partition *part, struct sti_storage_partition
     memcpy(id.topic_id, part->topic_id, sizeof id.topic_id);
     (void)brk_storage_settings(part, &settings);
     int rc = host->bind(host->ctx, STI_STORAGE_ID, part->config.values.storage, STI_STORAGE_MAJOR,
-                        BRK_STORAGE_MINOR_MIN, &part->storage, err);
+                        0, &part->storage, err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -665,7 +665,7 @@ static int remove_storage(struct brk_partition *part, struct sti_err *err)
     int rc = STI_OK;
     if (part->storage.vtable == NULL) {
         rc = host->bind(host->ctx, STI_STORAGE_ID, part->config.values.storage, STI_STORAGE_MAJOR,
-                        BRK_STORAGE_MINOR_MIN, &part->storage, err);
+                        0, &part->storage, err);
     }
     if (rc == STI_OK) {
         memcpy(id.topic_id, part->topic_id, sizeof id.topic_id);

@@ -31,8 +31,7 @@ enum {
     BRK_REFUSALS = 1024,      /* hash slots for refused sequences */
     BRK_OPEN_LANES = 256,     /* slots for the owners of partitions that wait to be opened */
     BRK_STAMP_LEN = STI_BATCH_HEADER_LEN - STI_BATCH_PATCH_LEN,
-    BRK_BATCH_COST = 16 << 10, /* the fixed cost of reading a batch, expressed in bytes */
-    BRK_STORAGE_MINOR_MIN = 7  /* the oldest supported minor version of the storage interface */
+    BRK_BATCH_COST = 16 << 10 /* the fixed cost of reading a batch, expressed in bytes */
 };
 
 struct brk_change;

@@ -28,13 +28,12 @@ static int not_open(const struct brk_partition *part, struct sti_err *err)
 
 static bool may_wait(const struct sti_replica_read *op)
 {
-    return op->struct_size > offsetof(struct sti_replica_read, flags) &&
-           (op->flags & STI_REPLICA_MAY_WAIT) != 0;
+    return (op->flags & STI_REPLICA_MAY_WAIT) != 0;
 }
 
 static void read_done(struct sti_storage_read *read, int status, const struct sti_err *err)
 {
-    struct sti_replica_read *op = STI_CONTAINER_OF(read, struct sti_replica_read, read);
+    struct sti_replica_read *op = read->user;
     if (status == STI_OK && may_wait(op)) {
         brk_load_served(op->state, read);
     }
@@ -71,7 +70,7 @@ static int read_prepare(struct brk_partition *part, struct sti_replica_read *op)
     op->log_start = MAX(atomic_load(&part->offsets.log_start), brk_log_start(part));
     op->diverging_offset = op->diverging_epoch = -1;
     /* A follower must not start a new log without a base. */
-    bool waits = brk_start_is_unknown(part) && op->read.offset < op->log_start;
+    bool waits = brk_start_is_unknown(part) && op->read->offset < op->log_start;
     if (rc == STI_OK && (part->health.records_lost || waits)) {
         rc = STI_E_UNAVAILABLE;
     } else if (rc == STI_OK && op->last_epoch >= 0 && !brk_epochs_known(part, op->last_epoch)) {
@@ -79,17 +78,17 @@ static int read_prepare(struct brk_partition *part, struct sti_replica_read *op)
     } else if (rc == STI_OK && op->last_epoch < 0) {
         /* An empty log has no epoch. After a loss of records it can begin above this log's end. */
         op->diverging_offset = atomic_load(&part->offsets.written_end);
-        diverges = op->read.offset > op->diverging_offset;
+        diverges = op->read->offset > op->diverging_offset;
     } else if (rc == STI_OK) {
         /* The logs also diverge if this log lacks the follower's last epoch. Only the follower
          * knows where that epoch starts. */
-        diverges = brk_epochs_diverge(part, op->read.offset, op->last_epoch, &op->diverging_offset,
+        diverges = brk_epochs_diverge(part, op->read->offset, op->last_epoch, &op->diverging_offset,
                                       &op->diverging_epoch);
-        if (brk_has_remote(part) && op->read.offset == brk_log_start(part)) {
+        if (brk_has_remote(part) && op->read->offset == brk_log_start(part)) {
             /* A log with other records before this offset would not continue the remote log. */
             const struct cat_remote *row = &part->remote->row;
             op->diverging_offset = brk_epochs_end(part, op->last_epoch, &op->diverging_epoch);
-            diverges = row->end == op->read.offset && row->last_epoch != op->last_epoch;
+            diverges = row->end == op->read->offset && row->last_epoch != op->last_epoch;
         }
         diverges = diverges || (op->diverging_offset >= 0 && op->diverging_epoch != op->last_epoch);
     }
@@ -116,25 +115,25 @@ static int replica_read(void *ctx, struct sti_replica_read *op)
         return STI_E_UNAVAILABLE;
     }
     int rc = read_prepare(part, op);
-    if (rc == STI_E_WOULD_BLOCK && (op->read.flags & STI_READ_NO_WAIT) == 0 &&
+    if (rc == STI_E_WOULD_BLOCK && (op->read->flags & STI_READ_NO_WAIT) == 0 &&
         (rc = brk_epochs_load(part, store, &err)) == STI_OK) {
         rc = read_prepare(part, op);
     }
     op->state = part;
-    op->read.struct_size = sizeof op->read;
-    if (op->read.end_offset <= 0) {
-        op->read.end_offset = INT64_MAX;
+    if (op->read->end_offset <= 0) {
+        op->read->end_offset = INT64_MAX;
     }
-    op->read.done = read_done;
-    op->read.slice_count = 0;
-    op->read.bytes = 0;
+    op->read->done = read_done;
+    op->read->user = op;
+    op->read->slice_count = 0;
+    op->read->bytes = 0;
     /* Repairs and comparisons of replicas do not set the flag, and read the log. */
     if (rc == STI_OK && (op->diverging_offset >= 0 || (may_wait(op) && brk_forward(part, op)))) {
-        read_done(&op->read, STI_OK, NULL);
+        read_done(op->read, STI_OK, NULL);
         return STI_OK;
     }
     if (rc == STI_OK) {
-        rc = sti_storage_of(&part->storage)->read(store, &op->read);
+        rc = sti_storage_of(&part->storage)->read(store, op->read);
     }
     if (rc != STI_OK) {
         brk_partition_read_end(part);
@@ -334,12 +333,6 @@ static int log_change_post(const struct log_change *log_change)
     return STI_E_UNAVAILABLE;
 }
 
-/* The leader's log start offset, or 0 if the replication plugin does not pass it. */
-static int64_t leader_start_of(const struct sti_replica_truncate *op)
-{
-    return op->struct_size > offsetof(struct sti_replica_truncate, log_start) ? op->log_start : 0;
-}
-
 /* Find the offset at which the log must be truncated. Fails with STI_E_DATA_LOSS if that would
  * delete committed records without an accepted data loss.
  * @thread strand, with the log held */
@@ -364,7 +357,7 @@ static int find_truncation_offset(struct brk_partition *part, const struct sti_r
     pthread_mutex_lock(&part->mu);
     *end = brk_epochs_end(part, op->diverging_epoch, &epoch);
     *end = MIN(*end, op->diverging_offset);
-    *end = MAX(*end, leader_start_of(op)); /* deleted records cannot be compared, or lost */
+    *end = MAX(*end, op->log_start); /* deleted records cannot be compared, or lost */
     /* True if the cluster has accepted a data loss after the last batch of this log. */
     bool loss = part->role->loss_epoch > part->epochs.last;
     pthread_mutex_unlock(&part->mu);
@@ -396,7 +389,7 @@ static bool keeps_nothing(const struct brk_partition *part, const struct sti_rep
 {
     int64_t start = atomic_load(&part->offsets.log_start);
     bool loss = part->role->loss_epoch > part->epochs.last;
-    return (end > 0 && end == leader_start_of(op)) || (loss && start > 0 && end <= start) ||
+    return (end > 0 && end == op->log_start) || (loss && start > 0 && end <= start) ||
            (brk_has_remote(part) && end < start);
 }
 
@@ -414,8 +407,7 @@ static void truncate_run(struct sti_task *task)
     }
     bool restarts = rc == STI_OK && keeps_nothing(part, op, end);
     if (restarts) {
-        rc = brk_log_reset(part, brk_remote_restart_offset(part, leader_start_of(op)), RENEWED,
-                           &err);
+        rc = brk_log_reset(part, brk_remote_restart_offset(part, op->log_start), RENEWED, &err);
     } else if (rc == STI_OK && brk_is_committed(part, end)) {
         rc = truncate_committed(part, &end, &err);
     }

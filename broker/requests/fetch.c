@@ -131,9 +131,8 @@ static void row_fail(struct brk_fetch_row *row, int status, const struct sti_err
     row->row->err = *err;
     row->row->high_watermark = -1;
     row->row->last_stable = -1;
-    row_retry_after(row->row, status == STI_E_UNAVAILABLE || status == STI_E_THROTTLED
-                                  ? BRK_RETRY_AFTER_MS
-                                  : 0);
+    row->row->retry_after_ms =
+        status == STI_E_UNAVAILABLE || status == STI_E_THROTTLED ? BRK_RETRY_AFTER_MS : 0;
     row->fetch->respond_now = true;
     brk_metrics_failed(row->fetch->broker, BRK_CALL_FETCH, status);
 }
@@ -447,7 +446,7 @@ static enum row_step row_prepare(struct brk_fetch_row *row, bool loaded)
     struct brk_partition *part = row->part;
     struct sti_fetch_row *out = row->row;
     struct sti_err err;
-    int32_t last_epoch = row_last_epoch(out), epoch = -1;
+    int32_t last_epoch = out->last_epoch, epoch = -1;
     int64_t epoch_end = -1;
     bool diverges = false;
     pthread_mutex_lock(&part->mu);
@@ -488,7 +487,8 @@ static enum row_step row_prepare(struct brk_fetch_row *row, bool loaded)
     row->end = end;
     row->compacted = empty_end < 0 || row->from < empty_end;
     out->bytes = 0; /* the row may be read for a second time */
-    row_next(out, out->offset, -1);
+    out->next_offset = out->offset;
+    out->next_last_epoch = -1;
     if (row->opening) {
         brk_open_queue_prioritize(part);
         return ROW_ANSWERED;
@@ -503,11 +503,13 @@ static enum row_step row_prepare(struct brk_fetch_row *row, bool loaded)
         return ROW_ANSWERED;
     }
     out->log_start = start;
-    if (diverges && row_diverging(out, epoch_end, epoch)) {
+    if (diverges) {
+        out->diverging_offset = epoch_end;
+        out->diverging_epoch = epoch;
         row->fetch->respond_now = true;
         return ROW_ANSWERED;
     }
-    if (diverges || out->offset < start || out->offset > written) {
+    if (out->offset < start || out->offset > written) {
         row_fail_out_of_range(row, start, high);
         return ROW_ANSWERED;
     }
@@ -526,7 +528,7 @@ static bool row_load(struct brk_fetch_row *row)
     if (drops_empty(row)) {
         brk_compacted_load(row->part, store);
     }
-    int rc = row_last_epoch(row->row) < 0 ? STI_OK : brk_epochs_load(row->part, store, &err);
+    int rc = row->row->last_epoch < 0 ? STI_OK : brk_epochs_load(row->part, store, &err);
     brk_partition_read_end(row->part);
     if (rc != STI_OK) {
         row_fail(row, rc, &err);
@@ -602,7 +604,7 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
     if (status == STI_OK && row->committed && op->bytes > 0) {
         status = brk_fetch_list_aborted(row, f->may_scan ? f->store : NULL, &own);
         f->needs_scan = status == STI_E_WOULD_BLOCK;
-        f->listed += status == STI_OK && row_has_aborted(row->row) ? row->row->aborted.len : 0;
+        f->listed += status == STI_OK ? row->row->aborted.len : 0;
     }
     if (status == STI_E_OFFSET_OUT_OF_RANGE) {
         refresh_log_start(row->part, f->store);
@@ -627,7 +629,8 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
         f->respond_now = f->respond_now || (op->bytes > 0 && op->next_offset < op->end_offset);
         row->row->slice_count = op->slice_count;
         row->row->bytes = op->bytes;
-        row_next(row->row, op->next_offset, op->last_epoch);
+        row->row->next_offset = op->next_offset;
+        row->row->next_last_epoch = op->last_epoch;
         f->bytes += op->bytes;
     } else if (status == STI_E_OFFSET_OUT_OF_RANGE) {
         row_fail_out_of_range(row, brk_log_start(row->part), op->end_offset);
@@ -895,7 +898,7 @@ static struct brk_fetch *fetch_new(struct broker *broker, struct sti_fetch *call
     atomic_init(&f->refs, 1);
     f->broker = broker;
     f->call = call;
-    f->watch = call_watch(call);
+    f->watch = call->watch;
     f->row_count = call->row_count;
     f->rows = (struct brk_fetch_row **)(void *)(f->own + f->row_count);
     for (uint32_t i = 0; i < f->row_count; i++) {
@@ -921,7 +924,7 @@ int brk_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
     if (err == NULL) {
         err = &own;
     }
-    if (call_watch(call) != NULL) {
+    if (call->watch != NULL) {
         call->row_count = 0;
     }
     struct brk_claim claim = {0};

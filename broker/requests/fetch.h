@@ -181,69 +181,22 @@ void brk_fetch_read_blocking(struct brk_fetch *f);
 
 /* ---- fields that older transports lack */
 
-static inline struct sti_watch *call_watch(const struct sti_fetch *call)
-{
-    bool present = call->struct_size >= offsetof(struct sti_fetch, watch) + sizeof(void *);
-    return present ? call->watch : NULL;
-}
-
-static inline void row_retry_after(struct sti_fetch_row *row, uint32_t retry_after_ms)
-{
-    if (row->struct_size >= offsetof(struct sti_fetch_row, retry_after_ms) + sizeof(uint32_t)) {
-        row->retry_after_ms = retry_after_ms;
-    }
-}
-
-/* Return the leader epoch that the client read last, or -1. */
-static inline int32_t row_last_epoch(const struct sti_fetch_row *row)
-{
-    bool present = row->struct_size >= offsetof(struct sti_fetch_row, last_epoch) + sizeof(int32_t);
-    return present ? row->last_epoch : -1;
-}
-
-/* Report where the log diverges from what the client has read; -1 means that it does not.
- * @return false if the transport's struct is too old to have these fields */
-static inline bool row_diverging(struct sti_fetch_row *row, int64_t offset, int32_t epoch)
-{
-    bool present = row->struct_size >= offsetof(struct sti_fetch_row, next_last_epoch);
-    if (present) {
-        row->diverging_offset = offset;
-        row->diverging_epoch = epoch;
-    }
-    return present;
-}
-
-/* Report where the next fetch must continue. */
-static inline void row_next(struct sti_fetch_row *row, int64_t offset, int32_t last_epoch)
-{
-    if (row->struct_size >= offsetof(struct sti_fetch_row, next_offset) + sizeof(int64_t)) {
-        row->next_offset = offset;
-        row->next_last_epoch = last_epoch;
-    }
-}
-
-static inline bool row_has_aborted(const struct sti_fetch_row *row)
-{
-    return row->struct_size >= offsetof(struct sti_fetch_row, aborted) + sizeof row->aborted;
-}
-
 static inline void row_clear(struct sti_fetch_row *row)
 {
     row->status = STI_OK;
     row->current_leader_epoch = -1;
     row->leader_hint = -1;
     row->slice_count = 0;
-    if (row_has_aborted(row)) {
-        row->aborted = sti_slice_borrow(NULL, 0);
-    }
+    row->aborted = sti_slice_borrow(NULL, 0);
     row->high_watermark = -1;
     row->last_stable = -1;
     row->log_start = -1;
     row->bytes = 0;
     sti_err_clear(&row->err);
-    row_retry_after(row, 0);
-    (void)row_diverging(row, -1, -1);
-    row_next(row, row->offset, -1);
+    row->retry_after_ms = 0;
+    row->diverging_offset = row->diverging_epoch = -1;
+    row->next_offset = row->offset;
+    row->next_last_epoch = -1;
 }
 
 #endif /* STREAMIT_BROKER_REQUESTS_FETCH_H */

@@ -40,7 +40,7 @@ int brk_fetch_check_unique(const struct brk_fetch *f, struct sti_err *err)
 void brk_fetch_throttle(struct broker *broker, struct sti_fetch *call, const char *reason,
                         uint32_t retry_after_ms)
 {
-    if (call_watch(call) != NULL) {
+    if (call->watch != NULL) {
         brk_watch_list_all(call->watch, call);
     }
     for (uint32_t i = 0; i < call->row_count; i++) {
@@ -48,7 +48,7 @@ void brk_fetch_throttle(struct broker *broker, struct sti_fetch *call, const cha
         row_clear(row);
         row->status = sti_err_set(&row->err, STI_E_THROTTLED, "%.80s-%d: %s", row->topic,
                                   row->partition, reason);
-        row_retry_after(row, retry_after_ms);
+        row->retry_after_ms = retry_after_ms;
         brk_metrics_failed(broker, BRK_CALL_FETCH, row->status);
     }
     call->done(call);
@@ -58,7 +58,7 @@ int brk_fetch_enter(struct broker *broker, const struct sti_fetch *call, uint64_
                     struct brk_claim *claim, uint32_t *retry_after_ms, struct sti_err *err)
 {
     struct quota_refusal refusal;
-    uint32_t count = call_watch(call) != NULL ? brk_watch_count(call->watch) : call->row_count;
+    uint32_t count = call->watch != NULL ? brk_watch_count(call->watch) : call->row_count;
     if (count == 0) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "fetch: no partitions");
     }

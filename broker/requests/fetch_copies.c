@@ -200,9 +200,7 @@ int brk_fetch_list_aborted(struct brk_fetch_row *row, struct sti_storage_partiti
         rc = brk_aborted_find(row->part, store, read->offset, read->next_offset, &found);
         rc = row->version != atomic_load(&row->part->transactions.version) ? STI_E_WOULD_BLOCK : rc;
     }
-    if (rc == STI_OK && found.len > 0 && !row_has_aborted(row->row)) {
-        rc = STI_E_UNSUPPORTED;
-    } else if (rc == STI_OK && found.len > 0) {
+    if (rc == STI_OK && found.len > 0) {
         struct copy *copy = copy_new(row->fetch, found.len, found.len, &rc, err);
         if (copy != NULL) {
             memcpy(copy->bytes, found.data, found.len);

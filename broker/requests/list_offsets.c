@@ -120,9 +120,7 @@ static void row_not_open(struct brk_partition *part, struct sti_list_offsets_row
 
 static bool has_flag(const struct sti_list_offsets_row *row, uint32_t flag)
 {
-    return row->struct_size >=
-               offsetof(struct sti_list_offsets_row, ended_epoch) + sizeof(int32_t) &&
-           (row->flags & flag) != 0;
+    return (row->flags & flag) != 0;
 }
 
 static bool has_epochs(const struct sti_list_offsets_row *row)
@@ -430,14 +428,6 @@ static bool search_continues(struct brk_list_offsets *o, struct sti_list_offsets
 
 /* ---- rows ---------------------------------------------------------------------------------- */
 
-static void row_retry_after(struct sti_list_offsets_row *row, uint32_t retry_after_ms)
-{
-    if (row->struct_size >=
-        offsetof(struct sti_list_offsets_row, retry_after_ms) + sizeof(uint32_t)) {
-        row->retry_after_ms = retry_after_ms;
-    }
-}
-
 static void row_clear(struct sti_list_offsets_row *row)
 {
     row->status = STI_OK;
@@ -445,7 +435,7 @@ static void row_clear(struct sti_list_offsets_row *row)
     row->found_ms = -1;
     row->leader_epoch = -1;
     sti_err_clear(&row->err);
-    row_retry_after(row, 0);
+    row->retry_after_ms = 0;
 }
 
 /* Authorize a row and return its partition, with a reference. Returns NULL if the row fails. */
@@ -530,7 +520,7 @@ static int deletion_charge(struct brk_list_offsets *o, struct sti_list_offsets_r
         return STI_OK;
     }
     if (quota_in_debt(quota, request, QUOTA_PRODUCE_BYTES, now_us, &refusal)) {
-        row_retry_after(row, refusal.retry_after_ms - QUOTA_GRACE_MS);
+        row->retry_after_ms = refusal.retry_after_ms - QUOTA_GRACE_MS;
         return brk_quota_refused(o->broker, request, &refusal, &row->err);
     }
     quota_charge(quota, request, QUOTA_PRODUCE_BYTES, DELETION_BYTES, now_us);
@@ -673,7 +663,7 @@ static bool row_continue(struct brk_list_offsets *o)
         row->offset = -1;
     }
     if (row->status == STI_E_UNAVAILABLE) {
-        row_retry_after(row, BRK_RETRY_AFTER_MS);
+        row->retry_after_ms = BRK_RETRY_AFTER_MS;
     }
     return true;
 }
@@ -774,7 +764,7 @@ static void offsets_throttle(struct sti_list_offsets *call, const char *reason,
         row_clear(row);
         row->status = sti_err_set(&row->err, STI_E_THROTTLED, "%.80s-%d: %s", row->topic,
                                   row->partition, reason);
-        row_retry_after(row, retry_after_ms);
+        row->retry_after_ms = retry_after_ms;
     }
     call->done(call);
 }

@@ -65,7 +65,7 @@ static void produce_row_finished(struct brk_produce *p)
     struct sti_produce *call = p->call;
     const struct brk_partition *first = p->rows[0].batch.part;
     uint32_t ahead_us = first == NULL ? 0 : brk_pause_ahead_us(first);
-    if (ahead_us > 0 && call->struct_size > offsetof(struct sti_produce, pause_at_us)) {
+    if (ahead_us > 0) {
         call->pause_at_us = now + ahead_us;
     }
     /* Release the budget first, because the broker may be freed after its last response. */
@@ -414,11 +414,6 @@ static void on_turn(struct sti_task *task)
 
 /* ---- the call ------------------------------------------------------------------------------ */
 
-static const struct sti_transaction *transaction_of(const struct sti_produce *call)
-{
-    return call->struct_size > offsetof(struct sti_produce, transaction) ? call->transaction : NULL;
-}
-
 static struct brk_produce *produce_new(struct broker *broker, struct sti_produce *call,
                                        uint64_t now_us)
 {
@@ -445,7 +440,7 @@ static struct brk_produce *produce_new(struct broker *broker, struct sti_produce
         row->produce = p;
         row->batch = (struct brk_batch){.row = call->rows[i],
                                         .request = call->request,
-                                        .transaction = transaction_of(call),
+                                        .transaction = call->transaction,
                                         .done = row_done,
                                         .acks = call->acks,
                                         .replicas_min = call->replicas_min,
@@ -520,7 +515,7 @@ int brk_produce(void *self, struct sti_produce *call, struct sti_err *err)
     if (rc == STI_OK) {
         rc = brk_request_enter(broker, call->request, now, &retry_after_ms, err);
     }
-    if (rc == STI_OK && transaction_of(call) != NULL) {
+    if (rc == STI_OK && call->transaction != NULL) {
         rc = brk_authorize_action(broker, call->request, STI_OP_WRITE,
                                   STI_RESOURCE_TRANSACTIONAL_ID, call->transaction->id, NULL, err);
     }

@@ -357,7 +357,7 @@ static void test_list_and_describe(void **state)
 {
     struct fixture *fix = *state;
     struct names names = {.text = ""};
-    struct sti_node_info node;
+    struct sti_node_info node = {.struct_size = sizeof node};
     struct sti_err err;
     unsigned own = 0;
     assert_int_equal(fix->vt->list_topics(fix->self, NULL, visit_name, &names, &err), STI_OK);

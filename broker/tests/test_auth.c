@@ -162,7 +162,7 @@ static void test_looks(void **state)
 {
     struct fixture *fix = *state;
     struct sti_request bob = who("User:bob");
-    struct sti_node_info node;
+    struct sti_node_info node = {.struct_size = sizeof node};
     struct sti_err err;
     int visits = 0;
     atomic_store(&guard.allowed, STI_OP_DESCRIBE);

@@ -686,7 +686,7 @@ static void test_describes_the_cluster(void **state)
                             .listener_count = 1,
                             .listeners = &listener};
     const struct cat_register reg = {.node = &node};
-    struct sti_node_info info;
+    struct sti_node_info info = {.struct_size = sizeof info};
     struct seen seen;
     struct sti_err err;
     char host[256];

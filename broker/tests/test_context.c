@@ -40,7 +40,7 @@ static void test_late(void **state)
 {
     struct fixture *fix = with_topic(state);
     struct sti_request r = from(1);
-    struct sti_node_info node;
+    struct sti_node_info node = {.struct_size = sizeof node};
     struct sti_err err;
     r.deadline_us = sti_now_us(&fix->host);
     struct produce_call p;
@@ -127,10 +127,6 @@ static void test_retry_after_while_stopping(void **state)
     assert_int_equal(sti_broker_plugin.life->drain(fix->self, 1000, &err), STI_OK);
     assert_int_equal(fix->vt->list_topics(fix->self, &r, visit, NULL, &err), STI_E_UNAVAILABLE);
     assert_true(retry > 0);
-    r.struct_size = offsetof(struct sti_request, retry_after_ms); /* of an older transport */
-    retry = 0;
-    assert_int_equal(fix->vt->list_topics(fix->self, &r, visit, NULL, &err), STI_E_UNAVAILABLE);
-    assert_int_equal(retry, 0);
 }
 
 /* ---- shares -------------------------------------------------------------------------------- */

@@ -554,7 +554,7 @@ static void test_memory_has_no_levels(void **state)
 static void test_storage_without_space(void **state)
 {
     struct fixture *fix = *state;
-    fix->fs->vtable.iface.struct_size = offsetof(struct sti_storage, space);
+    fix->fs->vtable.space = NULL;
     FAKE_SET(fix->fs, space_free, 0);
     fix_start(fix);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);

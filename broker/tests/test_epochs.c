@@ -80,28 +80,6 @@ static void test_lost_records(void **state)
     goes_on(fix, 600, 1);
 }
 
-/* A caller that was built before there was a place to say so is refused. */
-static void test_an_older_caller(void **state)
-{
-    struct fixture *fix = *state;
-    struct fetch_call f;
-    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
-    fix_produce(fix, "t", 0, 5);
-    fix_produce(fix, "t", 0, 5);
-    crash(fix, 5);
-    fix_produce(fix, "t", 0, 15);
-    fetch_init(&f, 0);
-    fetch_add(&f, "t", 0, 10);
-    f.rows[0].struct_size = offsetof(struct sti_fetch_row, diverging_offset);
-    f.rows[0].diverging_offset = 77;
-    f.rows[0].last_epoch = 0;
-    fetch_send(fix, &f);
-    fetch_wait(&f);
-    assert_int_equal(f.rows[0].status, STI_E_OFFSET_OUT_OF_RANGE);
-    assert_int_equal(f.rows[0].diverging_offset, 77); /* not touched */
-    fetch_fini(&f);
-}
-
 /* No record is lost, so no divergence is reported. */
 static void test_a_crash_without_loss(void **state)
 {
@@ -419,7 +397,6 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(lost_records),
-        TEST(an_older_caller),
         TEST(a_crash_without_loss),
         TEST(several_losses),
         TEST(a_trimmed_log),

@@ -244,7 +244,7 @@ static int allow_no_cluster(void *self, const struct sti_request *request, int o
 
 static void a_slow_name_removes_only_the_members_of_its_owner(void **state)
 {
-    static const struct sti_auth guard = {.iface = {.struct_size = sizeof guard, .minor = 3},
+    static const struct sti_auth guard = {.iface = {.struct_size = sizeof guard},
                                           .authorize = allow_no_cluster};
     struct sti_group_heartbeat slow = {.struct_size = sizeof slow, .regex = ".*[a-z]{1,100}-1"};
     struct fixture *fix = *state;
@@ -283,7 +283,7 @@ static int allow_topics_if(void *self, const struct sti_request *request, int op
 static void a_search_is_repeated_when_the_plugin_has_loaded_new_rules(void **state)
 {
     static const struct sti_auth guard = {
-        .iface = {.struct_size = sizeof guard, .minor = 3, .caps = STI_AUTH_MANAGED},
+        .iface = {.struct_size = sizeof guard, .caps = STI_AUTH_MANAGED},
         .authorize = allow_topics_if};
     static bool allowed;
     struct sti_group_heartbeat any = {.struct_size = sizeof any, .regex = ".*"};
@@ -313,7 +313,7 @@ static void a_search_is_repeated_when_the_plugin_has_loaded_new_rules(void **sta
 static void hide_the_topic_of_a_member(struct fixture *fix, bool with_new_topic)
 {
     static const struct sti_auth guard = {
-        .iface = {.struct_size = sizeof guard, .minor = 3, .caps = STI_AUTH_MANAGED},
+        .iface = {.struct_size = sizeof guard, .caps = STI_AUTH_MANAGED},
         .authorize = allow_topics_if};
     static bool allowed;
     allowed = true;
@@ -360,7 +360,7 @@ static int allow_no_prefix(void *self, const struct sti_request *request, int op
 /* Otherwise a member could guess the start of a new name, and see whether its group is refreshed. */
 static void a_prefix_with_hidden_topics_does_not_filter_new_topics(void **state)
 {
-    static const struct sti_auth guard = {.iface = {.struct_size = sizeof guard, .minor = 3},
+    static const struct sti_auth guard = {.iface = {.struct_size = sizeof guard},
                                           .authorize = allow_no_prefix};
     struct sti_group_heartbeat beat = {.struct_size = sizeof beat, .regex = "merger.*"};
     struct fixture *fix = *state;

@@ -241,7 +241,7 @@ static void test_the_reserve_is_for_small_owners(void **state)
 static void test_automatic_creations_have_a_share(void **state)
 {
     struct fixture *fix = node_new();
-    struct sti_node_info leader;
+    struct sti_node_info leader = {.struct_size = sizeof leader};
     struct sti_err err;
     (void)state;
     fix->conf.topics.auto_create_topics = true;
@@ -263,7 +263,7 @@ static void test_automatic_creations_have_a_share(void **state)
 static void test_automatic_topics_count(void **state)
 {
     struct fixture *fix = node_new();
-    struct sti_node_info leader;
+    struct sti_node_info leader = {.struct_size = sizeof leader};
     struct sti_err err;
     (void)state;
     fix->conf.topics.auto_create_topics = true;

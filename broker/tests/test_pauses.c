@@ -853,7 +853,11 @@ static void follower_read(struct fixture *fix)
         .leader_epoch = leader.role.leader_epoch,
         .last_epoch = -1,
         .flags = STI_REPLICA_MAY_WAIT,
-        .read = {.flags = STI_READ_MEMORY, .max_bytes = 1, .slices = &slice, .slice_max = 1},
+        .read = &(struct sti_storage_read){.struct_size = sizeof(struct sti_storage_read),
+                                           .flags = STI_READ_MEMORY,
+                                           .max_bytes = 1,
+                                           .slices = &slice,
+                                           .slice_max = 1},
         .done = read_done,
         .user = &done};
     assert_int_equal(leader.ops->read(leader.ctx, &op), STI_OK);

@@ -447,7 +447,7 @@ static void test_requests(void **state)
     struct sti_request p = who("c", "User:p");
     struct sti_err err;
     p.retry_after_ms = &retry;
-    struct sti_node_info node;
+    struct sti_node_info node = {.struct_size = sizeof node};
     assert_int_equal(fix->vt->list_topics(fix->self, &p, visit_nothing, &visits, &err), STI_OK);
     assert_int_equal(visits, 1);
     assert_int_equal(retry, 0);
@@ -503,7 +503,7 @@ static void test_reload(void **state)
     static const struct quota_rule rule = {.client_id = "c", .rate = {[QUOTA_REQUESTS] = 1}};
     struct fixture *fix = with_rules(state, &rule);
     struct sti_request c = who("c", "User:p");
-    struct sti_node_info node;
+    struct sti_node_info node = {.struct_size = sizeof node};
     struct sti_err err;
     assert_int_equal(fix->vt->find_leader(fix->self, &c, "t", 0, &node, &err), STI_OK);
     overdraw(fix, &c);

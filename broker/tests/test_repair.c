@@ -249,9 +249,12 @@ static void take_copy(struct fixture *fix)
         .leader_epoch = part.role.leader_epoch,
         .last_epoch = -1,
         .done = leader_read_done,
-        .read = {.slices = test.copy, .slice_max = BATCHES, .max_bytes = UINT64_MAX}};
+        .read = &(struct sti_storage_read){.struct_size = sizeof(struct sti_storage_read),
+                                           .slices = test.copy,
+                                           .slice_max = BATCHES,
+                                           .max_bytes = UINT64_MAX}};
     assert_int_equal(part.ops->read(part.ctx, &read), STI_OK);
-    assert_int_equal(read.read.slice_count, BATCHES);
+    assert_int_equal(read.read->slice_count, BATCHES);
     for (int i = 0; i < BATCHES; i++) {
         test.copy_end[i] = (i + 1) * RECORDS;
     }

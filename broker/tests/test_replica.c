@@ -79,14 +79,17 @@ static int read_from(const struct fr_partition *leader, struct sti_replica_read 
                      int32_t last_epoch, struct sti_slice *slices, uint32_t slice_max)
 {
     struct outcome outcome = {.status = 0};
+    static struct sti_storage_read records; /* the caller reads its results */
+    records = (struct sti_storage_read){.struct_size = sizeof(struct sti_storage_read),
+                                        .flags = STI_READ_MEMORY,
+                                        .offset = offset,
+                                        .max_bytes = 1 << 20,
+                                        .slices = slices,
+                                        .slice_max = slice_max};
     *op = (struct sti_replica_read){.struct_size = sizeof *op,
                                     .leader_epoch = leader->role.leader_epoch,
                                     .last_epoch = last_epoch,
-                                    .read = {.flags = STI_READ_MEMORY,
-                                             .offset = offset,
-                                             .max_bytes = 1 << 20,
-                                             .slices = slices,
-                                             .slice_max = slice_max},
+                                    .read = &records,
                                     .done = read_done,
                                     .user = &outcome};
     return outcome_wait(&outcome, leader->ops->read(leader->ctx, op));
@@ -146,19 +149,19 @@ static int replicate(struct fixture *fix, int32_t from)
             cuts++;
             continue;
         }
-        if (read.read.bytes == 0) {
+        if (read.read->bytes == 0) {
             return cuts;
         }
         assert_int_equal(
-            append_to(&follower, &append, leader.role.leader_epoch, slices, read.read.slice_count),
+            append_to(&follower, &append, leader.role.leader_epoch, slices, read.read->slice_count),
             STI_OK);
-        for (uint32_t i = 0; i < read.read.slice_count; i++) {
+        for (uint32_t i = 0; i < read.read->slice_count; i++) {
             sti_slice_release(&slices[i]);
         }
         offset = append.end_offset;
         epoch = append.last_epoch;
-        assert_int_equal(offset, read.read.next_offset);
-        assert_int_equal(epoch, read.read.last_epoch);
+        assert_int_equal(offset, read.read->next_offset);
+        assert_int_equal(epoch, read.read->last_epoch);
     }
 }
 
@@ -178,35 +181,38 @@ static uint32_t forwarded(struct fixture *fix, struct sti_shared *buffer, int64_
     struct fr_partition leader = part_of(fix, 0);
     struct sti_slice slices[2][8];
     struct sti_replica_read ops[2];
+    struct sti_storage_read records[2];
     uint8_t *bytes[2];
     size_t len;
     uint32_t before = sti_shared_refs(buffer), shared = 0;
     for (int i = 0; i < 2; i++) {
         struct outcome outcome = {.status = 0};
+        records[i] = (struct sti_storage_read){.struct_size = sizeof(struct sti_storage_read),
+                                               .flags = STI_READ_MEMORY,
+                                               .offset = offset,
+                                               .max_bytes = max_bytes,
+                                               .slices = slices[i],
+                                               .slice_max = 8};
         ops[i] = (struct sti_replica_read){.struct_size = sizeof *ops,
                                            .leader_epoch = leader.role.leader_epoch,
                                            .last_epoch = -1,
-                                           .read = {.flags = STI_READ_MEMORY,
-                                                    .offset = offset,
-                                                    .max_bytes = max_bytes,
-                                                    .slices = slices[i],
-                                                    .slice_max = 8},
+                                           .read = &records[i],
                                            .done = read_done,
                                            .user = &outcome,
                                            .flags = i == 0 ? 0 : STI_REPLICA_MAY_WAIT};
         assert_int_equal(outcome_wait(&outcome, leader.ops->read(leader.ctx, &ops[i])), STI_OK);
         shared = sti_shared_refs(buffer) - before;
         assert_true(i == 1 || shared == 0);
-        bytes[i] = slices_join(slices[i], ops[i].read.slice_count, &len);
-        assert_int_equal(len, ops[i].read.bytes);
-        for (uint32_t j = 0; j < ops[i].read.slice_count; j++) {
+        bytes[i] = slices_join(slices[i], ops[i].read->slice_count, &len);
+        assert_int_equal(len, ops[i].read->bytes);
+        for (uint32_t j = 0; j < ops[i].read->slice_count; j++) {
             sti_slice_release(&slices[i][j]);
         }
     }
-    assert_int_equal(len, ops[0].read.bytes);
+    assert_int_equal(len, ops[0].read->bytes);
     assert_memory_equal(bytes[0], bytes[1], len);
-    assert_int_equal(ops[0].read.next_offset, ops[1].read.next_offset);
-    assert_int_equal(ops[0].read.last_epoch, ops[1].read.last_epoch);
+    assert_int_equal(ops[0].read->next_offset, ops[1].read->next_offset);
+    assert_int_equal(ops[0].read->last_epoch, ops[1].read->last_epoch);
     free(bytes[0]);
     free(bytes[1]);
     return shared;
@@ -278,7 +284,7 @@ static void test_appends_are_repeated(void **state)
     struct fr_partition leader = part_of(fix, 0), follower = part_of(fix, 1);
     assert_int_equal(read_from(&leader, &read, 0, -1, slices, 8), STI_OK);
     for (int i = 0; i < 2; i++) {
-        assert_int_equal(append_to(&follower, &append, 1, slices, read.read.slice_count), STI_OK);
+        assert_int_equal(append_to(&follower, &append, 1, slices, read.read->slice_count), STI_OK);
         assert_int_equal(append.end_offset, 40);
         assert_int_equal(append.last_epoch, 1);
     }
@@ -299,10 +305,10 @@ static void test_appends_are_repeated(void **state)
     other[STI_BATCH_PATCH_LEN - 1] = 2;
     assert_int_equal(append_to(&follower, &append, 1, &changed, 1), STI_E_PRECONDITION);
     assert_int_equal(truncate_to(&follower, 0, 0), STI_OK);
-    assert_int_equal(read.read.slice_count, 4); /* one for each batch */
+    assert_int_equal(read.read->slice_count, 4); /* one for each batch */
     assert_int_equal(append_to(&follower, &append, 1, &slices[1], 1), STI_E_PRECONDITION);
     assert_int_equal(fs_check_dense(fix->fs, "t", 1), 0);
-    for (uint32_t i = 0; i < read.read.slice_count; i++) {
+    for (uint32_t i = 0; i < read.read->slice_count; i++) {
         sti_slice_release(&slices[i]);
     }
 }
@@ -428,7 +434,7 @@ static void test_failed_appends(void **state)
     FAKE_SET(fix->fs, append_status, STI_OK);
     assert_int_equal(append_to(&follower, &append, 1, slices, 4), STI_OK);
     same(fix);
-    for (uint32_t i = 0; i < read.read.slice_count; i++) {
+    for (uint32_t i = 0; i < read.read->slice_count; i++) {
         sti_slice_release(&slices[i]);
     }
 }

@@ -181,7 +181,7 @@ static int produce_to(struct fixture *fix, const char *topic, struct sti_err *er
 static void test_auto(void **state)
 {
     struct fixture *fix = *state;
-    struct sti_node_info node;
+    struct sti_node_info node = {.struct_size = sizeof node};
     struct fetch_call f;
     struct sti_err err;
     assert_int_equal(produce_to(fix, "t", &err), STI_E_UNKNOWN_TOPIC); /* off by default */

@@ -652,8 +652,8 @@ int brk_tiering_bind(struct broker *broker, struct sti_err *err)
     const struct sti_host *host = broker->host;
     struct brk_tiering *tiering = broker->tiering;
     struct sti_err cause;
-    int rc = host->bind(host->ctx, STI_OBJECTS_ID, tiering->conf->objects, STI_OBJECTS_MAJOR,
-                        STI_OBJECTS_MINOR, &tiering->store.objects, &cause);
+    int rc = host->bind(host->ctx, STI_OBJECTS_ID, tiering->conf->objects, STI_OBJECTS_MAJOR, 0,
+                        &tiering->store.objects, &cause);
     if (rc == STI_OK) {
         metrics_register(tiering);
         return STI_OK;

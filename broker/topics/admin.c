@@ -394,9 +394,7 @@ void brk_topic_call_init(struct broker *broker, struct sti_topic_change *call, i
     if (!takes_id || call->request == NULL) {
         memset(call->topic_id, 0, sizeof call->topic_id);
     }
-    if (brk_topic_call_is_extended(call)) {
-        call->refused = STI_TOPIC_PART_NONE;
-    }
+    call->refused = STI_TOPIC_PART_NONE;
     sti_err_clear(&call->err);
 }
 
@@ -532,8 +530,7 @@ int32_t *brk_topic_place(struct broker *broker, const struct sti_topic_change *c
                          struct sti_err *err)
 {
     int32_t *replicas = calloc((size_t)partitions * (size_t)replication + 1u, sizeof *replicas);
-    if (replicas != NULL && partitions > 0 && brk_topic_call_is_extended(call) &&
-        call->replicas != NULL) {
+    if (replicas != NULL && partitions > 0 && call->replicas != NULL) {
         return memcpy(replicas, call->replicas, call->replica_count * sizeof *replicas);
     }
     const struct cat_image *image = cat_get(broker->catalog);

@@ -20,17 +20,10 @@ static inline struct brk_local_topic *brk_local_of(struct brk_topic *topic)
     return STI_CONTAINER_OF(topic, struct brk_local_topic, topic);
 }
 
-/* True if the caller's struct has the fields of minor 15. */
-static inline bool brk_topic_call_is_extended(const struct sti_topic_change *call)
-{
-    return call->struct_size >=
-           offsetof(struct sti_topic_change, visit_config) + sizeof call->visit_config;
-}
-
 /* Returns `rc`. If that is an error, it was caused by this part of the call. */
 static inline int brk_topic_blame(struct sti_topic_change *call, enum sti_topic_part part, int rc)
 {
-    if (rc != STI_OK && brk_topic_call_is_extended(call)) {
+    if (rc != STI_OK) {
         call->refused = (int32_t)part;
     }
     return rc;

@@ -211,7 +211,7 @@ static void settings_show(struct broker *broker, const struct cat_image *image,
                                     .setting_count = settings->count,
                                     .settings = settings->rows,
                                     .defaults = image->defaults};
-    if (brk_topic_call_is_extended(call) && call->visit_config != NULL &&
+    if (call->visit_config != NULL &&
         brk_is_authorized(broker, call->request, STI_OP_DESCRIBE_CONFIGS, STI_RESOURCE_TOPIC,
                           call->name)) {
         brk_topic_settings_visit(broker, &draft, call->visit_config, call->user);

@@ -323,10 +323,12 @@ int brk_find_leader(void *self, const struct sti_request *request, const char *n
     } else if (topic->partitions[partition].leader < 0) {
         rc = sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d has no leader now", name, partition);
     } else {
-        *out = (struct sti_node_info){.struct_size = sizeof *out,
-                                      .node_id = topic->partitions[partition].leader,
-                                      .host = "",
-                                      .leader_epoch = topic->partitions[partition].leader_epoch};
+        const struct sti_node_info leader = {.struct_size = sizeof leader,
+                                             .node_id = topic->partitions[partition].leader,
+                                             .host = "",
+                                             .leader_epoch =
+                                                 topic->partitions[partition].leader_epoch};
+        sti_result_copy(out, &leader);
     }
     cat_unref(image);
     return rc;

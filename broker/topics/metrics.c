@@ -246,15 +246,11 @@ void brk_topic_metrics_start(struct broker *broker)
     const struct sti_host *host = broker->host;
     broker->topics->series.broker = broker;
     broker->topics->series.collector.collect = collect;
-    if (STI_HAS(host, collector_add)) {
-        host->collector_add(host->ctx, &broker->topics->series.collector);
-    }
+    host->collector_add(host->ctx, &broker->topics->series.collector);
 }
 
 void brk_topic_metrics_stop(struct broker *broker)
 {
     const struct sti_host *host = broker->host;
-    if (STI_HAS(host, collector_remove)) {
-        host->collector_remove(host->ctx, &broker->topics->series.collector);
-    }
+    host->collector_remove(host->ctx, &broker->topics->series.collector);
 }

@@ -204,7 +204,7 @@ static int settings_rewrite(const struct broker *broker, const struct cat_image 
                                     .defaults = image->defaults};
     const struct cat_topic *found = alter ? cat_find(image, call->name) : NULL;
     const struct cat_topic *topic = found != NULL ? found : &draft;
-    const uint8_t *operations = alter && brk_topic_call_is_extended(call) ? call->operations : NULL;
+    const uint8_t *operations = alter ? call->operations : NULL;
     if (call->config_count > 2 * TOPIC_CONFIG_TOTAL) {
         return too_many(err);
     }

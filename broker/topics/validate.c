@@ -113,7 +113,7 @@ int brk_topic_replicas_check(const struct broker *broker, const struct cat_image
                              struct sti_err *err)
 {
     int rc = STI_OK;
-    if (!brk_topic_call_is_extended(call) || call->replicas == NULL) {
+    if (call->replicas == NULL) {
         return STI_OK;
     }
     if (call->replication != replication || replication < 1 || replication > CAT_REPLICATION_MAX ||

@@ -77,9 +77,7 @@ void brk_transactions_start(struct broker *broker)
     ledger_publish(&all->state, host);
     ledger_publish(&all->questions, host);
     all->collector.collect = collect;
-    if (STI_HAS(host, collector_add)) {
-        host->collector_add(host->ctx, &all->collector);
-    }
+    host->collector_add(host->ctx, &all->collector);
     brk_journal_topic_start(&all->topic);
 }
 
@@ -103,9 +101,7 @@ void brk_transactions_stop(struct broker *broker)
     const struct sti_host *host = broker->host;
     ledger_unpublish(&all->state);
     ledger_unpublish(&all->questions);
-    if (STI_HAS(host, collector_remove)) {
-        host->collector_remove(host->ctx, &all->collector);
-    }
+    host->collector_remove(host->ctx, &all->collector);
     pthread_mutex_lock(&all->mu);
     for (int i = 0; i < PRODUCER_ID_COORDINATORS && !all->stopping; i++) {
         if (all->shards[i] != NULL) {

@@ -53,20 +53,14 @@ static struct login_state *state_of(struct sti_login *call)
     return (struct login_state *)(void *)call->state;
 }
 
-/* Return the exchange of which a call is one step, or NULL. */
-static struct sti_exchange *exchange_of(const struct sti_login *call)
-{
-    return call->struct_size > offsetof(struct sti_login, exchange) ? call->exchange : NULL;
-}
-
 static bool is_first_step(const struct sti_login *call)
 {
-    return exchange_of(call) != NULL && call->exchange->reply_len == 0;
+    return call->exchange != NULL && call->exchange->reply_len == 0;
 }
 
 static const char *name_of(const struct sti_login *call)
 {
-    return exchange_of(call) == NULL ? call->credentials->identity : call->exchange->identity;
+    return call->exchange == NULL ? call->credentials->identity : call->exchange->identity;
 }
 
 /* Fill the state. The hashes are secret, so a client cannot choose the counter of another one. */
@@ -184,7 +178,7 @@ static struct sti_login **find_worst(struct brk_logins *logins)
 
 static void complete(struct broker *broker, struct sti_login *call, int status)
 {
-    const struct sti_exchange *exchange = exchange_of(call);
+    const struct sti_exchange *exchange = call->exchange;
     bool ok = status == STI_OK;
     if (ok && exchange != NULL && !exchange->complete) { /* nothing is decided yet */
         call->status = STI_OK;
@@ -223,7 +217,7 @@ static int check(struct broker *broker, struct sti_login *call)
     if (state_of(call)->early == EARLY_REFUSED) {
         return STI_E_UNAUTHENTICATED;
     }
-    return exchange_of(call) == NULL
+    return call->exchange == NULL
                ? auth->login(self, call->credentials, &call->token, &call->err)
                : auth->exchange(self, call->credentials, call->exchange, &call->token, &call->err);
 }
@@ -238,13 +232,13 @@ static void digest_of(const struct brk_logins *logins, struct sti_login *call, u
 /* Note the user, the address and the password of a login whose check has succeeded. */
 static void remember(struct brk_logins *logins, struct sti_login *call)
 {
-    if (exchange_of(call) != NULL && !call->exchange->complete) {
+    if (call->exchange != NULL && !call->exchange->complete) {
         return;
     }
     pthread_mutex_lock(&logins->mu);
     int index = known_add(&logins->known, state_of(call)->user, state_of(call)->address);
     pthread_mutex_unlock(&logins->mu);
-    if (exchange_of(call) == NULL) {
+    if (call->exchange == NULL) {
         digest_of(logins, call, logins->users[index].digest);
     }
 }
@@ -268,7 +262,7 @@ static void run_turn(struct broker *broker)
         remember(logins, call);
     } else if (rc == STI_E_UNAUTHENTICATED) {
         uint64_t now_us = sti_now_us(broker->host), pause_us = (now_us - began_us) * PAUSE_FACTOR;
-        pause_us = MAX(pause_us, exchange_of(call) != NULL ? EXCHANGE_PAUSE_US : 0);
+        pause_us = MAX(pause_us, call->exchange != NULL ? EXCHANGE_PAUSE_US : 0);
         pthread_mutex_lock(&logins->mu);
         for (int key = 0; key < BRK_LOGIN_KEYS; key++) {
             counter_of(logins, call, key)->failed++;
@@ -311,7 +305,7 @@ static uint64_t early_due_us(struct brk_logins *logins, struct sti_login *call)
 static int check_early(struct broker *broker, struct sti_login *call)
 {
     struct brk_logins *logins = &broker->users->logins;
-    if (exchange_of(call) != NULL) {
+    if (call->exchange != NULL) {
         return check(broker, call);
     }
     uint64_t digest[2];
@@ -430,7 +424,7 @@ int brk_login(void *self, struct sti_login *call, struct sti_err *err)
     if (brk_check_auth_plugin(broker, err) != STI_OK) {
         return STI_E_UNAVAILABLE;
     }
-    if (exchange_of(call) != NULL && !brk_has_scram(broker)) {
+    if (call->exchange != NULL && !brk_has_scram(broker)) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "this node has no auth plugin with SCRAM");
     }
     if (!broker->limits->has_auth) { /* authentication is not yet enabled on this node */

@@ -322,8 +322,7 @@ static int command_check(struct broker *broker, const struct sti_access_command 
             err, STI_E_UNSUPPORTED,
             "this node has no users and rules: add the plugin auth_acl and set broker.auth");
     }
-    if (operation < STI_ACCESS_CREATE_USER || operation > STI_ACCESS_LIST_QUOTAS ||
-        (operation > STI_ACCESS_LIST_ACLS && command->struct_size < sizeof *command)) {
+    if (operation < STI_ACCESS_CREATE_USER || operation > STI_ACCESS_LIST_QUOTAS) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "unknown operation %d", operation);
     }
     if (operation >= STI_ACCESS_SET_VERIFIER && operation <= STI_ACCESS_LIST_VERIFIERS &&

@@ -74,17 +74,14 @@ struct brk_users {
 static inline const struct sti_auth *brk_managed_auth(const struct broker *broker)
 {
     const struct sti_auth *auth = sti_auth_of(&broker->limits->auth);
-    return broker->limits->has_auth && auth->iface.minor >= 3 &&
-                   (auth->iface.caps & STI_AUTH_MANAGED) != 0
-               ? auth
-               : NULL;
+    return broker->limits->has_auth && (auth->iface.caps & STI_AUTH_MANAGED) != 0 ? auth : NULL;
 }
 
 /* True if the auth plugin has STI_AUTH_SCRAM. */
 static inline bool brk_has_scram(const struct broker *broker)
 {
     const struct sti_auth *auth = brk_managed_auth(broker);
-    return auth != NULL && auth->iface.minor >= 4 && (auth->iface.caps & STI_AUTH_SCRAM) != 0;
+    return auth != NULL && (auth->iface.caps & STI_AUTH_SCRAM) != 0;
 }
 
 /* ---- users.c ---- */

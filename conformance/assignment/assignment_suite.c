@@ -584,7 +584,7 @@ static const char *const cap_names[] = {"STI_ASSIGNMENT_BALANCED", "STI_ASSIGNME
 const struct cfm_suite cfm_assignment_suite = {.name = "assignment",
                                                .iface = STI_ASSIGNMENT_ID,
                                                .major = STI_ASSIGNMENT_MAJOR,
-                                               .minor_min = 2,
+                                               .minor_min = 0,
                                                .cases = cases,
                                                .case_count = sizeof cases / sizeof cases[0],
                                                .cap_names = cap_names};

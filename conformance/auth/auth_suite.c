@@ -557,7 +557,7 @@ static const char *const cap_names[] = {"STI_AUTH_MANAGED", "STI_AUTH_SCRAM", "S
 const struct cfm_suite cfm_auth_suite = {.name = "auth",
                                          .iface = STI_AUTH_ID,
                                          .major = STI_AUTH_MAJOR,
-                                         .minor_min = 2,
+                                         .minor_min = STI_AUTH_MINOR_MIN,
                                          .cases = cases,
                                          .case_count = sizeof cases / sizeof cases[0],
                                          .cap_names = cap_names};

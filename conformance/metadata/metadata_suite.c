@@ -330,7 +330,7 @@ static const char *const cap_names[] = {"STI_METADATA_REPLICATED", NULL};
 const struct cfm_suite cfm_metadata_suite = {.name = "metadata",
                                              .iface = STI_METADATA_ID,
                                              .major = STI_METADATA_MAJOR,
-                                             .minor_min = STI_METADATA_MINOR,
+                                             .minor_min = 0,
                                              .cases = cases,
                                              .case_count = sizeof cases / sizeof cases[0],
                                              .cap_names = cap_names};

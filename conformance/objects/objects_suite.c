@@ -514,7 +514,7 @@ static const char *const cap_names[] = {NULL};
 const struct cfm_suite cfm_objects_suite = {.name = "objects",
                                             .iface = STI_OBJECTS_ID,
                                             .major = STI_OBJECTS_MAJOR,
-                                            .minor_min = 1,
+                                            .minor_min = 0,
                                             .cases = cases,
                                             .case_count = sizeof cases / sizeof *cases,
                                             .cap_names = cap_names};

@@ -49,7 +49,7 @@ static const char *const cap_names[] = {"STI_PEER_REMOTE", NULL};
 const struct cfm_suite cfm_peer_suite = {.name = "peer",
                                          .iface = STI_PEER_ID,
                                          .major = STI_PEER_MAJOR,
-                                         .minor_min = STI_PEER_MINOR,
+                                         .minor_min = 0,
                                          .cases = cases,
                                          .case_count = sizeof cases / sizeof cases[0],
                                          .cap_names = cap_names};

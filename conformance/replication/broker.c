@@ -279,17 +279,17 @@ static void read_run(struct rep_replica *r, void *arg)
     pthread_mutex_lock(&rep_mu);
     int status = admit(r, op->leader_epoch, true);
     int64_t end = op->last_epoch < 0 ? r->end : epoch_end(r, op->last_epoch, &epoch);
-    bool diverges = status == STI_OK && (op->read.offset > end || epoch != op->last_epoch);
+    bool diverges = status == STI_OK && (op->read->offset > end || epoch != op->last_epoch);
     op->diverging_offset = diverges ? end : -1;
     op->diverging_epoch = diverges ? epoch : -1;
     op->high_watermark = r->watermark;
     op->log_start = r->start;
-    op->read.next_offset = op->read.offset;
-    op->read.last_epoch = -1;
-    if (status == STI_OK && !diverges && op->read.offset < r->start) {
+    op->read->next_offset = op->read->offset;
+    op->read->last_epoch = -1;
+    if (status == STI_OK && !diverges && op->read->offset < r->start) {
         status = STI_E_OFFSET_OUT_OF_RANGE;
     } else if (status == STI_OK && !diverges) {
-        fill_slices(r, &op->read);
+        fill_slices(r, op->read);
     }
     pthread_mutex_unlock(&rep_mu);
     op->done(op, status, reason(status, &err));
@@ -298,17 +298,16 @@ static void read_run(struct rep_replica *r, void *arg)
 static int replica_read(void *ctx, struct sti_replica_read *op)
 {
     struct rep_replica *r = enter(ctx, "read");
-    CFM_CHECK(op->done != NULL && op->read.slices != NULL && op->read.slice_max >= 1);
-    op->read.slice_count = 0;
-    op->read.bytes = 0;
-    if (op->struct_size > offsetof(struct sti_replica_read, wait_us) &&
-        (op->flags & STI_REPLICA_MAY_WAIT) != 0 && r->pauses > 0) {
+    CFM_CHECK(op->done != NULL && op->read->slices != NULL && op->read->slice_max >= 1);
+    op->read->slice_count = 0;
+    op->read->bytes = 0;
+    if ((op->flags & STI_REPLICA_MAY_WAIT) != 0 && r->pauses > 0) {
         r->pauses--;
         op->wait_us = PAUSE_US;
         pthread_mutex_unlock(&rep_mu);
         return STI_E_THROTTLED;
     }
-    if ((op->read.flags & STI_READ_NO_WAIT) == 0) {
+    if ((op->read->flags & STI_READ_NO_WAIT) == 0) {
         return submit(r, read_run, op, false);
     }
     pthread_mutex_unlock(&rep_mu);
@@ -426,9 +425,7 @@ static unsigned members_of(const struct rep_replica *r, const struct sti_isr_cha
         isr |= REP_BIT(node);
     }
     CFM_EXPECT((isr & REP_BIT(r->node)) != 0, "change_isr leaves out the leader");
-    CFM_EXPECT(op->struct_size > offsetof(struct sti_isr_change, incarnations) &&
-                   op->incarnations != NULL,
-               "change_isr has no incarnations");
+    CFM_EXPECT(op->incarnations != NULL, "change_isr has no incarnations");
     return isr;
 }
 

@@ -178,7 +178,7 @@ static const char *const cap_names[] = {"STI_REPLICATION_MANY", NULL};
 const struct cfm_suite cfm_replication_suite = {.name = "replication",
                                                 .iface = STI_REPLICATION_ID,
                                                 .major = STI_REPLICATION_MAJOR,
-                                                .minor_min = 7,
+                                                .minor_min = 0,
                                                 .cases = cases,
                                                 .case_count = sizeof cases / sizeof cases[0],
                                                 .cap_names = cap_names};

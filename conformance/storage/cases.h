@@ -48,6 +48,7 @@
     X(blobs, BLOBS, 0, "blobs are kept beside the log, and replaced as a whole")                   \
     X(usage, 0, 0, "usage tells the bytes of the log")                                             \
     X(space, 0, 0, "space tells how much room there is")                                           \
+    X(result_size, 0, 0, "results are written only up to the caller's struct_size")                \
     X(own_folder, 0, 0, "nothing is written to the data folder but below the instance's own")      \
     X(many_partitions, 0, 0, "partitions do not mix")                                              \
     X(reopen, DURABLE, 0, "a log that was closed is found as it was")                              \

@@ -181,9 +181,6 @@ void cs_case_headers(struct cfm *cfm)
     struct cs cs;
     struct cs_model m = {0};
     cs_start(&cs, cfm);
-    if (!STI_IFACE_HAS(cs.api, headers)) {
-        cfm_skip("the plugin is older than storage 0.6");
-    }
     struct cs_part *p = cs_created(&cs, "t");
     struct seen none = {.m = &m};
     CFM_STATUS(cs_headers(p, 0, 100, see_header, &none), STI_OK);
@@ -754,9 +751,6 @@ void cs_case_reset(struct cfm *cfm)
     struct cs_model m = {0};
     struct cs_read read, held;
     cs_start(&cs, cfm);
-    if (!STI_IFACE_HAS(cs.api, reset)) {
-        cfm_skip("the plugin is older than storage 0.6");
-    }
     struct cs_part *p = cs_created(&cs, "t");
     for (size_t i = 0; i < sizeof to / sizeof to[0]; i++) {
         bool holds = m.count > 0;

@@ -535,12 +535,45 @@ static struct sti_storage_space space_of(struct cs *cs)
     return call.space;
 }
 
+/* Ask for each result with a struct that ends before its last field, as an older caller would. */
+static void short_results_run(void *arg)
+{
+    struct cs_part *p = arg;
+    const struct sti_storage *api = p->cs->api;
+    struct sti_storage_state state = {.struct_size =
+                                          offsetof(struct sti_storage_state, truncated_bytes),
+                                      .truncated_bytes = UINT64_MAX};
+    struct sti_storage_usage usage = {.struct_size = offsetof(struct sti_storage_usage, maps),
+                                      .maps = UINT64_MAX};
+    struct sti_storage_space space = {.struct_size = offsetof(struct sti_storage_space, free_bytes),
+                                      .free_bytes = UINT64_MAX};
+    api->state(p->part, &state);
+    api->usage(p->part, &usage);
+    if (STI_IFACE_HAS(api, space)) {
+        CFM_STATUS(api->space(p->cs->self, &space, NULL), STI_OK);
+    }
+    CFM_EXPECT(state.truncated_bytes == UINT64_MAX, "`state` writes beyond struct_size");
+    CFM_EXPECT(usage.maps == UINT64_MAX, "`usage` writes beyond struct_size");
+    CFM_EXPECT(space.free_bytes == UINT64_MAX, "`space` writes beyond struct_size");
+    CFM_EQ(state.struct_size, offsetof(struct sti_storage_state, truncated_bytes));
+    CFM_EQ(state.last_epoch, -1);
+}
+
+void cs_case_result_size(struct cfm *cfm)
+{
+    struct cs cs;
+    cs_start(&cs, cfm);
+    struct cs_part *p = cs_created(&cs, "t");
+    cs_run(&cs, NULL, short_results_run, p);
+    cs_closed(p);
+    cs_stop(&cs);
+}
+
 void cs_case_space(struct cfm *cfm)
 {
     struct cs cs;
     cs_start(&cs, cfm);
-    if (cs.api->iface.struct_size < offsetof(struct sti_storage, space) + sizeof cs.api->space ||
-        cs.api->space == NULL) {
+    if (!STI_IFACE_HAS(cs.api, space)) {
         cfm_skip("the plugin does not tell its space");
     }
     struct sti_storage_space before = space_of(&cs);

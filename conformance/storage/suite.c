@@ -15,7 +15,7 @@ static const char *const cap_names[] = {"STI_STORAGE_DURABLE", "STI_STORAGE_FILE
 const struct cfm_suite cfm_storage_suite = {.name = "storage",
                                             .iface = STI_STORAGE_ID,
                                             .major = STI_STORAGE_MAJOR,
-                                            .minor_min = 1,
+                                            .minor_min = 0,
                                             .cases = cases,
                                             .case_count = sizeof cases / sizeof cases[0],
                                             .cap_names = cap_names};

@@ -266,6 +266,7 @@ static int open_part(struct cs *cs, struct cs_part *p, const char *topic, int32_
 {
     struct sti_partition_id id = id_of(topic, partition, topic_id);
     p->cs = cs;
+    p->opened = (struct sti_storage_state){.struct_size = sizeof p->opened};
     p->events = (struct sti_storage_events){.struct_size = sizeof p->events,
                                             .recovered = on_recovered,
                                             .synced = on_synced,

@@ -35,7 +35,8 @@ static void check_running(const char *call)
 static void check_request(const char *call, const struct sti_request *request)
 {
     check_running(call);
-    CFM_EXPECT(request != NULL && request->struct_size > offsetof(struct sti_request, deadline_us),
+    CFM_EXPECT(request != NULL &&
+                   request->struct_size >= offsetof(struct sti_request, delay_ms) + sizeof(void *),
                "%s has no request, or one without struct_size", call);
     CFM_EXPECT(request->client_id != NULL && request->trace_id != NULL && request->peer != NULL,
                "%s: client_id, trace_id or peer of the request is NULL", call);

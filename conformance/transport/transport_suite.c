@@ -444,7 +444,7 @@ static const char *const cap_names[] = {NULL};
 const struct cfm_suite cfm_transport_suite = {.name = "transport",
                                               .iface = STI_TRANSPORT_ID,
                                               .major = STI_TRANSPORT_MAJOR,
-                                              .minor_min = 1,
+                                              .minor_min = 0,
                                               .cases = cases,
                                               .case_count = sizeof cases / sizeof cases[0],
                                               .cap_names = cap_names,

@@ -74,7 +74,7 @@ static json_t *plugin_json(const char *instance, const struct krn_plugin *plugin
     return row;
 }
 
-/* `storage_mmap.so  storage_mmap 0.1.0  ABI 0.1  streamit.storage 0.1` */
+/* `storage_mmap.so  storage_mmap 0.1.0  ABI 1.0  streamit.storage 1.0` */
 static void plugin_line(const char *instance, const struct krn_plugin *plugin, FILE *out)
 {
     const struct sti_plugin *desc = plugin->desc;

@@ -18,15 +18,11 @@ enum { ID_MAX = 64 };
 
 #define SLOT(type, slot)                                                                           \
     {                                                                                              \
-#slot, offsetof(struct type, slot), 0, 0                                                   \
+#slot, offsetof(struct type, slot), 0                                                      \
     }
 #define SLOT_WITH(type, slot, promise)                                                             \
     {                                                                                              \
-#slot, offsetof(struct type, slot), (promise), 0                                           \
-    }
-#define SLOT_SINCE(type, slot, since)                                                              \
-    {                                                                                              \
-#slot, offsetof(struct type, slot), 0, (since)                                             \
+#slot, offsetof(struct type, slot), (promise)                                              \
     }
 #define COUNT(array) (sizeof(array) / sizeof((array)[0]))
 
@@ -47,8 +43,8 @@ static const struct krn_slot storage_slots[] = {
     SLOT(sti_storage, list),
     SLOT_WITH(sti_storage, blob_put, STI_STORAGE_BLOBS),
     SLOT_WITH(sti_storage, blob_get, STI_STORAGE_BLOBS),
-    SLOT_SINCE(sti_storage, headers, 6),
-    SLOT_SINCE(sti_storage, reset, 6),
+    SLOT(sti_storage, headers),
+    SLOT(sti_storage, reset),
 };
 
 static const struct krn_slot broker_slots[] = {
@@ -65,6 +61,8 @@ static const struct krn_slot metadata_slots[] = {
     SLOT(sti_metadata, propose),
     SLOT(sti_metadata, is_leader),
     SLOT(sti_metadata, close),
+    SLOT(sti_metadata, note_put),
+    SLOT(sti_metadata, note_get),
     SLOT_WITH(sti_metadata, members, STI_METADATA_REPLICATED),
 };
 
@@ -89,35 +87,34 @@ static const struct krn_slot objects_slots[] = {
 static const struct krn_slot transport_slots[] = {SLOT(sti_transport, endpoint)};
 static const struct krn_slot metrics_slots[] = {SLOT(sti_metrics, export_now)};
 static const struct krn_slot assignment_slots[] = {SLOT(sti_assignment, assign)};
-static const struct krn_slot auth_slots[] = {
-    SLOT(sti_auth, authenticate),
-    SLOT(sti_auth, authorize),
-    {"load", offsetof(struct sti_auth, load), STI_AUTH_MANAGED, 3},
-    {"manage", offsetof(struct sti_auth, manage), STI_AUTH_MANAGED, 3},
-    {"login", offsetof(struct sti_auth, login), STI_AUTH_MANAGED, 3},
-    {"reachable", offsetof(struct sti_auth, reachable), STI_AUTH_MANAGED, 3},
-    {"exchange", offsetof(struct sti_auth, exchange), STI_AUTH_SCRAM, 4}};
+static const struct krn_slot auth_slots[] = {SLOT(sti_auth, authenticate),
+                                             SLOT(sti_auth, authorize),
+                                             SLOT_WITH(sti_auth, load, STI_AUTH_MANAGED),
+                                             SLOT_WITH(sti_auth, manage, STI_AUTH_MANAGED),
+                                             SLOT_WITH(sti_auth, login, STI_AUTH_MANAGED),
+                                             SLOT_WITH(sti_auth, reachable, STI_AUTH_MANAGED),
+                                             SLOT_WITH(sti_auth, exchange, STI_AUTH_SCRAM)};
 
-/* A row for an interface that has grown. `least` is the size of its vtable in version 0.1, so older
- * plugins still load. Later slots are optional. */
-#define ROW_SINCE(name, lower, least, single)                                                      \
+/* `last` is the last slot of the vtable in the minor `oldest`. Later slots are optional, so older
+ * plugins still load. */
+#define ROW(name, lower, oldest, last, single)                                                     \
     {                                                                                              \
-        STI_##name##_ID, STI_##name##_MAJOR, STI_##name##_MINOR, 1, (least), lower##_slots,        \
+        STI_##name##_ID, STI_##name##_MAJOR, STI_##name##_MINOR, (oldest),                         \
+            offsetof(struct sti_##lower, last) + sizeof(void *), lower##_slots,                    \
             COUNT(lower##_slots), (single)                                                         \
     }
-#define ROW(name, lower, single) ROW_SINCE(name, lower, sizeof(struct sti_##lower), single)
 
 static const struct krn_interface interfaces[] = {
-    ROW_SINCE(STORAGE, storage, offsetof(struct sti_storage, space), false),
-    ROW(BROKER, broker, false),
-    ROW(METADATA, metadata, true),
-    ROW(REPLICATION, replication, true),
-    ROW(PEER, peer, false), /* one may wrap another */
-    ROW_SINCE(TRANSPORT, transport, offsetof(struct sti_transport, offers), false),
-    ROW(METRICS, metrics, false),
-    ROW(ASSIGNMENT, assignment, true),
-    ROW_SINCE(AUTH, auth, offsetof(struct sti_auth, load), false),
-    ROW(OBJECTS, objects, true),
+    ROW(STORAGE, storage, 0, blob_get, false),
+    ROW(BROKER, broker, STI_BROKER_MINOR_MIN, change_cluster, false),
+    ROW(METADATA, metadata, 0, remove, true),
+    ROW(REPLICATION, replication, 0, close, true),
+    ROW(PEER, peer, 0, info, false), /* one may wrap another */
+    ROW(TRANSPORT, transport, 0, offers, false),
+    ROW(METRICS, metrics, 0, export_now, false),
+    ROW(ASSIGNMENT, assignment, 0, assign, true),
+    ROW(AUTH, auth, STI_AUTH_MINOR_MIN, exchange, false),
+    ROW(OBJECTS, objects, 0, location, true),
 };
 
 const struct krn_interface *krn_interface_at(size_t index)
@@ -133,6 +130,18 @@ const struct krn_interface *krn_interface_find(const char *id)
         }
     }
     return NULL;
+}
+
+int krn_interface_check_need(const char *id, uint16_t major, uint16_t minor, struct sti_err *err)
+{
+    const struct krn_interface *known = krn_interface_find(id);
+    if (known != NULL && major == known->major && minor < known->minor_min) {
+        return sti_err_set(err, STI_E_ABI_MISMATCH,
+                           "needs %s %u.%u, which has changed in %u.%u: rebuild the plugin against "
+                           "this SDK",
+                           id, major, minor, known->major, known->minor_min);
+    }
+    return STI_OK;
 }
 
 static bool slot_is_null(const struct sti_iface *iface, size_t offset)
@@ -151,7 +160,7 @@ static int check_slots(const struct sti_iface *iface, const struct krn_interface
         for (size_t i = 0; i < known->slot_count; i++) {
             const struct krn_slot *slot = &known->slots[i];
             bool wanted = paired == 0 ? slot->caps == 0 : (slot->caps & iface->caps) != 0;
-            if (!wanted || iface->minor < slot->minor || !slot_is_null(iface, slot->offset)) {
+            if (!wanted || !slot_is_null(iface, slot->offset)) {
                 continue;
             }
             if (paired == 0) {

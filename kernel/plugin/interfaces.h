@@ -13,14 +13,13 @@
 struct krn_slot {
     const char *name;
     size_t offset;
-    uint64_t caps;  /* required with any of these capabilities; 0: always */
-    uint16_t minor; /* required only from this minor of the interface on */
+    uint64_t caps; /* required with any of these capabilities; 0: always */
 };
 
 struct krn_interface {
     const char *id;
     uint16_t major, minor; /* the version in this kernel's SDK */
-    uint16_t minor_min;    /* the lowest minor that a provider may have */
+    uint16_t minor_min;    /* the lowest minor that is compatible with it */
     size_t size_min;       /* of the vtable at minor_min           */
     const struct krn_slot *slots;
     size_t slot_count;
@@ -36,5 +35,8 @@ const struct krn_interface *krn_interface_at(size_t index);
  * @return STI_OK, STI_E_ABI_MISMATCH (major, minor), STI_E_PLUGIN_REFUSED. The message starts with
  * the interface's id. */
 int krn_interface_check(const struct sti_iface *iface, struct sti_err *err);
+/* Check that a plugin which uses this version of an interface knows its present layout. An interface
+ * with major 0 may have changed since. @return STI_OK, STI_E_ABI_MISMATCH */
+int krn_interface_check_need(const char *id, uint16_t major, uint16_t minor, struct sti_err *err);
 
 #endif /* STREAMIT_KERNEL_PLUGIN_INTERFACES_H */

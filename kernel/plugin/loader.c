@@ -38,6 +38,13 @@ static int check_head(const struct sti_plugin *desc, size_t known, struct sti_er
                            ": not a StreamIt plugin, or built for another byte order",
                            desc->magic, STI_PLUGIN_MAGIC);
     }
+    if (desc->abi_major == 0) {
+        return sti_err_set(err, STI_E_ABI_MISMATCH,
+                           "plugin ABI 0.%u, kernel provides %u.%u: the plugin was built for "
+                           "StreamIt 0.1, whose ABI was not stable; rebuild it against this SDK "
+                           "(ABI_HISTORY.md lists what to change)",
+                           desc->abi_minor, STI_ABI_MAJOR, STI_ABI_MINOR);
+    }
     if (desc->abi_major != STI_ABI_MAJOR) {
         return sti_err_set(err, STI_E_ABI_MISMATCH,
                            "plugin ABI %u.%u, kernel provides %u.%u (abi_major %u, expected %u): "
@@ -184,6 +191,9 @@ static int check_needs(const struct sti_plugin *desc, struct sti_err *err)
                 err, STI_E_ABI_MISMATCH,
                 "needs %s %u.%u, kernel supports %u.%u: upgrade StreamIt or rebuild the plugin",
                 need->iface, need->major, need->minor, known->major, known->minor);
+        }
+        if (krn_interface_check_need(need->iface, need->major, need->minor, err) != STI_OK) {
+            return STI_E_ABI_MISMATCH;
         }
     }
     return STI_OK;

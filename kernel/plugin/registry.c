@@ -3,6 +3,8 @@
 
 #include <string.h>
 
+#include "kernel/plugin/interfaces.h"
+
 const struct sti_iface *krn_registry_provides(const struct krn_instance *instance,
                                               const char *iface)
 {
@@ -100,6 +102,9 @@ int krn_registry_bind(const struct krn_registry *registry, const struct krn_inst
     }
     if (second != NULL) {
         return krn_registry_refuse_several(registry, who, iface, STI_E_PRECONDITION, err);
+    }
+    if (krn_interface_check_need(iface, major, minor_min, err) != STI_OK) {
+        return STI_E_ABI_MISMATCH;
     }
     const struct sti_iface *vtable = krn_registry_provides(found, iface);
     if (vtable->major != major || vtable->minor < minor_min) {

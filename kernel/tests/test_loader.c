@@ -17,6 +17,7 @@
 #include "kernel/node.h"
 #include "kernel/plugin/interfaces.h"
 #include "kernel/plugin/loader.h"
+#include "streamit/broker.h"
 #include "streamit/storage.h"
 #include "test_host.h"
 
@@ -89,21 +90,6 @@ static void test_good_loads_by_bare_name_and_by_path(void **state)
     assert_false(by_name.optional);
     krn_loader_close(&by_name);
     krn_loader_close(&by_path);
-}
-
-/* Built when the storage interface was 0.1: the slots that came later are optional. */
-static void test_an_older_interface_loads(void **state)
-{
-    (void)state;
-    char path[512];
-    struct krn_plugin plugin;
-    struct sti_err err = {0};
-    copy_subject("storage_old", 0644, path, sizeof path);
-    assert_int_equal(krn_loader_open(pool, dir, "storage_old.so", &plugin, &err), STI_OK);
-    const struct sti_storage *storage = (const void *)plugin.desc->provides[0];
-    assert_int_equal(storage->iface.minor, 1);
-    assert_false(storage->iface.struct_size >= sizeof *storage);
-    krn_loader_close(&plugin);
 }
 
 static void test_rights_come_first(void **state)
@@ -241,10 +227,14 @@ static void test_versions(void **state)
     expect_refused("magic", "magic.so: magic 0x12345678, kernel expects 0x49545331: not a StreamIt "
                             "plugin, or built for another byte order");
     expect_refusal("abi_major", STI_E_ABI_MISMATCH,
-                   "abi_major.so: plugin ABI 3.7, kernel provides 0.7 (abi_major 3, expected 0): "
+                   "abi_major.so: plugin ABI 3.0, kernel provides 1.0 (abi_major 3, expected 1): "
                    "upgrade StreamIt or rebuild the plugin");
+    expect_refusal("abi_zero", STI_E_ABI_MISMATCH,
+                   "abi_zero.so: plugin ABI 0.7, kernel provides 1.0: the plugin was built for "
+                   "StreamIt 0.1, whose ABI was not stable; rebuild it against this SDK "
+                   "(ABI_HISTORY.md lists what to change)");
     expect_refusal("abi_minor", STI_E_ABI_MISMATCH,
-                   "abi_minor.so: plugin ABI 0.77, kernel provides 0.7 (needs 0.77 or later): "
+                   "abi_minor.so: plugin ABI 1.77, kernel provides 1.0 (needs 1.77 or later): "
                    "upgrade StreamIt or rebuild the plugin (abi_minor)");
     expect_refused_so("struct_size", "struct_size.so: struct_size 24, expected at least 88 and at "
                                      "most the symbol's ");
@@ -256,7 +246,7 @@ static void test_identity(void **state)
 {
     (void)state;
     expect_refused("flags",
-                   "flags.so: flags 0x80, kernel supports 0x3: upgrade StreamIt or rebuild "
+                   "flags.so: flags 0x80, kernel supports 0x7: upgrade StreamIt or rebuild "
                    "the plugin");
     expect_refused("name",
                    "name.so: name 'Not A Name', expected 1 to 64 lower-case letters, digits "
@@ -304,24 +294,23 @@ static void test_interfaces(void **state)
     snprintf(text, sizeof text,
              "storage_size.so: streamit.storage: struct_size 32, expected at least %zu: rebuild "
              "the plugin against this SDK",
-             offsetof(struct sti_storage, space));
+             offsetof(struct sti_storage, blob_get) + sizeof(void *));
     expect_refused("storage_size", text);
     expect_refused("storage_slot", "storage_slot.so: streamit.storage: slot append is null, "
                                    "expected a function: fill it in");
-    expect_refused("storage_later_slot",
-                   "storage_later_slot.so: streamit.storage: slot headers is null, "
-                   "expected a function: fill it in");
     expect_refused("storage_caps",
                    "storage_caps.so: streamit.storage: caps 0x4 promise 0x4, which needs slot "
                    "blob_get, and that is null: fill it in or withdraw the promise");
     snprintf(text, sizeof text,
-             "storage_major.so: streamit.storage: interface 3.%d, kernel expects 0.%d (major 0): "
+             "storage_major.so: streamit.storage: interface 4.%d, kernel expects 1.%d (major 1): "
              "rebuild the plugin against this SDK",
              STI_STORAGE_MINOR, STI_STORAGE_MINOR);
     expect_refusal("storage_major", STI_E_ABI_MISMATCH, text);
-    expect_refusal("storage_minor", STI_E_ABI_MISMATCH,
-                   "storage_minor.so: streamit.storage: interface 0.0, kernel needs 0.1 or later: "
-                   "rebuild the plugin against this SDK");
+    snprintf(text, sizeof text,
+             "auth_minor.so: streamit.auth: interface 0.4, kernel needs 0.%d or later: rebuild the "
+             "plugin against this SDK",
+             STI_AUTH_MINOR_MIN);
+    expect_refusal("auth_minor", STI_E_ABI_MISMATCH, text);
 }
 
 static void test_needs(void **state)
@@ -331,10 +320,15 @@ static void test_needs(void **state)
                                 "rebuild the plugin");
     char text[256];
     snprintf(text, sizeof text,
-             "need_major.so: needs streamit.storage 7.0, kernel supports 0.%d: upgrade StreamIt or "
+             "need_major.so: needs streamit.storage 7.0, kernel supports 1.%d: upgrade StreamIt or "
              "rebuild the plugin",
              STI_STORAGE_MINOR);
     expect_refusal("need_major", STI_E_ABI_MISMATCH, text);
+    snprintf(text, sizeof text,
+             "need_minor.so: needs streamit.broker 0.19, which has changed in 0.%d: rebuild the "
+             "plugin against this SDK",
+             STI_BROKER_MINOR_MIN);
+    expect_refusal("need_minor", STI_E_ABI_MISMATCH, text);
 }
 
 static void test_optional_is_known_of_a_refused_one(void **state)
@@ -360,8 +354,7 @@ static void test_every_sdk_interface_is_known(void **state)
         assert_true(known->slot_count > 0);
         for (size_t i = 0; i < known->slot_count; i++) {
             assert_true(known->slots[i].offset >= sizeof(struct sti_iface));
-            assert_true(known->slots[i].offset + sizeof(void *) <= known->size_min ||
-                        known->slots[i].minor > known->minor_min);
+            assert_true(known->slots[i].offset + sizeof(void *) <= known->size_min);
         }
     }
     assert_int_equal(count, 10);
@@ -376,16 +369,16 @@ static void test_plugin_check_describes(void **state)
     copy_subject("good", 0644, path, sizeof path);
     assert_int_equal(krn_plugin_check(path, false, &text, &err), STI_OK);
     assert_non_null(strstr(text, "good.so"));
-    assert_non_null(strstr(text, "subject 0.1.0  ABI 0.7  test.echo 1.2"));
+    assert_non_null(strstr(text, "subject 0.1.0  ABI 1.0  test.echo 1.2"));
     assert_non_null(strstr(text, "option   port = 8080: TCP port."));
     free(text);
     assert_int_equal(krn_plugin_check(path, true, &text, &err), STI_OK);
-    assert_non_null(strstr(text, "\"abi\": \"0.7\""));
+    assert_non_null(strstr(text, "\"abi\": \"1.0\""));
     free(text);
     copy_subject("abi_minor", 0644, path, sizeof path);
     assert_int_equal(krn_plugin_check(path, false, &text, &err), STI_E_ABI_MISMATCH);
     assert_null(text);
-    assert_non_null(strstr(err.msg, "abi_minor.so: plugin ABI 0.77, kernel provides 0.7"));
+    assert_non_null(strstr(err.msg, "abi_minor.so: plugin ABI 1.77, kernel provides 1.0"));
 }
 
 static int setup(void **state)
@@ -409,7 +402,6 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_good_loads_by_bare_name_and_by_path),
-        cmocka_unit_test(test_an_older_interface_loads),
         cmocka_unit_test(test_rights_come_first),
         cmocka_unit_test(test_owner),
         cmocka_unit_test(test_links_through_a_folder_of_another_user),

@@ -312,7 +312,7 @@ static void measure(struct sti_meter *resource, struct sti_meter_reading *out)
 
 void ledger_publish(struct ledger *ledger, const struct sti_host *host)
 {
-    if (host != NULL && ledger->host == NULL && STI_HAS(host, resource_add)) {
+    if (host != NULL && ledger->host == NULL) {
         ledger->host = host;
         ledger->resource.measure = measure;
         host->resource_add(host->ctx, &ledger->resource);

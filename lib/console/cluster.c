@@ -317,9 +317,7 @@ void con_node(struct con_query *q)
     int64_t after = con_number(q, "after", 0);
     host->health_visit(host->ctx, on_condition, conditions);
     host->metrics_visit(host->ctx, &visitor, metrics);
-    if (STI_HAS(host, log_visit)) {
-        host->log_visit(host->ctx, after < 0 ? 0 : (uint64_t)after, on_event, events);
-    }
+    host->log_visit(host->ctx, after < 0 ? 0 : (uint64_t)after, on_event, events);
     json_t *options = json_object();
     if (con_number(q, "options", 0) != 0 &&
         con_broker(q)->describe_options(q->con->broker.self, &q->request, on_option, options,

@@ -256,7 +256,7 @@ int con_refused(const struct con_query *q, const char *action, const char *resou
                                     .resource = resource,
                                     .name = name,
                                     .reason = err->msg};
-    if (q->con->auth && STI_HAS(host, audit)) {
+    if (q->con->auth) {
         (void)host->audit(host->ctx, &event);
     }
     return err->code;
@@ -296,7 +296,7 @@ static int find_broker(struct con *con, struct sti_err *err)
     }
     return con->broker.vtable != NULL ? STI_OK
                                       : host->bind(host->ctx, STI_BROKER_ID, NULL, STI_BROKER_MAJOR,
-                                                   STI_BROKER_MINOR, &con->broker, err);
+                                                   STI_BROKER_MINOR_MIN, &con->broker, err);
 }
 
 /* Find the caller's principal. If the auth plugin has no logins, a browser's password may be a

@@ -19,8 +19,8 @@ static void call(struct con_query *q, int operation, const char *group,
     const struct sti_broker *broker = con_broker(q);
     struct sti_group_call *work = calloc(1, sizeof *work);
     struct sti_err err = {0};
-    int rc = work == NULL ? STI_E_NO_MEMORY : STI_E_UNSUPPORTED;
-    if (work != NULL && STI_IFACE_HAS(broker, group_call)) {
+    int rc = STI_E_NO_MEMORY;
+    if (work != NULL) {
         *work = (struct sti_group_call){.struct_size = sizeof *work,
                                         .operation = operation,
                                         .request = &q->request,

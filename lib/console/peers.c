@@ -216,8 +216,7 @@ int con_peers_serve(struct con *con, struct sti_err *err)
     if (host->node->cluster_count == 0) {
         return STI_OK;
     }
-    int rc =
-        host->bind(host->ctx, STI_PEER_ID, NULL, STI_PEER_MAJOR, STI_PEER_MINOR, &con->peer, err);
+    int rc = host->bind(host->ctx, STI_PEER_ID, NULL, STI_PEER_MAJOR, 0, &con->peer, err);
     return rc == STI_OK ? peer_of(con)->serve(con->peer.self, &service, err) : rc;
 }
 

@@ -100,9 +100,8 @@ void net_listener_announce(const struct sti_host *host, const struct sti_binding
     const struct sti_broker *calls = sti_broker_of(broker);
     struct sti_err err;
     host->announce(host->ctx, address);
-    if (STI_IFACE_HAS(calls, listener) &&
-        calls->listener(broker->self, host->instance, advertised_host, advertised_port, &err) !=
-            STI_OK) {
+    if (calls->listener(broker->self, host->instance, advertised_host, advertised_port, &err) !=
+        STI_OK) {
         sti_log(host, STI_LOG_ERROR, "listener_not_registered",
                 "this listener could not be registered: other nodes cannot refer clients to it",
                 STI_F_STR("error", err.msg));

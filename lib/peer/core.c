@@ -224,9 +224,7 @@ int pco_info(void *self, struct sti_peer_info *out, struct sti_err *err)
     out->calls_max = (uint32_t)core->conf->calls_in_flight_max;
     out->message_bytes_max = (uint64_t)core->conf->message_bytes_max;
     out->bytes_max = (uint64_t)core->conf->bytes_in_flight_max;
-    if (out->struct_size > offsetof(struct sti_peer_info, authenticated)) {
-        out->authenticated = core->authenticated;
-    }
+    out->authenticated = core->authenticated;
     return STI_OK;
 }
 

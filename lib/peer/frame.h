@@ -18,7 +18,7 @@
  * Each side starts with a hello. The side that was dialed refuses a link by the status in its own.
  *
  *     0  u32  magic "STIP"
- *     4  u16  major version of streamit.peer
+ *     4  u16  major version of this protocol
  *     6  u16  minor version
  *     8  i32  node id of the sender
  *    12  i32  node id that the sender expects, -1: any
@@ -35,6 +35,10 @@
 #include "streamit/peer.h"
 
 enum pco_kind { PCO_HELLO = 1, PCO_CALL = 2, PCO_RESPONSE = 3 };
+
+/* The version of the protocol between nodes. It does not follow that of the plugin interface: nodes
+ * with different majors refuse each other, which would stop a rolling upgrade. */
+enum { PCO_MAJOR = 0, PCO_MINOR = 4 };
 
 enum {
     PCO_FIXED_BYTES = 24,

@@ -212,8 +212,8 @@ bool pco_link_hello(struct pco_link *link, int32_t expected_id, int status, cons
     struct pco_frame frame = {.kind = PCO_HELLO,
                               .status = status,
                               .id = (uint64_t)link->core->conf->message_bytes_max,
-                              .hello = {.major = STI_PEER_MAJOR,
-                                        .minor = STI_PEER_MINOR,
+                              .hello = {.major = PCO_MAJOR,
+                                        .minor = PCO_MINOR,
                                         .node_id = node->node_id,
                                         .expected_id = expected_id,
                                         .incarnation = node->incarnation}};
@@ -254,15 +254,13 @@ void pco_report_refusal(struct pco *core, const char *address, const struct sti_
     sti_log(host, STI_LOG_WARN, "peer_refused", "refused a connection with another node",
             STI_F_STR("peer", address), STI_F_STR("reason", reason->msg),
             STI_F_STR("code", sti_status_name(reason->code)));
-    if (STI_HAS(host, audit)) {
-        const struct sti_audit event = {.struct_size = sizeof event,
-                                        .peer = address,
-                                        .listener = host->instance,
-                                        .action = "connect",
-                                        .resource = "cluster",
-                                        .reason = reason->msg};
-        (void)host->audit(host->ctx, &event);
-    }
+    const struct sti_audit event = {.struct_size = sizeof event,
+                                    .peer = address,
+                                    .listener = host->instance,
+                                    .action = "connect",
+                                    .resource = "cluster",
+                                    .reason = reason->msg};
+    (void)host->audit(host->ctx, &event);
 }
 
 /* Check the version, the cluster and the expected node id in the hello of an incoming link. */
@@ -270,11 +268,11 @@ static int check_hello(const struct sti_host *host, const struct pco_hello *hell
                        struct sti_err *err)
 {
     const struct sti_node *node = host->node;
-    if (hello->major != STI_PEER_MAJOR) {
+    if (hello->major != PCO_MAJOR) {
         return sti_err_set(err, STI_E_UNSUPPORTED,
-                           "node %d uses streamit.peer %u.%u, but node %d uses %d.%d",
+                           "node %d uses the peer protocol %u.%u, but node %d uses %d.%d",
                            (int)hello->node_id, hello->major, hello->minor, (int)node->node_id,
-                           STI_PEER_MAJOR, STI_PEER_MINOR);
+                           PCO_MAJOR, PCO_MINOR);
     }
     if (pco_cluster_check(host, hello->cluster_id, err) != STI_OK) {
         return sti_err_wrap(err, STI_E_PERMISSION_DENIED, "node %d", (int)hello->node_id);

@@ -228,16 +228,14 @@ void tls_refused(struct tls *tls, const char *peer, const char *name, const char
     sti_metric_add(tls->refused, 1);
     sti_log(host, STI_LOG_WARN, "tls_refused", "a TLS handshake failed", STI_F_STR("peer", peer),
             STI_F_STR("certificate", name), STI_F_STR("reason", reason));
-    if (STI_HAS(host, audit)) {
-        const struct sti_audit event = {.struct_size = sizeof event,
-                                        .peer = peer,
-                                        .listener = host->instance,
-                                        .action = "connect",
-                                        .resource = name != NULL ? "certificate" : NULL,
-                                        .name = name,
-                                        .reason = reason};
-        (void)host->audit(host->ctx, &event);
-    }
+    const struct sti_audit event = {.struct_size = sizeof event,
+                                    .peer = peer,
+                                    .listener = host->instance,
+                                    .action = "connect",
+                                    .resource = name != NULL ? "certificate" : NULL,
+                                    .name = name,
+                                    .reason = reason};
+    (void)host->audit(host->ctx, &event);
 }
 
 /* ---- create and stop ------------------------------------------------------------------------- */

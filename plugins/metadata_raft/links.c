@@ -170,7 +170,7 @@ static bool is_sender(struct mra *mra, int32_t sender, int32_t node_id, uint64_t
     const struct sti_host *host = mra->host;
     const struct mra_member *member = mra_member_of(&mra->members, raft_id);
     int32_t claimed = node_id == sender && member != NULL ? member->identity.node_id : node_id;
-    if (claimed != sender && STI_HAS(host, audit)) {
+    if (claimed != sender) {
         char reason[80];
         (void)snprintf(reason, sizeof reason, "node %d sent a Raft message as node %d", (int)sender,
                        (int)claimed);

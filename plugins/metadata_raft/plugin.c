@@ -97,8 +97,7 @@ static int start(void *self, struct sti_err *err)
 {
     struct mra *mra = self;
     const struct sti_host *host = mra->host;
-    return host->bind(host->ctx, STI_PEER_ID, NULL, STI_PEER_MAJOR, STI_PEER_MINOR, &mra->peer,
-                      err);
+    return host->bind(host->ctx, STI_PEER_ID, NULL, STI_PEER_MAJOR, 0, &mra->peer, err);
 }
 
 static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
@@ -136,10 +135,8 @@ static const struct sti_option *const options[] = {
     NULL};
 
 static const struct sti_iface *const provides[] = {&raft_metadata.iface, NULL};
-static const struct sti_requirement need_peer = {.struct_size = sizeof need_peer,
-                                                 .major = STI_PEER_MAJOR,
-                                                 .minor = STI_PEER_MINOR,
-                                                 .iface = STI_PEER_ID};
+static const struct sti_requirement need_peer = {
+    .struct_size = sizeof need_peer, .major = STI_PEER_MAJOR, .minor = 0, .iface = STI_PEER_ID};
 static const struct sti_requirement *const needs[] = {&need_peer, NULL};
 static const struct sti_lifecycle life = {.struct_size = sizeof life,
                                           .create = create,
@@ -152,7 +149,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .magic = STI_PLUGIN_MAGIC,
     .struct_size = sizeof(struct sti_plugin),
     .abi_major = STI_ABI_MAJOR,
-    .abi_minor = STI_ABI_MINOR,
+    .abi_minor = 0,
     .name = "metadata_raft",
     .version = "0.1.0",
     .license = "Apache-2.0",

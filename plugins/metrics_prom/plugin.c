@@ -164,7 +164,7 @@ static const struct sti_option *const prom_options[] = {
 /* The console forwards queries to other nodes. */
 static const struct sti_requirement need_peer = {.struct_size = sizeof(struct sti_requirement),
                                                  .major = STI_PEER_MAJOR,
-                                                 .minor = STI_PEER_MINOR,
+                                                 .minor = 0,
                                                  .iface = STI_PEER_ID,
                                                  .flags = STI_NEED_OPTIONAL};
 static const struct sti_requirement *const prom_needs[] = {&need_peer, NULL};
@@ -183,7 +183,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .magic = STI_PLUGIN_MAGIC,
     .struct_size = sizeof(struct sti_plugin),
     .abi_major = STI_ABI_MAJOR,
-    .abi_minor = STI_ABI_MINOR,
+    .abi_minor = 0,
     .name = "metrics_prom",
     .version = "0.1.0",
     .license = "Apache-2.0",

@@ -413,12 +413,10 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
 static void collector_join(struct mpr_server *server)
 {
     const struct sti_host *host = server->host;
-    if (STI_HAS(host, collector_add)) {
-        server->connections = host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_http_connections",
-                                           NULL, "Open connections of the HTTP server.");
-        server->collector.collect = collect;
-        host->collector_add(host->ctx, &server->collector);
-    }
+    server->connections = host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_http_connections",
+                                       NULL, "Open connections of the HTTP server.");
+    server->collector.collect = collect;
+    host->collector_add(host->ctx, &server->collector);
 }
 
 /* Start the threads. @return false if one is missing; `fd` then still belongs to the caller */
@@ -525,9 +523,7 @@ uint16_t mpr_server_port(const struct mpr_server *server)
 void mpr_server_stop(struct mpr_server *server)
 {
     if (server != NULL) {
-        if (STI_HAS(server->host, collector_remove)) {
-            server->host->collector_remove(server->host->ctx, &server->collector);
-        }
+        server->host->collector_remove(server->host->ctx, &server->collector);
         server_free(server);
     }
 }

@@ -147,7 +147,7 @@ extern const struct sti_plugin sti_plugin;
 STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {.magic = STI_PLUGIN_MAGIC,
                                                         .struct_size = sizeof(struct sti_plugin),
                                                         .abi_major = STI_ABI_MAJOR,
-                                                        .abi_minor = STI_ABI_MINOR,
+                                                        .abi_minor = 0,
                                                         .flags = STI_PLUGIN_RESIDENT,
                                                         .name = "peer_grpc",
                                                         .version = "0.1.0",

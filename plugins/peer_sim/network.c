@@ -252,6 +252,6 @@ void psi_trace(void *self, struct sti_peer_sim_trace *out)
 {
     struct psi_network *net = ((struct psi_node *)self)->network;
     pthread_mutex_lock(&net->mu);
-    *out = net->trace;
+    sti_result_copy(out, &net->trace);
     pthread_mutex_unlock(&net->mu);
 }

@@ -39,6 +39,7 @@ struct isr_response {
     struct sti_peer_incoming *incoming;
     struct isr_replica *replica; /* the replica that is being read; holds its partition */
     struct sti_replica_read read;
+    struct sti_storage_read records; /* of `read` */
     atomic_int handoff;
     int status;
     uint32_t request_id;
@@ -252,18 +253,19 @@ static void read_init(struct isr_response *resp, const struct isr_replica *r)
         limit = 1; /* one batch, because the follower is about to move to the catch-up lane */
     }
     resp->request_id = r->request_id;
-    resp->read = (struct sti_replica_read){
-        .struct_size = sizeof resp->read,
-        .leader_epoch = r->part->leader_epoch,
-        .last_epoch = r->last_epoch,
-        .done = read_done,
-        .user = resp,
-        .read = {.struct_size = sizeof resp->read.read,
-                 .flags = resp->is_inline ? STI_READ_MEMORY | STI_READ_NO_WAIT : STI_READ_MEMORY,
-                 .offset = r->written_end,
-                 .max_bytes = MIN(left, limit),
-                 .slices = &resp->slices[resp->slice_count + 1],
-                 .slice_max = STI_PEER_SLICE_MAX - 1 - resp->slice_count}};
+    resp->records = (struct sti_storage_read){
+        .struct_size = sizeof resp->records,
+        .flags = resp->is_inline ? STI_READ_MEMORY | STI_READ_NO_WAIT : STI_READ_MEMORY,
+        .offset = r->written_end,
+        .max_bytes = MIN(left, limit),
+        .slices = &resp->slices[resp->slice_count + 1],
+        .slice_max = STI_PEER_SLICE_MAX - 1 - resp->slice_count};
+    resp->read = (struct sti_replica_read){.struct_size = sizeof resp->read,
+                                           .leader_epoch = r->part->leader_epoch,
+                                           .last_epoch = r->last_epoch,
+                                           .done = read_done,
+                                           .user = resp,
+                                           .read = &resp->records};
     if (!is_takeover(r)) {
         resp->read.flags = STI_REPLICA_MAY_WAIT;
     }
@@ -331,10 +333,10 @@ static void read_narrow(struct sti_storage_read *read, uint64_t position, uint64
 static uint64_t piece_fill(struct isr_response *resp, struct isr_replica *r, struct isr_row *row)
 {
     STI_ASSERT_LOCKED(&r->part->mu);
-    uint64_t batch_bytes = resp->read.read.bytes;
+    uint64_t batch_bytes = resp->records.bytes;
     uint64_t position = r->piece_position < batch_bytes ? r->piece_position : 0;
     uint64_t len = MIN(batch_bytes - position, resp->bytes_max);
-    read_narrow(&resp->read.read, position, len);
+    read_narrow(&resp->records, position, len);
     r->piece_position = position + len;
     row->status = STI_E_MESSAGE_TOO_LARGE;
     row->piece_position = (int64_t)position;
@@ -347,7 +349,7 @@ static bool response_add_read(struct isr_response *resp, struct isr_replica *r,
                               struct isr_deferred *deferred)
 {
     STI_ASSERT_LOCKED(&r->part->mu);
-    const struct sti_storage_read *read = &resp->read.read;
+    const struct sti_storage_read *read = &resp->records;
     bool diverges = resp->status == STI_OK && resp->read.diverging_offset >= 0;
     uint64_t bytes = resp->status == STI_OK && !diverges ? read->bytes : 0;
     if (resp->bytes > 0 && resp->bytes + bytes > resp->bytes_max) {
@@ -395,8 +397,8 @@ static bool response_on_read(struct isr_response *resp)
     pthread_mutex_unlock(&part->mu);
     isr_run_deferred(part, &deferred);
     if (resp->slice_count == slice_count) { /* the response does not use the records */
-        for (uint32_t i = 0; i < resp->read.read.slice_count; i++) {
-            sti_slice_release(&resp->read.read.slices[i]);
+        for (uint32_t i = 0; i < resp->records.slice_count; i++) {
+            sti_slice_release(&resp->records.slices[i]);
         }
     }
     isr_unref(part);

@@ -120,8 +120,7 @@ static int start(void *self, struct sti_err *err)
                                              .name = ISR_SERVICE,
                                              .handle = isr_handle_request,
                                              .ctx = isr};
-    int rc = isr->host->bind(isr->host->ctx, STI_PEER_ID, NULL, STI_PEER_MAJOR, STI_PEER_MINOR,
-                             &peer, err);
+    int rc = isr->host->bind(isr->host->ctx, STI_PEER_ID, NULL, STI_PEER_MAJOR, 0, &peer, err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -238,10 +237,8 @@ static const struct sti_replication replication = {.iface = {.struct_size = size
                                                    .replicated_start = isr_replicated_start,
                                                    .batch_bytes_max = isr_batch_bytes_max};
 static const struct sti_iface *const provides[] = {&replication.iface, NULL};
-static const struct sti_requirement need_peer = {.struct_size = sizeof need_peer,
-                                                 .major = STI_PEER_MAJOR,
-                                                 .minor = STI_PEER_MINOR,
-                                                 .iface = STI_PEER_ID};
+static const struct sti_requirement need_peer = {
+    .struct_size = sizeof need_peer, .major = STI_PEER_MAJOR, .minor = 0, .iface = STI_PEER_ID};
 static const struct sti_requirement *const needs[] = {&need_peer, NULL};
 static const struct sti_lifecycle life = {.struct_size = sizeof life,
                                           .create = create,
@@ -255,7 +252,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .magic = STI_PLUGIN_MAGIC,
     .struct_size = sizeof(struct sti_plugin),
     .abi_major = STI_ABI_MAJOR,
-    .abi_minor = STI_ABI_MINOR,
+    .abi_minor = 0,
     .name = "replication_isr",
     .version = "0.1.0",
     .license = "Apache-2.0",

@@ -159,13 +159,14 @@ struct range_reply {
     struct isr_range_request request;
     struct isr_range_response head;
     struct sti_replica_read read;
+    struct sti_storage_read records;         /* of `read` */
     struct sti_slice slices[1 + SLICES_MAX]; /* the head, then the records */
 };
 
 static void reply_send(struct range_reply *reply, int status)
 {
     struct isr *isr = reply->isr;
-    uint32_t count = reply->read.read.slice_count;
+    uint32_t count = reply->records.slice_count;
     uint64_t bytes = sti_slices_len(reply->slices + 1, count);
     if (status == STI_OK && bytes > isr->response_bytes_max) {
         status = STI_E_MESSAGE_TOO_LARGE;
@@ -211,18 +212,19 @@ static void reply_run(struct sti_task *task)
             reply->head.log_start = op.log_start;
             reply->head.digest = op.digest;
         } else {
+            reply->records = (struct sti_storage_read){.struct_size = sizeof reply->records,
+                                                       .flags = STI_READ_MEMORY,
+                                                       .offset = request->offset,
+                                                       .end_offset = request->end_offset,
+                                                       .max_bytes = request->max_bytes,
+                                                       .slices = reply->slices + 1,
+                                                       .slice_max = SLICES_MAX};
             reply->read = (struct sti_replica_read){.struct_size = sizeof reply->read,
                                                     .leader_epoch = request->leader_epoch,
                                                     .last_epoch = -1,
                                                     .done = read_done,
                                                     .user = reply,
-                                                    .read = {.struct_size = sizeof reply->read.read,
-                                                             .flags = STI_READ_MEMORY,
-                                                             .offset = request->offset,
-                                                             .end_offset = request->end_offset,
-                                                             .max_bytes = request->max_bytes,
-                                                             .slices = reply->slices + 1,
-                                                             .slice_max = SLICES_MAX}};
+                                                    .read = &reply->records};
             rc = part->ops->read(part->ctx, &reply->read);
         }
         isr_ops_end(part);

@@ -228,7 +228,7 @@ void sme_state(struct sti_storage_partition *part, struct sti_storage_state *out
     state.bytes = part->bytes;
     state.segment_count = part->chunk_count;
     pthread_mutex_unlock(&part->mu);
-    *out = state;
+    sti_result_copy(out, &state);
 }
 
 void sme_usage(struct sti_storage_partition *part, struct sti_storage_usage *out)
@@ -243,7 +243,7 @@ void sme_usage(struct sti_storage_partition *part, struct sti_storage_usage *out
             sizeof *chunk + chunk->capacity + chunk->batch_capacity * sizeof *chunk->batches;
     }
     pthread_mutex_unlock(&part->mu);
-    *out = usage;
+    sti_result_copy(out, &usage);
 }
 
 int sme_sync(struct sti_storage_partition *part, struct sti_storage_sync *op)
@@ -284,9 +284,11 @@ int sme_space(void *self, struct sti_storage_space *out, struct sti_err *err)
     struct sme_store *store = self;
     int64_t bound = store->conf->bytes_max, used = atomic_load(&store->bytes);
     (void)err;
-    *out = (struct sti_storage_space){.struct_size = sizeof *out,
-                                      .total_bytes = (uint64_t)bound,
-                                      .free_bytes = used < bound ? (uint64_t)(bound - used) : 0};
+    const struct sti_storage_space space = {.struct_size = sizeof space,
+                                            .total_bytes = (uint64_t)bound,
+                                            .free_bytes =
+                                                used < bound ? (uint64_t)(bound - used) : 0};
+    sti_result_copy(out, &space);
     return STI_OK;
 }
 

@@ -145,7 +145,7 @@ void smm_state(struct sti_storage_partition *part, struct sti_storage_state *out
     if (!empty) {
         state.max_timestamp = smm_segment_newest(part, base_offset, state.max_timestamp);
     }
-    *out = state;
+    sti_result_copy(out, &state);
 }
 
 /* ---- open ---------------------------------------------------------------------------------- */
@@ -180,8 +180,7 @@ static struct sti_storage_partition *part_new(struct smm_store *store, const cha
     part->events_ctx = args->events_ctx;
     part->partition = args->id->partition;
     part->last_epoch = -1;
-    part->epoch_end =
-        args->struct_size > offsetof(struct sti_storage_open, epoch_end) ? args->epoch_end : 0;
+    part->epoch_end = args->epoch_end;
     part->start_marker = -1;
     part->scrub_pass = SMM_SCRUB_NEVER;
     memcpy(part->topic_id, args->id->topic_id, sizeof part->topic_id);
@@ -393,7 +392,7 @@ int smm_open_staged(struct sti_storage_partition *part, struct sti_storage_parti
                     struct sti_err *err)
 {
     char name[96];
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     struct sti_partition_id id = {.struct_size = sizeof id, .partition = part->partition};
     memcpy(id.topic_id, part->topic_id, sizeof id.topic_id);
     pthread_mutex_lock(&part->mu);

@@ -160,7 +160,7 @@ static int start(void *self, struct sti_err *err)
                 STI_F_INT("max_open_files", store->conf->max_open_files));
     }
     int rc = smm_store_start(store, err);
-    if (rc == STI_OK && STI_HAS(store->host, collector_add)) {
+    if (rc == STI_OK) {
         store->collector.collect = smm_collect;
         store->host->collector_add(store->host->ctx, &store->collector);
     }
@@ -170,9 +170,7 @@ static int start(void *self, struct sti_err *err)
 static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     struct smm_store *store = self;
-    if (STI_HAS(store->host, collector_remove)) {
-        store->host->collector_remove(store->host->ctx, &store->collector);
-    }
+    store->host->collector_remove(store->host->ctx, &store->collector);
     return smm_store_stop(store, deadline_ms, err);
 }
 
@@ -231,7 +229,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .magic = STI_PLUGIN_MAGIC,
     .struct_size = sizeof(struct sti_plugin),
     .abi_major = STI_ABI_MAJOR,
-    .abi_minor = 1,
+    .abi_minor = 0,
     .name = "storage_mmap",
     .version = "0.1.0",
     .license = "Apache-2.0",

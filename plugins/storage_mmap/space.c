@@ -124,12 +124,13 @@ static int read_free_space(struct smm_store *store, struct sti_storage_space *ou
 int smm_space(void *self, struct sti_storage_space *out, struct sti_err *err)
 {
     struct smm_store *store = self;
-    *out = (struct sti_storage_space){.struct_size = sizeof *out};
-    int rc = read_free_space(store, out, err);
-    if (rc == STI_OK && out->free_bytes < SCARCE_BYTES &&
-        out->free_bytes < out->total_bytes / SCARCE_SHARE) {
+    struct sti_storage_space space = {.struct_size = sizeof space};
+    int rc = read_free_space(store, &space, err);
+    if (rc == STI_OK && space.free_bytes < SCARCE_BYTES &&
+        space.free_bytes < space.total_bytes / SCARCE_SHARE) {
         unreserve_all(store);
-        rc = read_free_space(store, out, err);
+        rc = read_free_space(store, &space, err);
     }
+    sti_result_copy(out, &space);
     return rc;
 }

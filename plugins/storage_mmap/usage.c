@@ -46,7 +46,7 @@ void smm_usage(struct sti_storage_partition *part, struct sti_storage_usage *out
     if (dir != NULL) {
         (void)closedir(dir);
     }
-    *out = usage;
+    sti_result_copy(out, &usage);
 }
 
 void smm_collect(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,

@@ -106,9 +106,7 @@ void kfk_metrics_publish(struct kfk_listener *listener)
     host->collector_add(host->ctx, &listener->metrics.collector);
     net_memory_publish(&listener->memory, host);
     ledger_publish(&listener->fetch_sessions, host);
-    if (STI_HAS(host, resource_add)) {
-        host->resource_add(host->ctx, &listener->metrics.unread);
-    }
+    host->resource_add(host->ctx, &listener->metrics.unread);
 }
 
 void kfk_metrics_unpublish(struct kfk_listener *listener)
@@ -121,7 +119,5 @@ void kfk_metrics_unpublish(struct kfk_listener *listener)
     host->collector_remove(host->ctx, &listener->metrics.collector);
     net_memory_unpublish(&listener->memory);
     ledger_unpublish(&listener->fetch_sessions);
-    if (STI_HAS(host, resource_remove)) {
-        host->resource_remove(host->ctx, &listener->metrics.unread);
-    }
+    host->resource_remove(host->ctx, &listener->metrics.unread);
 }

@@ -147,7 +147,7 @@ static int start(void *self, struct sti_err *err)
                                  conf->advertised_host, conf->host);
     kfk_metrics_init(listener);
     listener->turns.meter = gate_bind_meter(host);
-    int rc = host->bind(host->ctx, STI_BROKER_ID, NULL, STI_BROKER_MAJOR, STI_BROKER_MINOR,
+    int rc = host->bind(host->ctx, STI_BROKER_ID, NULL, STI_BROKER_MAJOR, STI_BROKER_MINOR_MIN,
                         &listener->broker, err);
     if (rc == STI_OK && listener->auth) {
         rc = sti_broker_of(&listener->broker)->offer(listener->broker.self, offers(self), err);
@@ -264,7 +264,7 @@ static const struct sti_iface *const provides[] = {&transport.iface, NULL};
 
 static const struct sti_requirement need_broker = {.struct_size = sizeof need_broker,
                                                    .major = STI_BROKER_MAJOR,
-                                                   .minor = STI_BROKER_MINOR,
+                                                   .minor = STI_BROKER_MINOR_MIN,
                                                    .iface = STI_BROKER_ID};
 static const struct sti_requirement *const needs[] = {&need_broker, NULL};
 
@@ -281,7 +281,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .magic = STI_PLUGIN_MAGIC,
     .struct_size = sizeof(struct sti_plugin),
     .abi_major = STI_ABI_MAJOR,
-    .abi_minor = STI_ABI_MINOR,
+    .abi_minor = 0,
     .flags = STI_PLUGIN_RESIDENT,
     .name = "transport_kafka",
     .version = "0.1.0",

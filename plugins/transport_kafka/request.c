@@ -560,7 +560,7 @@ void kfk_node_address(const struct kfk_request *request, const char **host, int3
 int kfk_node_find(struct kfk_request *request, int32_t node_id, const char **host, int32_t *port)
 {
     char name[KFK_HOST_SIZE];
-    struct sti_node_info node;
+    struct sti_node_info node = {.struct_size = sizeof node};
     int rc = kfk_broker(request)->find_node(kfk_broker_self(request), &request->context, node_id,
                                             name, &node);
     if (rc != STI_OK) {

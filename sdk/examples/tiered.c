@@ -40,7 +40,7 @@ struct sti_storage_partition {
 
 static struct sti_storage_state state_of(const struct log *log)
 {
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     log->vt->state(log->part, &state);
     return state;
 }
@@ -178,14 +178,14 @@ static int t_offset_for_time(struct sti_storage_partition *part, int64_t timesta
 static void t_state(struct sti_storage_partition *part, struct sti_storage_state *out)
 {
     struct sti_storage_state fast = state_of(&part->fast), archive = state_of(&part->archive);
-    *out = fast;
-    out->flags |= archive.flags;
+    fast.flags |= archive.flags;
     if (archive.log_start < archive.written_end) {
-        out->log_start = archive.log_start;
-        out->last_epoch = fast.last_epoch < 0 ? archive.last_epoch : fast.last_epoch;
-        out->bytes += archive.bytes;
-        out->segment_count += archive.segment_count;
+        fast.log_start = archive.log_start;
+        fast.last_epoch = fast.last_epoch < 0 ? archive.last_epoch : fast.last_epoch;
+        fast.bytes += archive.bytes;
+        fast.segment_count += archive.segment_count;
     }
+    sti_result_copy(out, &fast);
 }
 
 /* Report every segment of the archive as closed, including the newest one. The size of the newest
@@ -250,7 +250,8 @@ static int t_open(void *self, const struct sti_storage_open *args,
                   struct sti_err *err)
 {
     struct tiers *tiers = self;
-    struct sti_storage_open archive = *args;
+    struct sti_storage_open archive = {.struct_size = sizeof archive};
+    sti_result_copy(&archive, args); /* a later version of the caller has a larger struct */
     struct sti_storage_partition *part = calloc(1, sizeof *part);
     *out = NULL;
     if (part == NULL) {
@@ -299,14 +300,15 @@ static int t_list(void *self, int (*visit)(void *arg, const struct sti_partition
 
 static void t_usage(struct sti_storage_partition *part, struct sti_storage_usage *out)
 {
-    struct sti_storage_usage archive;
-    part->fast.vt->usage(part->fast.part, out);
+    struct sti_storage_usage fast = {.struct_size = sizeof fast}, archive = fast;
+    part->fast.vt->usage(part->fast.part, &fast);
     part->archive.vt->usage(part->archive.part, &archive);
-    out->bytes += archive.bytes;
-    out->disk_bytes += archive.disk_bytes;
-    out->memory_bytes += archive.memory_bytes;
-    out->open_files += archive.open_files;
-    out->maps += archive.maps;
+    fast.bytes += archive.bytes;
+    fast.disk_bytes += archive.disk_bytes;
+    fast.memory_bytes += archive.memory_bytes;
+    fast.open_files += archive.open_files;
+    fast.maps += archive.maps;
+    sti_result_copy(out, &fast);
 }
 
 static int t_configure(struct sti_storage_partition *part,
@@ -355,7 +357,7 @@ static int start(void *self, struct sti_err *err)
     int rc = STI_OK;
     for (int i = FAST; i <= ARCHIVE && rc == STI_OK; i++) {
         rc = tiers->host->bind(tiers->host->ctx, STI_STORAGE_ID, tiers->conf->names[i],
-                               STI_STORAGE_MAJOR, STI_STORAGE_MINOR, &tiers->bindings[i], err);
+                               STI_STORAGE_MAJOR, 0, &tiers->bindings[i], err);
     }
     return rc;
 }
@@ -414,7 +416,7 @@ static const struct sti_iface *const provides[] = {&storage.iface, NULL};
 /* This requirement makes the kernel start both storage instances first. */
 static const struct sti_requirement need_storage = {.struct_size = sizeof(struct sti_requirement),
                                                     .major = STI_STORAGE_MAJOR,
-                                                    .minor = STI_STORAGE_MINOR,
+                                                    .minor = 0,
                                                     .iface = STI_STORAGE_ID,
                                                     .caps =
                                                         STI_STORAGE_DURABLE | STI_STORAGE_BLOBS};
@@ -430,7 +432,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .magic = STI_PLUGIN_MAGIC,
     .struct_size = sizeof(struct sti_plugin),
     .abi_major = STI_ABI_MAJOR,
-    .abi_minor = 1,
+    .abi_minor = 0,
     .name = "tiered",
     .version = "0.1.0",
     .license = "Apache-2.0",

@@ -96,7 +96,7 @@ static int start(void *self, struct sti_err *err)
 {
     struct peer *peer = (struct peer *)self;
     const struct sti_host *host = peer->host;
-    int rc = host->bind(host->ctx, STI_PEER_ID, peer->conf->through, STI_PEER_MAJOR, STI_PEER_MINOR,
+    int rc = host->bind(host->ctx, STI_PEER_ID, peer->conf->through, STI_PEER_MAJOR, 0,
                         &peer->other, err);
     if (rc == STI_OK) {
         other_vt = sti_peer_of(&peer->other);
@@ -153,7 +153,7 @@ static const struct sti_iface *const provides[] = {&peer_iface.iface, NULL};
 /* This requirement makes the kernel start the other peer plugin first. */
 static const struct sti_requirement need_peer = {.struct_size = sizeof(struct sti_requirement),
                                                  .major = STI_PEER_MAJOR,
-                                                 .minor = STI_PEER_MINOR,
+                                                 .minor = 0,
                                                  .iface = STI_PEER_ID};
 static const struct sti_requirement *const needs[] = {&need_peer, NULL};
 
@@ -167,7 +167,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .magic = STI_PLUGIN_MAGIC,
     .struct_size = sizeof(struct sti_plugin),
     .abi_major = STI_ABI_MAJOR,
-    .abi_minor = 1, /* the oldest ABI version that the plugin needs */
+    .abi_minor = 0, /* the oldest ABI version that the plugin needs */
     .name = "myplugin",
     .version = "0.1.0",
     .license = "Apache-2.0",

@@ -443,29 +443,29 @@ static int engine_segment(struct sti_storage_partition *part, int64_t offset, in
 
 static void engine_state(struct sti_storage_partition *part, struct sti_storage_state *out)
 {
-    memset(out, 0, sizeof *out);
-    out->struct_size = sizeof *out;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     pthread_mutex_lock(&part->mu);
-    out->last_epoch = part->last_epoch;
-    out->log_start = part->log_start;
-    out->written_end = out->synced_end = part->written_end; /* there is no disk to sync */
-    out->max_timestamp = part->count == 0 ? -1 : segment_time(part->segments[part->count - 1]);
-    out->bytes = part->bytes;
-    out->segment_count = part->count == 0 ? 1 : part->count;
+    state.last_epoch = part->last_epoch;
+    state.log_start = part->log_start;
+    state.written_end = state.synced_end = part->written_end; /* there is no disk to sync */
+    state.max_timestamp = part->count == 0 ? -1 : segment_time(part->segments[part->count - 1]);
+    state.bytes = part->bytes;
+    state.segment_count = part->count == 0 ? 1 : part->count;
     pthread_mutex_unlock(&part->mu);
+    sti_result_copy(out, &state);
 }
 
 static void engine_usage(struct sti_storage_partition *part, struct sti_storage_usage *out)
 {
-    memset(out, 0, sizeof *out);
-    out->struct_size = sizeof *out;
+    struct sti_storage_usage usage = {.struct_size = sizeof usage};
     pthread_mutex_lock(&part->mu);
-    out->bytes = part->bytes;
-    out->memory_bytes = sizeof *part;
+    usage.bytes = part->bytes;
+    usage.memory_bytes = sizeof *part;
     for (uint32_t i = 0; i < part->count; i++) {
-        out->memory_bytes += sizeof(struct segment) + part->segments[i]->capacity;
+        usage.memory_bytes += sizeof(struct segment) + part->segments[i]->capacity;
     }
     pthread_mutex_unlock(&part->mu);
+    sti_result_copy(out, &usage);
 }
 
 static int engine_sync(struct sti_storage_partition *part, struct sti_storage_sync *op)
@@ -706,7 +706,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .magic = STI_PLUGIN_MAGIC,
     .struct_size = sizeof(struct sti_plugin),
     .abi_major = STI_ABI_MAJOR,
-    .abi_minor = 1, /* the oldest ABI version that the plugin needs */
+    .abi_minor = 0, /* the oldest ABI version that the plugin needs */
     .name = "myplugin",
     .version = "0.1.0",
     .license = "Apache-2.0",

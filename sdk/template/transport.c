@@ -29,7 +29,6 @@
 #include "streamit/transport.h"
 
 #define DATAGRAM_MAX 65536
-#define BROKER_MINOR 12 /* the oldest version that has all calls of this file */
 
 struct conf {
     int64_t port;
@@ -239,7 +238,7 @@ static int start(void *self, struct sti_err *err)
     struct listener *listener = (struct listener *)self;
     const struct sti_host *host = listener->host;
     char address[32];
-    int rc = host->bind(host->ctx, STI_BROKER_ID, NULL, STI_BROKER_MAJOR, BROKER_MINOR,
+    int rc = host->bind(host->ctx, STI_BROKER_ID, NULL, STI_BROKER_MAJOR, STI_BROKER_MINOR_MIN,
                         &listener->broker, err);
     const struct sti_broker *broker = sti_broker_of(&listener->broker);
     rc = rc == STI_OK ? broker->offer(listener->broker.self, offers(self), err) : rc;
@@ -339,7 +338,7 @@ static const struct sti_iface *const provides[] = {&transport.iface, NULL};
 /* This requirement makes the plugin start after the broker and stop before it. */
 static const struct sti_requirement need_broker = {.struct_size = sizeof(struct sti_requirement),
                                                    .major = STI_BROKER_MAJOR,
-                                                   .minor = BROKER_MINOR,
+                                                   .minor = STI_BROKER_MINOR_MIN,
                                                    .iface = STI_BROKER_ID};
 static const struct sti_requirement *const needs[] = {&need_broker, NULL};
 
@@ -354,7 +353,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .magic = STI_PLUGIN_MAGIC,
     .struct_size = sizeof(struct sti_plugin),
     .abi_major = STI_ABI_MAJOR,
-    .abi_minor = 1, /* the oldest ABI version that the plugin needs */
+    .abi_minor = 0, /* the oldest ABI version that the plugin needs */
     .name = "myplugin",
     .version = "0.1.0",
     .license = "Apache-2.0",

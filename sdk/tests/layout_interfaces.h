@@ -24,8 +24,8 @@
 LAYOUT_VALUE(STI_FLUSH_ONROLL, 0);
 LAYOUT_VALUE(STI_FLUSH_INTERVAL, 1);
 LAYOUT_VALUE(STI_FLUSH_COMMIT, 2);
-LAYOUT_VALUE(STI_STORAGE_MAJOR, 0);
-LAYOUT_VALUE(STI_STORAGE_MINOR, 11);
+LAYOUT_VALUE(STI_STORAGE_MAJOR, 1);
+LAYOUT_VALUE(STI_STORAGE_MINOR, 0);
 LAYOUT_VALUE(STI_STORAGE_DURABLE, 1);
 LAYOUT_VALUE(STI_STORAGE_FILES, 2);
 LAYOUT_VALUE(STI_STORAGE_BLOBS, 4);
@@ -67,22 +67,22 @@ LAYOUT_FIELD(sti_storage_state, truncated_bytes, 64, 8);
 LAYOUT_SIZE(sti_storage_events, 56);
 LAYOUT_FIELD(sti_storage_events, struct_size, 0, 4);
 LAYOUT_FIELD(sti_storage_events, reserved, 4, 4);
-LAYOUT_FIELD(sti_storage_events, recovered, 8, 8);
-LAYOUT_FIELD(sti_storage_events, synced, 16, 8);
-LAYOUT_FIELD(sti_storage_events, failed, 24, 8);
-LAYOUT_FIELD(sti_storage_events, damaged, 32, 8);
-LAYOUT_FIELD(sti_storage_events, recovering, 40, 8);
-LAYOUT_FIELD(sti_storage_events, syncing, 48, 8);
+LAYOUT_FIELD(sti_storage_events, recovering, 8, 8);
+LAYOUT_FIELD(sti_storage_events, recovered, 16, 8);
+LAYOUT_FIELD(sti_storage_events, syncing, 24, 8);
+LAYOUT_FIELD(sti_storage_events, synced, 32, 8);
+LAYOUT_FIELD(sti_storage_events, damaged, 40, 8);
+LAYOUT_FIELD(sti_storage_events, failed, 48, 8);
 
 LAYOUT_SIZE(sti_storage_open, 48);
 LAYOUT_FIELD(sti_storage_open, struct_size, 0, 4);
 LAYOUT_FIELD(sti_storage_open, flags, 4, 4);
 LAYOUT_FIELD(sti_storage_open, id, 8, 8);
 LAYOUT_FIELD(sti_storage_open, settings, 16, 8);
-LAYOUT_FIELD(sti_storage_open, events, 24, 8);
-LAYOUT_FIELD(sti_storage_open, events_ctx, 32, 8);
-LAYOUT_FIELD(sti_storage_open, epoch_end, 40, 4);
-LAYOUT_FIELD(sti_storage_open, reserved, 44, 4);
+LAYOUT_FIELD(sti_storage_open, epoch_end, 24, 4);
+LAYOUT_FIELD(sti_storage_open, reserved, 28, 4);
+LAYOUT_FIELD(sti_storage_open, events, 32, 8);
+LAYOUT_FIELD(sti_storage_open, events_ctx, 40, 8);
 
 LAYOUT_SIZE(sti_append_batch, 72);
 LAYOUT_FIELD(sti_append_batch, struct_size, 0, 4);
@@ -98,15 +98,15 @@ LAYOUT_FIELD(sti_append_batch, head, 56, 16);
 
 LAYOUT_SIZE(sti_storage_append, 48);
 LAYOUT_FIELD(sti_storage_append, struct_size, 0, 4);
-LAYOUT_FIELD(sti_storage_append, batch_count, 4, 4);
+LAYOUT_FIELD(sti_storage_append, flags, 4, 4);
 LAYOUT_FIELD(sti_storage_append, batches, 8, 8);
-LAYOUT_FIELD(sti_storage_append, done, 16, 8);
+LAYOUT_FIELD(sti_storage_append, batch_count, 16, 4);
+LAYOUT_FIELD(sti_storage_append, reserved, 20, 4);
 LAYOUT_FIELD(sti_storage_append, written_end, 24, 8);
 LAYOUT_FIELD(sti_storage_append, bytes_needed, 32, 8);
-LAYOUT_FIELD(sti_storage_append, flags, 40, 4);
-LAYOUT_FIELD(sti_storage_append, reserved, 44, 4);
+LAYOUT_FIELD(sti_storage_append, done, 40, 8);
 
-LAYOUT_SIZE(sti_storage_read, 80);
+LAYOUT_SIZE(sti_storage_read, 88);
 LAYOUT_FIELD(sti_storage_read, struct_size, 0, 4);
 LAYOUT_FIELD(sti_storage_read, flags, 4, 4);
 LAYOUT_FIELD(sti_storage_read, offset, 8, 8);
@@ -116,15 +116,17 @@ LAYOUT_FIELD(sti_storage_read, slices, 32, 8);
 LAYOUT_FIELD(sti_storage_read, slice_max, 40, 4);
 LAYOUT_FIELD(sti_storage_read, slice_count, 44, 4);
 LAYOUT_FIELD(sti_storage_read, bytes, 48, 8);
-LAYOUT_FIELD(sti_storage_read, done, 56, 8);
-LAYOUT_FIELD(sti_storage_read, next_offset, 64, 8);
-LAYOUT_FIELD(sti_storage_read, last_epoch, 72, 4);
+LAYOUT_FIELD(sti_storage_read, next_offset, 56, 8);
+LAYOUT_FIELD(sti_storage_read, last_epoch, 64, 4);
+LAYOUT_FIELD(sti_storage_read, reserved, 68, 4);
+LAYOUT_FIELD(sti_storage_read, done, 72, 8);
+LAYOUT_FIELD(sti_storage_read, user, 80, 8);
 
 LAYOUT_SIZE(sti_storage_sync, 24);
 LAYOUT_FIELD(sti_storage_sync, struct_size, 0, 4);
 LAYOUT_FIELD(sti_storage_sync, reserved, 4, 4);
-LAYOUT_FIELD(sti_storage_sync, done, 8, 8);
-LAYOUT_FIELD(sti_storage_sync, synced_end, 16, 8);
+LAYOUT_FIELD(sti_storage_sync, synced_end, 8, 8);
+LAYOUT_FIELD(sti_storage_sync, done, 16, 8);
 
 LAYOUT_SIZE(sti_storage_usage, 48);
 LAYOUT_FIELD(sti_storage_usage, struct_size, 0, 4);
@@ -143,36 +145,36 @@ LAYOUT_FIELD(sti_storage_space, free_bytes, 16, 8);
 
 LAYOUT_SIZE(sti_storage, 224);
 LAYOUT_FIELD(sti_storage, iface, 0, 24);
-LAYOUT_FIELD(sti_storage, open, 24, 8);
-LAYOUT_FIELD(sti_storage, configure, 32, 8);
-LAYOUT_FIELD(sti_storage, state, 40, 8);
-LAYOUT_FIELD(sti_storage, append, 48, 8);
-LAYOUT_FIELD(sti_storage, read, 56, 8);
-LAYOUT_FIELD(sti_storage, sync, 64, 8);
-LAYOUT_FIELD(sti_storage, offset_for_time, 72, 8);
-LAYOUT_FIELD(sti_storage, truncate, 80, 8);
-LAYOUT_FIELD(sti_storage, trim, 88, 8);
+LAYOUT_FIELD(sti_storage, list, 24, 8);
+LAYOUT_FIELD(sti_storage, space, 32, 8);
+LAYOUT_FIELD(sti_storage, open, 40, 8);
+LAYOUT_FIELD(sti_storage, configure, 48, 8);
+LAYOUT_FIELD(sti_storage, close, 56, 8);
+LAYOUT_FIELD(sti_storage, discard, 64, 8);
+LAYOUT_FIELD(sti_storage, remove, 72, 8);
+LAYOUT_FIELD(sti_storage, state, 80, 8);
+LAYOUT_FIELD(sti_storage, usage, 88, 8);
 LAYOUT_FIELD(sti_storage, segment, 96, 8);
-LAYOUT_FIELD(sti_storage, usage, 104, 8);
-LAYOUT_FIELD(sti_storage, close, 112, 8);
-LAYOUT_FIELD(sti_storage, remove, 120, 8);
-LAYOUT_FIELD(sti_storage, list, 128, 8);
-LAYOUT_FIELD(sti_storage, blob_put, 136, 8);
-LAYOUT_FIELD(sti_storage, blob_get, 144, 8);
-LAYOUT_FIELD(sti_storage, space, 152, 8);
-LAYOUT_FIELD(sti_storage, discard, 160, 8);
-LAYOUT_FIELD(sti_storage, headers, 168, 8);
-LAYOUT_FIELD(sti_storage, reset, 176, 8);
-LAYOUT_FIELD(sti_storage, stage, 184, 8);
-LAYOUT_FIELD(sti_storage, replace, 192, 8);
-LAYOUT_FIELD(sti_storage, damage, 200, 8);
-LAYOUT_FIELD(sti_storage, roll, 208, 8);
-LAYOUT_FIELD(sti_storage, inspect, 216, 8);
+LAYOUT_FIELD(sti_storage, append, 104, 8);
+LAYOUT_FIELD(sti_storage, read, 112, 8);
+LAYOUT_FIELD(sti_storage, sync, 120, 8);
+LAYOUT_FIELD(sti_storage, headers, 128, 8);
+LAYOUT_FIELD(sti_storage, offset_for_time, 136, 8);
+LAYOUT_FIELD(sti_storage, roll, 144, 8);
+LAYOUT_FIELD(sti_storage, trim, 152, 8);
+LAYOUT_FIELD(sti_storage, truncate, 160, 8);
+LAYOUT_FIELD(sti_storage, reset, 168, 8);
+LAYOUT_FIELD(sti_storage, stage, 176, 8);
+LAYOUT_FIELD(sti_storage, replace, 184, 8);
+LAYOUT_FIELD(sti_storage, damage, 192, 8);
+LAYOUT_FIELD(sti_storage, inspect, 200, 8);
+LAYOUT_FIELD(sti_storage, blob_put, 208, 8);
+LAYOUT_FIELD(sti_storage, blob_get, 216, 8);
 
 /* ---- metadata.h */
 
-LAYOUT_VALUE(STI_METADATA_MAJOR, 0);
-LAYOUT_VALUE(STI_METADATA_MINOR, 4);
+LAYOUT_VALUE(STI_METADATA_MAJOR, 1);
+LAYOUT_VALUE(STI_METADATA_MINOR, 0);
 LAYOUT_VALUE(STI_METADATA_REPLICATED, 1);
 LAYOUT_VALUE(STI_METADATA_COMMAND_MAX, 1048576);
 LAYOUT_VALUE(STI_METADATA_NOTE_MAX, 32);
@@ -185,10 +187,10 @@ LAYOUT_SIZE(sti_metadata_fsm, 48);
 LAYOUT_FIELD(sti_metadata_fsm, struct_size, 0, 4);
 LAYOUT_FIELD(sti_metadata_fsm, reserved, 4, 4);
 LAYOUT_FIELD(sti_metadata_fsm, apply, 8, 8);
-LAYOUT_FIELD(sti_metadata_fsm, snapshot, 16, 8);
-LAYOUT_FIELD(sti_metadata_fsm, restore, 24, 8);
-LAYOUT_FIELD(sti_metadata_fsm, leadership, 32, 8);
-LAYOUT_FIELD(sti_metadata_fsm, recovered, 40, 8);
+LAYOUT_FIELD(sti_metadata_fsm, recovered, 16, 8);
+LAYOUT_FIELD(sti_metadata_fsm, snapshot, 24, 8);
+LAYOUT_FIELD(sti_metadata_fsm, restore, 32, 8);
+LAYOUT_FIELD(sti_metadata_fsm, leadership, 40, 8);
 
 LAYOUT_VALUE(STI_PROPOSAL_FREES_SPACE, 1);
 LAYOUT_SIZE(sti_proposal, 40);
@@ -196,8 +198,8 @@ LAYOUT_FIELD(sti_proposal, struct_size, 0, 4);
 LAYOUT_FIELD(sti_proposal, flags, 4, 4);
 LAYOUT_FIELD(sti_proposal, command, 8, 8);
 LAYOUT_FIELD(sti_proposal, len, 16, 8);
-LAYOUT_FIELD(sti_proposal, done, 24, 8);
-LAYOUT_FIELD(sti_proposal, index, 32, 8);
+LAYOUT_FIELD(sti_proposal, index, 24, 8);
+LAYOUT_FIELD(sti_proposal, done, 32, 8);
 
 LAYOUT_SIZE(sti_metadata_member, 24);
 LAYOUT_FIELD(sti_metadata_member, struct_size, 0, 4);
@@ -209,19 +211,19 @@ LAYOUT_FIELD(sti_metadata_member, leader, 17, 1);
 LAYOUT_SIZE(sti_metadata, 96);
 LAYOUT_FIELD(sti_metadata, iface, 0, 24);
 LAYOUT_FIELD(sti_metadata, open, 24, 8);
-LAYOUT_FIELD(sti_metadata, propose, 32, 8);
-LAYOUT_FIELD(sti_metadata, is_leader, 40, 8);
-LAYOUT_FIELD(sti_metadata, close, 48, 8);
-LAYOUT_FIELD(sti_metadata, members, 56, 8);
-LAYOUT_FIELD(sti_metadata, note_put, 64, 8);
-LAYOUT_FIELD(sti_metadata, note_get, 72, 8);
+LAYOUT_FIELD(sti_metadata, close, 32, 8);
+LAYOUT_FIELD(sti_metadata, propose, 40, 8);
+LAYOUT_FIELD(sti_metadata, is_leader, 48, 8);
+LAYOUT_FIELD(sti_metadata, note_put, 56, 8);
+LAYOUT_FIELD(sti_metadata, note_get, 64, 8);
+LAYOUT_FIELD(sti_metadata, members, 72, 8);
 LAYOUT_FIELD(sti_metadata, resign, 80, 8);
 LAYOUT_FIELD(sti_metadata, remove, 88, 8);
 
 /* ---- replication.h */
 
-LAYOUT_VALUE(STI_REPLICATION_MAJOR, 0);
-LAYOUT_VALUE(STI_REPLICATION_MINOR, 7);
+LAYOUT_VALUE(STI_REPLICATION_MAJOR, 1);
+LAYOUT_VALUE(STI_REPLICATION_MINOR, 0);
 LAYOUT_VALUE(STI_REPLICATION_MANY, 1);
 LAYOUT_VALUE(STI_REPLICA_MAY_WAIT, 1);
 
@@ -244,20 +246,20 @@ LAYOUT_FIELD(sti_replication_role, synced_end, 72, 8);
 LAYOUT_FIELD(sti_replication_role, high_watermark, 80, 8);
 LAYOUT_FIELD(sti_replication_role, durable_ends, 88, 1);
 
-LAYOUT_SIZE(sti_replica_read, 152);
+LAYOUT_SIZE(sti_replica_read, 80);
 LAYOUT_FIELD(sti_replica_read, struct_size, 0, 4);
-LAYOUT_FIELD(sti_replica_read, leader_epoch, 4, 4);
-LAYOUT_FIELD(sti_replica_read, last_epoch, 8, 4);
-LAYOUT_FIELD(sti_replica_read, diverging_epoch, 12, 4);
-LAYOUT_FIELD(sti_replica_read, diverging_offset, 16, 8);
-LAYOUT_FIELD(sti_replica_read, high_watermark, 24, 8);
-LAYOUT_FIELD(sti_replica_read, log_start, 32, 8);
-LAYOUT_FIELD(sti_replica_read, read, 40, 80);
-LAYOUT_FIELD(sti_replica_read, done, 120, 8);
-LAYOUT_FIELD(sti_replica_read, user, 128, 8);
-LAYOUT_FIELD(sti_replica_read, state, 136, 8);
-LAYOUT_FIELD(sti_replica_read, flags, 144, 4);
-LAYOUT_FIELD(sti_replica_read, wait_us, 148, 4);
+LAYOUT_FIELD(sti_replica_read, flags, 4, 4);
+LAYOUT_FIELD(sti_replica_read, leader_epoch, 8, 4);
+LAYOUT_FIELD(sti_replica_read, last_epoch, 12, 4);
+LAYOUT_FIELD(sti_replica_read, read, 16, 8);
+LAYOUT_FIELD(sti_replica_read, wait_us, 24, 4);
+LAYOUT_FIELD(sti_replica_read, diverging_epoch, 28, 4);
+LAYOUT_FIELD(sti_replica_read, diverging_offset, 32, 8);
+LAYOUT_FIELD(sti_replica_read, high_watermark, 40, 8);
+LAYOUT_FIELD(sti_replica_read, log_start, 48, 8);
+LAYOUT_FIELD(sti_replica_read, done, 56, 8);
+LAYOUT_FIELD(sti_replica_read, user, 64, 8);
+LAYOUT_FIELD(sti_replica_read, state, 72, 8);
 
 LAYOUT_SIZE(sti_replica_append, 48);
 LAYOUT_FIELD(sti_replica_append, struct_size, 0, 4);
@@ -288,29 +290,29 @@ LAYOUT_FIELD(sti_replica_truncate, leader_epoch, 4, 4);
 LAYOUT_FIELD(sti_replica_truncate, diverging_offset, 8, 8);
 LAYOUT_FIELD(sti_replica_truncate, diverging_epoch, 16, 4);
 LAYOUT_FIELD(sti_replica_truncate, reserved, 20, 4);
-LAYOUT_FIELD(sti_replica_truncate, done, 24, 8);
-LAYOUT_FIELD(sti_replica_truncate, user, 32, 8);
-LAYOUT_FIELD(sti_replica_truncate, log_start, 40, 8);
+LAYOUT_FIELD(sti_replica_truncate, log_start, 24, 8);
+LAYOUT_FIELD(sti_replica_truncate, done, 32, 8);
+LAYOUT_FIELD(sti_replica_truncate, user, 40, 8);
 
 LAYOUT_SIZE(sti_isr_change, 56);
 LAYOUT_FIELD(sti_isr_change, struct_size, 0, 4);
 LAYOUT_FIELD(sti_isr_change, partition_epoch, 4, 4);
 LAYOUT_FIELD(sti_isr_change, isr, 8, 8);
-LAYOUT_FIELD(sti_isr_change, isr_count, 16, 4);
-LAYOUT_FIELD(sti_isr_change, lost_count, 20, 4);
-LAYOUT_FIELD(sti_isr_change, done, 24, 8);
-LAYOUT_FIELD(sti_isr_change, user, 32, 8);
-LAYOUT_FIELD(sti_isr_change, incarnations, 40, 8);
-LAYOUT_FIELD(sti_isr_change, lost, 48, 8);
+LAYOUT_FIELD(sti_isr_change, incarnations, 16, 8);
+LAYOUT_FIELD(sti_isr_change, lost, 24, 8);
+LAYOUT_FIELD(sti_isr_change, isr_count, 32, 4);
+LAYOUT_FIELD(sti_isr_change, lost_count, 36, 4);
+LAYOUT_FIELD(sti_isr_change, done, 40, 8);
+LAYOUT_FIELD(sti_isr_change, user, 48, 8);
 
 LAYOUT_SIZE(sti_replication_ops, 64);
 LAYOUT_FIELD(sti_replication_ops, struct_size, 0, 4);
 LAYOUT_FIELD(sti_replication_ops, reserved, 4, 4);
 LAYOUT_FIELD(sti_replication_ops, set_high_watermark, 8, 8);
-LAYOUT_FIELD(sti_replication_ops, read, 16, 8);
-LAYOUT_FIELD(sti_replication_ops, append, 24, 8);
-LAYOUT_FIELD(sti_replication_ops, truncate, 32, 8);
-LAYOUT_FIELD(sti_replication_ops, set_log_start, 40, 8);
+LAYOUT_FIELD(sti_replication_ops, set_log_start, 16, 8);
+LAYOUT_FIELD(sti_replication_ops, read, 24, 8);
+LAYOUT_FIELD(sti_replication_ops, append, 32, 8);
+LAYOUT_FIELD(sti_replication_ops, truncate, 40, 8);
 LAYOUT_FIELD(sti_replication_ops, change_isr, 48, 8);
 LAYOUT_FIELD(sti_replication_ops, digest, 56, 8);
 
@@ -319,10 +321,10 @@ LAYOUT_FIELD(sti_replication_open, struct_size, 0, 4);
 LAYOUT_FIELD(sti_replication_open, partition, 4, 4);
 LAYOUT_FIELD(sti_replication_open, topic, 8, 8);
 LAYOUT_FIELD(sti_replication_open, topic_id, 16, 16);
-LAYOUT_FIELD(sti_replication_open, ops, 32, 8);
-LAYOUT_FIELD(sti_replication_open, ctx, 40, 8);
-LAYOUT_FIELD(sti_replication_open, role, 48, 8);
-LAYOUT_FIELD(sti_replication_open, owner, 56, 8);
+LAYOUT_FIELD(sti_replication_open, owner, 32, 8);
+LAYOUT_FIELD(sti_replication_open, role, 40, 8);
+LAYOUT_FIELD(sti_replication_open, ops, 48, 8);
+LAYOUT_FIELD(sti_replication_open, ctx, 56, 8);
 
 LAYOUT_SIZE(sti_replication_node, 32);
 LAYOUT_FIELD(sti_replication_node, struct_size, 0, 4);
@@ -333,20 +335,20 @@ LAYOUT_FIELD(sti_replication_node, up, 24, 1);
 
 LAYOUT_SIZE(sti_replication, 96);
 LAYOUT_FIELD(sti_replication, iface, 0, 24);
-LAYOUT_FIELD(sti_replication, open, 24, 8);
-LAYOUT_FIELD(sti_replication, role, 32, 8);
-LAYOUT_FIELD(sti_replication, progress, 40, 8);
-LAYOUT_FIELD(sti_replication, close, 48, 8);
-LAYOUT_FIELD(sti_replication, nodes, 56, 8);
-LAYOUT_FIELD(sti_replication, fetch_part, 64, 8);
-LAYOUT_FIELD(sti_replication, throttle, 72, 8);
-LAYOUT_FIELD(sti_replication, replicated_start, 80, 8);
-LAYOUT_FIELD(sti_replication, batch_bytes_max, 88, 8);
+LAYOUT_FIELD(sti_replication, nodes, 24, 8);
+LAYOUT_FIELD(sti_replication, throttle, 32, 8);
+LAYOUT_FIELD(sti_replication, batch_bytes_max, 40, 8);
+LAYOUT_FIELD(sti_replication, open, 48, 8);
+LAYOUT_FIELD(sti_replication, role, 56, 8);
+LAYOUT_FIELD(sti_replication, progress, 64, 8);
+LAYOUT_FIELD(sti_replication, replicated_start, 72, 8);
+LAYOUT_FIELD(sti_replication, fetch_part, 80, 8);
+LAYOUT_FIELD(sti_replication, close, 88, 8);
 
 /* ---- transport.h */
 
-LAYOUT_VALUE(STI_TRANSPORT_MAJOR, 0);
-LAYOUT_VALUE(STI_TRANSPORT_MINOR, 2);
+LAYOUT_VALUE(STI_TRANSPORT_MAJOR, 1);
+LAYOUT_VALUE(STI_TRANSPORT_MINOR, 0);
 
 LAYOUT_SIZE(sti_endpoint, 16);
 LAYOUT_FIELD(sti_endpoint, struct_size, 0, 4);
@@ -360,8 +362,8 @@ LAYOUT_FIELD(sti_transport, offers, 32, 8);
 
 /* ---- peer.h */
 
-LAYOUT_VALUE(STI_PEER_MAJOR, 0);
-LAYOUT_VALUE(STI_PEER_MINOR, 4);
+LAYOUT_VALUE(STI_PEER_MAJOR, 1);
+LAYOUT_VALUE(STI_PEER_MINOR, 0);
 LAYOUT_VALUE(STI_PEER_REMOTE, 1);
 LAYOUT_VALUE(STI_PEER_NAME_MAX, 63);
 LAYOUT_VALUE(STI_PEER_SLICE_MAX, 1024);
@@ -385,8 +387,8 @@ LAYOUT_FIELD(sti_peer_incoming, method, 16, 8);
 LAYOUT_FIELD(sti_peer_incoming, request, 24, 8);
 LAYOUT_FIELD(sti_peer_incoming, request_count, 32, 4);
 LAYOUT_FIELD(sti_peer_incoming, timeout_ms, 36, 4);
-LAYOUT_FIELD(sti_peer_incoming, user, 40, 8);
-LAYOUT_FIELD(sti_peer_incoming, response_bytes_max, 48, 8);
+LAYOUT_FIELD(sti_peer_incoming, response_bytes_max, 40, 8);
+LAYOUT_FIELD(sti_peer_incoming, user, 48, 8);
 
 LAYOUT_SIZE(sti_peer_service, 32);
 LAYOUT_FIELD(sti_peer_service, struct_size, 0, 4);
@@ -464,8 +466,8 @@ LAYOUT_FIELD(sti_peer_sim, limit_rate, 64, 8);
 
 /* ---- metrics.h */
 
-LAYOUT_VALUE(STI_METRICS_MAJOR, 0);
-LAYOUT_VALUE(STI_METRICS_MINOR, 2);
+LAYOUT_VALUE(STI_METRICS_MAJOR, 1);
+LAYOUT_VALUE(STI_METRICS_MINOR, 0);
 
 LAYOUT_SIZE(sti_metrics, 32);
 LAYOUT_FIELD(sti_metrics, iface, 0, 24);
@@ -487,7 +489,7 @@ LAYOUT_VALUE(STI_OP_DESCRIBE_CONFIGS, 9);
 LAYOUT_VALUE(STI_OP_ALTER_CONFIGS, 10);
 LAYOUT_VALUE(STI_OP_IDEMPOTENT_WRITE, 11);
 LAYOUT_VALUE(STI_AUTH_MAJOR, 0);
-LAYOUT_VALUE(STI_AUTH_MINOR, 4);
+LAYOUT_VALUE(STI_AUTH_MINOR, 5);
 LAYOUT_VALUE(STI_PRINCIPAL_MAX, 255);
 
 LAYOUT_SIZE(sti_credentials, 72);
@@ -508,8 +510,8 @@ LAYOUT_FIELD(sti_auth, authenticate, 24, 8);
 LAYOUT_FIELD(sti_auth, authorize, 32, 8);
 LAYOUT_FIELD(sti_auth, load, 40, 8);
 LAYOUT_FIELD(sti_auth, manage, 48, 8);
-LAYOUT_FIELD(sti_auth, login, 56, 8);
-LAYOUT_FIELD(sti_auth, reachable, 64, 8);
+LAYOUT_FIELD(sti_auth, reachable, 56, 8);
+LAYOUT_FIELD(sti_auth, login, 64, 8);
 LAYOUT_FIELD(sti_auth, exchange, 72, 8);
 
 LAYOUT_SIZE(sti_token, 776);
@@ -528,21 +530,21 @@ LAYOUT_FIELD(sti_acl, deny, 28, 1);
 LAYOUT_SIZE(sti_access_command, 120);
 LAYOUT_FIELD(sti_access_command, struct_size, 0, 4);
 LAYOUT_FIELD(sti_access_command, operation, 4, 4);
-LAYOUT_FIELD(sti_access_command, user, 8, 8);
-LAYOUT_FIELD(sti_access_command, password, 16, 8);
-LAYOUT_FIELD(sti_access_command, acls, 24, 8);
-LAYOUT_FIELD(sti_access_command, acl_count, 32, 4);
-LAYOUT_FIELD(sti_access_command, visit_user, 40, 8);
-LAYOUT_FIELD(sti_access_command, visit_acl, 48, 8);
-LAYOUT_FIELD(sti_access_command, arg, 56, 8);
-LAYOUT_FIELD(sti_access_command, flags, 64, 4);
-LAYOUT_FIELD(sti_access_command, filter_count, 68, 4);
-LAYOUT_FIELD(sti_access_command, filters, 72, 8);
-LAYOUT_FIELD(sti_access_command, verifier, 80, 8);
-LAYOUT_FIELD(sti_access_command, quota, 88, 8);
-LAYOUT_FIELD(sti_access_command, visit_found, 96, 8);
-LAYOUT_FIELD(sti_access_command, visit_verifier, 104, 8);
-LAYOUT_FIELD(sti_access_command, visit_quota, 112, 8);
+LAYOUT_FIELD(sti_access_command, flags, 8, 4);
+LAYOUT_FIELD(sti_access_command, user, 16, 8);
+LAYOUT_FIELD(sti_access_command, password, 24, 8);
+LAYOUT_FIELD(sti_access_command, acls, 32, 8);
+LAYOUT_FIELD(sti_access_command, acl_count, 40, 4);
+LAYOUT_FIELD(sti_access_command, filter_count, 44, 4);
+LAYOUT_FIELD(sti_access_command, filters, 48, 8);
+LAYOUT_FIELD(sti_access_command, verifier, 56, 8);
+LAYOUT_FIELD(sti_access_command, quota, 64, 8);
+LAYOUT_FIELD(sti_access_command, visit_user, 72, 8);
+LAYOUT_FIELD(sti_access_command, visit_acl, 80, 8);
+LAYOUT_FIELD(sti_access_command, visit_found, 88, 8);
+LAYOUT_FIELD(sti_access_command, visit_verifier, 96, 8);
+LAYOUT_FIELD(sti_access_command, visit_quota, 104, 8);
+LAYOUT_FIELD(sti_access_command, arg, 112, 8);
 
 LAYOUT_SIZE(sti_exchange, 4360);
 LAYOUT_FIELD(sti_exchange, struct_size, 0, 4);
@@ -585,8 +587,8 @@ LAYOUT_FIELD(sti_auth_change, remove, 16, 8);
 
 /* ---- assignment.h */
 
-LAYOUT_VALUE(STI_ASSIGNMENT_MAJOR, 0);
-LAYOUT_VALUE(STI_ASSIGNMENT_MINOR, 2);
+LAYOUT_VALUE(STI_ASSIGNMENT_MAJOR, 1);
+LAYOUT_VALUE(STI_ASSIGNMENT_MINOR, 0);
 LAYOUT_VALUE(STI_ASSIGNMENT_BALANCED, 1);
 LAYOUT_VALUE(STI_ASSIGNMENT_STICKY, 2);
 LAYOUT_VALUE(STI_ASSIGNMENT_COPARTITIONED, 4);
@@ -621,8 +623,8 @@ LAYOUT_FIELD(sti_assignment, assign, 24, 8);
 
 /* ---- objects.h */
 
-LAYOUT_VALUE(STI_OBJECTS_MAJOR, 0);
-LAYOUT_VALUE(STI_OBJECTS_MINOR, 1);
+LAYOUT_VALUE(STI_OBJECTS_MAJOR, 1);
+LAYOUT_VALUE(STI_OBJECTS_MINOR, 0);
 LAYOUT_VALUE(STI_OBJECTS_KEY_MAX, 512);
 LAYOUT_VALUE(STI_OBJECTS_PART_MAX, 255);
 
@@ -630,15 +632,15 @@ LAYOUT_SIZE(sti_objects_call, 80);
 LAYOUT_FIELD(sti_objects_call, struct_size, 0, 4);
 LAYOUT_FIELD(sti_objects_call, timeout_ms, 4, 4);
 LAYOUT_FIELD(sti_objects_call, key, 8, 8);
-LAYOUT_FIELD(sti_objects_call, done, 16, 8);
-LAYOUT_FIELD(sti_objects_call, slices, 24, 8);
-LAYOUT_FIELD(sti_objects_call, slice_count, 32, 4);
-LAYOUT_FIELD(sti_objects_call, reserved, 36, 4);
-LAYOUT_FIELD(sti_objects_call, buffer, 40, 8);
-LAYOUT_FIELD(sti_objects_call, pos, 48, 8);
-LAYOUT_FIELD(sti_objects_call, len, 56, 8);
-LAYOUT_FIELD(sti_objects_call, object_len, 64, 8);
-LAYOUT_FIELD(sti_objects_call, visit, 72, 8);
+LAYOUT_FIELD(sti_objects_call, slices, 16, 8);
+LAYOUT_FIELD(sti_objects_call, slice_count, 24, 4);
+LAYOUT_FIELD(sti_objects_call, reserved, 28, 4);
+LAYOUT_FIELD(sti_objects_call, buffer, 32, 8);
+LAYOUT_FIELD(sti_objects_call, pos, 40, 8);
+LAYOUT_FIELD(sti_objects_call, len, 48, 8);
+LAYOUT_FIELD(sti_objects_call, object_len, 56, 8);
+LAYOUT_FIELD(sti_objects_call, visit, 64, 8);
+LAYOUT_FIELD(sti_objects_call, done, 72, 8);
 
 LAYOUT_SIZE(sti_objects, 72);
 LAYOUT_FIELD(sti_objects, iface, 0, 24);

@@ -318,7 +318,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
 {
     struct fuzz_file files[FUZZ_FILES_MAX];
     struct sti_storage_partition *part;
-    struct sti_storage_state state, again;
+    struct sti_storage_state state = {.struct_size = sizeof state},
+                             again = {.struct_size = sizeof again};
     struct sti_err err;
     uint8_t how = fuzz_byte(&data, &len);
     start(how >> 4);

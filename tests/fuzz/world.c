@@ -18,6 +18,7 @@
 
 #include "fuzz.h"
 #include "lib/base/assert.h"
+#include "tests/lib/idle_services.h"
 
 enum { START_US = 1000000, ENTRIES_MAX = 64, LISTINGS_MAX = 4 };
 
@@ -216,6 +217,12 @@ const struct sti_host *fuzz_world(const char *instance, uint8_t turns)
                                    .timer_cancel = world_timer_cancel,
                                    .metric = world_metric,
                                    .histogram = world_histogram,
+                                   .log_visit = idle_log_visit,
+                                   .audit = idle_audit,
+                                   .resource_add = idle_resource,
+                                   .resource_remove = idle_resource,
+                                   .collector_add = idle_collector,
+                                   .collector_remove = idle_collector,
                                    .health = world_health,
                                    .node_state = world_node_state};
     FUZZ_EXPECT(world.head == NULL && world.timers == NULL);

@@ -13,6 +13,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "idle_services.h"
 #include "kernel/services/executor.h"
 
 enum { ENTRIES_MAX = 256, INSTANCES_MAX = 16 };
@@ -369,6 +370,10 @@ const struct sti_host *test_host_for(struct test_host *th, const char *instance)
                                  .health_visit = host_health_visit,
                                  .collector_add = host_collector_add,
                                  .collector_remove = host_collector_remove,
+                                 .log_visit = idle_log_visit,
+                                 .audit = idle_audit,
+                                 .resource_add = idle_resource,
+                                 .resource_remove = idle_resource,
                                  .strand_try_run = host_strand_try_run,
                                  .urgent = &th->urgent};
     return &in->host;

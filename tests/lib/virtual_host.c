@@ -10,6 +10,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "idle_services.h"
+
 #define BEGIN_US UINT64_C(1000000)
 
 /* The contents of a struct sti_strand. An idle strand is all zero. */
@@ -431,12 +433,6 @@ static void on_health_visit(void *ctx,
     (void)arg;
 }
 
-static void on_collector(void *ctx, struct sti_collector *collector)
-{
-    (void)ctx;
-    (void)collector;
-}
-
 static void on_cluster_id(void *ctx, char id[STI_CLUSTER_ID_LEN + 1])
 {
     memcpy(id, node_of(ctx)->cluster_id, STI_CLUSTER_ID_LEN + 1);
@@ -516,8 +512,12 @@ const struct sti_host *virtual_node_host(struct virtual_node *node, const char *
                                  .node_state = on_node_state,
                                  .metrics_visit = on_metrics_visit,
                                  .health_visit = on_health_visit,
-                                 .collector_add = on_collector,
-                                 .collector_remove = on_collector,
+                                 .collector_add = idle_collector,
+                                 .collector_remove = idle_collector,
+                                 .log_visit = idle_log_visit,
+                                 .audit = idle_audit,
+                                 .resource_add = idle_resource,
+                                 .resource_remove = idle_resource,
                                  .strand_try_run = on_strand_try_run,
                                  .urgent = &node->urgent,
                                  .cluster_id = on_cluster_id,

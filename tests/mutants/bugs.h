@@ -41,6 +41,7 @@ enum bug {
     BUG_segment_too_long,      /* segments pass segment_bytes */
     BUG_short_read,            /* a read ends one byte early */
     BUG_slice_reused,          /* memory of a slice is used again while it is held */
+    BUG_state_ignores_size,    /* `state` writes beyond struct_size */
     BUG_status_undocumented,   /* a read out of range ends with INTERNAL */
     BUG_sync_answers_old_end,  /* a sync answers with the synced end from before it */
     BUG_synced_too_far,        /* the synced end exceeds the written end */

@@ -210,6 +210,9 @@ static void m_state(struct sti_storage_partition *part, struct sti_storage_state
     if (IS(epoch_stays)) {
         out->last_epoch = part->highest_epoch;
     }
+    if (IS(state_ignores_size)) {
+        out->truncated_bytes = 0;
+    }
     if (IS(synced_too_far)) {
         out->synced_end = out->written_end + 1;
     }

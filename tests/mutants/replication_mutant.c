@@ -44,8 +44,8 @@ static void (*_Atomic real_read_done)(struct sti_replica_read *op, int status,
 
 static void keep_slice(struct sti_replica_read *op, int status, const struct sti_err *err)
 {
-    if (op->read.slice_count > 0) {
-        sti_slice_ref(&op->read.slices[0]);
+    if (op->read->slice_count > 0) {
+        sti_slice_ref(&op->read->slices[0]);
     }
     real_read_done(op, status, err);
 }

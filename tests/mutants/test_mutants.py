@@ -54,6 +54,7 @@ CAUGHT_BY = {
     "segment_too_long": (["rolls_by_size"], r"expected", None),
     "short_read": (["read_bounds"], r"a read ends inside the batch", None),
     "slice_reused": (["slices_outlive"], r"slice", None),
+    "state_ignores_size": (["result_size"], r"beyond struct_size", None),
     "status_undocumented": (["append_and_read"], r"INTERNAL, which storage.h does not name", None),
     "sync_answers_old_end": (["sync"], r"synced is -?\d+, expected", None),
     "synced_too_far": (["append_and_read"], r"synced_end", None),

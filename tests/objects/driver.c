@@ -178,7 +178,7 @@ int main(int argc, char **argv)
     rc = rc != STI_OK ? rc : krn_node_start(node, &err);
     rc = rc != STI_OK
              ? rc
-             : host->bind(host->ctx, STI_OBJECTS_ID, NULL, STI_OBJECTS_MAJOR, 1, &store, &err);
+             : host->bind(host->ctx, STI_OBJECTS_ID, NULL, STI_OBJECTS_MAJOR, 0, &store, &err);
     answer(&calls[0], rc, &err); /* the start is call 0 */
     if (rc == STI_OK) {
         serve(node, &store);

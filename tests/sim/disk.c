@@ -84,7 +84,7 @@ static struct log *log_of(const struct sti_storage_partition *part)
 
 static int64_t written_end(const struct log *log)
 {
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     MEMORY->state(log->part, &state);
     return state.written_end;
 }
@@ -340,7 +340,7 @@ static int on_replace(struct sti_storage_partition *part, struct sti_storage_par
                       struct sti_err *err)
 {
     struct log *log = log_of(part);
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     MEMORY->state(staged, &state);
     take_time(log->disk, SYNC_US_MAX);
     int rc = MEMORY->replace(part, staged, err);
@@ -389,7 +389,7 @@ void sim_disk_damage(struct sim_disk *disk, int32_t partition)
         log->bad > log->bad_from) {
         return;
     }
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     MEMORY->state(log->part, &state);
     int64_t first = sim_is_tiered(disk->sim, topic) ? state.log_start : 0;
     if (first >= log->synced_end) {
@@ -685,7 +685,7 @@ static int64_t copy_batch(const struct log *from, const struct log *to, int64_t 
 /* Fill an empty log. The log start may be in the middle of the first batch. */
 static void copy_records(const struct log *from, struct log *to)
 {
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     struct sti_err err;
     MEMORY->state(from->part, &state);
     int64_t start = state.log_start;

@@ -54,7 +54,7 @@ static void expect_takeover(struct sim *sim, const struct sim_node *node)
     }
     virtual_host_run(sim->vh, TAKEOVER_US - IN_FLIGHT_US);
     for (int32_t p = 0; p < sim->partition_count; p++) {
-        struct sti_node_info leader;
+        struct sti_node_info leader = {.struct_size = sizeof leader};
         struct sti_err err;
         if (sim_history_end(sim, p) == ends[p]) {
             sim_fail(sim, "partition %d waits for node %d", (int)p, (int)node->id);

@@ -101,7 +101,7 @@ static int64_t common_start(const struct sim *sim, int32_t partition)
     int64_t start = 0;
     for (int32_t i = 0; i < sim->node_count; i++) {
         struct sti_storage_partition *part = sim_disk_find(sim->nodes[i].disk, partition);
-        struct sti_storage_state state = {.log_start = 0};
+        struct sti_storage_state state = {.struct_size = sizeof state};
         if (part != NULL) {
             sim_disk_storage->state(part, &state);
         }
@@ -114,7 +114,7 @@ static void copy_log(struct sim *sim, const struct sim_node *node, int32_t parti
                      struct copy *out)
 {
     struct sti_storage_partition *part = sim_disk_find(node->disk, partition);
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     struct sti_slice slice = {0};
     sim_disk_storage->state(part, &state);
     struct sti_storage_read op = {.struct_size = sizeof op,
@@ -261,7 +261,7 @@ bool sim_history_settled(const struct sim *sim, bool tell)
         int64_t end = -1;
         for (int32_t i = 0; i < sim->node_count; i++) {
             struct sti_storage_partition *part = sim_disk_find(sim->nodes[i].disk, p);
-            struct sti_storage_state state;
+            struct sti_storage_state state = {.struct_size = sizeof state};
             if (part == NULL) {
                 continue;
             }

@@ -113,9 +113,8 @@ static const struct sti_option opt_host = {.struct_size = sizeof(struct sti_opti
                                            .help = "Name."};
 static const struct sti_option *const options[] = {&opt_port, &opt_host, NULL};
 
-#if defined(WRONG_STORAGE_SIZE) || defined(WRONG_STORAGE_SLOT) ||                                  \
-    defined(WRONG_STORAGE_LATER_SLOT) || defined(WRONG_STORAGE_CAPS) ||                            \
-    defined(WRONG_STORAGE_MAJOR) || defined(WRONG_STORAGE_MINOR) || defined(WRONG_STORAGE_OLD)
+#if defined(WRONG_STORAGE_SIZE) || defined(WRONG_STORAGE_SLOT) || defined(WRONG_STORAGE_CAPS) ||   \
+    defined(WRONG_STORAGE_MAJOR)
 static void nothing(void)
 {
 }
@@ -124,8 +123,6 @@ static const struct sti_storage provided = {
     .iface = {.id = STI_STORAGE_ID,
 #ifdef WRONG_STORAGE_SIZE
               .struct_size = sizeof(struct sti_iface) + sizeof(void *),
-#elif defined(WRONG_STORAGE_OLD) /* as 0.1 was, and right for that */
-              .struct_size = offsetof(struct sti_storage, space),
 #else
               .struct_size = sizeof(struct sti_storage),
 #endif
@@ -134,22 +131,14 @@ static const struct sti_storage provided = {
 #else
               .major = STI_STORAGE_MAJOR,
 #endif
-#ifdef WRONG_STORAGE_MINOR
-              .minor = 0,
-#elif defined(WRONG_STORAGE_OLD)
-              .minor = 1,
-#else
               .minor = STI_STORAGE_MINOR,
-#endif
               .caps = STI_STORAGE_BLOBS},
 #ifndef WRONG_STORAGE_SLOT
     ANY(append),
 #endif
     ANY(open),
     ANY(configure),
-#ifndef WRONG_STORAGE_LATER_SLOT /* required since 0.6 */
     ANY(headers),
-#endif
     ANY(reset),
     ANY(state),
     ANY(read),
@@ -161,11 +150,12 @@ static const struct sti_storage provided = {
     ANY(close),
     ANY(remove),
     ANY(list),
-#ifdef WRONG_STORAGE_OLD
-    ANY(blob_get),
-#endif
     ANY(blob_put)};
 #define FIRST &provided.iface
+#elif defined(WRONG_AUTH_MINOR)
+static const struct sti_iface provided = {
+    .struct_size = sizeof provided, .id = "streamit.auth", .minor = 4};
+#define FIRST &provided
 #else
 static const struct sti_iface echo = {
 #ifdef WRONG_IFACE_SIZE
@@ -196,8 +186,14 @@ static const struct sti_requirement need = {
 #endif
 #ifdef WRONG_NEED_MAJOR
     .major = 7,
-#endif
     .iface = STI_STORAGE_ID,
+#elif defined(WRONG_NEED_MINOR)
+    .minor = 19,
+    .iface = "streamit.broker",
+#else
+    .major = STI_STORAGE_MAJOR,
+    .iface = STI_STORAGE_ID,
+#endif
     .flags = STI_NEED_OPTIONAL};
 static const struct sti_requirement *const needs[] = {&need, NULL};
 
@@ -216,11 +212,15 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
 #endif
 #ifdef WRONG_ABI_MAJOR
     .abi_major = 3,
+#elif defined(WRONG_ABI_ZERO)
+    .abi_major = 0,
 #else
     .abi_major = STI_ABI_MAJOR,
 #endif
 #ifdef WRONG_ABI_MINOR
     .abi_minor = 77,
+#elif defined(WRONG_ABI_ZERO)
+    .abi_minor = 7,
 #else
     .abi_minor = STI_ABI_MINOR,
 #endif

@@ -1,5 +1,6 @@
 /* fake_host.c -- see fake_host.h. */
 #include "fake_host.h"
+#include "tests/lib/idle_services.h"
 
 struct fake fake;
 
@@ -85,6 +86,12 @@ void fake_reset(void)
                                   .node = &fake.node,
                                   .clock_us = fake_clock_us,
                                   .metric = fake_metric,
+                                  .log_visit = idle_log_visit,
+                                  .audit = idle_audit,
+                                  .resource_add = idle_resource,
+                                  .resource_remove = idle_resource,
+                                  .collector_add = idle_collector,
+                                  .collector_remove = idle_collector,
                                   .announce = fake_announce,
                                   .cluster_id = fake_cluster_id,
                                   .node_state = fake_node_state,

@@ -200,7 +200,7 @@ static int greet(const struct node *node, int64_t *window)
     struct raw_frame frame = {0};
     struct pco_frame hello = {.kind = PCO_HELLO,
                               .id = 1 << 20,
-                              .hello = {.major = STI_PEER_MAJOR, .node_id = 7, .expected_id = -1}};
+                              .hello = {.major = PCO_MAJOR, .node_id = 7, .expected_id = -1}};
     const struct sti_host *host = test_host_for(node->th, "peer");
     host->cluster_id(host->ctx, hello.hello.cluster_id);
     int fd = raw_open(node->port);

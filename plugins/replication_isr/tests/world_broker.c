@@ -221,21 +221,21 @@ static int read_now(struct replica *r, struct sti_replica_read *op)
     op->high_watermark = disk->high_watermark;
     op->log_start = disk->start;
     op->diverging_offset = op->diverging_epoch = -1;
-    op->read.slice_count = 0;
-    op->read.bytes = 0;
-    if (op->last_epoch >= 0 && op->read.offset > disk->start) {
+    op->read->slice_count = 0;
+    op->read->bytes = 0;
+    if (op->last_epoch >= 0 && op->read->offset > disk->start) {
         int64_t end = epoch_end(disk, op->last_epoch, &epoch);
-        if (end < op->read.offset || epoch != op->last_epoch) {
+        if (end < op->read->offset || epoch != op->last_epoch) {
             op->diverging_offset = end;
             op->diverging_epoch = epoch;
             return STI_OK;
         }
     }
-    if (op->read.offset < disk->start || op->read.offset > disk->written) {
+    if (op->read->offset < disk->start || op->read->offset > disk->written) {
         return STI_E_OFFSET_OUT_OF_RANGE;
     }
-    op->read.max_bytes = r->process->world->conf.one_batch ? UINT32_MAX : op->read.max_bytes;
-    read_records(disk, &op->read);
+    op->read->max_bytes = r->process->world->conf.one_batch ? UINT32_MAX : op->read->max_bytes;
+    read_records(disk, op->read);
     return STI_OK;
 }
 

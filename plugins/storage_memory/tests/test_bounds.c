@@ -25,8 +25,8 @@ static void test_bound_is_kept(void **unused)
 {
     (void)unused;
     struct sti_storage_partition *part;
-    struct sti_storage_state state;
-    struct sti_storage_usage usage;
+    struct sti_storage_state state = {.struct_size = sizeof state};
+    struct sti_storage_usage usage = {.struct_size = sizeof usage};
     struct fx_read read;
     int64_t next = 0;
     int rc;
@@ -56,7 +56,7 @@ static void test_trim_frees_a_segment_below_the_start(void **unused)
 {
     (void)unused;
     struct sti_storage_partition *part;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     int64_t end, newest_ms;
     uint64_t bytes;
     assert_int_equal(fx_open(&fx, "t", STI_STORAGE_CREATE, &part, &state), STI_OK);
@@ -76,8 +76,9 @@ static void test_room(void **unused)
 {
     (void)unused;
     struct sti_storage_partition *part;
-    struct sti_storage_state state;
-    struct sti_storage_space before, after;
+    struct sti_storage_state state = {.struct_size = sizeof state};
+    struct sti_storage_space before = {.struct_size = sizeof before},
+                             after = {.struct_size = sizeof after};
     assert_int_equal(fx_open(&fx, "t", STI_STORAGE_CREATE, &part, &state), STI_OK);
     assert_int_equal(fx.api->space(fx.self, &before, NULL), STI_OK);
     assert_int_equal(before.total_bytes, 1048576);
@@ -107,7 +108,7 @@ static void test_policies_are_refused(void **unused)
     struct sti_err err = {0};
     struct sti_partition_id id = {.struct_size = sizeof id, .topic = "t"};
     struct sti_storage_settings settings = fx.settings;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     struct sti_storage_open args = {
         .struct_size = sizeof args, .flags = STI_STORAGE_CREATE, .id = &id, .settings = &settings};
     settings.flush_policy = STI_FLUSH_COMMIT;
@@ -125,7 +126,7 @@ static void test_empty_after_a_restart(void **unused)
 {
     (void)unused;
     struct sti_storage_partition *part;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     assert_int_equal(fx_open(&fx, "t", STI_STORAGE_CREATE, &part, &state), STI_OK);
     assert_int_equal(fx_append(&fx, part, 0, 1, 10, 1, 1), STI_OK);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);

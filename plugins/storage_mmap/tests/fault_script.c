@@ -62,7 +62,7 @@ static void after_failure(struct script *s, int rc)
 /* Bring the partition back into the state in which the script wants to go on. */
 static void need_open(struct script *s)
 {
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     struct model *m = s->model;
     for (int attempt = 0; s->part == NULL; attempt++) {
         assert_true(attempt < 8);
@@ -324,7 +324,7 @@ static void await_scrub(struct script *s)
 
 static void ask_space(struct script *s)
 {
-    struct sti_storage_space space;
+    struct sti_storage_space space = {.struct_size = sizeof space};
     int rc = s->fx->api->space(s->fx->self, &space, NULL);
     if (rc != STI_OK) {
         assert_true(s->faults);
@@ -539,7 +539,7 @@ static void check_service(struct script *s)
 void script_check(struct script *s)
 {
     struct model *m = s->model;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     int (*hook)(const char *point) = sti_fault_set_hook(NULL); /* what has failed is over */
     int rc = fx_open(s->fx, topic, 0, &s->part, &state);
     if (rc == STI_E_NOT_FOUND) {
@@ -561,7 +561,7 @@ void script_check(struct script *s)
 void script_reopen(struct script *s)
 {
     if (s->model->exists == MODEL_THERE) {
-        struct sti_storage_state state;
+        struct sti_storage_state state = {.struct_size = sizeof state};
         if (fx_open(s->fx, topic, 0, &s->part, &state) == STI_OK) {
             check_ends(s, &state);
             append(s, 2, 300, 2);

@@ -232,7 +232,7 @@ static void while_something_is_taken_back(void **state)
 
 static void open_it(struct script *s)
 {
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     if (fx_open(s->fx, "t", 0, &s->part, &state) == STI_OK) {
         (void)s->fx->api->close(s->part, NULL);
         s->part = NULL;
@@ -241,7 +241,7 @@ static void open_it(struct script *s)
 
 static void fill(struct script *s)
 {
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     assert_int_equal(fx_open(s->fx, "t", STI_STORAGE_CREATE, &s->part, &state), STI_OK);
     for (int64_t i = 0; i < 60; i++) {
         assert_int_equal(fx_append(s->fx, s->part, i * 2, 2, 300, 1000 + i, 1), STI_OK);
@@ -327,7 +327,7 @@ static void a_cut_after_a_reboot(void **state)
         bool died = child_dies(dir, STI_FLUSH_ONROLL, open_it);
         arm(NULL, 1 + random_below(30));
         (void)child_dies(dir, STI_FLUSH_ONROLL, open_it);
-        struct sti_storage_state found;
+        struct sti_storage_state found = {.struct_size = sizeof found};
         begin(dir, STI_FLUSH_ONROLL);
         assert_int_equal(fx_open(&fx, "t", 0, &s.part, &found), STI_OK);
         assert_int_equal(found.flags, 0);

@@ -80,7 +80,7 @@ static void path_of(int segment, const char *suffix, char *out, size_t len)
 static struct sti_storage_partition *made(const char *topic)
 {
     struct sti_storage_partition *part;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     assert_int_equal(fx_open(&fx, topic, STI_STORAGE_CREATE, &part, &state), STI_OK);
     for (int i = 0; i < BATCHES; i++) {
         assert_int_equal(fx_append(&fx, part, i * RECORDS, RECORDS, PAYLOAD, TIME_0 + i, 1),
@@ -212,7 +212,7 @@ static int batch_at(int segment, enum where where)
 static void one_flip(enum ending ending, int segment, enum where where, size_t at, uint8_t mask)
 {
     struct sti_storage_partition *part;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     char path[300];
     size_t len;
     int bad = batch_at(segment, where);
@@ -322,7 +322,7 @@ static void test_cuts(void **unused)
 {
     static const int keeps[] = {0, 1, 30, 61, 200, LEN, 5 * LEN, 5 * LEN + 7, 5 * LEN + 61};
     struct sti_storage_partition *dirty, *part;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     char path[300];
     (void)unused;
     make_both(&dirty);
@@ -353,7 +353,7 @@ static void test_cuts(void **unused)
 static void test_bytes_behind(void **unused)
 {
     struct sti_storage_partition *dirty, *part;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     char path[300];
     (void)unused;
     make_both(&dirty);
@@ -393,7 +393,7 @@ static void test_bytes_behind(void **unused)
 static void test_missing_segments(void **unused)
 {
     struct sti_storage_partition *dirty, *part;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     char path[300];
     (void)unused;
     make_both(&dirty);
@@ -449,7 +449,7 @@ static void test_missing_segments(void **unused)
 static void test_foreign_segments(void **unused)
 {
     struct sti_storage_partition *dirty, *part, *other;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     char path[300], from[300];
     size_t len;
     (void)unused;
@@ -491,7 +491,7 @@ static void test_foreign_segments(void **unused)
 static void test_foreign_segments_that_are_shorter(void **unused)
 {
     struct sti_storage_partition *dirty, *part, *other;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     char path[300], from[300];
     size_t len;
     (void)unused;
@@ -526,7 +526,7 @@ static void test_foreign_segments_that_are_shorter(void **unused)
 static void test_the_newest_segment_is_swapped(void **unused)
 {
     struct sti_storage_partition *dirty, *part;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     char path[300], newest[300];
     int first = 0, last = (SEGMENTS - 1) * PER_SEGMENT;
     size_t len[2], found;
@@ -558,7 +558,7 @@ static void test_the_newest_segment_is_swapped(void **unused)
 static void test_copies_under_another_name(void **unused)
 {
     struct sti_storage_partition *dirty, *part;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     char path[300], from[300], name[SMM_NAME_LEN];
     size_t len;
     (void)unused;
@@ -586,7 +586,7 @@ static void test_copies_under_another_name(void **unused)
 static void test_foreign_folder(void **unused)
 {
     struct sti_storage_partition *dirty, *part;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     char path[300];
     (void)unused;
     make_both(&dirty);
@@ -667,7 +667,7 @@ static void harm_file(const char *path, enum harm harm, size_t entry, size_t at)
 static void test_indexes(void **unused)
 {
     struct sti_storage_partition *dirty, *part;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     char path[300];
     bool full = getenv("STREAMIT_TEST_FULL") != NULL;
     unsigned cells = 0;
@@ -713,7 +713,7 @@ static void test_small_files(void **unused)
 {
     static const char *const names[] = {STI_FILE_RECOVERY, STI_FILE_LOG_START};
     struct sti_storage_partition *dirty, *part;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     char path[300];
     (void)unused;
     make_both(&dirty);
@@ -800,7 +800,7 @@ static void spoil(int segment, int batch)
 static void test_an_earlier_build(void **unused)
 {
     struct sti_storage_partition *dirty, *part;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     (void)unused;
     make_both(&dirty);
     /* A loss of power has left a hole behind the recovery point: it is cut there. */
@@ -822,7 +822,7 @@ static void test_an_earlier_build(void **unused)
 static void test_metadata(void **unused)
 {
     struct sti_storage_partition *dirty, *part;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     char path[300];
     size_t len;
     unsigned opened = 0, refused = 0;
@@ -871,7 +871,7 @@ static void test_leftovers(void **unused)
                                         "stranger"};
     static const char *const texts[] = {"", "\377\1\2garbage", "0\n", "0\n12", "1\n12\n"};
     struct sti_storage_partition *dirty, *part;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     char path[300];
     (void)unused;
     make_both(&dirty);
@@ -896,7 +896,7 @@ static void test_leftovers(void **unused)
 static void test_folder(void **unused)
 {
     struct sti_storage_partition *dirty, *part = NULL;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     char path[300];
     (void)unused;
     make_both(&dirty);
@@ -924,7 +924,7 @@ static void test_set_aside(void **unused)
                                         "garbage", "version: 9\n"};
     const uint32_t both = STI_STORAGE_CREATE | STI_STORAGE_SET_ASIDE;
     struct sti_storage_partition *dirty, *part = NULL;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     char path[300], pattern[340];
     (void)unused;
     make_both(&dirty);

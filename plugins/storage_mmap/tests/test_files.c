@@ -19,7 +19,7 @@ static struct sti_storage_partition *part;
 /* One batch a segment; all synced, so that no file is kept for its unsynced bytes. */
 static int setup(void **state)
 {
-    struct sti_storage_state st;
+    struct sti_storage_state st = {.struct_size = sizeof st};
     (void)state;
     fx_init(&fx, 3);
     fx_option(&fx, "max_open_files", OPEN_MAX);
@@ -151,7 +151,7 @@ static void test_maps_held_by_readers(void **state)
 static void test_few_descriptors(void **state)
 {
     struct rlimit before, low;
-    struct sti_storage_state st;
+    struct sti_storage_state st = {.struct_size = sizeof st};
     (void)state;
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
     fx_stop(&fx);
@@ -245,7 +245,7 @@ static void test_fresh_batches_are_not_read_again(void **state)
 static void test_eviction_gives_space_back(void **state)
 {
     struct sti_storage_partition *parts[OPEN_MAX + 2];
-    struct sti_storage_state st;
+    struct sti_storage_state st = {.struct_size = sizeof st};
     (void)state;
     fx.settings.segment_bytes = 1 << 20;
     for (int i = 0; i < OPEN_MAX + 2; i++) {
@@ -289,7 +289,7 @@ static void test_a_cut_brings_its_file(void **state)
     bool bare = false;
     struct stat by_name, by_file;
     char name[64], path[400];
-    struct sti_storage_state st;
+    struct sti_storage_state st = {.struct_size = sizeof st};
     struct fx_read read;
     (void)state;
     touch(SEGMENTS - 1); /* its file is open */
@@ -352,7 +352,7 @@ static int trim_while_it_opens(const char *point)
 /* Who opens a segment that goes at the same time leaves no index of it behind. */
 static void test_an_open_that_a_trim_overtakes(void **state)
 {
-    struct sti_storage_state st;
+    struct sti_storage_state st = {.struct_size = sizeof st};
     struct fx_read read;
     char name[64], path[400];
     (void)state;

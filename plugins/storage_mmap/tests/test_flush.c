@@ -25,7 +25,7 @@ static struct sti_storage_partition *part;
 
 static int setup_with(uint32_t threads)
 {
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     fx_init(&fx, threads);
     fx_start(&fx);
     return fx_open(&fx, "t", STI_STORAGE_CREATE, &part, &state);
@@ -310,7 +310,7 @@ static void *look_up(void *arg)
         int64_t offset, at;
         int rc = fx.api->offset_for_time(part, 1, &offset, &at, NULL);
         assert_true(rc == STI_OK || rc == STI_E_NOT_FOUND);
-        struct sti_storage_state state;
+        struct sti_storage_state state = {.struct_size = sizeof state};
         fx.api->state(part, &state);
         assert_true(state.synced_end <= state.written_end);
         *found += rc == STI_OK ? 1 : 0;
@@ -472,7 +472,7 @@ static void test_no_job_beside_the_writers_sync(void **state)
 static void test_what_cannot_be_removed_is_not_forgotten(void **state)
 {
     char path[512], away[520];
-    struct sti_storage_state st;
+    struct sti_storage_state st = {.struct_size = sizeof st};
     (void)state;
     append(0, 20);
     assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
@@ -498,7 +498,7 @@ static void test_a_sync_changes_no_age(void **state)
 {
     const struct timespec old[2] = {{.tv_sec = 1600000000}, {.tv_sec = 1600000000}};
     struct sti_storage_partition *other;
-    struct sti_storage_state st;
+    struct sti_storage_state st = {.struct_size = sizeof st};
     int64_t end, newest;
     uint64_t bytes;
     char path[512];
@@ -535,7 +535,7 @@ static void test_background_syncs_leave_a_thread_free(void **state)
     (void)state;
     static const char *const topics[] = {"a", "b", "c"}; /* one for each thread */
     struct sti_storage_partition *parts[3];
-    struct sti_storage_state opened;
+    struct sti_storage_state opened = {.struct_size = sizeof opened};
     part->store->turns.max = 2;
     for (int i = 0; i < 3; i++) {
         assert_int_equal(fx_open(&fx, topics[i], STI_STORAGE_CREATE, &parts[i], &opened), STI_OK);

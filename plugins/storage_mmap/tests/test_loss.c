@@ -58,7 +58,7 @@ static int teardown(void **state)
 static struct sti_storage_partition *filled(const char *topic, int count, const int32_t *epochs)
 {
     struct sti_storage_partition *part;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     assert_int_equal(fx_open(&fx, topic, STI_STORAGE_CREATE, &part, &state), STI_OK);
     for (int i = 0; i < count; i++) {
         assert_int_equal(fx_append_epoch(&fx, part, i * 2, 2, PAYLOAD, 1000 + i, 1,
@@ -119,7 +119,7 @@ static void assert_opens(const char *topic, int status, int64_t end, int64_t dam
                          int64_t damaged_to)
 {
     struct sti_storage_partition *copy;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     struct fx_read read;
     int rc = fx_open(&fx, topic, 0, &copy, &state);
     if (rc != status || state.written_end != end) {
@@ -201,7 +201,7 @@ static void test_no_cut_below_the_recovery_point(void **unused)
 {
     (void)unused;
     struct sti_storage_partition *part = filled("t", 200, NULL);
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     char path[300];
     int64_t second, newest;
     uint64_t bytes;
@@ -282,7 +282,7 @@ static void test_the_writer_keeps_within_a_group(void **unused)
     struct sti_storage_partition *part;
     struct sti_task busy[3] = {{.run = wait_to_go}, {.run = wait_to_go}, {.run = wait_to_go}};
     const struct sti_host *host = test_host_for(fx.th, sti_plugin.name);
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     fx.settings.flush_policy = STI_FLUSH_COMMIT;
     assert_int_equal(fx_open(&fx, "t", STI_STORAGE_CREATE, &part, &state), STI_OK);
     int64_t offset = 0;
@@ -409,7 +409,7 @@ static void test_what_a_death_left_is_synced(void **unused)
 {
     (void)unused;
     struct sti_storage_partition *part, *copy;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     fx.settings.segment_bytes = 10 * LEN;
     part = filled("t", 34, NULL);
     for (int policy = STI_FLUSH_ONROLL; policy <= STI_FLUSH_COMMIT; policy++) {
@@ -692,7 +692,7 @@ static void test_told_and_given_up(void **unused)
 {
     (void)unused;
     struct sti_storage_partition *part = filled("t", 200, NULL), *copy;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     fx.events.recovering = on_recovering;
     told.stop_at = UINT64_MAX;
     for (int round = 0; round < 6; round++) {

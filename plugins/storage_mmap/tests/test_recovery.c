@@ -41,7 +41,7 @@ static int teardown(void **state)
 static struct sti_storage_partition *filled(const char *topic)
 {
     struct sti_storage_partition *part;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     assert_int_equal(fx_open(&fx, topic, STI_STORAGE_CREATE, &part, &state), STI_OK);
     for (int i = 0; i < BATCHES; i++) {
         assert_int_equal(fx_append(&fx, part, i * 2, 2, PAYLOAD, TIME_0 + i, 1), STI_OK);
@@ -63,7 +63,7 @@ static void test_tail_cut_at_every_byte(void **unused)
 {
     (void)unused;
     struct sti_storage_partition *part = filled("t"), *copy;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     char path[300];
     for (size_t cut = 0; cut <= 2 * LEN; cut++) {
         fx_copy_folder(&fx, "t", "k");
@@ -90,7 +90,7 @@ static void test_garbage_and_zeros_behind(void **unused)
 {
     (void)unused;
     struct sti_storage_partition *part = filled("t"), *copy;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     char path[300];
     for (int kind = 0; kind < 3; kind++) {
         fx_copy_folder(&fx, "t", "k");
@@ -117,7 +117,7 @@ static void test_flip_every_byte_class(void **unused)
 {
     (void)unused;
     struct sti_storage_partition *part = filled("t"), *copy;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     struct fx_read read;
     char path[300];
     size_t len;
@@ -162,7 +162,7 @@ static void test_damage_across_segments(void **unused)
 {
     (void)unused;
     struct sti_storage_partition *part = filled("t"), *copy;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     struct fx_read read;
     char path[300];
     for (int i = BATCHES; i < 200; i++) {
@@ -210,7 +210,7 @@ static void test_synced_bytes_are_never_cut(void **unused)
 {
     (void)unused;
     struct sti_storage_partition *part = filled("t");
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     struct fx_read read;
     char path[300];
     assert_int_equal(fx.api->close(part, NULL), STI_OK); /* in order: all of it is synced */
@@ -234,7 +234,7 @@ static void test_indexes_are_not_trusted(void **unused)
 {
     (void)unused;
     struct sti_storage_partition *part = filled("t");
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     struct fx_read read;
     char path[300];
     for (int i = BATCHES; i < 200; i++) {
@@ -290,7 +290,7 @@ static void test_indexes_are_not_trusted(void **unused)
 static void test_a_lower_interval_causes_no_rebuild(void **unused)
 {
     (void)unused;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     struct fx_read read;
     fx.settings.segment_bytes = 16384;
     fx.settings.index_interval_bytes = 8192;
@@ -357,7 +357,7 @@ static void test_times_are_found_by_the_index(void **unused)
     enum { MANY = 20000, AT = 7 * MANY / 8 };
     (void)unused;
     struct sti_storage_partition *part;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     fx.settings.segment_bytes = 8 << 20;
     fx.settings.index_interval_bytes = 4096;
     assert_int_equal(fx_open(&fx, "t", STI_STORAGE_CREATE, &part, &state), STI_OK);
@@ -391,7 +391,7 @@ static void test_time_index_with_a_gap(void **unused)
     enum { MANY = 200 };
     (void)unused;
     struct sti_storage_partition *part;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     char path[512];
     size_t len;
     fx.settings.segment_bytes = 8 << 20;
@@ -432,7 +432,7 @@ static void test_times_that_were_lost(void **unused)
     enum { MANY = 3000 };
     (void)unused;
     struct sti_storage_partition *part;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     fx.settings.segment_bytes = 8 << 20;
     fx.settings.index_interval_bytes = 16;
     assert_int_equal(fx_open(&fx, "t", STI_STORAGE_CREATE, &part, &state), STI_OK);
@@ -455,8 +455,8 @@ static void test_clean_end_reads_nothing(void **unused)
 {
     (void)unused;
     struct sti_storage_partition *part = filled("t");
-    struct sti_storage_state state;
-    struct sti_storage_usage usage;
+    struct sti_storage_state state = {.struct_size = sizeof state};
+    struct sti_storage_usage usage = {.struct_size = sizeof usage};
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
     fx.recovered_count = 0;
     assert_int_equal(fx_open(&fx, "t", 0, &part, &state), STI_OK);
@@ -476,7 +476,7 @@ static void test_small_files_garbled(void **unused)
     (void)unused;
     static const char *const names[] = {"partition.metadata", "recovery-point", "log-start-offset"};
     struct sti_storage_partition *part = filled("t"), *copy;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     assert_int_equal(fx.api->trim(part, 4, NULL), STI_OK);
     for (size_t i = 0; i < 3; i++) {
         for (int kind = 0; kind < 3; kind++) {
@@ -526,14 +526,14 @@ static void test_disk_full_leaves_the_log(void **unused)
     static const char *const points[] = {"segment.append.write", "segment.append.after_write",
                                          "segment.reserve", "segment.create"};
     struct sti_storage_partition *part = filled("t");
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     char path[300];
     struct stat st;
     int64_t next = BATCHES * 2;
     fx_segment_path(&fx, "t", 0, ".log", path, sizeof path);
     for (size_t p = 0; p < 4; p++) {
         for (int after = 0; after < 3; after++) {
-            struct sti_storage_state before;
+            struct sti_storage_state before = {.struct_size = sizeof before};
             uint64_t needed = 0;
             fx.api->state(part, &before);
             arm(points[p], ENOSPC, after);
@@ -567,7 +567,7 @@ static void test_write_error_poisons(void **unused)
 {
     (void)unused;
     struct sti_storage_partition *part = filled("t");
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     arm("segment.append.write", EIO, 0);
     assert_int_equal(fx_append(&fx, part, 48, 1, 10, 1, 1), STI_E_IO);
     sti_fault_set_hook(NULL);
@@ -585,7 +585,7 @@ static void test_sync_error_poisons(void **unused)
 {
     (void)unused;
     struct sti_storage_partition *part = filled("t");
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     int64_t synced;
     arm("flush.before_sync", EIO, 0);
     assert_int_equal(fx_sync(&fx, part, &synced), STI_E_IO);
@@ -614,7 +614,7 @@ static void test_truncation_interrupted(void **unused)
                 {"truncate.after_cut", true, 30, 30},    {"truncate.after_cut", false, 30, 30}};
     for (size_t p = 0; p < sizeof rows / sizeof rows[0]; p++) {
         struct sti_storage_partition *part, *copy;
-        struct sti_storage_state state;
+        struct sti_storage_state state = {.struct_size = sizeof state};
         struct fx_read read;
         part = filled("t");
         for (int i = BATCHES; i < 120; i++) {
@@ -670,7 +670,7 @@ static void test_blobs(void **unused)
 {
     (void)unused;
     struct sti_storage_partition *part = filled("t");
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     void *data;
     size_t len;
     assert_int_equal(fx.api->blob_get(part, "producers", &data, &len, NULL), STI_E_NOT_FOUND);
@@ -700,7 +700,7 @@ static void test_open_files_are_bounded(void **unused)
     (void)unused;
     enum { PARTS = 30 };
     struct sti_storage_partition *parts[PARTS];
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     fx_stop(&fx);
     fx_option(&fx, "max_open_files", 8);
     fx_start(&fx);
@@ -717,7 +717,7 @@ static void test_open_files_are_bounded(void **unused)
     }
     uint64_t open_files = 0;
     for (int i = 0; i < PARTS; i++) {
-        struct sti_storage_usage usage;
+        struct sti_storage_usage usage = {.struct_size = sizeof usage};
         fx.api->usage(parts[i], &usage);
         open_files += usage.open_files;
     }
@@ -747,7 +747,7 @@ static void test_commit_shares_syncs(void **unused)
 {
     (void)unused;
     struct sti_storage_partition *part;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     fx.settings.flush_policy = STI_FLUSH_COMMIT;
     fx.settings.segment_bytes = 1 << 20;
     assert_int_equal(fx_open(&fx, "t", STI_STORAGE_CREATE, &part, &state), STI_OK);

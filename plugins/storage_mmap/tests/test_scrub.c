@@ -159,7 +159,7 @@ static void one_pass(void)
 
 static void fill(const char *topic)
 {
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     assert_int_equal(fx_open(&fx, topic, STI_STORAGE_CREATE, &part, &state), STI_OK);
     for (int i = 0; i < BATCHES; i++) {
         assert_int_equal(fx_append_epoch(&fx, part, i * 2, 2, PAYLOAD, 1000 + i, 1, EPOCH, NULL),
@@ -206,7 +206,7 @@ static void reads(int64_t from, int64_t to)
 static void check_damage(int64_t from, int64_t to)
 {
     struct fx_read read;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     char expect[80];
     (void)snprintf(expect, sizeof expect, "offsets %lld to %lld are corrupted", (long long)from,
                    (long long)to - 1);
@@ -228,7 +228,7 @@ static void check_damage(int64_t from, int64_t to)
 
 static void reopen(int expect)
 {
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
     assert_int_equal(fx_open(&fx, "t", 0, &part, &state), expect);
 }
@@ -272,7 +272,7 @@ static void test_sound_data(void **state)
 /* Only what is synced is looked at, and nothing when it is off. */
 static void test_unsynced_and_off(void **state)
 {
-    struct sti_storage_state st;
+    struct sti_storage_state st = {.struct_size = sizeof st};
     fx_stop(&fx);
     fx_option(&fx, "idle_close_ms", 86400000); /* what is idle gets synced */
     fx_start(&fx);
@@ -308,7 +308,7 @@ static void test_rate_is_bounded(void **state)
     fx_start(&fx);
     for (int p = 0; p < PARTS; p++) {
         char topic[8];
-        struct sti_storage_state st;
+        struct sti_storage_state st = {.struct_size = sizeof st};
         (void)snprintf(topic, sizeof topic, "r%d", p);
         assert_int_equal(fx_open(&fx, topic, STI_STORAGE_CREATE, &parts[p], &st), STI_OK);
         for (int i = 0; i < 50; i++) {
@@ -356,7 +356,7 @@ static void test_page_cache_is_left_alone(void **state)
     (void)state;
     fill("t");
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
-    struct sti_storage_state st;
+    struct sti_storage_state st = {.struct_size = sizeof st};
     assert_int_equal(fx_open(&fx, "t", 0, &part, &st), STI_OK);
     file_path(0, ".log", cold, sizeof cold);
     file_path(1, ".log", warm, sizeof warm);
@@ -451,7 +451,7 @@ static void test_damage_at_the_edges(void **state)
  */
 static void test_close_syncs_around_damage(void **state)
 {
-    struct sti_storage_state st;
+    struct sti_storage_state st = {.struct_size = sizeof st};
     (void)state;
     fx_stop(&fx);
     fx_option(&fx, "idle_close_ms", 86400000);
@@ -474,7 +474,7 @@ static void test_close_syncs_around_damage(void **state)
 /* A batch whose epoch sticks out within what the log knows: it is blamed, not all that follow. */
 static void test_epoch_that_sticks_out(void **state)
 {
-    struct sti_storage_state st;
+    struct sti_storage_state st = {.struct_size = sizeof st};
     (void)state;
     assert_int_equal(fx_open(&fx, "t", STI_STORAGE_CREATE, &part, &st), STI_OK);
     for (int i = 0; i < 30; i++) {
@@ -523,7 +523,7 @@ static void test_files_cut_or_gone(void **state)
 /* Another topic's file is put under a segment's name while the node runs: every batch is sound. */
 static void test_a_foreign_file(void **state)
 {
-    struct sti_storage_state st;
+    struct sti_storage_state st = {.struct_size = sizeof st};
     struct sti_storage_partition *other;
     uint8_t data[PER_SEGMENT * LEN];
     char path[300];
@@ -643,7 +643,7 @@ static int no_sync(const char *point)
 
 static void do_what(enum what what)
 {
-    struct sti_storage_state st;
+    struct sti_storage_state st = {.struct_size = sizeof st};
     if (what == TRIM) {
         assert_int_equal(fx.api->trim(part, 15, NULL), STI_OK);
     } else if (what == TRUNCATE) {
@@ -673,7 +673,7 @@ static void test_partitions_that_change(void **state)
     fx.settings.segment_bytes = 500000;
     for (int what = 0; what < WHAT_COUNT; what++) {
         for (int at = 1; at <= 16; at += 3) {
-            struct sti_storage_state st;
+            struct sti_storage_state st = {.struct_size = sizeof st};
             fx_start(&fx);
             assert_int_equal(fx_open(&fx, "t", STI_STORAGE_CREATE, &part, &st), STI_OK);
             for (int i = 0; i < 20; i++) {
@@ -712,7 +712,7 @@ static void append_rising_epochs(struct sti_storage_partition *log, int end)
 static void test_segments_that_are_divided(void **state)
 {
     struct sti_storage_partition *staged;
-    struct sti_storage_state st;
+    struct sti_storage_state st = {.struct_size = sizeof st};
     int64_t from = 0, to = 10;
     (void)state;
     fx_stop(&fx);
@@ -738,7 +738,7 @@ static void test_segments_that_are_divided(void **state)
 /* Beside a writer that appends, rolls, trims, truncates, closes and opens, in real time. */
 static void test_beside_a_writer(void **state)
 {
-    struct sti_storage_state st;
+    struct sti_storage_state st = {.struct_size = sizeof st};
     int64_t end = 0;
     (void)state;
     assert_int_equal(fx_open(&fx, "t", STI_STORAGE_CREATE, &part, &st), STI_OK);

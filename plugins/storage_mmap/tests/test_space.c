@@ -65,7 +65,7 @@ static int teardown(void **state)
 
 static struct sti_storage_space space(void)
 {
-    struct sti_storage_space out;
+    struct sti_storage_space out = {.struct_size = sizeof out};
     struct sti_err err = {0};
     assert_int_equal(fx.api->space(fx.self, &out, &err), STI_OK);
     assert_int_equal(out.struct_size, sizeof out);
@@ -86,7 +86,7 @@ static uint64_t reserved(const char *topic)
 static struct sti_storage_partition *partition_with(const char *topic, uint32_t batches)
 {
     struct sti_storage_partition *part;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     assert_int_equal(fx_open(&fx, topic, STI_STORAGE_CREATE, &part, &state), STI_OK);
     assert_int_equal(fx_append(&fx, part, 0, 1, 1000, 1000, batches), STI_OK);
     return part;
@@ -170,7 +170,7 @@ static void test_reopened_segment_reserves_only_if_it_stays_open(void **state)
 {
     (void)state;
     struct sti_storage_partition *part = partition_with("wide", 1);
-    struct sti_storage_state opened;
+    struct sti_storage_state opened = {.struct_size = sizeof opened};
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
     assert_int_equal(fx_open(&fx, "wide", 0, &part, &opened), STI_OK);
     smm_file_drop(part, smm_segment_active(part)); /* as an eviction does */
@@ -216,7 +216,7 @@ static void test_discard_syncs_nothing(void **state)
     assert_int_equal(fx_read_check(&read, 0), 100);
     fx_read_release(&read);
     /* Without a removal it is what a death of the process leaves: all of it. */
-    struct sti_storage_state opened;
+    struct sti_storage_state opened = {.struct_size = sizeof opened};
     part = partition_with("stays", 100);
     assert_int_equal(fx.api->discard(part, NULL), STI_OK);
     assert_int_equal(fx_open(&fx, "stays", 0, &part, &opened), STI_OK);
@@ -238,7 +238,7 @@ static void test_opens_when_nothing_can_be_written(void **state)
 {
     (void)state;
     char meta[512], index[512];
-    struct sti_storage_state opened;
+    struct sti_storage_state opened = {.struct_size = sizeof opened};
     struct fx_read read;
     struct sti_storage_partition *part = partition_with("t", 200);
     fx_path(&fx, "t", "partition.metadata", meta, sizeof meta);
@@ -272,7 +272,7 @@ static void test_opens_when_nothing_can_be_written(void **state)
 static void test_trims_when_nothing_can_be_written(void **state)
 {
     (void)state;
-    struct sti_storage_state opened;
+    struct sti_storage_state opened = {.struct_size = sizeof opened};
     struct sti_storage_partition *part = partition_with("t", 200);
     static const int64_t starts[] = {100, 200};
     for (int i = 0; i < 2; i++) {
@@ -326,7 +326,7 @@ static void finish_spare_job(struct sti_storage_partition *part)
 static struct sti_storage_partition *fast_partition(const char *topic)
 {
     struct sti_storage_partition *part;
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     fx.settings.segment_bytes = 2 << 20;
     assert_int_equal(fx_open(&fx, topic, STI_STORAGE_CREATE, &part, &state), STI_OK);
     assert_int_equal(fx_append(&fx, part, 0, 1, BIG, 1000, 11), STI_OK);
@@ -343,7 +343,7 @@ static void test_a_roll_takes_the_spare(void **state)
 {
     (void)state;
     struct fx_read read;
-    struct sti_storage_state opened;
+    struct sti_storage_state opened = {.struct_size = sizeof opened};
     struct sti_storage_partition *part = fast_partition("t"), *copy;
     assert_true(has_spare("t"));
     fx_copy_folder(&fx, "t", "killed");
@@ -435,7 +435,7 @@ static void test_padding_is_no_loss_and_hides_none(void **state)
     (void)state;
     char path[512];
     struct stat st;
-    struct sti_storage_state opened;
+    struct sti_storage_state opened = {.struct_size = sizeof opened};
     fx.settings.flush_policy = STI_FLUSH_COMMIT;
     fx.settings.segment_bytes = 60000;
     struct sti_storage_partition *part = partition_with("t", 10);

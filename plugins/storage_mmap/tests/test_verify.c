@@ -47,7 +47,7 @@ static void open_gate(void)
 
 static int setup(void **state)
 {
-    struct sti_storage_state st;
+    struct sti_storage_state st = {.struct_size = sizeof st};
     (void)state;
     fx_init(&fx, 1);
     fx_option(&fx, "scrub_bytes_per_s", 0);
@@ -100,7 +100,7 @@ static int read_at(int64_t offset)
 
 static bool is_damaged(void)
 {
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     fx.api->state(part, &state);
     return (state.flags & STI_STORAGE_STATE_DAMAGED) != 0;
 }
@@ -110,7 +110,7 @@ static void expect_sound(void)
     test_host_settle(fx.th, NULL);
     assert_false(is_damaged());
     assert_int_equal(fx.damaged_count, 0);
-    struct sti_storage_state state;
+    struct sti_storage_state state = {.struct_size = sizeof state};
     fx.api->state(part, &state);
     assert_int_equal(fx_append(&fx, part, state.written_end, 1, PAYLOAD, 1, 1), STI_OK);
 }
@@ -215,7 +215,7 @@ static void test_a_close_comes_first(void **state)
 static void test_an_emptied_file(void **state)
 {
     char path[512];
-    struct sti_storage_state st;
+    struct sti_storage_state st = {.struct_size = sizeof st};
     (void)state;
     fx_segment_path(&fx, "t", 0, ".log", path, sizeof path);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);

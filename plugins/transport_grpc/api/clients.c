@@ -60,7 +60,7 @@ void gsv_clients_publish(struct gsv *gsv)
 {
     const struct sti_host *host = gsv->host;
     net_memory_publish(&gsv->memory, host);
-    for (int i = 0; i < NET_SHARE_KINDS && STI_HAS(host, resource_add); i++) {
+    for (int i = 0; i < NET_SHARE_KINDS; i++) {
         gsv->meters[i].meter.measure = measure;
         gsv->meters[i].gsv = gsv;
         host->resource_add(host->ctx, &gsv->meters[i].meter);

@@ -14,11 +14,6 @@ _Static_assert((int)STREAMIT__V1__HEALTH_LEVEL__HEALTH_ADVICE == (int)STI_HEALTH
                    (int)STREAMIT__V1__HEALTH_LEVEL__HEALTH_NOT_READY == (int)STI_HEALTH_NOT_READY,
                "health levels have the same numbers");
 
-static int unsupported(struct sti_err *err)
-{
-    return sti_err_set(err, STI_E_UNSUPPORTED, "this node does not support cluster commands");
-}
-
 /* ---- describe ---- */
 
 struct node_row {
@@ -48,9 +43,7 @@ static void node_fill(const struct gsv_rpc *rpc, const struct sti_cluster_node *
     row->node.leaders = from->leads;
     row->node.replicas = from->replicas;
     row->node.feature_level = from->feature_level;
-    if (STI_HAS(from, impairment)) {
-        row->node.impairment = (char *)from->impairment;
-    }
+    row->node.impairment = (char *)from->impairment;
 }
 
 static void on_condition(void *arg, const char *instance, const char *name, int level,
@@ -118,10 +111,8 @@ void gsv_describe_cluster_handle(struct gsv_rpc *rpc)
         return;
     }
     sti_err_clear(&err);
-    int rc = STI_IFACE_HAS(broker, describe_cluster)
-                 ? broker->describe_cluster(rpc->gsv->broker.self, &rpc->request, on_described, rpc,
-                                            &err)
-                 : unsupported(&err);
+    int rc =
+        broker->describe_cluster(rpc->gsv->broker.self, &rpc->request, on_described, rpc, &err);
     if (rc != STI_OK) {
         gsv_rpc_finish(rpc, rc, &err);
     }
@@ -178,10 +169,8 @@ void gsv_change_cluster_handle(struct gsv_rpc *rpc)
     sti_err_clear(&err);
     struct sti_cluster_change *change = net_arena_alloc(&rpc->arena, 1, sizeof *change);
     int rc = STI_E_NO_MEMORY;
-    if (!STI_IFACE_HAS(broker, change_cluster)) {
-        rc = unsupported(&err);
-    } else if ((int)request->operation < STI_CLUSTER_DRAIN ||
-               (int)request->operation > STI_CLUSTER_FINALIZE) {
+    if ((int)request->operation < STI_CLUSTER_DRAIN ||
+        (int)request->operation > STI_CLUSTER_FINALIZE) {
         rc = sti_err_set(&err, STI_E_INVALID_ARGUMENT,
                          "ChangeClusterRequest.operation: unknown operation %d",
                          (int)request->operation);

@@ -22,11 +22,6 @@ enum {
     SURVEY_BYTES = 2 << 20 /* the broker's rows for all groups, or for all partitions of a group */
 };
 
-static int unsupported(struct sti_err *err)
-{
-    return sti_err_set(err, STI_E_UNSUPPORTED, "this node does not support consumer groups");
-}
-
 /* Finish a call with an error, and with the address of the group's coordinator if it is known. */
 static void fail(struct gsv_rpc *rpc, int status, const struct sti_err *err, int32_t leader_hint,
                  uint32_t retry_after_ms)
@@ -443,9 +438,7 @@ void gsv_poll_assignment_handle(struct gsv_rpc *rpc)
     }
     gsv_rpc_ref(rpc); /* for the broker */
     if (rc == STI_OK) {
-        rc = STI_IFACE_HAS(broker, group_poll)
-                 ? broker->group_poll(gsv->broker.self, &member->call, &err)
-                 : unsupported(&err);
+        rc = broker->group_poll(gsv->broker.self, &member->call, &err);
     }
     if (rc != STI_OK) {
         gsv_unpark(rpc);
@@ -681,9 +674,7 @@ static void call_begin(struct gsv_rpc *rpc, const struct sti_group_call *given, 
         rows = NULL;
     }
     int rc = err.code;
-    if (!STI_IFACE_HAS(broker, group_call)) {
-        rc = unsupported(&err);
-    } else if (rows != NULL) {
+    if (rows != NULL) {
         *call = *given;
         call->struct_size = sizeof *call;
         call->request = &rpc->request;

@@ -57,7 +57,6 @@ bool gsv_node_address(const struct gsv_rpc *rpc, int32_t node_id, char host[GSV_
     struct sti_node_info node = {.struct_size = sizeof node};
     if (node_id != gsv->host->node->node_id) {
         bool known =
-            STI_IFACE_HAS(broker, find_node) &&
             broker->find_node(gsv->broker.self, &rpc->request, node_id, host, &node) == STI_OK;
         *port = node.port;
         return known;
@@ -87,8 +86,7 @@ int gsv_locate(const struct gsv *gsv, struct sti_location *location)
 {
     const struct sti_broker *broker = gsv_broker(gsv);
     location->struct_size = sizeof *location;
-    return STI_IFACE_HAS(broker, locate) ? broker->locate(gsv->broker.self, location)
-                                         : STI_E_NOT_FOUND;
+    return broker->locate(gsv->broker.self, location);
 }
 
 void gsv_find_leader_handle(struct gsv_rpc *rpc)

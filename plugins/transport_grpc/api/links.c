@@ -571,6 +571,7 @@ static int links_open(struct gsv_links *links, struct sti_err *err)
     links->info.struct_size = sizeof links->info;
     int rc = host->bind(host->ctx, STI_PEER_ID, NULL, STI_PEER_MAJOR, 0, &links->peer, err);
     if (rc == STI_OK) {
+        links->info.struct_size = sizeof links->info;
         rc = peer_of(links)->info(links->peer.self, &links->info, err);
     }
     return rc == STI_OK ? peer_of(links)->serve(links->peer.self, &service, err) : rc;

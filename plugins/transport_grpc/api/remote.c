@@ -127,9 +127,7 @@ static void begin(struct gsv_rpc *rpc, const struct sti_remote_call *given,
     struct sti_err err;
     sti_err_clear(&err);
     int rc = STI_E_NO_MEMORY;
-    if (!STI_IFACE_HAS(broker, remote)) {
-        rc = sti_err_set(&err, STI_E_UNSUPPORTED, "this node does not support tiered storage");
-    } else if (id_len != 0 && id_len != sizeof given->id) {
+    if (id_len != 0 && id_len != sizeof given->id) {
         rc = sti_err_set(&err, STI_E_INVALID_ARGUMENT, "%s: log_id has %zu bytes, expected 16",
                          rpc->method->label, id_len);
     } else if (op != NULL) {

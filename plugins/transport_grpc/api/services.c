@@ -114,7 +114,7 @@ bool gsv_authenticates(const struct gsv *gsv)
 int gsv_start(struct gsv *gsv, struct sti_err *err)
 {
     const struct sti_host *host = gsv->host;
-    int rc = host->bind(host->ctx, STI_BROKER_ID, NULL, STI_BROKER_MAJOR, STI_BROKER_MINOR,
+    int rc = host->bind(host->ctx, STI_BROKER_ID, NULL, STI_BROKER_MAJOR, STI_BROKER_MINOR_MIN,
                         &gsv->broker, err);
     struct sti_binding provider;
     if (host->bind(host->ctx, GATE_ID, NULL, GATE_MAJOR, 0, &provider, NULL) == STI_OK) {
@@ -183,7 +183,7 @@ const struct sti_iface *const gsv_provides[] = {&transport.iface, NULL};
 
 static const struct sti_requirement need_broker = {.struct_size = sizeof need_broker,
                                                    .major = STI_BROKER_MAJOR,
-                                                   .minor = STI_BROKER_MINOR,
+                                                   .minor = STI_BROKER_MINOR_MIN,
                                                    .iface = STI_BROKER_ID};
 static const struct sti_requirement need_peer = {.struct_size = sizeof need_peer,
                                                  .major = STI_PEER_MAJOR,

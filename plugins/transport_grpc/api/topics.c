@@ -153,9 +153,7 @@ void gsv_delete_records_handle(struct gsv_rpc *rpc)
         call->rows[i]->offset = from->before_offset;
     }
     if (rc == STI_OK) {
-        rc = STI_IFACE_HAS(broker, delete_records)
-                 ? broker->delete_records(rpc->gsv->broker.self, call, &err)
-                 : sti_err_set(&err, STI_E_UNSUPPORTED, "this node cannot delete records");
+        rc = broker->delete_records(rpc->gsv->broker.self, call, &err);
     }
     if (rc != STI_OK) {
         offsets_refused(rpc, rc, &err);
@@ -176,9 +174,7 @@ void gsv_upload_records_handle(struct gsv_rpc *rpc)
         call->rows[i]->offset = STI_OFFSET_LATEST;
     }
     if (rc == STI_OK) {
-        rc = STI_IFACE_HAS(broker, upload_records)
-                 ? broker->upload_records(rpc->gsv->broker.self, call, &err)
-                 : sti_err_set(&err, STI_E_UNSUPPORTED, "this node cannot upload records");
+        rc = broker->upload_records(rpc->gsv->broker.self, call, &err);
     }
     if (rc != STI_OK) {
         offsets_refused(rpc, rc, &err);
@@ -544,19 +540,17 @@ static Streamit__V1__PartitionDescription *describe_partition(struct gather *g, 
     out->high_watermark = info->high_watermark;
     out->log_end = info->log_end;
     out->bytes = info->bytes;
-    if (info->struct_size > offsetof(struct sti_partition_info, last_stable) &&
-        info->last_stable >= 0) {
+    if (info->last_stable >= 0) {
         out->known_last_stable_case =
             STREAMIT__V1__PARTITION_DESCRIPTION__KNOWN_LAST_STABLE_LAST_STABLE;
         out->last_stable = info->last_stable;
     }
-    bool has_tiers = info->struct_size > offsetof(struct sti_partition_info, remote_bytes);
-    if (has_tiers && info->local_start >= 0) {
+    if (info->local_start >= 0) {
         out->known_local_start_case =
             STREAMIT__V1__PARTITION_DESCRIPTION__KNOWN_LOCAL_START_LOCAL_START;
         out->local_start = info->local_start;
     }
-    if (has_tiers && info->remote_end >= 0) {
+    if (info->remote_end >= 0) {
         out->known_remote_end_case =
             STREAMIT__V1__PARTITION_DESCRIPTION__KNOWN_REMOTE_END_REMOTE_END;
         out->remote_end = info->remote_end;
@@ -675,9 +669,7 @@ static void await_topic(struct query *query)
                                 .topic = request->name,
                                 .done = on_awaited};
     sti_err_clear(&err);
-    bool can_wait = broker->iface.struct_size > offsetof(struct sti_broker, await_topic) &&
-                    broker->await_topic != NULL;
-    if (!can_wait || broker->await_topic(gsv->broker.self, await, &err) != STI_OK) {
+    if (broker->await_topic(gsv->broker.self, await, &err) != STI_OK) {
         describe_topic(query); /* reports the error, if there is one */
     }
 }

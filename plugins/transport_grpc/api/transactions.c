@@ -232,9 +232,7 @@ static void begin(struct gsv_rpc *rpc, const struct operation *given)
     struct sti_err err;
     sti_err_clear(&err);
     int rc = STI_E_NO_MEMORY;
-    if (!STI_IFACE_HAS(broker, transaction)) {
-        rc = sti_err_set(&err, STI_E_UNSUPPORTED, "this node does not support transactions");
-    } else if (op != NULL) {
+    if (op != NULL) {
         *op = *given;
         op->rpc = rpc;
         op->found.arena = &rpc->arena;

@@ -26,8 +26,8 @@ extern "C" {
 #endif
 
 #define STI_ASSIGNMENT_ID    "streamit.assignment"
-#define STI_ASSIGNMENT_MAJOR 0
-#define STI_ASSIGNMENT_MINOR 2
+#define STI_ASSIGNMENT_MAJOR 1
+#define STI_ASSIGNMENT_MINOR 0
 
 /* Capability bits. */
 

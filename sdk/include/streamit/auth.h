@@ -63,6 +63,7 @@
 
 #include "streamit/plugin.h"
 #include "streamit/request.h"
+#include "streamit/transport.h"
 
 #ifdef __cplusplus
 extern "C" {
@@ -70,14 +71,16 @@ extern "C" {
 
 #define STI_AUTH_ID    "streamit.auth"
 #define STI_AUTH_MAJOR 0
-#define STI_AUTH_MINOR 4
+#define STI_AUTH_MINOR 5
+/* The oldest minor that is compatible with this header. Major 0 allows any change. */
+#define STI_AUTH_MINOR_MIN 5
 
 #define STI_AUTH_MANAGED 0x1u /* has users and rules: needs load, manage, login and reachable */
-/* Since 0.4, with STI_AUTH_MANAGED. Has `exchange` and the commands about verifiers. `authenticate`
- * knows the mechanism "session": like "bearer", but the token does not expire. */
+/* With STI_AUTH_MANAGED. Has `exchange` and the commands about verifiers. `authenticate` knows the
+ * mechanism "session": like "bearer", but the token does not expire. */
 #define STI_AUTH_SCRAM 0x2u
-/* Since 0.4. `authorize` knows DESCRIBE_CONFIGS and ALTER_CONFIGS. Other plugins are asked for
- * DESCRIBE and ALTER instead. */
+/* `authorize` knows DESCRIBE_CONFIGS and ALTER_CONFIGS. Other plugins are asked for DESCRIBE and
+ * ALTER instead. */
 #define STI_AUTH_CONFIGS 0x4u
 
 #define STI_PRINCIPAL_MAX       255u /* characters of a principal */
@@ -93,24 +96,21 @@ enum sti_resource {
     STI_RESOURCE_CLUSTER = 1,
     STI_RESOURCE_TOPIC = 2,
     STI_RESOURCE_GROUP = 3,
-    /* since 0.3 */
     STI_RESOURCE_TOPIC_PREFIX = 4, /* all topics that begin with the name, except internal ones */
     STI_RESOURCE_USER = 5,         /* name "": all users */
     STI_RESOURCE_ACL = 6,          /* the name is the rule as text; "": all rules */
-    /* since 0.4 */
     STI_RESOURCE_TRANSACTIONAL_ID = 7
 };
 
 enum sti_operation {
-    STI_OP_READ = 1,           /* fetch; commit and fetch offsets of a group */
-    STI_OP_WRITE = 2,          /* produce */
-    STI_OP_CREATE = 3,         /* create the resource */
-    STI_OP_DELETE = 4,         /* delete the resource */
-    STI_OP_ALTER = 5,          /* change settings or the number of partitions */
-    STI_OP_DESCRIBE = 6,       /* see existence, settings, offsets and leaders */
-    STI_OP_CLUSTER_ACTION = 7, /* requests between brokers */
-    STI_OP_ALL = 8,            /* in a rule only */
-    /* since 0.4 */
+    STI_OP_READ = 1,             /* fetch; commit and fetch offsets of a group */
+    STI_OP_WRITE = 2,            /* produce */
+    STI_OP_CREATE = 3,           /* create the resource */
+    STI_OP_DELETE = 4,           /* delete the resource */
+    STI_OP_ALTER = 5,            /* change settings or the number of partitions */
+    STI_OP_DESCRIBE = 6,         /* see existence, settings, offsets and leaders */
+    STI_OP_CLUSTER_ACTION = 7,   /* requests between brokers */
+    STI_OP_ALL = 8,              /* in a rule only */
     STI_OP_DESCRIBE_CONFIGS = 9, /* see settings; rules about DESCRIBE also apply to it */
     STI_OP_ALTER_CONFIGS = 10,   /* change settings; rules about ALTER also apply to it */
     STI_OP_IDEMPOTENT_WRITE = 11 /* in a rule only; stored for Kafka's tools, without effect */
@@ -123,16 +123,15 @@ struct sti_credentials {
     const char *mechanism; /* "none", "bearer", "plain", "x509", "session", STI_SCRAM_* */
     const char *identity;  /* user or certificate name; "" when the mechanism has none */
     const void *secret;    /* secret_len bytes, never logged; NULL: none */
-    /* since 0.2: where it comes from, as in the request context */
+    /* The origin of the credentials, as in struct sti_request. */
     const char *peer;
     const char *listener;
     uint64_t connection;
-    /* since 0.3 */
     const char *target; /* method or page that the client asks for, for the audit log; or NULL */
     bool encrypted;     /* the connection uses TLS */
 };
 
-/* The result of a login. */
+/* The result of a login. Frozen. */
 struct sti_token {
     uint64_t expires_in_ms;
     char principal[STI_PRINCIPAL_MAX + 1];
@@ -176,7 +175,7 @@ enum sti_acl_match {
     STI_MATCH_COVERING = 3 /* rules that apply to a resource of this name */
 };
 
-/* Selects rules. Since 0.4. */
+/* Selects rules. */
 struct sti_acl_filter {
     uint32_t struct_size;
     uint32_t resources;    /* a bit (1u << STI_RESOURCE_*) for each kind to select */
@@ -187,7 +186,7 @@ struct sti_acl_filter {
     bool allow, deny;      /* select the rules that allow, and those that deny */
 };
 
-/* What is stored of a password for one SCRAM mechanism (RFC 5802). Since 0.4. */
+/* What is stored of a password for one SCRAM mechanism (RFC 5802). */
 struct sti_verifier {
     uint32_t struct_size;
     int32_t iterations;
@@ -198,7 +197,7 @@ struct sti_verifier {
 
 #define STI_QUOTA_KEEP (-1)
 
-/* A quota that is stored in the cluster. Since 0.4. */
+/* A quota that is stored in the cluster. */
 struct sti_quota {
     uint32_t struct_size;
     bool of_client_id; /* `name` is a client ID, not a principal */
@@ -218,11 +217,11 @@ enum sti_access_operation {
     STI_ACCESS_ADD_ACLS = 5, /* a rule that exists is no error */
     STI_ACCESS_REMOVE_ACLS = 6,
     STI_ACCESS_LIST_ACLS = 7,
-    /* Since 0.4, with STI_AUTH_SCRAM. A change revokes all tokens of the user. */
+    /* With STI_AUTH_SCRAM. A change revokes all tokens of the user. */
     STI_ACCESS_SET_VERIFIER = 8,    /* creates the user if necessary; keeps its other verifier */
     STI_ACCESS_DELETE_VERIFIER = 9, /* the last one deletes the user, but not its rules */
     STI_ACCESS_LIST_VERIFIERS = 10, /* of all users, sorted by user */
-    /* Since 0.4. The broker runs these itself; `manage` never gets them. */
+    /* The broker runs these itself; `manage` never gets them. */
     STI_ACCESS_FIND_ACLS = 11,
     STI_ACCESS_REMOVE_FOUND_ACLS = 12, /* in one commit; the rules are visited after it */
     STI_ACCESS_SET_QUOTA = 13,         /* this and the next also work without an auth plugin */
@@ -231,44 +230,40 @@ enum sti_access_operation {
 
 #define STI_ACCESS_ANY_USER      0x1u /* ADD_ACLS: accept rules for users that do not exist */
 #define STI_ACCESS_VALIDATE_ONLY 0x2u /* SET_QUOTA: change nothing */
-/* Set by the broker: all nodes can read the entries that came with version 0.4. Without it, a
- * command that needs such an entry fails with STI_E_UNSUPPORTED. */
+/* Set by the broker: the feature level of the cluster allows the entries of Kafka's tools:
+ * verifiers, quotas and more kinds of rules. Without it, a command that needs such an entry fails
+ * with STI_E_UNSUPPORTED. */
 #define STI_ACCESS_NEW_ENTRIES 0x4u
 
 /* A command about users or rules. Its values come from a client and have not been checked. */
 struct sti_access_command {
     uint32_t struct_size;
     int32_t operation;           /* enum sti_access_operation */
+    uint32_t flags;              /* STI_ACCESS_* */
     const char *user, *password; /* "" where the operation has none */
     const struct sti_acl *const *acls;
-    uint32_t acl_count; /* at most STI_ACLS_MAX */
-    /* A list calls one of these for each row, which is borrowed for the call. */
-    void (*visit_user)(void *arg, const char *name, bool superuser);
-    void (*visit_acl)(void *arg, const struct sti_acl *acl);
-    void *arg;
-    /* since 0.4 */
-    uint32_t flags;        /* STI_ACCESS_* */
+    uint32_t acl_count;    /* at most STI_ACLS_MAX */
     uint32_t filter_count; /* at most STI_ACLS_MAX */
     const struct sti_acl_filter *const *filters;
     const struct sti_verifier *verifier; /* DELETE_VERIFIER reads only its mechanism */
     const struct sti_quota *quota;
+    /* A list calls one of these for each row, which is borrowed for the call. */
+    void (*visit_user)(void *arg, const char *name, bool superuser);
+    void (*visit_acl)(void *arg, const struct sti_acl *acl);
     /* Called for each filter in turn, with each rule that it selects. */
     void (*visit_found)(void *arg, uint32_t filter, const struct sti_acl *acl);
     void (*visit_verifier)(void *arg, const char *user, const struct sti_verifier *verifier);
     void (*visit_quota)(void *arg, const struct sti_quota *quota);
+    void *arg;
 };
 
 /* Receives the changes of a command, which are ignored if the command fails. Removals are applied
- * first. Strings are copied. */
+ * first. Strings are copied. Frozen. */
 struct sti_auth_change {
     uint64_t version; /* out, also after an error: the version of the entries that `manage` used */
     void (*add)(struct sti_auth_change *change, const char *entry);
     void (*remove)(struct sti_auth_change *change, const char *prefix); /* all with this prefix */
 };
-
-/* What listeners offer their clients. */
-#define STI_OFFERS_TLS          0x1u
-#define STI_OFFERS_CERTIFICATES 0x2u /* clients can authenticate with one */
 
 struct sti_auth {
     struct sti_iface iface; /* id STI_AUTH_ID */
@@ -285,7 +280,7 @@ struct sti_auth {
     int (*authorize)(void *self, const struct sti_request *request, int operation, int resource,
                      const char *name, struct sti_err *err);
 
-    /* Since minor 3, with STI_AUTH_MANAGED.
+    /* With STI_AUTH_MANAGED.
      *
      * Replace all entries; before the first call there are none, and the version is 0. They are
      * sorted by strcmp, and borrowed for the call. It must not wait for I/O, `manage` or `login`.
@@ -298,22 +293,22 @@ struct sti_auth {
      * STI_E_PRECONDITION, STI_E_RESOURCE_EXHAUSTED, STI_E_UNSUPPORTED, STI_E_CONFIG (bootstrap) */
     int (*manage)(void *self, const struct sti_access_command *command,
                   struct sti_auth_change *change, struct sti_err *err);
-    /* Exchange a user's name and password (mechanism "plain") for a token that every node with the
-     * same entries accepts. On the executor, one call at a time; it may take milliseconds. The
-     * error does not tell whether the user exists. @return STI_OK, STI_E_UNAUTHENTICATED */
-    int (*login)(void *self, const struct sti_credentials *credentials, struct sti_token *out,
-                 struct sti_err *err);
     /* Check that an administrator can authenticate with what the listeners offer (STI_OFFERS_*).
      * `streamitd --check` calls this without a `start`; then it must write nothing.
      * @return STI_OK; STI_E_CONFIG: the node does not start
      * @thread main */
     int (*reachable)(void *self, uint32_t offers, struct sti_err *err);
+    /* Exchange a user's name and password (mechanism "plain") for a token that every node with the
+     * same entries accepts. On the executor, one call at a time; it may take milliseconds. The
+     * error does not tell whether the user exists. @return STI_OK, STI_E_UNAUTHENTICATED */
+    int (*login)(void *self, const struct sti_credentials *credentials, struct sti_token *out,
+                 struct sti_err *err);
 
-    /* Since minor 4, with STI_AUTH_SCRAM. Run one step of a login with a mechanism STI_SCRAM_*.
-     * The secret of the credentials is the client's message, which has not been checked. STI_OK
-     * alone is no login: `out` is set only with exchange->complete. After that, and after an error,
-     * all further steps fail. Neither replies nor errors tell whether the user exists. On the
-     * executor, one call at a time. @return STI_OK, STI_E_UNAUTHENTICATED */
+    /* With STI_AUTH_SCRAM. Run one step of a login with a mechanism STI_SCRAM_*. The secret of the
+     * credentials is the client's message, which has not been checked. STI_OK alone is no login:
+     * `out` is set only with exchange->complete. After that, and after an error, all further steps
+     * fail. Neither replies nor errors tell whether the user exists. On the executor, one call at a
+     * time. @return STI_OK, STI_E_UNAUTHENTICATED */
     int (*exchange)(void *self, const struct sti_credentials *credentials,
                     struct sti_exchange *exchange, struct sti_token *out, struct sti_err *err);
 };

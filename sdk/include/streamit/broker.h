@@ -48,8 +48,7 @@
  * Caveats. Rows are answered individually: a produce call may succeed for one partition and fail
  * for the next. TIMED_OUT means that the acknowledgement did not arrive in time; the records may be
  * stored. topic_id, if not zero, takes precedence over the name; if they do not match, the status
- * is UNKNOWN_TOPIC. Since minor 15, rows of produce, fetch and list_offsets may have a topic_id and
- * the name "".
+ * is UNKNOWN_TOPIC. Rows of produce, fetch and list_offsets may have a topic_id and the name "".
  */
 #ifndef STREAMIT_BROKER_H
 #define STREAMIT_BROKER_H
@@ -69,7 +68,9 @@ extern "C" {
 
 #define STI_BROKER_ID    "streamit.broker"
 #define STI_BROKER_MAJOR 0
-#define STI_BROKER_MINOR 19
+#define STI_BROKER_MINOR 20
+/* The oldest minor that is compatible with this header. Major 0 allows any change. */
+#define STI_BROKER_MINOR_MIN 20
 
 #define STI_TOPIC_NAME_MAX 249u
 
@@ -78,8 +79,7 @@ extern "C" {
 enum sti_acks {
     STI_ACKS_NONE = 0,   /* no guarantee */
     STI_ACKS_LEADER = 1, /* in the leader's log (synced, with flush.policy=commit) */
-    STI_ACKS_QUORUM =
-        2 /* in the log of every in-sync replica, and of at least min.insync.replicas */
+    STI_ACKS_QUORUM = 2  /* on every in-sync replica, and on at least min.insync.replicas */
 };
 
 /* Keeps batches without a producer id in order when a stream has several requests in flight. The
@@ -92,7 +92,7 @@ enum sti_acks {
  * rows. A row with base_offset -1 was not appended.
  *
  * After the client has seen the failure, the caller starts a new epoch and counts from 0 again.
- * From then on, rows of older epochs are refused. */
+ * From then on, rows of older epochs are refused. Frozen. */
 struct sti_produce_order {
     int32_t epoch, next;
 };
@@ -107,30 +107,29 @@ struct sti_produce_row {
      * not its `destroy`. Name an owner only if it holds little more than the batch. */
     const struct sti_slice *slices;
     uint32_t slice_count;
+    uint32_t flags;                  /* STI_PRODUCE_* */
+    struct sti_produce_order *order; /* NULL: the row needs no order */
+    int32_t order_epoch, order_sequence;
     /* results */
     int32_t status;
-    int64_t base_offset; /* of the batch, -1 when not appended */
+    uint32_t retry_after_ms; /* with THROTTLED, UNAVAILABLE; else 0 */
+    int64_t base_offset;     /* of the batch, -1 when not appended */
     int64_t log_start;
     int64_t append_time_ms;  /* -1 unless the topic uses LogAppendTime */
     int32_t leader_epoch;    /* of the batch; with NOT_LEADER that of the leader in the hint */
     int32_t leader_hint;     /* with NOT_LEADER the leader's node id; else -1 */
     int32_t replicas;        /* replicas that have the batch when `done` runs */
     int32_t replicas_synced; /* replicas that have synced the batch */
-    uint32_t retry_after_ms; /* with THROTTLED, UNAVAILABLE; else 0 */
-    uint32_t flags;          /* since 0.15, an input: STI_PRODUCE_* */
     uint64_t bytes_needed;   /* with DISK_FULL; else 0 */
     struct sti_err err;
-    /* since 0.7: the order of a stream */
-    struct sti_produce_order *order; /* NULL: the row needs no order */
-    int32_t order_epoch, order_sequence;
 };
 
 /* A producer that the partition does not remember may continue with any sequence, unless this
  * connection was just refused a lower one. A retry may then be stored twice. */
 #define STI_PRODUCE_ANY_SEQUENCE 0x1u
 #define STI_PRODUCE_NO_CREATE    0x2u /* do not create a missing topic */
-/* Since 0.18. The sequence may skip numbers, so one counter can serve many partitions. Only the
- * batches since the last gap are recognized as retries, and an unknown producer is accepted. */
+/* The sequence may skip numbers, so one counter can serve many partitions. Only the batches since
+ * the last gap are recognized as retries, and an unknown producer is accepted. */
 #define STI_PRODUCE_GAPS 0x4u
 
 struct sti_produce {
@@ -142,17 +141,17 @@ struct sti_produce {
     struct sti_produce_row *const *rows;
     int32_t replicas_min;        /* fail unless this many replicas have it; 0: no minimum */
     int32_t replicas_synced_min; /* fail unless this many have synced it; 0: no minimum */
-    void (*done)(struct sti_produce *call);
-    void *user; /* for the caller */
-    /* Since 0.16. NULL, or the transaction of all rows. Their batches must have the attribute
+    /* NULL, or the transaction of all rows. Their batches must have the attribute
      * STI_BATCH_TRANSACTIONAL and its producer id and epoch, and acks must be STI_ACKS_QUORUM. The
      * client needs WRITE of the id; a refusal of that fails the call itself. More row statuses:
      * NO_TRANSACTION (old protocol: the partition was not added), CONCURRENT_TRANSACTIONS. */
     const struct sti_transaction *transaction;
-    /* Result, since 0.17; the caller sets it to 0. The time (STI_CLOCK_MONOTONIC, in microseconds)
-     * at which the broker will pause writes to the first row's topic; 0 if no pause is planned. A
-     * transport that limits the time of a client should let it use its share before then. */
+    /* Result; the caller sets it to 0. The time (STI_CLOCK_MONOTONIC, in microseconds) at which the
+     * broker will pause writes to the first row's topic; 0 if no pause is planned. A transport that
+     * limits the time of a client should let it use its share before then. */
     uint64_t pause_at_us;
+    void (*done)(struct sti_produce *call);
+    void *user; /* for the caller */
 };
 
 /* Bytes that each row counts in addition to its records, until its call is complete. */
@@ -199,47 +198,43 @@ struct sti_fetch_row {
     int64_t offset;       /* the first offset to return */
     uint32_t max_bytes;   /* limit for this partition */
     int32_t leader_epoch; /* the epoch that the caller knows; -1: do not check */
+    /* The leader epoch of the batch that the caller read before `offset`, or -1. The broker
+     * compares it with its log; see diverging_offset. */
+    int32_t last_epoch;
     /* results */
     int32_t status;
+    uint32_t retry_after_ms; /* with THROTTLED, UNAVAILABLE; else 0 */
     int32_t current_leader_epoch;
     int32_t leader_hint; /* with NOT_LEADER; else -1 */
     uint32_t slice_count;
     int64_t high_watermark; /* -1 if unknown, and after errors other than OFFSET_OUT_OF_RANGE */
     int64_t last_stable;    /* the LSO; likewise -1 */
     int64_t log_start;
-    uint64_t bytes;
-    /* Whole batches, starting with the one that contains `offset`. Each slice holds a reference,
-     * which the caller releases; see sti_fetch_release. */
-    struct sti_slice slices[STI_FETCH_SLICES_MAX];
-    struct sti_err err;
-    /* since 0.2 */
-    /* The leader epoch of the batch that the caller read before `offset`, or -1. The broker
-     * compares it with its log; see diverging_offset. */
-    int32_t last_epoch;
-    /* since 0.4 */
-    uint32_t retry_after_ms; /* result: with THROTTLED, UNAVAILABLE; else 0 */
-    /* since 0.5: results */
     /* -1, unless the log differs from what the caller has read. Then the records from this offset
      * on were lost, and new records reuse their offsets. The status is STI_OK, there are no slices,
      * and the caller continues at this offset. */
     int64_t diverging_offset;
     /* The epoch of the batch before diverging_offset, for the next last_epoch; -1: unknown. */
     int32_t diverging_epoch;
-    /* since 0.6: results that let a transport send file ranges without parsing the batches */
+    /* These two let a transport send file ranges without parsing the batches. */
     int32_t next_last_epoch; /* leader epoch of the last batch of the slices: the last_epoch of the
                                 next fetch; -1 without slices */
     int64_t next_offset;     /* the offset after that batch: the `offset` of the next fetch. Without
                                 slices it is `offset` */
-    /* since 0.16 */
-    void *state; /* for the broker, while the row is in a watch; NULL before it is added */
-    /* Result, with STI_READ_COMMITTED: the aborted transactions that overlap the slices, as an array
-     * of struct sti_aborted sorted by first_offset. It holds a reference like the slices, and has
+    uint64_t bytes;
+    /* Whole batches, starting with the one that contains `offset`. Each slice holds a reference,
+     * which the caller releases; see sti_fetch_release. */
+    struct sti_slice slices[STI_FETCH_SLICES_MAX];
+    /* With STI_READ_COMMITTED: the aborted transactions that overlap the slices, as an array of
+     * struct sti_aborted sorted by first_offset. It holds a reference like the slices, and has
      * length 0 if there are none. */
     struct sti_slice aborted;
+    struct sti_err err;
+    void *state; /* for the broker, while the row is in a watch; NULL before it is added */
 };
 
-/* Since 0.16. A set of rows that the broker keeps from one fetch to the next. A fetch with a watch
- * reads and returns only rows with news, so its cost does not depend on the size of the set.
+/* A set of rows that the broker keeps from one fetch to the next. A fetch with a watch reads and
+ * returns only rows with news, so its cost does not depend on the size of the set.
  *
  * A row has news if it was added or updated, if its offset is not the end of the readable records,
  * if its last result was an error, or if the high watermark, log start, leader or state of its
@@ -261,6 +256,10 @@ struct sti_fetch {
     uint32_t struct_size;
     uint32_t flags; /* STI_FETCH_* */
     const struct sti_request *request;
+    /* NULL, or a watch with at least one row. `rows` and `row_count` are then results: the rows
+     * that were read, possibly none. The array is valid until a row is added to the watch, or until
+     * its next fetch or its close. */
+    struct sti_watch *watch;
     struct sti_fetch_row *const *rows;
     uint32_t row_count;   /* >= 1 */
     uint32_t max_bytes;   /* over all rows; the first batch comes whole even if it is larger */
@@ -271,15 +270,11 @@ struct sti_fetch {
     void (*done)(struct sti_fetch *call);
     void *user;     /* for the caller */
     void *state[2]; /* for the broker; zero before the call */
-    /* Since 0.16. NULL, or a watch with at least one row. `rows` and `row_count` are then results:
-     * the rows that were read, possibly none. The array is valid until a row is added to the watch,
-     * or until its next fetch or its close. */
-    struct sti_watch *watch;
 };
 
 #define STI_FETCH_MEMORY 0x1u /* the transport needs bytes in memory, not file ranges */
-/* Since 0.15. Leave out batches without records, which compaction creates. If there is no other
- * batch up to the high watermark, the last one is returned, with codec 0. */
+/* Leave out batches without records, which compaction creates. If there is no other batch up to the
+ * high watermark, the last one is returned, with codec 0. */
 #define STI_FETCH_NO_EMPTY 0x2u
 
 /* The entries of row->aborted. @param count  out: their number */
@@ -290,11 +285,10 @@ static inline const struct sti_aborted *sti_fetch_aborted(const struct sti_fetch
     return (const struct sti_aborted *)(const void *)row->aborted.data;
 }
 
-/* Release row->aborted, if the row has that field. */
+/* Release row->aborted. */
 static inline void sti_fetch_release_aborted(struct sti_fetch_row *row)
 {
-    if (row->struct_size >= offsetof(struct sti_fetch_row, aborted) + sizeof row->aborted &&
-        row->aborted.len > 0) {
+    if (row->aborted.len > 0) {
         sti_slice_release(&row->aborted);
         row->aborted.len = 0;
     }
@@ -317,7 +311,7 @@ static inline void sti_fetch_release(struct sti_fetch *call)
 
 #define STI_OFFSET_LATEST   (-1) /* the high watermark */
 #define STI_OFFSET_EARLIEST (-2) /* the log start      */
-/* Since 0.15, with STI_OFFSETS_EPOCHS. The first record with the largest timestamp. */
+/* With STI_OFFSETS_EPOCHS. The first record with the largest timestamp. */
 #define STI_OFFSET_MAX_TIMESTAMP (-3)
 /* Likewise. The offset at which `ended_epoch` ends, and in leader_epoch the largest epoch up to it
  * that has records. Both are -1 for a future epoch. */
@@ -325,7 +319,7 @@ static inline void sti_fetch_release(struct sti_fetch *call)
 
 /* Check known_epoch, and return the leader epoch of the batch at `offset`, not the current one. */
 #define STI_OFFSETS_EPOCHS 0x1u
-/* Since 0.16. STI_OFFSET_LATEST is the LSO, and a search ends there. */
+/* STI_OFFSET_LATEST is the LSO, and a search ends there. */
 #define STI_OFFSETS_COMMITTED 0x2u
 
 struct sti_list_offsets_row {
@@ -334,18 +328,16 @@ struct sti_list_offsets_row {
     const char *topic;
     uint8_t topic_id[16];
     int64_t timestamp_ms; /* STI_OFFSET_*, or find the first record at or after this time */
+    uint32_t flags;       /* STI_OFFSETS_* */
+    int32_t known_epoch;  /* the leader epoch that the caller knows; -1: do not check */
+    int32_t ended_epoch;  /* for STI_OFFSET_EPOCH_END */
     /* results */
     int32_t status;
+    uint32_t retry_after_ms; /* with THROTTLED, UNAVAILABLE; else 0 */
     int32_t leader_epoch;
     int64_t offset;   /* -1: none found */
     int64_t found_ms; /* timestamp of that record; -1: none, or with STI_OFFSET_* */
     struct sti_err err;
-    /* since 0.4 */
-    uint32_t retry_after_ms; /* with THROTTLED, UNAVAILABLE; else 0 */
-    /* since 0.15: inputs */
-    uint32_t flags;      /* STI_OFFSETS_* */
-    int32_t known_epoch; /* the leader epoch that the caller knows; -1: do not check */
-    int32_t ended_epoch; /* for STI_OFFSET_EPOCH_END */
 };
 
 struct sti_list_offsets {
@@ -360,6 +352,7 @@ struct sti_list_offsets {
 
 /* ---- topics */
 
+/* One setting of a topic. Frozen. */
 struct sti_config_entry {
     const char *key;   /* "segment.bytes" */
     const char *value; /* in alter_topic, NULL restores the default */
@@ -390,45 +383,44 @@ struct sti_topic_change {
     const struct sti_request *request;
     const char *name;
     const struct sti_config_entry *const *config; /* config_count entries, or NULL */
-    uint32_t config_count;
-    uint32_t timeout_ms;
-    /* results */
-    int32_t status;
-    int32_t partition_count;
-    int32_t replication_factor;
-    /* Since minor 10, also an input of create_topic, unless it is zero. The new id then begins with
-     * its first 8 bytes, and it is no error if a topic with this name and such an id exists. */
-    uint8_t topic_id[16];
-    uint32_t retry_after_ms;
-    struct sti_err err;
-    void (*done)(struct sti_topic_change *call);
-    void *user;
-    void *state[2]; /* for the broker; zero before the call */
-    /* since 0.15 */
-    /* The nodes of the new partitions: `replication` node ids for each, also in alter_topic. NULL:
-     * the broker chooses. */
-    const int32_t *replicas;
-    uint32_t replica_count;
-    int32_t refused; /* result: enum sti_topic_part */
     /* For alter_topic with STI_TOPIC_LENIENT: an enum sti_config_operation for each entry of
      * `config`. NULL: all are STI_CONFIG_SET. */
     const uint8_t *operations;
+    uint32_t config_count;
+    uint32_t replica_count;
+    /* The nodes of the new partitions: `replication` node ids for each, also in alter_topic. NULL:
+     * the broker chooses. */
+    const int32_t *replicas;
+    uint32_t timeout_ms;
+    /* results */
+    int32_t status;
+    int32_t refused; /* enum sti_topic_part */
+    uint32_t retry_after_ms;
+    int32_t partition_count;
+    int32_t replication_factor;
+    /* Also an input of create_topic, unless it is zero. The new id then begins with its first 8
+     * bytes, and it is no error if a topic with this name and such an id exists. */
+    uint8_t topic_id[16];
+    struct sti_err err;
     /* Optional, for create_topic. If the checks pass and the client may describe the settings, this
      * gets `user` and each setting of the new topic, before create_topic returns. */
     void (*visit_config)(void *user, const struct sti_topic_config *config);
+    void (*done)(struct sti_topic_change *call);
+    void *user;
+    void *state[2]; /* for the broker; zero before the call */
 };
 
 #define STI_TOPIC_VALIDATE_ONLY 0x1u
-/* Since minor 10, for alter_topic with the name "": the settings become the defaults of all topics
- * that have no value of their own. */
+/* For alter_topic with the name "": the settings become the defaults of all topics that have no
+ * value of their own. */
 #define STI_TOPIC_DEFAULTS 0x2u
-/* Since minor 15: accept settings as Kafka does. Its spellings are valid ("False", "1.0E-4",
- * "compact, delete"), a number that only Kafka allows becomes the nearest valid one, and the reset
- * of an unknown key is ignored. ALREADY_EXISTS takes precedence over other refusals. */
+/* Accept settings as Kafka does. Its spellings are valid ("False", "1.0E-4", "compact, delete"), a
+ * number that only Kafka allows becomes the nearest valid one, and the reset of an unknown key is
+ * ignored. ALREADY_EXISTS takes precedence over other refusals. */
 #define STI_TOPIC_LENIENT 0x4u
-/* Since minor 15, for alter_topic: fail unless `partitions` is more than the topic has. */
+/* For alter_topic: fail unless `partitions` is more than the topic has. */
 #define STI_TOPIC_MUST_GROW 0x8u
-/* Since minor 15, for delete_topic: fail with UNKNOWN_TOPIC unless the topic has `topic_id`. */
+/* For delete_topic: fail with UNKNOWN_TOPIC unless the topic has `topic_id`. */
 #define STI_TOPIC_MATCH_ID 0x10u
 
 /* A partition, as describe_topic reports it. Everything is borrowed for the visit. */
@@ -440,16 +432,16 @@ struct sti_partition_info {
     const int32_t *replicas;
     const int32_t *isr;
     uint32_t replica_count, isr_count;
-    int64_t log_start, high_watermark, log_end; /* -1 where this node does not know */
-    uint64_t bytes;
-    int32_t status; /* STI_OK, or why it takes no appends */
-    /* Since minor 8. During a reassignment, the number of leading entries of `replicas` that will
-     * stay; otherwise 0. */
+    /* During a reassignment, the number of leading entries of `replicas` that will stay; otherwise
+     * 0. */
     uint32_t target_count;
-    int64_t last_stable; /* since minor 16: the LSO; -1 where this node does not know */
-    /* Since minor 19. Records below local_start are only in the object store; it is -1 where
-     * log_start is. The store has the records below remote_end, which is -1 unless the topic is
-     * tiered. `bytes` counts the local records, and remote_bytes those in the store. */
+    int32_t status;                             /* STI_OK, or why it takes no appends */
+    int64_t log_start, high_watermark, log_end; /* -1 where this node does not know */
+    int64_t last_stable;                        /* the LSO; -1 where this node does not know */
+    uint64_t bytes;
+    /* Records below local_start are only in the object store; it is -1 where log_start is. The
+     * store has the records below remote_end, which is -1 unless the topic is tiered. `bytes`
+     * counts the local records, and remote_bytes those in the store. */
     int64_t local_start, remote_end;
     uint64_t remote_bytes;
 };
@@ -458,7 +450,7 @@ enum sti_config_source {
     STI_CONFIG_DEFAULT = 0,
     STI_CONFIG_NODE = 1,
     STI_CONFIG_TOPIC = 2,
-    STI_CONFIG_CLUSTER = 3 /* since minor 10: the cluster's default for all topics */
+    STI_CONFIG_CLUSTER = 3 /* the cluster's default for all topics */
 };
 
 struct sti_topic_config {
@@ -466,8 +458,8 @@ struct sti_topic_config {
     int32_t source; /* enum sti_config_source */
     const char *key;
     const char *value;
-    const char *help; /* since minor 15, `key` and `help` stay valid while the broker is loaded */
-    /* Since minor 15: the value at each source, by enum sti_config_source; NULL: it has none. */
+    const char *help; /* `key` and `help` stay valid while the broker is loaded */
+    /* The value at each source, by enum sti_config_source; NULL: it has none. */
     const char *values[4];
 };
 
@@ -477,12 +469,11 @@ struct sti_topic_info {
     const char *name;
     uint8_t topic_id[16];
     uint32_t partition_count;
+    /* How many partitions have no leader, and how many have a replica that is not in sync */
+    uint32_t leaderless, under_replicated;
     uint32_t config_count;
     const struct sti_partition_info *const *partitions;
     const struct sti_topic_config *const *config;
-    /* Since minor 11: how many partitions have no leader, and how many have a replica that is not
-     * in sync */
-    uint32_t leaderless, under_replicated;
 };
 
 struct sti_node_info {
@@ -511,15 +502,14 @@ struct sti_cluster_node {
      */
     int32_t port;
     const char *host; /* "" for this node: the transport knows its own address best */
+    /* The address for "streamit.peer"; "" on a standalone node. */
+    const char *peer;
     const char *rack, *version;
+    /* Why the node cannot do its work, for example "disk_hangs"; NULL: no cause is known. */
+    const char *impairment;
+    int32_t feature_level;   /* the highest that its version supports */
     int32_t leads, replicas; /* partitions that it leads, and that it stores */
     bool voter;              /* it votes in the metadata quorum */
-    int32_t feature_level;   /* since minor 11: the highest that its version supports */
-    /* Since minor 11. The address for "streamit.peer"; "" on a standalone node. */
-    const char *peer;
-    /* Since minor 14. Why the node cannot do its work, for example "disk_hangs"; NULL: no cause is
-     * known. */
-    const char *impairment;
 };
 
 /* Everything is borrowed for the visit. */
@@ -531,7 +521,7 @@ struct sti_cluster_info {
     uint32_t node_count;
     int32_t partitions, offline, under_replicated, below_min_insync; /* offline: without a leader */
     int32_t moving;        /* partitions whose replicas are being moved */
-    int32_t feature_level; /* since minor 11: the finalized one */
+    int32_t feature_level; /* the finalized one */
 };
 
 enum sti_cluster_operation {
@@ -553,7 +543,7 @@ enum sti_cluster_operation {
 #define STI_CLUSTER_ACCEPT_LOSS   0x1u /* ELECT: allow an unclean election */
 #define STI_CLUSTER_VALIDATE_ONLY 0x2u /* only count what would change */
 
-/* A partition in a change of the cluster. Since minor 15. */
+/* A partition in a change of the cluster. */
 struct sti_cluster_row {
     uint32_t struct_size;
     int32_t partition;
@@ -578,6 +568,11 @@ struct sti_cluster_change {
     uint32_t flags;      /* STI_CLUSTER_* */
     const int32_t *replicas;
     uint32_t replica_count;
+    uint32_t row_count;
+    /* For ELECT, MOVE and CANCEL. Unless `rows` is NULL, it replaces `topic`, `partition` and
+     * `replicas`, and each row gets its own result if `status` is STI_OK. With
+     * STI_CLUSTER_ACCEPT_LOSS, only partitions without a leader then get a new one. */
+    struct sti_cluster_row *const *rows;
     uint32_t timeout_ms;
     /* results */
     int32_t status;
@@ -586,12 +581,6 @@ struct sti_cluster_change {
     void (*done)(struct sti_cluster_change *call);
     void *user;
     void *state[2]; /* for the broker; zero before the call */
-    /* Since minor 15, for ELECT, MOVE and CANCEL. Unless `rows` is NULL, it replaces `topic`,
-     * `partition` and `replicas`, and each row gets its own result if `status` is STI_OK. With
-     * STI_CLUSTER_ACCEPT_LOSS, only partitions without a leader then get a new one. */
-    struct sti_cluster_row *const *rows;
-    uint32_t row_count;
-    uint32_t reserved;
 };
 
 struct sti_group_classic; /* broker_classic.h */
@@ -604,15 +593,14 @@ struct sti_login {
     int32_t status;                            /* result */
     const struct sti_request *request;         /* its principal is ignored */
     const struct sti_credentials *credentials; /* mechanism "plain", or that of `exchange` */
-    struct sti_token token;                    /* result */
+    /* NULL, or the exchange of which this call is one step (sti_auth.exchange). The client has
+     * logged in only if the status is STI_OK and exchange->complete is set. */
+    struct sti_exchange *exchange;
+    struct sti_token token; /* result */
     struct sti_err err;
     void (*done)(struct sti_login *call);
     void *user;     /* for the caller */
     void *state[4]; /* for the broker */
-    /* since 0.15 */
-    /* NULL, or the exchange of which this call is one step (sti_auth.exchange). The client has
-     * logged in only if the status is STI_OK and exchange->complete is set. */
-    struct sti_exchange *exchange;
 };
 
 /* A command about users or rules. Caller's memory until `done`; lists are visited before it. */
@@ -652,7 +640,7 @@ enum sti_locate_kind {
 
 #define STI_PEER_ADDRESS_SIZE 320u
 
-/* Since 0.18. A question of a transport that forwards calls: which node serves this? */
+/* A question of a transport that forwards calls: which node serves this? */
 struct sti_location {
     uint32_t struct_size;
     int32_t kind;                      /* enum sti_locate_kind */
@@ -668,21 +656,64 @@ struct sti_location {
 
 /* ---- admission */
 
-/* A transport that waits until more bytes may be in flight. Caller's memory until `resume`. */
+/* A transport that waits until more bytes may be in flight. Caller's memory until `resume`.
+ * Frozen. */
 struct sti_admit {
-    struct sti_admit *next;                  /* for the broker */
-    uint64_t bytes;                          /* sti_produce_cost */
-    void (*resume)(struct sti_admit *admit); /* called when the transport must ask again */
-    /* since 0.4 */
+    struct sti_admit *next; /* for the broker */
     /* Selects the client's share; valid until admit returns. */
     const struct sti_request *request;
+    uint64_t bytes;                          /* sti_produce_cost */
+    void (*resume)(struct sti_admit *admit); /* called when the transport must ask again */
 };
 
 /* ---- the vtable */
 
+/* No slot is NULL. */
 struct sti_broker {
     struct sti_iface iface; /* id STI_BROKER_ID */
 
+    /* Register the address of a listener, so that other nodes can refer clients to it. Once for
+     * each listener, before the node is ready. @return STI_OK, STI_E_NO_MEMORY */
+    int (*listener)(void *self, const char *instance, const char *host, int32_t port,
+                    struct sti_err *err);
+    /* If the node has an auth plugin, each transport must call this once in its `start`, with the
+     * ways of authentication that it offers (STI_OFFERS_*). Without one, the call is optional and
+     * has no effect.
+     * @return STI_OK; STI_E_CONFIG if this was the last transport and no administrator can
+     * authenticate through any of them. `start` must then return that error. */
+    int (*offer)(void *self, uint32_t offers, struct sti_err *err);
+
+    /* Find the principal of a client by its credentials. Writes it to `principal`, which has room
+     * for principal_max bytes (STI_PRINCIPAL_MAX + 1 is always enough); the transport puts it into
+     * the requests of this client. Does not block. Without an auth plugin every client is
+     * STI_PRINCIPAL_ANONYMOUS, and the credentials are ignored.
+     * @return STI_OK, STI_E_UNAUTHENTICATED, STI_E_UNSUPPORTED (mechanism), STI_E_UNAVAILABLE (the
+     * node is starting, and may not have all users yet; or it lacks the auth plugin of its cluster,
+     * see auth.h) */
+    int (*authenticate)(void *self, const struct sti_credentials *credentials, char *principal,
+                        size_t principal_max, struct sti_err *err);
+    /* Check and audit a permission for something that a plugin serves itself, such as metrics. Does
+     * not block.
+     * @return STI_OK, STI_E_PERMISSION_DENIED, STI_E_THROTTLED (audit log), STI_E_UNAVAILABLE (the
+     * node lacks the auth plugin of its cluster) */
+    int (*authorize)(void *self, const struct sti_request *request, int operation, int resource,
+                     const char *name, struct sti_err *err);
+    /* Exchange a password for a token. Without an auth plugin every login succeeds as
+     * STI_PRINCIPAL_ANONYMOUS. Statuses: UNAUTHENTICATED, THROTTLED (logins_waiting_max),
+     * TIMED_OUT, CANCELLED, UNAVAILABLE.
+     * @return STI_OK; STI_E_UNSUPPORTED (the auth plugin has no users, or no plugin has SCRAM),
+     * STI_E_UNAVAILABLE */
+    int (*login)(void *self, struct sti_login *call, struct sti_err *err);
+    /* Change or list users, ACL rules and quotas. done runs when the change is committed and
+     * applies on this node. Statuses: those of sti_auth.manage and of a proposal, and NO_MEMORY.
+     * @return STI_OK; STI_E_PERMISSION_DENIED, STI_E_UNSUPPORTED (no plugin has users),
+     * STI_E_INVALID_ARGUMENT, STI_E_THROTTLED, STI_E_TIMED_OUT, STI_E_UNAVAILABLE */
+    int (*access)(void *self, struct sti_access *call, struct sti_err *err);
+
+    /* Check whether `bytes` more may be in flight.
+     * @return STI_OK; STI_E_THROTTLED: `resume` will run once. The caller must then ask again, even
+     * if it has nothing to send any more, because that resumes the next one that waits. */
+    int (*admit)(void *self, struct sti_admit *admit);
     /* Append one batch to each row's partition. With STI_ACKS_NONE `done` also runs, with the real
      * status, when storage no longer needs the payload.
      * Row statuses: UNKNOWN_TOPIC, UNKNOWN_PARTITION, NOT_LEADER, CORRUPT_BATCH (also if a record
@@ -696,6 +727,18 @@ struct sti_broker {
      * @return STI_OK; STI_E_UNAVAILABLE (starting or draining), STI_E_INVALID_ARGUMENT (acks, no
      * rows), STI_E_TIMED_OUT (the request's deadline has passed), STI_E_NO_MEMORY */
     int (*produce)(void *self, struct sti_produce *call, struct sti_err *err);
+    /* Give a new producer its id, which no other producer gets, also after a restart, and epoch 0.
+     * After a gap in its sequences, for example after lost records, a producer raises its epoch by
+     * itself and counts from 0 again. Statuses: those of struct sti_proposal (metadata.h), and
+     * STI_E_NO_MEMORY.
+     * @return STI_OK; STI_E_UNAVAILABLE, STI_E_THROTTLED, STI_E_TIMED_OUT (the request's deadline
+     * has passed): done never runs */
+    int (*init_producer)(void *self, struct sti_init_producer *call, struct sti_err *err);
+    /* Run one operation of enum sti_transaction_operation; the struct lists the statuses. Any
+     * thread; `done` runs on any thread, possibly before the call returns. A call waits for at most
+     * 5 seconds, and cannot be cancelled.
+     * @return STI_OK; STI_E_UNAVAILABLE (starting or stopping): done never runs */
+    int (*transaction)(void *self, struct sti_transaction_call *call, struct sti_err *err);
 
     /* Read records, as a long poll. The call completes at once if a row has an error, if min_bytes
      * is reached, or if a partition has more records than the limits allow.
@@ -708,6 +751,18 @@ struct sti_broker {
     /* Cancel a fetch: done runs soon, if it has not run yet. Allowed after fetch has returned
      * STI_OK, until done has run. */
     void (*fetch_cancel)(void *self, struct sti_fetch *call);
+    /* Create an empty watch. The four calls for watches run on any thread, and do not block.
+     * @return NULL if memory has run out */
+    struct sti_watch *(*watch_open)(void *self);
+    /* Add a row, or report that its offset, limit or epochs have changed. The next fetch reads it.
+     * The row and its topic name are borrowed until it is removed; its partition must not change.
+     * @return STI_OK; STI_E_NO_MEMORY, only for a new row */
+    int (*watch_update)(void *self, struct sti_watch *watch, struct sti_fetch_row *row);
+    /* Remove a row that is in the watch. */
+    void (*watch_remove)(void *self, struct sti_watch *watch, struct sti_fetch_row *row);
+    /* Remove all rows, and free the watch. Allowed inside `done`; required before the transport's
+     * `stop` returns. */
+    void (*watch_close)(void *self, struct sti_watch *watch);
 
     /* Find the start or the end of logs, or search by timestamp. A search decodes one batch for
      * each row, and more only if a header's timestamp is wrong. The searches of one client run in
@@ -718,6 +773,28 @@ struct sti_broker {
      * is set, the remaining rows get TIMED_OUT or CANCELLED.
      * @return STI_OK; STI_E_UNAVAILABLE, STI_E_TIMED_OUT, STI_E_NO_MEMORY */
     int (*list_offsets)(void *self, struct sti_list_offsets *call, struct sti_err *err);
+    /* Delete the records of each row's partition below its `offset`, which is not above the last
+     * stable offset; STI_OFFSET_LATEST: up to that offset. The result is the new start of the log,
+     * in `offset`. `timestamp_ms` is ignored. Row statuses: as list_offsets, and
+     * OFFSET_OUT_OF_RANGE (above that offset; nothing was deleted), PRECONDITION (the topic is
+     * compacted and keeps the last record of each key), DISK_FULL, NOT_ENOUGH_REPLICAS (deleted on
+     * the leader, but not yet on every replica that could be elected).
+     * @return as list_offsets */
+    int (*delete_records)(void *self, struct sti_list_offsets *call, struct sti_err *err);
+    /* Upload the records of each row's partition to the object store, up to the last stable offset,
+     * and wait until that is committed. `offset` must be STI_OFFSET_LATEST; the result in it is the
+     * remote end. The client needs ALTER of the topic. Row statuses: as list_offsets, and
+     * PRECONDITION (the topic is not tiered, or the cluster state is older than the store),
+     * TIMED_OUT (the upload goes on; repeat the call). UNAVAILABLE names the store if that has
+     * failed.
+     * @return as list_offsets */
+    int (*upload_records)(void *self, struct sti_list_offsets *call, struct sti_err *err);
+    /* Run one operation of enum sti_remote_operation; the struct lists the statuses. Any thread;
+     * `done` runs on any thread, possibly before the call returns.
+     * @return STI_OK; STI_E_UNSUPPORTED (the node has no objects plugin), STI_E_INVALID_ARGUMENT,
+     * STI_E_PERMISSION_DENIED, STI_E_THROTTLED, STI_E_TIMED_OUT, STI_E_UNAVAILABLE,
+     * STI_E_NO_MEMORY: done never runs */
+    int (*remote)(void *self, struct sti_remote_call *call, struct sti_err *err);
 
     /* Create, alter or delete a topic. `done` runs when the change is committed and has taken
      * effect on this node.
@@ -728,10 +805,9 @@ struct sti_broker {
     int (*create_topic)(void *self, struct sti_topic_change *call, struct sti_err *err);
     int (*alter_topic)(void *self, struct sti_topic_change *call, struct sti_err *err);
     int (*delete_topic)(void *self, struct sti_topic_change *call, struct sti_err *err);
-
     /* Visit all topics in the order of their names, or the one named. list_topics leaves
-     * `partitions` and `config` NULL. Since minor 10 describe_topic with the name "" shows the
-     * defaults of all topics.
+     * `partitions` and `config` NULL. describe_topic with the name "" shows the defaults of all
+     * topics.
      * @return STI_OK, STI_E_UNAVAILABLE, STI_E_THROTTLED, STI_E_TIMED_OUT, STI_E_NO_MEMORY;
      * describe_topic also STI_E_UNKNOWN_TOPIC and STI_E_PERMISSION_DENIED */
     int (*list_topics)(void *self, const struct sti_request *request,
@@ -740,68 +816,22 @@ struct sti_broker {
     int (*describe_topic)(void *self, const struct sti_request *request, const char *name,
                           void (*visit)(void *arg, const struct sti_topic_info *topic), void *arg,
                           struct sti_err *err);
-    /* Find the leader of a partition.
-     * @return STI_OK, STI_E_UNKNOWN_TOPIC, STI_E_UNKNOWN_PARTITION, STI_E_PERMISSION_DENIED,
-     * STI_E_THROTTLED, STI_E_TIMED_OUT, STI_E_UNAVAILABLE (for example, no leader). If the call
-     * creates the topic automatically, also the statuses of create_topic. */
-    int (*find_leader)(void *self, const struct sti_request *request, const char *topic,
-                       int32_t partition, struct sti_node_info *out, struct sti_err *err);
-
-    /* Check whether `bytes` more may be in flight.
-     * @return STI_OK; STI_E_THROTTLED: `resume` will run once. The caller must then ask again, even
-     * if it has nothing to send any more, because that resumes the next one that waits. */
-    int (*admit)(void *self, struct sti_admit *admit);
-
-    /* Since minor 2. After a start, open the partitions of this topic before others. done runs when
-     * all of them are open or offline, or when the deadline of the request or
-     * broker.opening_wait_max_ms is over. If the topic does not exist, done runs at once. After it,
-     * describe_topic can return offsets.
+    /* Visit all settings of a topic, or with the name "" the defaults of all topics. Unlike
+     * describe_topic, this includes the settings that only exist for Kafka's tools and are not set,
+     * and it reads no partition.
+     * @return as describe_topic; STI_E_INVALID_ARGUMENT (not a valid name) */
+    int (*describe_settings)(void *self, const struct sti_request *request, const char *name,
+                             void (*visit)(void *arg, const struct sti_topic_config *config),
+                             void *arg, struct sti_err *err);
+    /* After a start, open the partitions of this topic before others. done runs when all of them
+     * are open or offline, or when the deadline of the request or broker.opening_wait_max_ms is
+     * over. If the topic does not exist, done runs at once. After it, describe_topic can return
+     * offsets.
      * @return STI_OK; STI_E_NO_MEMORY, STI_E_UNAVAILABLE: done never runs */
     int (*await_topic)(void *self, struct sti_await *call, struct sti_err *err);
 
-    /* Since minor 4. Find the principal of a client by its credentials. Writes it to `principal`,
-     * which has room for principal_max bytes (STI_PRINCIPAL_MAX + 1 is always enough); the
-     * transport puts it into the requests of this client. Does not block. Without an auth plugin
-     * every client is STI_PRINCIPAL_ANONYMOUS, and the credentials are ignored.
-     * @return STI_OK, STI_E_UNAUTHENTICATED, STI_E_UNSUPPORTED (mechanism), STI_E_UNAVAILABLE
-     * (the node is starting, and may not have all users yet; or it lacks the auth plugin of its
-     * cluster, see auth.h) */
-    int (*authenticate)(void *self, const struct sti_credentials *credentials, char *principal,
-                        size_t principal_max, struct sti_err *err);
-
-    /* Since minor 7; NULL: not offered. Give a new producer its id, which no other producer gets,
-     * also after a restart, and epoch 0. After a gap in its sequences, for example after lost
-     * records, a producer raises its epoch by itself and counts from 0 again. Statuses: those of
-     * struct sti_proposal (metadata.h), and STI_E_NO_MEMORY.
-     * @return STI_OK; STI_E_UNAVAILABLE, STI_E_THROTTLED, STI_E_TIMED_OUT (the request's deadline
-     * has passed): done never runs */
-    int (*init_producer)(void *self, struct sti_init_producer *call, struct sti_err *err);
-
-    /* Since minor 8. Register the address of a listener, so that other nodes can refer clients to
-     * it. Once for each listener, before the node is ready. @return STI_OK, STI_E_NO_MEMORY */
-    int (*listener)(void *self, const char *instance, const char *host, int32_t port,
-                    struct sti_err *err);
-    /* Since minor 8. The address of a node for clients of the listener that received the request.
-     * The strings of `out` are copied to `host`, which has room for 256 bytes.
-     * @return STI_OK, STI_E_NOT_FOUND */
-    int (*find_node)(void *self, const struct sti_request *request, int32_t node_id, char *host,
-                     struct sti_node_info *out);
-    /* Since minor 8. Visit the nodes and the partition counts of the cluster.
-     * @return STI_OK, STI_E_PERMISSION_DENIED, STI_E_UNAVAILABLE, STI_E_THROTTLED,
-     * STI_E_TIMED_OUT, STI_E_NO_MEMORY */
-    int (*describe_cluster)(void *self, const struct sti_request *request,
-                            void (*visit)(void *arg, const struct sti_cluster_info *info),
-                            void *arg, struct sti_err *err);
-    /* Since minor 8. Drain or remove a node, elect leaders, or reassign replicas. Statuses:
-     * INVALID_ARGUMENT, NOT_FOUND (node), UNKNOWN_TOPIC, UNKNOWN_PARTITION, PRECONDITION (too few
-     * nodes would be left, or there is no cluster), PERMISSION_DENIED, THROTTLED, NO_MEMORY, and
-     * those of a proposal.
-     * @return STI_OK; STI_E_UNAVAILABLE, STI_E_THROTTLED, STI_E_TIMED_OUT, STI_E_NO_MEMORY: done
-     * never runs */
-    int (*change_cluster)(void *self, struct sti_cluster_change *call, struct sti_err *err);
-    /* Since minor 9. Poll for a member's assignment. This slot and the next two are NULL if the
-     * broker has no groups. Any thread; `done` runs on any thread, possibly before the call
-     * returns.
+    /* Poll for a member's assignment. Any thread; `done` runs on any thread, possibly before the
+     * call returns.
      * Statuses: COORDINATOR_MOVED (another node coordinates the group); UNKNOWN_MEMBER (the member
      * was removed and has lost its partitions; it may join again); FENCED (another member has its
      * instance id); INVALID_ARGUMENT; RESOURCE_EXHAUSTED (too many members or topic names);
@@ -823,106 +853,56 @@ struct sti_broker {
      * PERMISSION_DENIED.
      * @return as group_poll */
     int (*group_call)(void *self, struct sti_group_call *call, struct sti_err *err);
-    /* Since minor 11. Delete the records of each row's partition below its `offset`, which is not
-     * above the last stable offset; STI_OFFSET_LATEST: up to that offset. The result is the new
-     * start of the log, in `offset`. `timestamp_ms` is ignored. Row statuses: as list_offsets, and
-     * OFFSET_OUT_OF_RANGE (above that offset; nothing was deleted), PRECONDITION (the topic
-     * is compacted and keeps the last record of each key), DISK_FULL, NOT_ENOUGH_REPLICAS (deleted on
-     * the leader, but not yet on every replica that could be elected).
-     * @return as list_offsets */
-    int (*delete_records)(void *self, struct sti_list_offsets *call, struct sti_err *err);
-
-    /* Since minor 12. Check and audit a permission for something that a plugin serves itself, such
-     * as metrics. Does not block.
-     * @return STI_OK, STI_E_PERMISSION_DENIED, STI_E_THROTTLED (audit log), STI_E_UNAVAILABLE
-     * (the node lacks the auth plugin of its cluster) */
-    int (*authorize)(void *self, const struct sti_request *request, int operation, int resource,
-                     const char *name, struct sti_err *err);
-    /* Since minor 12. Exchange a password for a token. Without an auth plugin every login succeeds
-     * as STI_PRINCIPAL_ANONYMOUS. Statuses: UNAUTHENTICATED, THROTTLED (logins_waiting_max),
-     * TIMED_OUT, CANCELLED, UNAVAILABLE.
-     * @return STI_OK; STI_E_UNSUPPORTED (the auth plugin has no users, or no plugin has SCRAM),
-     * STI_E_UNAVAILABLE */
-    int (*login)(void *self, struct sti_login *call, struct sti_err *err);
-    /* Since minor 12. Change or list users, ACL rules and quotas. done runs when the change is committed
-     * and applies on this node. Statuses: those of sti_auth.manage and of a proposal, and
-     * NO_MEMORY.
-     * @return STI_OK; STI_E_PERMISSION_DENIED, STI_E_UNSUPPORTED (no plugin has users),
-     * STI_E_INVALID_ARGUMENT, STI_E_THROTTLED, STI_E_TIMED_OUT, STI_E_UNAVAILABLE */
-    int (*access)(void *self, struct sti_access *call, struct sti_err *err);
-    /* Since minor 12. Each transport calls this once in its `start`, with the ways of
-     * authentication that it offers (STI_OFFERS_*).
-     * @return STI_OK; STI_E_CONFIG if this was the last transport and no administrator can
-     * authenticate through any of them. `start` must then return that error. */
-    int (*offer)(void *self, uint32_t offers, struct sti_err *err);
-    /* Since minor 15. Show the nodes, and topics by name, by id or all: see broker_topology.h.
-     * Statuses: RESOURCE_EXHAUSTED (`begin` has refused), UNAVAILABLE, THROTTLED, TIMED_OUT,
-     * CANCELLED, NO_MEMORY.
-     * @return STI_OK; STI_E_UNAVAILABLE (also if the node is cut off from its cluster: ask another
-     * node), STI_E_PERMISSION_DENIED, STI_E_THROTTLED, STI_E_NO_MEMORY: done never runs */
-    int (*metadata)(void *self, struct sti_topology *call, struct sti_err *err);
-
-    /* Since minor 15; NULL: not offered. Run a call of a member of a classic group; the struct
-     * lists the statuses. Any thread; `done` runs on any thread, possibly before the call returns.
+    /* Run a call of a member of a classic group; the struct lists the statuses. Any thread; `done`
+     * runs on any thread, possibly before the call returns.
      * @return STI_OK; STI_E_UNAVAILABLE: done never runs */
     int (*group_classic)(void *self, struct sti_group_classic *call, struct sti_err *err);
     /* End a waiting call with CANCELLED. The member stays until its session ends. Allowed after
      * group_classic has returned STI_OK, while the struct is valid. */
     void (*group_classic_cancel)(void *self, struct sti_group_classic *call);
-    /* Since minor 15. Visit all settings of a topic, or with the name "" the defaults of all topics.
-     * Unlike describe_topic, this includes the settings that only exist for Kafka's tools and are
-     * not set, and it reads no partition.
-     * @return as describe_topic; STI_E_INVALID_ARGUMENT (not a valid name) */
-    int (*describe_settings)(void *self, const struct sti_request *request, const char *name,
-                             void (*visit)(void *arg, const struct sti_topic_config *config),
-                             void *arg, struct sti_err *err);
-    /* Since minor 15. Visit this node's options in the section `broker`, except lists and secrets.
-     * Numbers have no unit. The client needs the permission to describe the cluster's settings.
+
+    /* Show the nodes, and topics by name, by id or all: see broker_topology.h.
+     * Statuses: RESOURCE_EXHAUSTED (`begin` has refused), UNAVAILABLE, THROTTLED, TIMED_OUT,
+     * CANCELLED, NO_MEMORY.
+     * @return STI_OK; STI_E_UNAVAILABLE (also if the node is cut off from its cluster: ask another
+     * node), STI_E_PERMISSION_DENIED, STI_E_THROTTLED, STI_E_NO_MEMORY: done never runs */
+    int (*metadata)(void *self, struct sti_topology *call, struct sti_err *err);
+    /* Find the leader of a partition.
+     * @return STI_OK, STI_E_UNKNOWN_TOPIC, STI_E_UNKNOWN_PARTITION, STI_E_PERMISSION_DENIED,
+     * STI_E_THROTTLED, STI_E_TIMED_OUT, STI_E_UNAVAILABLE (for example, no leader). If the call
+     * creates the topic automatically, also the statuses of create_topic. */
+    int (*find_leader)(void *self, const struct sti_request *request, const char *topic,
+                       int32_t partition, struct sti_node_info *out, struct sti_err *err);
+    /* The address of a node for clients of the listener that received the request. The strings of
+     * `out` are copied to `host`, which has room for 256 bytes.
+     * @return STI_OK, STI_E_NOT_FOUND */
+    int (*find_node)(void *self, const struct sti_request *request, int32_t node_id, char *host,
+                     struct sti_node_info *out);
+    /* Find a node in this node's copy of the cluster state, which may be behind. This does not
+     * block, counts for no quota, and writes no audit event. Any thread.
+     * @return STI_OK; STI_E_UNAVAILABLE (there is no leader now); STI_E_NOT_FOUND (it does not
+     * exist, or the client may not describe the topic: the call itself gives the exact error) */
+    int (*locate)(void *self, struct sti_location *location);
+    /* Visit the nodes and the partition counts of the cluster.
+     * @return STI_OK, STI_E_PERMISSION_DENIED, STI_E_UNAVAILABLE, STI_E_THROTTLED, STI_E_TIMED_OUT,
+     * STI_E_NO_MEMORY */
+    int (*describe_cluster)(void *self, const struct sti_request *request,
+                            void (*visit)(void *arg, const struct sti_cluster_info *info),
+                            void *arg, struct sti_err *err);
+    /* Visit this node's options in the section `broker`, except lists and secrets. Numbers have no
+     * unit. The client needs the permission to describe the cluster's settings.
      * @return STI_OK, STI_E_PERMISSION_DENIED, STI_E_UNAVAILABLE, STI_E_THROTTLED,
      * STI_E_TIMED_OUT */
     int (*describe_options)(void *self, const struct sti_request *request,
                             void (*visit)(void *arg, const struct sti_topic_config *option),
                             void *arg, struct sti_err *err);
-
-    /* Since minor 16. Create an empty watch. The four calls for watches run on any thread, and do
-     * not block. @return NULL if memory has run out */
-    struct sti_watch *(*watch_open)(void *self);
-    /* Add a row, or report that its offset, limit or epochs have changed. The next fetch reads it.
-     * The row and its topic name are borrowed until it is removed; its partition must not change.
-     * @return STI_OK; STI_E_NO_MEMORY, only for a new row */
-    int (*watch_update)(void *self, struct sti_watch *watch, struct sti_fetch_row *row);
-    /* Remove a row that is in the watch. */
-    void (*watch_remove)(void *self, struct sti_watch *watch, struct sti_fetch_row *row);
-    /* Remove all rows, and free the watch. Allowed inside `done`; required before the transport's
-     * `stop` returns. */
-    void (*watch_close)(void *self, struct sti_watch *watch);
-
-    /* Since minor 16. Run one operation of enum sti_transaction_operation; the struct lists the
-     * statuses. Any thread; `done` runs on any thread, possibly before the call returns. A call
-     * waits for at most 5 seconds, and cannot be cancelled.
-     * @return STI_OK; STI_E_UNAVAILABLE (starting or stopping): done never runs */
-    int (*transaction)(void *self, struct sti_transaction_call *call, struct sti_err *err);
-
-    /* Since minor 18. Find a node in this node's copy of the cluster state, which may be behind.
-     * This does not block, counts for no quota, and writes no audit event. Any thread.
-     * @return STI_OK; STI_E_UNAVAILABLE (there is no leader now); STI_E_NOT_FOUND (it does not exist,
-     * or the client may not describe the topic: the call itself gives the exact error) */
-    int (*locate)(void *self, struct sti_location *location);
-
-    /* Since minor 19. Upload the records of each row's partition to the object store, up to the
-     * last stable offset, and wait until that is committed. `offset` must be STI_OFFSET_LATEST; the
-     * result in it is the remote end. The client needs ALTER of the topic. Row statuses: as
-     * list_offsets, and PRECONDITION (the topic is not tiered, or the cluster state is older than
-     * the store), TIMED_OUT (the upload goes on; repeat the call). UNAVAILABLE names the store if
-     * that has failed.
-     * @return as list_offsets */
-    int (*upload_records)(void *self, struct sti_list_offsets *call, struct sti_err *err);
-    /* Since minor 19. Run one operation of enum sti_remote_operation; the struct lists the
-     * statuses. Any thread; `done` runs on any thread, possibly before the call returns.
-     * @return STI_OK; STI_E_UNSUPPORTED (the node has no objects plugin), STI_E_INVALID_ARGUMENT,
-     * STI_E_PERMISSION_DENIED, STI_E_THROTTLED, STI_E_TIMED_OUT, STI_E_UNAVAILABLE, STI_E_NO_MEMORY:
-     * done never runs */
-    int (*remote)(void *self, struct sti_remote_call *call, struct sti_err *err);
+    /* Drain or remove a node, elect leaders, or reassign replicas. Statuses: INVALID_ARGUMENT,
+     * NOT_FOUND (node), UNKNOWN_TOPIC, UNKNOWN_PARTITION, PRECONDITION (too few nodes would be
+     * left, or there is no cluster), PERMISSION_DENIED, THROTTLED, NO_MEMORY, and those of a
+     * proposal.
+     * @return STI_OK; STI_E_UNAVAILABLE, STI_E_THROTTLED, STI_E_TIMED_OUT, STI_E_NO_MEMORY: done
+     * never runs */
+    int (*change_cluster)(void *self, struct sti_cluster_change *call, struct sti_err *err);
 };
 
 /* The vtable behind a binding. */

@@ -1,4 +1,4 @@
-/* streamit/broker_classic.h -- the calls of a member of a classic group. Since broker minor 15.
+/* streamit/broker_classic.h -- the calls of a member of a classic group.
  *
  * In a classic group the members compute the assignment, as in Kafka's first group protocol. All
  * members JOIN. The broker then starts a generation, chooses a protocol that all of them support,
@@ -52,7 +52,7 @@ struct sti_classic_entry {
     const char *instance_id; /* only in the result of a JOIN; "": the member is not static */
 };
 
-/* The result of a JOIN or SYNC. Its pointers are valid while `done` runs. */
+/* The result of a JOIN or SYNC. Its pointers are valid while `done` runs. Frozen. */
 struct sti_classic_result {
     int32_t generation;
     bool skip_assignment; /* the leader has restarted, and the assignments stay as they are */

@@ -21,25 +21,25 @@ struct sti_group_row {
     int64_t offset;       /* the committed offset: the next record to read; -1: none */
     int32_t last_epoch;   /* leader epoch of the record before it, see struct sti_fetch_row; -1: not
                              known */
-    int32_t status;       /* result */
+    /* The bytes of `metadata`, which may be any with STI_GROUP_KAFKA. 0: it ends at its first zero
+     * byte. In a result, a zero byte always follows it. */
+    uint32_t metadata_len;
     const char *metadata; /* the consumer's text for this offset; NULL: none */
+    int32_t status;       /* result */
     const char *message;  /* result: the error message, or NULL */
     /* results of a description */
     const char *member_id; /* the member that reads the partition; NULL: none */
-    int64_t end;           /* high watermark; -1: not known */
+    /* In a description: the member that reads the partition, and the one that will. Each is an
+     * index into sti_group_info.members, or -1. */
+    int32_t member_index, target_index;
+    int32_t read_status; /* the `status` with which the member lists it as owned */
+    int64_t start;       /* no lag before it: the log start, or the end of aborted data */
+    int64_t end;         /* high watermark; -1: not known */
     int64_t lag_ms; /* age of the first record that is not committed, by its timestamp; 0: there
                        is none; -1: not known */
-    int64_t start;  /* since 0.13: no lag before it: the log start, or the end of aborted data */
-    int32_t read_status; /* since 0.14: the `status` with which the member lists it as owned */
-    /* Since 0.15: the bytes of `metadata`, which may be any with STI_GROUP_KAFKA. 0: it ends at its
-     * first zero byte. In a result, a zero byte always follows it. */
-    uint32_t metadata_len;
-    /* Since 0.15, in a description: the member that reads the partition, and the one that will.
-     * Each is an index into sti_group_info.members, or -1. */
-    int32_t member_index, target_index;
 };
 
-/* Where a group begins to read. */
+/* Where a group begins to read. Frozen. */
 struct sti_group_start {
     int64_t timestamp_ms; /* STI_OFFSET_*, or a time: the first record at or after it */
     int64_t offset;       /* -1, or this offset instead */
@@ -48,7 +48,7 @@ struct sti_group_start {
 #define STI_MEMBER_LEAVES (-1) /* member_epoch: the member leaves the group */
 #define STI_MEMBER_PAUSES (-2) /* member_epoch: a static member stops, and keeps its partitions */
 
-/* Since 0.15: makes a poll a heartbeat of Kafka's KIP-848. It differs from other polls:
+/* Makes a poll a heartbeat of Kafka's KIP-848. It differs from other polls:
  * - It waits only until its changes are stored. The member calls again after `interval_ms`.
  * - The member may choose its id. It joins with member_epoch 0; see also STI_MEMBER_*.
  * - `topics` and `owned` with NULL, and rebalance_timeout_ms 0, mean "unchanged". `topics` has no
@@ -75,8 +75,8 @@ struct sti_group_heartbeat {
  *
  * `assigned` lists all partitions that the member may read from then on. If a partition is no
  * longer listed, the member stops reading it, commits its offset, and leaves it out of `owned` in
- * the next call. Only then does another member get the partition. Since 0.14, the `status` of a row
- * in `owned` says why the member cannot read that partition. */
+ * the next call. Only then does another member get the partition. The `status` of a row in `owned`
+ * says why the member cannot read that partition. */
 struct sti_group_poll {
     uint32_t struct_size;
     int32_t member_epoch; /* from the last response; 0 to join */
@@ -91,6 +91,8 @@ struct sti_group_poll {
     uint32_t session_timeout_ms;   /* 0: the broker's default */
     uint32_t rebalance_timeout_ms; /* time to stop reading and commit; 0: the broker's default */
     struct sti_group_start start;  /* for topics that the group has not subscribed to before */
+    /* NULL, or the poll is a heartbeat of KIP-848. */
+    struct sti_group_heartbeat *heartbeat;
     /* results; pointers are valid while `done` runs */
     int32_t status;
     int32_t epoch;                               /* the next member_epoch */
@@ -104,8 +106,6 @@ struct sti_group_poll {
     void (*done)(struct sti_group_poll *call);
     void *user;     /* for the caller */
     void *state[4]; /* for the broker; zero before the call */
-    /* Since 0.15. NULL, or the poll is a heartbeat of KIP-848. */
-    struct sti_group_heartbeat *heartbeat;
 };
 
 enum sti_group_operation {
@@ -124,9 +124,9 @@ enum sti_group_operation {
     /* For transports: the connection of member_id closed while it had no poll waiting. If a poll is
      * waiting, use group_poll_cancel. */
     STI_GROUP_GONE = 8,
-    /* Since 0.13: delete the offsets in the topic of the only row. Refused while a member reads it. */
+    /* Delete the offsets in the topic of the only row. Refused while a member reads it. */
     STI_GROUP_DELETE_OFFSETS = 9,
-    /* Since 0.15: return the coordinator of `group` in leader_hint. Any node can answer. */
+    /* Return the coordinator of `group` in leader_hint. Any node can answer. */
     STI_GROUP_FIND = 10
 };
 
@@ -134,14 +134,13 @@ enum sti_group_state {
     STI_GROUP_EMPTY = 0,
     STI_GROUP_STABLE = 1,
     STI_GROUP_REBALANCING = 2,
-    STI_GROUP_STALLED = 3 /* since 0.14: a member cannot read one of its partitions */
+    STI_GROUP_STALLED = 3 /* a member cannot read one of its partitions */
 };
 
 struct sti_group_member {
     uint32_t struct_size;
     int32_t epoch;
     const char *id, *instance_id, *client_id, *host;
-    /* since 0.15 */
     const char *const *topics; /* the subscription of a member that polls: names and patterns */
     uint32_t topic_count;
     uint32_t metadata_len, assignment_len;
@@ -149,7 +148,7 @@ struct sti_group_member {
     const char *regex, *rack;             /* see struct sti_group_heartbeat; NULL: none */
 };
 
-/* Since 0.15. Who computes the assignment of a group. */
+/* Who computes the assignment of a group. */
 enum sti_group_kind {
     STI_GROUP_SERVER_DRIVEN = 0, /* the broker; the members poll */
     /* A member: see broker_classic.h. As in Kafka, also a group that only ever had offsets. */
@@ -158,37 +157,35 @@ enum sti_group_kind {
 
 struct sti_group_info {
     uint32_t struct_size;
+    int32_t kind; /* enum sti_group_kind */
+    const char *name;
     int32_t state; /* enum sti_group_state */
     int32_t epoch;
-    uint32_t member_count, row_count;
-    const char *name;
-    const struct sti_group_member *const *members; /* NULL with STI_GROUP_LIST, like `rows` */
-    const struct sti_group_row *const *rows;       /* by topic and partition */
-    /* since 0.15 */
-    int32_t kind; /* enum sti_group_kind */
     bool joining; /* a classic group is REBALANCING, and still waits for its members to join */
     const char *protocol_type, *protocol; /* of a classic group, else ""; LIST has no protocol */
     const char *assignor; /* only with DESCRIBE: "uniform", "range", or "" for another one */
+    uint32_t member_count, row_count;
+    const struct sti_group_member *const *members; /* NULL with STI_GROUP_LIST, like `rows` */
+    const struct sti_group_row *const *rows;       /* by topic and partition */
 };
 
 #define STI_GROUP_VALIDATE_ONLY 0x1u /* RESET: change nothing */
-/* Since 0.15: Kafka's rules apply. While the group is being loaded, leader_hint is this node.
+/* Kafka's rules apply. While the group is being loaded, leader_hint is this node.
  * COMMIT: a member with its current epoch may commit any partition; a newer epoch is UNKNOWN_EPOCH.
- * With an older one, rows of partitions that it has not had since then get STALE_EPOCH.
- * A negative offset deletes the stored one. Too much metadata is MESSAGE_TOO_LARGE.
- * With a negative member_epoch, an empty group accepts any member_id. Otherwise a missing group is
- * NOT_FOUND, and a missing member UNKNOWN_MEMBER. A classic member gets REBALANCE_IN_PROGRESS while
- * it waits for its assignment, and FENCED if its instance id has another member id.
+ * With an older one, rows of partitions that it has not had since then get STALE_EPOCH. A negative
+ * offset deletes the stored one. Too much metadata is MESSAGE_TOO_LARGE. With a negative
+ * member_epoch, an empty group accepts any member_id. Otherwise a missing group is NOT_FOUND, and a
+ * missing member UNKNOWN_MEMBER. A classic member gets REBALANCE_IN_PROGRESS while it waits for its
+ * assignment, and FENCED if its instance id has another member id.
  * OFFSETS: member_id and member_epoch are checked, unless they are "" and negative. With `rows`
  * NULL, the result is one group with all offsets that the caller may see.
  * DELETE_OFFSETS: each row is a partition, and needs READ for its topic. Row statuses: IN_USE (a
  * member subscribes to the topic), NOT_FOUND (there was no offset). */
 #define STI_GROUP_KAFKA 0x100u
-/* Since 0.16, for OFFSETS. A partition is pending from a commit in a transaction until that ends.
- * Without these flags, its row has the offset from before the transaction. */
+/* For OFFSETS. A partition is pending from a commit in a transaction until that ends. Without these
+ * flags, its row has the offset from before the transaction. */
 #define STI_GROUP_REQUIRE_STABLE 0x2u /* the row gets UNSTABLE_OFFSET */
-#define STI_GROUP_AWAIT_STABLE                                                                     \
-    0x4u /* the call waits first; UNSTABLE_OFFSET if that takes too long */
+#define STI_GROUP_AWAIT_STABLE   0x4u /* the call waits first, and gets it after a timeout */
 
 /* All other operations on groups. Caller's memory until `done`. */
 struct sti_group_call {
@@ -197,32 +194,31 @@ struct sti_group_call {
     const struct sti_request *request;
     const char *group;     /* NULL with LIST */
     const char *member_id; /* COMMIT, LEAVE; "": none */
+    /* For COMMIT with STI_GROUP_KAFKA: that of a static classic member, or NULL. */
+    const char *instance_id;
     int32_t member_epoch;
     uint32_t flags;                    /* STI_GROUP_* */
     struct sti_group_row *const *rows; /* COMMIT, OFFSETS: each gets its status */
     uint32_t row_count;
-    uint32_t group_count;         /* result */
     struct sti_group_start start; /* RESET */
+    /* For COMMIT. NULL, or the transaction with which the offsets take effect. The client also
+     * needs WRITE of its id. If one row is refused, the others get CANCELLED. A commit without a
+     * member is accepted also while the group has members. More statuses: those of a batch in a
+     * transaction (struct sti_produce). */
+    const struct sti_transaction *transaction;
     /* results; pointers, also those of the rows, are valid while `done` runs */
     const struct sti_group_info *const *groups; /* LIST; one with DESCRIBE and RESET */
+    uint32_t group_count;
     int32_t status;
     /* With COORDINATOR_MOVED: the coordinator. With LIST: the next node to ask, in the ring of
      * possible coordinators. Otherwise, or if unknown, -1. */
     int32_t leader_hint;
     uint32_t retry_after_ms;
-    uint32_t reserved;
+    bool transaction_refused; /* result: FENCED or PERMISSION_DENIED is about the transaction */
     struct sti_err err;
     void (*done)(struct sti_group_call *call);
     void *user;     /* for the caller */
     void *state[4]; /* for the broker; zero before the call */
-    /* Since 0.15, for COMMIT with STI_GROUP_KAFKA: that of a static classic member, or NULL. */
-    const char *instance_id;
-    /* Since 0.16, for COMMIT. NULL, or the transaction with which the offsets take effect. The client
-     * also needs WRITE of its id. If one row is refused, the others get CANCELLED. A commit without a
-     * member is accepted also while the group has members. More statuses: those of a batch in a
-     * transaction (struct sti_produce). */
-    const struct sti_transaction *transaction;
-    bool transaction_refused; /* result: FENCED or PERMISSION_DENIED is about the transaction */
 };
 
 #ifdef __cplusplus

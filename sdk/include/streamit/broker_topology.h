@@ -1,5 +1,5 @@
 /* streamit/broker_topology.h -- the call `metadata` of "streamit.broker": the nodes, and where the
- * partitions are. Since minor 15. The general rules for calls are in broker.h.
+ * partitions are. The general rules for calls are in broker.h.
  *
  * One call reads one version of the cluster state, and allocates no answer. It shows the state to
  * the caller's functions, one after the other:

@@ -1,5 +1,5 @@
-/* streamit/broker_transactions.h -- the calls of "streamit.broker" about transactions, since minor
- * 16. broker.h includes this file, and has the rules for all calls.
+/* streamit/broker_transactions.h -- the calls of "streamit.broker" about transactions. broker.h
+ * includes this file, and has the rules for all calls.
  *
  *     FIND -> INIT -> [ADD, ADD_GROUP] -> produce, commit offsets -> END -> next transaction
  *
@@ -45,7 +45,7 @@ extern "C" {
 /* In a commit of offsets: the group's coordinator applies that rule to the producer's commits. */
 #define STI_TRANSACTION_SAME_CONNECTION 0x2u
 
-/* Names a producer and its current transaction. It never grows. */
+/* Names a producer and its current transaction. Frozen. */
 struct sti_transaction {
     const char *id;      /* the transactional id */
     int64_t producer_id; /* in produce also -1: each batch has its own producer id and epoch */

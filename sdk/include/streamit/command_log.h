@@ -55,6 +55,7 @@ extern "C" {
 #define STI_COMMAND_SNAPSHOT_HEAD_LEN 64u
 #define STI_COMMAND_VERSION           1u
 
+/* A decoded frame. Frozen. */
 struct sti_command_frame {
     uint32_t len, count, payload_crc, reserved;
     uint64_t first; /* index of its first command */
@@ -67,6 +68,7 @@ enum sti_command_frame_state {
     STI_FRAME_BAD = 3   /* it was written completely, and is corrupted */
 };
 
+/* A decoded snapshot. Frozen. */
 struct sti_command_snapshot {
     uint64_t index, payload_len;
     uint32_t payload_crc, reserved;

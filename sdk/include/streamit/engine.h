@@ -32,7 +32,7 @@ extern "C" {
 /* ---- the owner of slices */
 
 /* A slice owner that counts references. Make it the first member of the object that owns the bytes,
- * and create slices with sti_shared_slice. Any thread may take and drop references. */
+ * and create slices with sti_shared_slice. Any thread may take and drop references. Frozen. */
 struct sti_shared {
     struct sti_slice_owner owner; /* first */
     /* The last reference was dropped: free the memory. Runs on the thread that dropped it, possibly

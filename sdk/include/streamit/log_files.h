@@ -78,7 +78,7 @@ STI_API int sti_log_file_kind(const char *name, int64_t *base_offset);
  * @return 0 or an errno; EAGAIN: the read would block */
 typedef int sti_log_read_fn(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got);
 
-/* A walk through the batches of a log. After init only the library uses its fields. */
+/* A walk through the batches of a log. After init only the library uses its fields. Frozen. */
 struct sti_log_walk {
     sti_log_read_fn *read;
     void *ctx;
@@ -127,11 +127,13 @@ STI_API uint64_t sti_log_walk_padding(struct sti_log_walk *walk, uint64_t pos);
 #define STI_INDEX_ENTRY_LEN 8u
 #define STI_TIME_ENTRY_LEN  12u
 
+/* An entry of .index. Frozen. */
 struct sti_index_entry {
     uint32_t rel_offset; /* last offset of the batch, minus the segment's base offset */
     uint32_t pos;        /* where the batch begins */
 };
 
+/* An entry of .timeindex. Frozen. */
 struct sti_time_entry {
     int64_t timestamp;
     uint32_t rel_offset; /* last offset of the batch that has it */
@@ -178,7 +180,7 @@ STI_API int sti_meta_parse(const char *text, size_t len, uint8_t topic_id[16], s
  *                  <CRC-32C of the lines above, 8 hexadecimal digits>
  *
  * The file lists what is known to be on disk: every segment that was closed and synced, and after a
- * clean shutdown also the active one. */
+ * clean shutdown also the active one. Frozen. */
 struct sti_recovery_point {
     int64_t recovery_point; /* everything below it was synced */
     int64_t log_start;      /* first offset that can be read */
@@ -190,7 +192,7 @@ struct sti_recovery_point {
     bool has_log;     /* log start, topic id and partition are given */
 };
 
-/* A segment at the time of its sync. An empty segment has size 0. */
+/* A segment at the time of its sync. An empty segment has size 0. Frozen. */
 struct sti_log_segment {
     int64_t base_offset, end_offset; /* end: exclusive */
     int64_t max_timestamp;           /* largest of its batches, ms; -1: none */
@@ -223,7 +225,9 @@ STI_API int sti_offset_parse(const char *text, size_t len, int64_t *offset, size
 
 /* leader-epoch-checkpoint:  0
  *                           <count of lines that follow>
- *                           <epoch> <first offset>      one a line, both ascending */
+ *                           <epoch> <first offset>      one a line, both ascending
+ *
+ * The struct is one line. Frozen. */
 struct sti_epoch_entry {
     int32_t epoch;
     uint32_t reserved;
@@ -246,6 +250,7 @@ STI_API int sti_epochs_next(const char *text, size_t len, size_t *at, struct sti
  * Ranges that were found bad after they had been synced; ends are exclusive. */
 #define STI_DAMAGE_RANGES_MAX 256u
 #define STI_DAMAGE_FILE_MAX   (32u + 96u * STI_DAMAGE_RANGES_MAX)
+/* A damaged range of a log. Frozen. */
 struct sti_damage_range {
     int64_t base_offset; /* of the segment */
     int64_t from_offset, to_offset;

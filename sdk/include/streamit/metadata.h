@@ -41,15 +41,15 @@ extern "C" {
 #endif
 
 #define STI_METADATA_ID    "streamit.metadata"
-#define STI_METADATA_MAJOR 0
-#define STI_METADATA_MINOR 4
+#define STI_METADATA_MAJOR 1
+#define STI_METADATA_MINOR 0
 
 #define STI_METADATA_REPLICATED 0x1u /* several voters: leadership can move; needs `members` */
 
 #define STI_METADATA_COMMAND_MAX (1u << 20) /* bytes of one command */
 #define STI_METADATA_NOTE_MAX    32u        /* characters of a note's name */
 
-/* Where a snapshot is written. write returns STI_OK or an error that snapshot passes on. */
+/* Where a snapshot is written. write returns STI_OK or an error that snapshot passes on. Frozen. */
 struct sti_metadata_sink {
     int (*write)(void *ctx, const void *data, size_t len, struct sti_err *err);
     void *ctx;
@@ -68,6 +68,11 @@ struct sti_metadata_fsm {
      * the process instead. */
     int (*apply)(void *ctx, uint64_t index, const void *command, size_t len, int *verdict,
                  struct sti_err *err);
+    /* Optional. One node continues the log after the others were permanently lost, so committed
+     * commands may be missing. This event has an index like a command, and is the same on every
+     * node.
+     * @return as apply */
+    int (*recovered)(void *ctx, uint64_t index, struct sti_err *err);
     /* Write the whole state as of the last apply.
      * @return STI_OK, STI_E_NO_MEMORY, or the error of sink->write */
     int (*snapshot)(void *ctx, const struct sti_metadata_sink *sink, struct sti_err *err);
@@ -76,11 +81,6 @@ struct sti_metadata_fsm {
     int (*restore)(void *ctx, uint64_t index, const void *data, size_t len, struct sti_err *err);
     /* This node has become (or is no longer) leader of the quorum, in `term`. */
     void (*leadership)(void *ctx, bool leader, uint64_t term);
-    /* Since minor 4, optional. One node continues the log after the others were permanently lost,
-     * so committed commands may be missing. This event has an index like a command, and is the same
-     * on every node.
-     * @return as apply */
-    int (*recovered)(void *ctx, uint64_t index, struct sti_err *err);
 };
 
 /* The command frees disk space, or records that space was freed. It may use the space that the
@@ -93,10 +93,10 @@ struct sti_proposal {
     uint32_t flags;      /* STI_PROPOSAL_* */
     const void *command; /* borrowed until done */
     uint64_t len;        /* 1 .. STI_METADATA_COMMAND_MAX */
+    uint64_t index;      /* out, when committed */
     /* status: the verdict of apply; or STI_E_NOT_CONTROLLER, STI_E_DISK_FULL, STI_E_UNAVAILABLE
      * (nothing done), STI_E_IO, STI_E_TIMED_OUT (INDEFINITE) */
     void (*done)(struct sti_proposal *proposal, int status, const struct sti_err *err);
-    uint64_t index; /* out, when committed */
 };
 
 /* A node that has the log. */
@@ -117,6 +117,8 @@ struct sti_metadata {
      * STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY; STI_E_PRECONDITION (for example, it is already
      * open); what restore returned, or a fatal error of apply (err names file and index) */
     int (*open)(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ctx, struct sti_err *err);
+    /* Finish the work in progress. After this returns, the state machine is not called any more. */
+    void (*close)(void *self);
     /* Propose a command.
      * @return STI_OK: done runs exactly once. After an error it never runs:
      * STI_E_INVALID_ARGUMENT (an empty command), STI_E_NO_MEMORY, STI_E_MESSAGE_TOO_LARGE,
@@ -125,12 +127,7 @@ struct sti_metadata {
     /* True if this node is the leader. Also returns the term and the leader's id (-1: unknown). Any
      * thread. */
     bool (*is_leader)(void *self, uint64_t *term, int32_t *leader_id);
-    /* Finish the work in progress. After this returns, the state machine is not called any more. */
-    void (*close)(void *self);
-    /* Visit the members of the quorum. Required only with STI_METADATA_REPLICATED. @return STI_OK
-     */
-    int (*members)(void *self, void (*visit)(void *arg, const struct sti_metadata_member *member),
-                   void *arg);
+
     /* Notes are small values that this node stores for itself. They are not part of the log, and no
      * other node sees them. Use them between open and close, on an executor thread, because they
      * wait for the disk. A name matches [a-z-]{1,32}.
@@ -143,7 +140,11 @@ struct sti_metadata {
      * @return STI_OK, STI_E_NOT_FOUND, STI_E_DATA_LOSS, STI_E_IO, STI_E_NO_MEMORY */
     int (*note_get)(void *self, const char *name, void **data, size_t *len, struct sti_err *err);
 
-    /* Since minor 3. Optional, with STI_METADATA_REPLICATED. Any thread.
+    /* Visit the members of the quorum. Required only with STI_METADATA_REPLICATED. @return STI_OK
+     */
+    int (*members)(void *self, void (*visit)(void *arg, const struct sti_metadata_member *member),
+                   void *arg);
+    /* Optional, with STI_METADATA_REPLICATED. Any thread.
      *
      * Start to transfer leadership to another voter, before this node stops. The call does not
      * wait; check is_leader. It has no effect if this node is not the leader, or if no other node

@@ -31,8 +31,8 @@ extern "C" {
 #define STI_CONDITION_CATCHING_UP "catching_up"
 
 #define STI_METRICS_ID    "streamit.metrics"
-#define STI_METRICS_MAJOR 0
-#define STI_METRICS_MINOR 2
+#define STI_METRICS_MAJOR 1
+#define STI_METRICS_MINOR 0
 
 struct sti_metrics {
     struct sti_iface iface; /* id STI_METRICS_ID */

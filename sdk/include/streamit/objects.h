@@ -43,8 +43,8 @@ extern "C" {
 #endif
 
 #define STI_OBJECTS_ID    "streamit.objects"
-#define STI_OBJECTS_MAJOR 0
-#define STI_OBJECTS_MINOR 1
+#define STI_OBJECTS_MAJOR 1
+#define STI_OBJECTS_MINOR 0
 
 #define STI_OBJECTS_KEY_MAX  512u /* characters of a key */
 #define STI_OBJECTS_PART_MAX 255u /* characters between two slashes */
@@ -56,10 +56,6 @@ struct sti_objects_call {
      * is above 0. */
     uint32_t timeout_ms;
     const char *key; /* for list: a folder, which is a key and a slash; or "" for the whole store */
-    /* status: STI_OK; STI_E_NOT_FOUND, STI_E_OFFSET_OUT_OF_RANGE (both for get only);
-     * STI_E_UNAVAILABLE; STI_E_TIMED_OUT; STI_E_CANCELLED; STI_E_NO_MEMORY.
-     * `err` is valid during the call, and is NULL with STI_OK. */
-    void (*done)(struct sti_objects_call *call, int status, const struct sti_err *err);
 
     const struct sti_slice *slices; /* put: the content, in memory; at least one byte in all */
     uint32_t slice_count;
@@ -73,6 +69,11 @@ struct sti_objects_call {
     /* list: receives each object, in any order and one at a time. `key` is the whole key, and is
      * valid during the visit. */
     void (*visit)(struct sti_objects_call *call, const char *key, uint64_t len);
+
+    /* status: STI_OK; STI_E_NOT_FOUND, STI_E_OFFSET_OUT_OF_RANGE (both for get only);
+     * STI_E_UNAVAILABLE; STI_E_TIMED_OUT; STI_E_CANCELLED; STI_E_NO_MEMORY.
+     * `err` is valid during the call, and is NULL with STI_OK. */
+    void (*done)(struct sti_objects_call *call, int status, const struct sti_err *err);
 };
 
 /* The vtable. All slots are required. The first four start a call.

@@ -52,20 +52,22 @@ enum sti_option_type {
     STI_OPT_PLACE = 7
 };
 
-#define STI_OPT_RELOADABLE                                                                         \
-    0x1u /* SIGHUP may change it; otherwise a changed value waits for a restart, with a warning */
-#define STI_OPT_REQUIRED 0x2u /* has no default and must be given */
-#define STI_OPT_SECRET   0x4u /* never printed in a message or a listing */
-#define STI_OPT_ROOT     0x8u /* built-in plugins only: a top-level key of the file */
+/* A reload may change it. Otherwise a changed value waits for a restart. */
+#define STI_OPT_RELOADABLE 0x1u
+#define STI_OPT_REQUIRED   0x2u /* has no default and must be given */
+#define STI_OPT_SECRET     0x4u /* never printed in a message or a listing */
+#define STI_OPT_ROOT       0x8u /* built-in plugins only: a top-level key of the file */
 /* A string that is the path of a file. While it is set, each SIGHUP calls `reload`, even if no
  * option has changed. */
 #define STI_OPT_FILE 0x10u
 
+/* The value of an STI_OPT_STRINGS. Frozen. */
 struct sti_option_strings {
     size_t count;
     const char *const *items;
 };
 
+/* The value of an STI_OPT_TABLE. Frozen. */
 struct sti_option_rows {
     size_t count;
     const void *const *rows;
@@ -75,21 +77,19 @@ struct sti_option {
     uint32_t struct_size;       /* sizeof(struct sti_option) as its author built it          */
     uint32_t type;              /* enum sti_option_type                                      */
     const char *key;            /* lower-case letters, digits, '_'; unique in its table      */
+    uint64_t offset;            /* position of the value in the plugin's conf struct */
+    uint32_t flags;             /* STI_OPT_*                                                 */
+    uint32_t reserved;          /* 0                                                         */
     const char *def;            /* default, written as in the file; NULL: none */
     int64_t min, max;           /* inclusive; both 0: unbounded                              */
     const char *unit;           /* "bytes", "ms", ...; NULL: none                            */
     const char *help;           /* one sentence with a full stop                             */
-    uint32_t flags;             /* STI_OPT_*                                                 */
-    uint32_t reserved;          /* 0                                                         */
-    uint64_t offset;            /* position of the value in the plugin's conf struct */
     const char *const *choices; /* STI_OPT_ENUM: NULL-terminated words                       */
-    const struct sti_option *const
-        *nested;          /* STI_OPT_TABLE: the rows of one group, NULL-terminated     */
-    uint64_t nested_size; /* STI_OPT_TABLE: bytes of one filled group                  */
-    const char *
-        /* STI_OPT_STRING: if set, the value names an instance that must provide this interface, or
-         * the node does not start. NULL: any text is allowed. */
-        iface;
+    /* STI_OPT_STRING: if set, the value names an instance that must provide this interface, or the
+     * node does not start. NULL: any text is allowed. */
+    const char *iface;
+    const struct sti_option *const *nested; /* STI_OPT_TABLE: rows of a group, NULL-terminated */
+    uint64_t nested_size;                   /* STI_OPT_TABLE: bytes of one filled group */
 };
 
 #ifdef __cplusplus

@@ -8,10 +8,9 @@
  *     dial ---> (call ---> done)* ---> hang_up
  *
  * Connections. One dial is one connection. It connects at once, and reconnects with backoff and
- * jitter until hang_up. In a handshake both sides send their cluster id, node id, incarnation and
- * interface version. Another cluster is refused with STI_E_PERMISSION_DENIED, an unexpected node
- * with STI_E_PRECONDITION, and another major with STI_E_UNSUPPORTED. The message names both sides.
- * The dialer keeps trying, because the node at an address may change.
+ * jitter until hang_up. In a handshake both sides send their cluster id, node id, incarnation and protocol version. Another cluster is refused with STI_E_PERMISSION_DENIED, an unexpected node
+ * with STI_E_PRECONDITION, and an unknown protocol with STI_E_UNSUPPORTED. The message names both
+ * sides. The dialer keeps trying, because the node at an address may change.
  *
  * Failures. A refused connection proves that no process listens at the address, and gives
  * STI_PEER_GONE within milliseconds. A host or network that does not respond proves nothing, and
@@ -78,8 +77,8 @@ extern "C" {
 #endif
 
 #define STI_PEER_ID    "streamit.peer"
-#define STI_PEER_MAJOR 0
-#define STI_PEER_MINOR 4
+#define STI_PEER_MAJOR 1
+#define STI_PEER_MINOR 0
 
 #define STI_PEER_REMOTE 0x1u /* reaches other processes, by "host:port" */
 
@@ -98,9 +97,9 @@ struct sti_peer_incoming {
     const struct sti_slice *request; /* valid until respond, or as long as a reference is held */
     uint32_t request_count;
     uint32_t timeout_ms; /* the caller's timeout; 0: none */
-    void *user;          /* for the handler */
-    /* Since minor 4. The limit of the response: the smaller message_bytes_max of both nodes. */
+    /* The limit of the response: the smaller message_bytes_max of both nodes. */
     uint64_t response_bytes_max;
+    void *user; /* for the handler */
 };
 
 /* One service. The struct is borrowed for the call of serve; the name is copied. */
@@ -170,8 +169,7 @@ struct sti_peer_info {
     uint32_t calls_max;
     const char *address;
     uint64_t message_bytes_max, bytes_max;
-    /* Every other node must prove its node id. The caller sets it to false; a plugin writes it only
-     * if struct_size includes it. */
+    /* Every other node must prove its node id. */
     bool authenticated;
 };
 

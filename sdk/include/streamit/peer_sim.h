@@ -48,12 +48,11 @@ struct sti_peer_sim {
     /* Undo a cut, or with NULL, NULL all cuts. Waiting messages are delivered. */
     void (*heal)(void *self, const char *from, const char *to, bool both_ways);
     void (*trace)(void *self, struct sti_peer_sim_trace *out);
-    /* Since minor 2. The process of this instance was killed: its address is free, and the other
-     * ends of its connections find them closed. Nothing of the instance may run any more, not even
-     * `stop`. */
+    /* The process of this instance was killed: its address is free, and the other ends of its
+     * connections find them closed. Nothing of the instance may run any more, not even `stop`. */
     void (*die)(void *self);
-    /* Since minor 3. Limit each connection of the network to this many bytes per second in each
-     * direction. 0: no limit. */
+    /* Limit each connection of the network to this many bytes per second in each direction. 0: no
+     * limit. */
     void (*limit_rate)(void *self, uint64_t bytes_per_second);
 };
 

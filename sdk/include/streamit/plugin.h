@@ -6,22 +6,29 @@
  * If a check fails, the kernel refuses the plugin with one line that names the file, the field, the
  * expected value and the actual one.
  *
- * Versions. A caller may be older than the callee. It may be newer only if it tests first.
+ * Versions. A plugin that was built for ABI 1.x runs in every later 1.y. Each interface has a
+ * version of its own, and the same rules apply to it from its major 1 on.
  *
  * - The descriptor's `abi_minor` is the lowest host minor that the plugin needs. An older host
- *   refuses the plugin. To use a later service, a plugin tests STI_HAS(host, service).
- * - Structs grow only at the end. `struct_size` is the size that the side which filled the struct
- *   was compiled with. A slot exists if it lies within struct_size and is not NULL.
- * - Slots are never reused. A new meaning needs a new slot or a new major.
- * - While STI_ABI_MAJOR is 0, any change is allowed. sdk/ABI_HISTORY.md records each one.
+ *   refuses the plugin. To use a later service, a plugin tests STI_HAS(host, service). Likewise, a
+ *   requirement and host->bind name the lowest minor that the plugin can use.
+ * - A struct that begins with `struct_size` may grow at its end. The side that provides the memory
+ *   sets the size, and zeroes all fields that it does not set. The other side reads and writes
+ *   nothing beyond that size; see sti_result_copy. In a new field, 0 means the old behavior.
+ * - Such a struct never lies inside another struct of the SDK, and lists of them are arrays of
+ *   pointers. A plugin that passes on a copy of one must not give it a size above its own sizeof.
+ * - Every other struct is marked "Frozen", and never changes.
+ * - Slots and numbers are never reused. Fields named `reserved` are 0.
+ * - An interface with major 0 may change in any way. The kernel then refuses plugins that provide
+ *   or need an older minor. sdk/ABI_HISTORY.md records each change.
  *
  * Lifecycle. One `.so` can have several instances with different names. Each goes through:
  *
  *     create ---> start ---> [reload]* ---> drain ---> stop ---> destroy
  *
- *   create   Checks the whole configuration, and allocates. It starts no thread, binds nothing,
- *            writes nothing, and reads only files that its options name. After a failed create,
- *            destroy is not called.
+ *   create   Checks the whole configuration, and allocates. It starts no thread, binds no
+ *            interface, writes nothing, and reads only files that its options name. After a failed
+ *            create, destroy is not called.
  *   start    Binds the interfaces that it needs, and begins to serve. Instances start in the order
  *            of their requirements. A failed start undoes its own work; destroy follows, not stop.
  *   reload   Applies changed reloadable options, all or none. Optional.
@@ -47,6 +54,7 @@
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <string.h>
 
 #include "streamit/option.h"
 #include "streamit/status.h"
@@ -56,12 +64,17 @@ extern "C" {
 #endif
 
 #define STI_PLUGIN_MAGIC 0x49545331u /* identifies a plugin and its byte order */
-#define STI_ABI_MAJOR    0           /* grows when a layout or a meaning changes */
-#define STI_ABI_MINOR    7           /* grows when something is appended */
+#define STI_ABI_MAJOR    1           /* grows when a layout or a meaning changes */
+#define STI_ABI_MINOR    0           /* grows when something is appended */
 
 #define STI_PLUGIN_RESIDENT 0x1u /* stays mapped until the process ends                */
 #define STI_PLUGIN_OPTIONAL 0x2u /* may fail to load or start without stopping the node */
-#define STI_PLUGIN_FLAGS    (STI_PLUGIN_RESIDENT | STI_PLUGIN_OPTIONAL)
+/* The node may remove or replace an instance while it runs. The plugin promises to run beside its
+ * successor, which has the same instance name, and to stop while the broker and the other instances
+ * go on. */
+#define STI_PLUGIN_LIVE 0x4u
+/* All flags that this header knows. */
+#define STI_PLUGIN_FLAGS (STI_PLUGIN_RESIDENT | STI_PLUGIN_OPTIONAL | STI_PLUGIN_LIVE)
 
 /* True if `table` has the function `slot`: the table is large enough, and the slot is not NULL. */
 #define STI_HAS(table, slot)                                                                       \
@@ -72,9 +85,21 @@ extern "C" {
     ((table)->iface.struct_size >= offsetof(__typeof__(*(table)), slot) + sizeof((table)->slot) && \
      (table)->slot != NULL)
 
+/* Return a result in the caller's struct, which may be older or newer than the plugin's. Both `out`
+ * and `result` begin with their struct_size. Only the fields that both have are copied, and the
+ * size in `out` stays as it is. */
+static inline void sti_result_copy(void *out, const void *result)
+{
+    uint32_t room = *(const uint32_t *)out, size = *(const uint32_t *)result;
+    size = room < size ? room : size;
+    if (size > sizeof size) {
+        memcpy((char *)out + sizeof size, (const char *)result + sizeof size, size - sizeof size);
+    }
+}
+
 /* ---- interfaces */
 
-/* First member of every interface vtable. */
+/* First member of every interface vtable. Frozen. */
 struct sti_iface {
     uint32_t struct_size;  /* of the whole vtable, as its author built it          */
     uint16_t major, minor; /* of the interface, as its author built it             */
@@ -82,9 +107,8 @@ struct sti_iface {
     uint64_t caps;         /* capability bits; the loader checks their slots */
 };
 
-/* One interface of one instance, as host->bind returns it. Callers keep the binding, not the
- * vtable, so that an instance can be replaced while the process runs. The header of each interface
- * has an inline function that returns the typed vtable of a binding. */
+/* One interface of one instance, as host->bind returns it. The header of each interface has an
+ * inline function that returns the typed vtable of a binding. Frozen. */
 struct sti_binding {
     const struct sti_iface *vtable;
     void *self;          /* first argument of every function of the vtable */
@@ -122,7 +146,7 @@ enum sti_field_type {
     STI_FIELD_BOOL = 5
 };
 
-/* A typed field of a log line. The key "trace_id" ties the line to a request. */
+/* A typed field of a log line. The key "trace_id" ties the line to a request. Frozen. */
 struct sti_field {
     const char *key;
     uint32_t type; /* enum sti_field_type */
@@ -154,7 +178,7 @@ struct sti_audit {
 
 /* A unit of work, in the caller's memory. Posting never fails and allocates nothing. The executor
  * owns the task from the post until `run` is entered; `run` may free it or post it again. `run` may
- * block on file I/O, but not indefinitely. */
+ * block on file I/O, but not indefinitely. Frozen. */
 struct sti_task {
     struct sti_task *next; /* used by the executor; needs no initialization */
     void (*run)(struct sti_task *task);
@@ -163,12 +187,13 @@ struct sti_task {
 /* A strand runs its tasks one at a time, in the order of posting, on any executor thread. It lives
  * in the caller's memory and costs nothing while it is idle. host->strand_init initializes it, and
  * its last task calls host->strand_fini. A task may post to its own strand. Only the kernel uses
- * the words. */
+ * the words. Frozen. */
 struct sti_strand {
     uint64_t words[10];
 };
 
-/* A one-shot timer, in the caller's memory. Before its first use, zero it and set `task.run`. */
+/* A one-shot timer, in the caller's memory. Before its first use, zero it and set `task.run`.
+ * Frozen. */
 struct sti_timer {
     struct sti_task task;      /* posted when due */
     struct sti_strand *strand; /* where the task is posted; NULL: to the executor */
@@ -186,20 +211,20 @@ enum sti_metric_type { STI_METRIC_COUNTER = 1, STI_METRIC_GAUGE = 2, STI_METRIC_
 #define STI_HISTOGRAM_BUCKETS 28u
 
 /* One shard of a metric, in a cache line of its own. Threads use different shards, so that they
- * rarely contend. */
+ * rarely contend. Frozen. */
 struct sti_metric_cell {
     uint64_t value;
     uint64_t pad[7];
 };
 
 /* A counter, which only grows, or a gauge, which can be set or moved. The kernel owns it, and it
- * lives until the kernel ends. */
+ * lives until the kernel ends. Frozen. */
 struct sti_metric {
     struct sti_metric_cell cells[STI_METRIC_SHARDS];
 };
 
 /* One shard of a histogram: bucket i counts the values below 2^i that no earlier bucket counts, the
- * last one also all that are larger. */
+ * last one also all that are larger. Frozen. */
 struct sti_histogram_cell {
     uint64_t sum;
     uint64_t buckets[STI_HISTOGRAM_BUCKETS];
@@ -207,12 +232,12 @@ struct sti_histogram_cell {
 };
 
 /* A histogram of microseconds or bytes, spread over shards as a counter is. A name that ends with
- * _seconds is recorded in microseconds, which exporters scale. */
+ * _seconds is recorded in microseconds, which exporters scale. Frozen. */
 struct sti_histogram {
     struct sti_histogram_cell cells[STI_METRIC_SHARDS];
 };
 
-/* The values of a histogram at the time of a visit. `count` is the sum of the buckets. */
+/* The values of a histogram at the time of a visit. `count` is the sum of the buckets. Frozen. */
 struct sti_histogram_totals {
     uint64_t count, sum;
     uint64_t buckets[STI_HISTOGRAM_BUCKETS];
@@ -284,13 +309,13 @@ enum sti_health_level {
 enum sti_last_end {
     STI_END_UNCLEAN = 0, /* killed, crashed, or not known, as at the first start */
     STI_END_ORDERLY = 1, /* every instance had stopped, and the machine still runs */
-    /* Since 0.4. The machine went down before an orderly stop, even if the process had been
-         * killed earlier. Data that was not synced may be lost. This is reported only until a start
-         * succeeds; a plugin that needs it for longer must store it. */
+    /* The machine went down before an orderly stop, even if the process had been killed earlier.
+     * Data that was not synced may be lost. This is reported only until a start succeeds; a plugin
+     * that needs it for longer must store it. */
     STI_END_POWER_LOST = 2,
-    /* Since 0.7. The folder is a copy: a restored backup, or a folder that was moved to another
-     * disk. It may lack anything that the node has written since. This too is reported only until
-     * a start succeeds. Some copies are not recognized, such as a snapshot of a block device. */
+    /* The folder is a copy: a restored backup, or a folder that was moved to another disk. It may
+     * lack anything that the node has written since. This too is reported only until a start
+     * succeeds. Some copies are not recognized, such as a snapshot of a block device. */
     STI_END_COPIED = 3
 };
 
@@ -298,21 +323,15 @@ enum sti_last_end {
 struct sti_node {
     uint32_t struct_size;
     int32_t node_id;
-    const char *version;  /* of StreamIt, "0.1.0" */
-    const char *data_dir; /* absolute; exists from `start` on */
-    const char *disk_id;  /* 32 hex digits that name this data folder; "" before `start` */
-    /* since 0.2 */
-    const char *commit;  /* source commit, 12 hex digits; "" if unknown */
-    uint64_t started_us; /* when the node was created, STI_CLOCK_MONOTONIC */
-    /* since 0.3 */
-    int32_t last_end; /* enum sti_last_end; known from `start` on */
-    uint32_t reserved;
-    /* since 0.4 */
-    uint64_t incarnation; /* a random number that differs after each restart */
-    /* since 0.5 */
-    const char *const *cluster; /* node.cluster: peer addresses of the nodes that form a cluster */
+    const char *version;        /* of StreamIt, "0.1.0" */
+    const char *commit;         /* source commit, 12 hex digits; "" if unknown */
+    const char *data_dir;       /* absolute; exists from `start` on */
+    const char *disk_id;        /* 32 hex digits that name this data folder; "" before `start` */
+    uint64_t incarnation;       /* a random number that differs after each restart */
+    uint64_t started_us;        /* when the node was created, STI_CLOCK_MONOTONIC */
+    int32_t last_end;           /* enum sti_last_end; known from `start` on */
     uint32_t cluster_count;     /* 0: a standalone node */
-    uint32_t reserved2;
+    const char *const *cluster; /* node.cluster: peer addresses of the nodes that form a cluster */
 };
 
 #define STI_CLUSTER_ID_LEN 32u /* hex digits */
@@ -330,7 +349,7 @@ struct sti_metrics_visitor {
 /* A source of metrics that are computed when they are read, in the caller's memory. `collect` runs
  * at the beginning of each visit, for one visit at a time. It sets its own gauges, or passes whole
  * families to the visitor under names that no other plugin uses. It may take short locks, but must
- * do no I/O. */
+ * do no I/O. Frozen. */
 struct sti_collector {
     struct sti_collector *next; /* used by the kernel */
     void (*collect)(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,
@@ -352,8 +371,8 @@ struct sti_meter_reading {
 };
 
 /* The meter of a limited resource that clients share, in the caller's memory. It appears in the
- * metrics streamit_resource_* and in `streamit doctor`. `measure` runs on any thread. It may take
- * a short lock, but must do no I/O and call no service. */
+ * metrics streamit_resource_* and in `streamit doctor`. `measure` runs on any thread. It may take a
+ * short lock, but must do no I/O and call no service. Frozen. */
 struct sti_meter {
     struct sti_meter *next; /* used by the kernel */
     const char *instance;   /* used by the kernel */
@@ -377,6 +396,19 @@ struct sti_host {
                 const struct sti_field *const *fields);
     /* True if a line of this level would be written. Check it before computing costly fields. */
     bool (*log_enabled)(void *ctx, int level);
+    /* Visit the newest log lines of this process, oldest first. Each line is one JSON object,
+     * whatever format the log has, and is valid during the visit. Lines are numbered from 1, and
+     * only those with a number above `after` are visited. The kernel keeps a few hundred lines of
+     * level info and above. Any thread. */
+    void (*log_visit)(void *ctx, uint64_t after,
+                      void (*visit)(void *arg, uint64_t number, const char *line), void *arg);
+    /* Add an event to the audit log (node.audit_log). Events are never dropped; repeats become one
+     * line with a count. Does no I/O, and is fast enough for every request. Any thread, from start
+     * on.
+     * @return STI_OK; STI_E_THROTTLED, for an allowed event only: the log cannot take it now and
+     * has counted it as denied, so the caller must refuse the request. An action that begins with
+     * "describe" is counted without its name instead, while the log can be written */
+    int (*audit)(void *ctx, const struct sti_audit *event);
 
     /* Read a clock (enum sti_clock), in microseconds. The monotonic clock never goes back. Real
      * time counts from 1970 UTC. */
@@ -389,9 +421,21 @@ struct sti_host {
     void (*post)(void *ctx, struct sti_task *task);
     void (*strand_init)(void *ctx, struct sti_strand *strand);
     void (*strand_post)(void *ctx, struct sti_strand *strand, struct sti_task *task);
+    /* If the strand is idle, run `task` on the calling thread as a task of the strand, and return
+     * true when it has ended. Tasks that are posted meanwhile follow on the executor. If the strand
+     * is busy, do nothing and return false. Use it for short tasks, where waking another thread
+     * would cost more than the task. The caller must not hold a lock that the task takes, or that
+     * code which posts to the strand takes. */
+    bool (*strand_try_run)(void *ctx, struct sti_strand *strand, struct sti_task *task);
     /* End a strand. Only its last task may call this, and nothing may be posted afterwards. The
      * executor then no longer touches the strand, so the task may free its memory. */
     void (*strand_fini)(void *ctx, struct sti_strand *strand);
+    /* The node's strand for urgent tasks, such as heartbeats and session deadlines. It has a thread
+     * of its own, so its tasks run within milliseconds even when every executor thread waits for a
+     * disk. Use it with strand_post, and as the `strand` of a timer. Its tasks must never block: no
+     * file I/O, and no lock that is held over I/O. The kernel owns it: never call strand_fini on
+     * it. From start on. */
+    struct sti_strand *urgent;
 
     /* Post timer->task at `due_us` (monotonic) or soon after. An armed timer must not be armed
      * again before it fired or was cancelled. From start on. */
@@ -400,15 +444,6 @@ struct sti_host {
      * @return true if it was armed and will not fire; false if its task was already posted, or if
      * it was never armed */
     bool (*timer_cancel)(void *ctx, struct sti_timer *timer);
-
-    /* Find or create a metric. `name` is a Prometheus name ("streamit_produce_bytes_total").
-     * `labels` is NULL or a text such as `acks="leader"`. All callers get the same metric for the
-     * same name and labels. The lookup is slow, so keep the pointer.
-     * @return NULL if the registry is full; the inline functions above accept NULL */
-    struct sti_metric *(*metric)(void *ctx, int type, const char *name, const char *labels,
-                                 const char *help);
-    struct sti_histogram *(*histogram)(void *ctx, const char *name, const char *labels,
-                                       const char *help);
 
     /* Look up an interface of the named instance. If `instance` is NULL, use the only instance that
      * provides it. From start on.
@@ -422,9 +457,39 @@ struct sti_host {
     void (*each)(void *ctx, const char *iface,
                  void (*visit)(void *arg, const struct sti_binding *binding), void *arg);
 
+    /* Get a listening TCP socket. The kernel owns the socket, and *fd is a descriptor of it that is
+     * non-blocking and close-on-exec. The instance closes *fd, but must never call shutdown() on
+     * it. Instances of one name that ask for the same address and port get descriptors of the same
+     * socket, so no client is refused while an instance is replaced. Only inside `create` or
+     * `start`.
+     * @param address  a host name or an IP address; "", "0.0.0.0" and "::" mean all addresses
+     * @param port  0: a free port, which the instance's successor also gets; getsockname() returns
+     * it
+     * @return STI_OK; STI_E_IN_USE (the message names the port), STI_E_PERMISSION_DENIED (a
+     * privileged port), STI_E_INVALID_ARGUMENT (the address), STI_E_RESOURCE_EXHAUSTED (no
+     * descriptors), STI_E_NO_MEMORY, STI_E_PRECONDITION (called at another time). *fd is then -1 */
+    int (*listen)(void *ctx, const char *address, uint16_t port, int *fd, struct sti_err *err);
     /* Report the address of a listener, such as "127.0.0.1:8080". The log event `ready` shows it
      * under the instance's name. */
     void (*announce)(void *ctx, const char *address);
+
+    /* Find or create a metric. `name` is a Prometheus name ("streamit_produce_bytes_total").
+     * `labels` is NULL or a text such as `acks="leader"`. All callers get the same metric for the
+     * same name and labels. The lookup is slow, so keep the pointer.
+     * @return NULL if the registry is full; the inline functions above accept NULL */
+    struct sti_metric *(*metric)(void *ctx, int type, const char *name, const char *labels,
+                                 const char *help);
+    struct sti_histogram *(*histogram)(void *ctx, const char *name, const char *labels,
+                                       const char *help);
+    /* Add or remove a collector, from start on. collector_remove waits until `collect` no longer
+     * runs, so `collect` must not call it. */
+    void (*collector_add)(void *ctx, struct sti_collector *collector);
+    void (*collector_remove)(void *ctx, struct sti_collector *collector);
+    /* Add or remove a resource. resource_remove waits until `measure` no longer runs. It must be
+     * called before `destroy` returns. Any thread. */
+    void (*resource_add)(void *ctx, struct sti_meter *resource);
+    void (*resource_remove)(void *ctx, struct sti_meter *resource);
+
     /* Report one condition of this instance ("disk", "offline_partitions"). DEGRADED is listed by
      * /ready with status 200, NOT_READY gives status 503, OK removes it. `detail` is one sentence
      * and is copied. Any thread. */
@@ -441,53 +506,14 @@ struct sti_host {
                                        int level, const char *detail),
                          void *arg);
 
-    /* Since 0.2. Add or remove a collector, from start on. collector_remove waits until `collect`
-     * no longer runs, so `collect` must not call it. */
-    void (*collector_add)(void *ctx, struct sti_collector *collector);
-    void (*collector_remove)(void *ctx, struct sti_collector *collector);
-
-    /* Since 0.2. If the strand is idle, run `task` on the calling thread as a task of the strand,
-     * and return true when it has ended. Tasks that are posted meanwhile follow on the executor. If
-     * the strand is busy, do nothing and return false.
-     * Use it for short tasks, where waking another thread would cost more than the task. The caller
-     * must not hold a lock that the task takes, or that code which posts to the strand takes. */
-    bool (*strand_try_run)(void *ctx, struct sti_strand *strand, struct sti_task *task);
-
-    /* Since 0.4. The node's strand for urgent tasks, such as heartbeats and session deadlines. It
-     * has a thread of its own, so its tasks run within milliseconds even when every executor thread
-     * waits for a disk. Use it with strand_post, and as the `strand` of a timer. Its tasks must
-     * never block: no file I/O, and no lock that is held over I/O. The kernel owns it: never call
-     * strand_fini on it. From start on. */
-    struct sti_strand *urgent;
-
-    /* Since 0.5. Copy the id of the cluster that this node belongs to, 32 hex digits. "" before
-     * `start`, and on a node of a cluster that it has not joined yet. Any thread. */
+    /* Copy the id of the cluster that this node belongs to, 32 hex digits. "" before `start`, and
+     * on a node of a cluster that it has not joined yet. Any thread. */
     void (*cluster_id)(void *ctx, char id[STI_CLUSTER_ID_LEN + 1]);
-    /* Since 0.5, for the metadata plugin. The node belongs to this cluster from now on. This is
-     * stored in the data folder before the call returns. From start on.
+    /* For the metadata plugin. The node belongs to this cluster from now on. This is stored in the
+     * data folder before the call returns. From start on.
      * @return STI_OK, also if it already belonged to this cluster; STI_E_PRECONDITION (it belongs
      * to another one), STI_E_DISK_FULL, STI_E_IO */
     int (*cluster_join)(void *ctx, const char *id, struct sti_err *err);
-
-    /* Since 0.6. Visit the newest log lines of this process, oldest first. Each line is one JSON
-     * object, whatever format the log has, and is valid during the visit. Lines are numbered from
-     * 1, and only those with a number above `after` are visited. The kernel keeps a few hundred
-     * lines of level info and above. Any thread. */
-    void (*log_visit)(void *ctx, uint64_t after,
-                      void (*visit)(void *arg, uint64_t number, const char *line), void *arg);
-
-    /* Since 0.7. Add an event to the audit log (node.audit_log). Events are never dropped; repeats
-     * become one line with a count. Does no I/O, and is fast enough for every request. Any thread,
-     * from start on.
-     * @return STI_OK; STI_E_THROTTLED, for an allowed event only: the log cannot take it now and
-     * has counted it as denied, so the caller must refuse the request. An action that begins with
-     * "describe" is counted without its name instead, while the log can be written */
-    int (*audit)(void *ctx, const struct sti_audit *event);
-
-    /* Since 0.7. Add or remove a resource. resource_remove waits until `measure` no longer runs. It
-     * must be called before `destroy` returns. Any thread. */
-    void (*resource_add)(void *ctx, struct sti_meter *resource);
-    void (*resource_remove)(void *ctx, struct sti_meter *resource);
 };
 
 /* ---- the descriptor: plugin -> kernel */

@@ -79,7 +79,7 @@ enum sti_codec {
 #define STI_BATCH_CONTROL         0x20u
 #define STI_BATCH_DELETE_HORIZON  0x40u
 
-/* A decoded header. `total_len` = 12 + batch_length: bytes of the whole batch. */
+/* A decoded header. `total_len` = 12 + batch_length: bytes of the whole batch. Frozen. */
 struct sti_batch_header {
     int64_t base_offset;
     int32_t batch_length;
@@ -199,7 +199,7 @@ STI_API void sti_batch_set_transactional(uint8_t rest[STI_BATCH_HEADER_LEN - STI
 STI_API void sti_batch_marker(uint8_t out[STI_MARKER_LEN], int64_t producer_id, int32_t epoch,
                               bool commit, int32_t coordinator_epoch, int64_t timestamp_ms);
 
-/* An aborted transaction in one partition. It never grows. */
+/* An aborted transaction in one partition. Frozen. */
 struct sti_aborted {
     int64_t producer_id;
     int64_t first_offset; /* none of its batches in the fetched range begins before this offset */
@@ -226,7 +226,7 @@ static inline bool sti_batch_is_visible(const struct sti_batch_header *header,
 /* ---- reading */
 
 /* One record; all pointers are borrowed, from the batch or from the iterator's buffers, until its
- * next init or fini. */
+ * next init or fini. Frozen. */
 struct sti_record {
     int64_t offset;
     int64_t timestamp;      /* ms; the batch's max timestamp when its type is log append */
@@ -238,7 +238,7 @@ struct sti_record {
 
 struct sti_batch_inflater; /* decompression state, private to the library */
 
-/* All zero before its first use. Callers read `header` only. */
+/* All zero before its first use. Callers read `header` only. Frozen. */
 struct sti_batch_iter {
     struct sti_batch_header header;
     const uint8_t *pos, *end; /* the unread records in the current slice */
@@ -287,7 +287,8 @@ STI_API int sti_record_header_next(const uint8_t **pos, const uint8_t *end, cons
 
 struct sti_batch_builder;
 
-/* A header of a record to append. A NULL value is a null value, whatever its length says. */
+/* A header of a record to append. A NULL value is a null value, whatever its length says.
+ * Frozen. */
 struct sti_record_header {
     const char *name;
     const void *value;

@@ -60,8 +60,8 @@ extern "C" {
 #endif
 
 #define STI_REPLICATION_ID    "streamit.replication"
-#define STI_REPLICATION_MAJOR 0
-#define STI_REPLICATION_MINOR 7
+#define STI_REPLICATION_MAJOR 1
+#define STI_REPLICATION_MINOR 0
 
 #define STI_REPLICATION_MANY 0x1u /* can keep more than one replica */
 
@@ -86,33 +86,33 @@ struct sti_replication_role {
     bool durable_ends; /* use synced ends instead of written ends */
 };
 
-#define STI_REPLICA_MAY_WAIT 0x1u /* since 0.7: the broker may postpone this read */
+#define STI_REPLICA_MAY_WAIT 0x1u /* the broker may postpone this read */
 
 /* A read for a replica, beyond the high watermark too. Caller's memory until `done`. */
 struct sti_replica_read {
     uint32_t struct_size;
+    /* The broker can pause the `owner` of a partition for a short time, so that other clients get
+     * the node. With STI_REPLICA_MAY_WAIT, `read` then returns STI_E_THROTTLED, and `done` does not
+     * run. Serve other owners, and repeat the read after `wait_us`. Do not set the flag if a
+     * failover waits for the read. The wait should not count as lag of the replica. */
+    uint32_t flags;       /* STI_REPLICA_* */
     int32_t leader_epoch; /* the leader epoch that the follower knows */
-    int32_t last_epoch;   /* epoch of the follower's record before read.offset; -1: none */
-    int32_t diverging_epoch;
+    int32_t last_epoch;   /* epoch of the follower's record before read->offset; -1: none */
+    /* The range and the slices, as for storage; the caller's memory. The broker sets its `done` and
+     * `user`. An end_offset of 0 means the written end. */
+    struct sti_storage_read *read;
+    uint32_t wait_us;        /* result with STI_E_THROTTLED: the rest of the owner's pause */
+    int32_t diverging_epoch; /* result */
     /* Result: -1, unless the logs diverge. Then there are no slices, and diverging_epoch ends at
      * this offset. diverging_epoch is the largest epoch of this log that is not above last_epoch.
      */
     int64_t diverging_offset;
     int64_t high_watermark, log_start; /* results, for the replica */
-    /* As for storage, but the broker sets its `done`. An end_offset of 0 means the written end. */
-    struct sti_storage_read read;
     /* status: as a read of storage; STI_E_NOT_LEADER, STI_E_STALE_EPOCH, STI_E_UNKNOWN_EPOCH,
      * STI_E_UNAVAILABLE (not open) */
     void (*done)(struct sti_replica_read *op, int status, const struct sti_err *err);
     void *user;  /* for the caller */
     void *state; /* for the broker */
-    /* Since 0.7. The broker can pause the `owner` of a partition for a short time, so that other
-     * clients get the node. With STI_REPLICA_MAY_WAIT, `read` then returns STI_E_THROTTLED, and `done`
-     * does not run. Serve other owners, and repeat the read after `wait_us`. Do not set the flag if
-     * a failover waits for the read. The wait should not count as lag of the replica. */
-    uint32_t flags; /* STI_REPLICA_* */
-    uint32_t
-        wait_us; /* result with STI_E_THROTTLED: the rest of the pause, for all of that owner */
 };
 
 /* An append of batches that a follower has fetched. They keep their offsets and epochs. Batches
@@ -141,22 +141,22 @@ struct sti_replica_truncate {
     int64_t diverging_offset; /* from the leader's response */
     int32_t diverging_epoch;
     uint32_t reserved;
+    /* The leader's log start, from the same response. If the logs have nothing in common above it,
+     * the follower starts a new log there. */
+    int64_t log_start;
     /* Before a `done` with STI_OK, the broker calls `role` with the new generation and its ends.
      * status: as for a truncation of storage; STI_E_STALE_EPOCH, STI_E_UNKNOWN_EPOCH (as for an
      * append); STI_E_DATA_LOSS (records below the high watermark would be dropped; nothing has
      * changed); STI_E_UNAVAILABLE (not open) */
     void (*done)(struct sti_replica_truncate *op, int status, const struct sti_err *err);
     void *user; /* for the caller */
-    /* Since 0.6. The leader's log start, from the same response. If the logs have nothing in common
-     * above it, the follower starts a new log there. */
-    int64_t log_start;
 };
 
 #define STI_PART_DIGEST 0x1u /* return only the checksum, without records */
 
-/* Since 0.4. A request for a range of the leader's log, from a follower that verifies or repairs
- * its own. The range is below the follower's high watermark, so it never changes. The caller keeps
- * the struct valid until `done`. */
+/* A request for a range of the leader's log, from a follower that verifies or repairs its own. The
+ * range is below the follower's high watermark, so it never changes. The caller keeps the struct
+ * valid until `done`. */
 struct sti_replica_part {
     uint32_t struct_size;
     uint32_t flags;             /* STI_PART_* */
@@ -181,6 +181,11 @@ struct sti_isr_change {
     uint32_t struct_size;
     int32_t partition_epoch;
     const int32_t *isr; /* node ids: this one and other replicas, each once */
+    /* The incarnation of each node of `isr`. The cluster refuses the change if one of them has
+     * restarted since. */
+    const uint64_t *incarnations;
+    const int32_t *lost; /* lost_count members that leave because their log ends below the high
+                            watermark */
     uint32_t isr_count;
     uint32_t lost_count;
     /* status: STI_OK; STI_E_STALE_EPOCH (the partition is in another epoch, perhaps because this
@@ -190,12 +195,6 @@ struct sti_isr_change {
      * unknown: propose it again until `role` shows a newer partition epoch. */
     void (*done)(struct sti_isr_change *op, int status, const struct sti_err *err);
     void *user; /* for the caller */
-    /* since 0.3 */
-    /* The incarnation of each node of `isr`. The cluster refuses the change if one of them has
-     * restarted since. */
-    const uint64_t *incarnations;
-    const int32_t *lost; /* lost_count members that leave because their log ends below the high
-                            watermark */
 };
 
 /* The broker's operations on a partition. Their first argument is `ctx` of struct
@@ -208,6 +207,11 @@ struct sti_replication_ops {
      * generation is old. A follower may pass an offset that its log has not reached yet. */
     void (*set_high_watermark)(void *ctx, uint32_t generation, int64_t offset, int32_t replicas,
                                int32_t synced);
+    /* Report that the leader's log starts at `offset`. A follower drops the segments below it. If
+     * its log ends before that offset, it starts a new log there, and `role` passes the new
+     * generation. Call this after each response of the leader, so that a failed attempt is retried.
+     * Ignored on a leader. */
+    void (*set_log_start)(void *ctx, uint32_t generation, int64_t offset);
     /* Start a read, an append or a truncation.
      * @return STI_OK: done runs exactly once, possibly before this returns. Otherwise it never
      * runs, and the error is one of those listed for `done`, or STI_E_THROTTLED for a read with
@@ -215,16 +219,11 @@ struct sti_replication_ops {
     int (*read)(void *ctx, struct sti_replica_read *op);
     int (*append)(void *ctx, struct sti_replica_append *op);
     int (*truncate)(void *ctx, struct sti_replica_truncate *op);
-    /* Report that the leader's log starts at `offset`. A follower drops the segments below it. If
-     * its log ends before that offset, it starts a new log there, and `role` passes the new
-     * generation. Call this after each response of the leader, so that a failed attempt is retried.
-     * Ignored on a leader. */
-    void (*set_log_start)(void *ctx, uint32_t generation, int64_t offset);
     /* Propose a new ISR to the cluster. @return as for read */
     int (*change_isr)(void *ctx, struct sti_isr_change *op);
-    /* Since 0.4. On a leader: compute a checksum of the batches from op->offset to op->end_offset.
-     * It covers their offsets, epochs and CRCs, so it does not depend on segment boundaries. Fills
-     * op->digest and op->log_start, and does not call `done`. Any executor thread; it reads files.
+    /* On a leader: compute a checksum of the batches from op->offset to op->end_offset. It covers
+     * their offsets, epochs and CRCs, so it does not depend on segment boundaries. Fills op->digest
+     * and op->log_start, and does not call `done`. Any executor thread; it reads files.
      * @return STI_OK; STI_E_OFFSET_OUT_OF_RANGE (a part is missing or not below the high
      * watermark); STI_E_DATA_LOSS (the range is corrupted); STI_E_IO; the errors of `read` */
     int (*digest)(void *ctx, int32_t leader_epoch, struct sti_replica_part *op);
@@ -235,12 +234,12 @@ struct sti_replication_open {
     int32_t partition;
     const char *topic;
     uint8_t topic_id[16];
-    const struct sti_replication_ops *ops; /* valid until close */
-    void *ctx;
-    const struct sti_replication_role *role; /* the initial role */
-    /* Since 0.7. A hash that is the same for all topics of one client. Where partitions compete,
-     * their owners should take turns. */
+    /* A hash that is the same for all topics of one client. Where partitions compete, their owners
+     * should take turns. */
     uint64_t owner;
+    const struct sti_replication_role *role; /* the initial role */
+    const struct sti_replication_ops *ops;   /* valid until close */
+    void *ctx;
 };
 
 /* A node of the cluster. */
@@ -255,6 +254,18 @@ struct sti_replication_node {
 struct sti_replication {
     struct sti_iface iface; /* id STI_REPLICATION_ID */
 
+    /* Optional, with STI_REPLICATION_MANY. Passes all nodes of the cluster, including this one,
+     * whenever one of them changes. The call comes before any role that names a new node, and one
+     * call runs at a time. The array is borrowed for the call. Must not block. */
+    void (*nodes)(void *self, const struct sti_replication_node *const *nodes, uint32_t count);
+    /* Optional. The bytes per second that this node may fetch from each other one for replicas that
+     * are not in sync; 0: as the plugin's options say. Must not block. */
+    void (*throttle)(void *self, int64_t bytes_per_second);
+    /* Optional. The size of the largest batch that can be sent to all other nodes. The broker
+     * refuses larger batches, and a larger max.message.bytes. Called for each produced batch, on
+     * any thread; it must not block. */
+    uint64_t (*batch_bytes_max)(void *self);
+
     /* Start to replicate a partition. It may set the high watermark before it returns.
      * @return STI_OK, STI_E_UNSUPPORTED (more than one replica without STI_REPLICATION_MANY),
      * STI_E_NO_MEMORY */
@@ -265,30 +276,19 @@ struct sti_replication {
     /* The local log has grown or was synced. */
     void (*progress)(struct sti_replication_partition *part, uint32_t generation,
                      int64_t written_end, int64_t synced_end);
-    void (*close)(struct sti_replication_partition *part);
-    /* Since minor 3. Optional, with STI_REPLICATION_MANY. Passes all nodes of the cluster,
-     * including this one, whenever one of them changes. The call comes before any role that names a
-     * new node, and one call runs at a time. The array is borrowed for the call. Must not block. */
-    void (*nodes)(void *self, const struct sti_replication_node *const *nodes, uint32_t count);
-    /* Since minor 4. Optional, with STI_REPLICATION_MANY. Fetch a range of the leader's log, with a
-     * lower priority than normal replication.
+    /* Optional. On a leader: the lowest log start among the replicas that could be elected, or -1
+     * if it is unknown. The plugin may return a lower value, to include a replica that is about to
+     * join. After the call, no replica whose log start is below the result may join the ISR. The
+     * broker confirms a deletion of records only when the result has reached it. Called on the
+     * strand. */
+    int64_t (*replicated_start)(struct sti_replication_partition *part);
+    /* Optional, with STI_REPLICATION_MANY. Fetch a range of the leader's log, with a lower priority
+     * than normal replication.
      * @return STI_OK: done runs exactly once, after this has returned. Otherwise it never runs:
      * STI_E_UNAVAILABLE (the leader cannot be reached now), STI_E_NO_MEMORY */
     int (*fetch_part)(struct sti_replication_partition *part, int32_t leader, int32_t leader_epoch,
                       struct sti_replica_part *op);
-    /* Since minor 5. Optional. The bytes per second that this node may fetch from each other one
-     * for replicas that are not in sync; 0: as the plugin's options say. Must not block. */
-    void (*throttle)(void *self, int64_t bytes_per_second);
-    /* Since minor 6. Optional. On a leader: the lowest log start among the replicas that could be
-     * elected, or -1 if it is unknown. The plugin may return a lower value, to include a replica
-     * that is about to join. After the call, no replica whose log start is below the result may join
-     * the ISR. The broker confirms a deletion of records only when the result has reached it. Called
-     * on the strand. */
-    int64_t (*replicated_start)(struct sti_replication_partition *part);
-    /* Since minor 6. Optional. The size of the largest batch that can be sent to all other nodes.
-     * The broker refuses larger batches, and a larger max.message.bytes. Called for each produced
-     * batch, on any thread; it must not block. */
-    uint64_t (*batch_bytes_max)(void *self);
+    void (*close)(struct sti_replication_partition *part);
 };
 
 /* The vtable behind a binding. */

@@ -29,32 +29,24 @@ struct sti_request {
     /* STI_CLOCK_MONOTONIC; UINT64_MAX or 0: none. A call that is made after its deadline fails with
      * TIMED_OUT and has no effect. */
     uint64_t deadline_us;
-    /* since broker 0.4 */
-    /* NULL, or the caller's variable, which is 0 before the call. If the broker refuses the whole
-     * call with THROTTLED or UNAVAILABLE, it stores here how long to wait before a retry. */
-    uint32_t *retry_after_ms;
-    /* since broker 0.6 */
     /* The transport sets this to 1, atomically, when the client no longer waits for the response. A
      * long call then ends early. For a fetch use fetch_cancel, which also wakes it. */
     uint32_t cancelled;
     uint32_t reserved;
-    /* since broker 0.15 */
+    /* NULL, or the caller's variable, which is 0 before the call. If the broker refuses the whole
+     * call with THROTTLED or UNAVAILABLE, it stores here how long to wait before a retry. */
+    uint32_t *retry_after_ms;
     /* With STI_REQUEST_DELAY: the caller's variable. Before `done`, the broker raises it atomically
      * to the time for which the client is over a quota. */
     uint32_t *delay_ms;
 };
 
-/* Since broker 0.15, for protocols that delay a client instead of refusing its requests. A call
- * beyond a quota is served and charged; the transport must then not read from the client for
- * *delay_ms. A produce call waits if a row is throttled, and later calls of its connection wait
- * behind it. A call returns STI_E_THROTTLED if the client is over a quota of bytes or of requests by
- * more than a second. Produce and fetch also return it if too many calls are in flight. */
+/* For protocols that delay a client instead of refusing its requests. A call beyond a quota is
+ * served and charged; the transport must then not read from the client for *delay_ms. A produce
+ * call waits if a row is throttled, and later calls of its connection wait behind it. A call
+ * returns STI_E_THROTTLED if the client is over a quota of bytes or of requests by more than a
+ * second. Produce and fetch also return it if too many calls are in flight. */
 #define STI_REQUEST_DELAY 0x1u
-
-/* True if the request is large enough to have `field`, which a later version added. */
-#define STI_REQUEST_HAS(request, field)                                                            \
-    ((request)->struct_size >=                                                                     \
-     offsetof(struct sti_request, field) + sizeof(((struct sti_request *)0)->field))
 
 /* True if the request has STI_REQUEST_DELAY. `request` may be NULL. */
 static inline int sti_request_delays(const struct sti_request *request)

@@ -11,7 +11,7 @@
  * owner only counts down, and hands unmapping, closing and unlinking to the executor. To keep a
  * second copy of a slice take another reference with sti_slice_ref().
  *
- * The layout of both structs is frozen, so that plain arrays of slices may cross the ABI.
+ * Both structs are frozen, so that plain arrays of slices may cross the ABI.
  *
  * Uses. A leader sends slices of its log to its followers. A transport can send (fd, file_pos, len)
  * with sendfile and never touch `data`. An object store returns slices of downloaded memory with fd
@@ -32,12 +32,13 @@ extern "C" {
 #endif
 
 /* The first member of an object whose bytes outlive a call. Any thread may call both functions;
- * they take no lock and do no I/O. `unref` may free the owner. */
+ * they take no lock and do no I/O. `unref` may free the owner. Frozen. */
 struct sti_slice_owner {
     void (*ref)(struct sti_slice_owner *owner);
     void (*unref)(struct sti_slice_owner *owner);
 };
 
+/* A run of bytes. Frozen. */
 struct sti_slice {
     const uint8_t *data; /* the bytes in memory, or NULL when only the file range is known      */
     uint64_t len;        /* bytes                                                               */

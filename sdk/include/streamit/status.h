@@ -152,9 +152,8 @@ static inline uint32_t sti_status_traits(int code)
     }
 }
 
-/* An error, in the caller's memory. It has 256 bytes, and its layout never changes. Every function
- * that takes one accepts NULL. It holds no pointers, so it may be copied, stored and sent to
- * another thread. */
+/* An error, in the caller's memory. Frozen, with 256 bytes. Every function that takes one accepts
+ * NULL. It holds no pointers, so it may be copied, stored and sent to another thread. */
 struct sti_err {
     int32_t code;    /* STI_OK or a negative STI_E_*                              */
     uint32_t traits; /* STI_TRAIT_* of this failure; usually those of `code` */

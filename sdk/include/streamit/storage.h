@@ -65,8 +65,7 @@
  * engine lacks. storage_mmap and storage_memory pass. streamit/engine.h has helpers for engines.
  *
  * Uses. A follower appends batches with the leader's offsets and epochs, and truncates by epoch. A
- * transport can send file ranges without reading the bytes. An object store would complete an
- * append when its upload is acknowledged, return slices of cached memory without a file, and report
+ * transport can send file ranges without reading the bytes. An engine on an object store would complete an append when its upload is acknowledged, return slices of cached memory without a file, and report
  * equal written and synced ends. The broker combines the batches that wait into the next append.
  *
  * Caveats. `read` may stop before its limit even if more is there: it returns whole batches only,
@@ -85,13 +84,13 @@ extern "C" {
 #endif
 
 #define STI_STORAGE_ID    "streamit.storage"
-#define STI_STORAGE_MAJOR 0
-#define STI_STORAGE_MINOR 11
+#define STI_STORAGE_MAJOR 1
+#define STI_STORAGE_MINOR 0
 
 #define STI_STORAGE_DURABLE 0x1u /* data survives a restart; needs `sync` */
 #define STI_STORAGE_FILES   0x2u /* slices carry file descriptors */
 #define STI_STORAGE_BLOBS   0x4u /* keeps sidecar blobs: needs blob_put and blob_get */
-#define STI_STORAGE_NO_WAIT 0x8u /* since 0.3: append supports STI_APPEND_NO_WAIT */
+#define STI_STORAGE_NO_WAIT 0x8u /* append supports STI_APPEND_NO_WAIT */
 
 /* Milliseconds since 1970 UTC, in March 1973. An earlier timestamp of a record is not a time but a
  * mistake, usually seconds instead of milliseconds, or -1: no timestamp. */
@@ -124,7 +123,7 @@ struct sti_storage_settings {
     int64_t index_interval_bytes;
 };
 
-/* The state of a partition. An unknown offset is -1. */
+/* The state of a partition. An unknown offset is -1. Write it with sti_result_copy. */
 struct sti_storage_state {
     uint32_t struct_size;
     int32_t last_epoch;    /* leader epoch of the last batch, -1: empty log */
@@ -148,27 +147,26 @@ struct sti_storage_state {
 struct sti_storage_events {
     uint32_t struct_size;
     uint32_t reserved;
-    /* During open: recovery has read a batch. Batches come in offset order, so that the broker can
-     * rebuild the producer state. */
-    void (*recovered)(void *ctx, const struct sti_batch_header *header);
-    /* The synced end has moved. */
-    void (*synced)(void *ctx, int64_t synced_end);
-    /* The partition is poisoned; `err` has the cause. */
-    void (*failed)(void *ctx, const struct sti_err *err);
-    /* Since 0.2. Corrupted bytes were found while the partition was open; `err` (STI_E_DATA_LOSS)
-     * names the range. The partition already behaves as after an open that returned
-     * STI_E_DATA_LOSS: appends are refused, reads of the range fail, and everything else works,
-     * including syncs. The event comes once for each range. */
-    void (*damaged)(void *ctx, const struct sti_err *err);
-    /* Since 0.2. During open: recovery has read `bytes` more bytes. It is called at least every few
-     * MB.
+    /* During open: recovery has read `bytes` more bytes. It is called at least every few MB.
      * @return 0 to continue. Any other value cancels the open, which then soon returns
      * STI_E_CANCELLED and has changed only what the next open would change too. */
     int (*recovering)(void *ctx, uint64_t bytes);
-    /* Since 0.10. A sync begins or ends; `flags` has STI_SYNCING_*. Each beginning is followed by one
-     * end with the same STI_SYNCING_AWAITED, also if the sync fails. The broker uses this to share
-     * the time of the disk between owners. An engine need not call it. */
+    /* During open: recovery has read a batch. Batches come in offset order, so that the broker can
+     * rebuild the producer state. */
+    void (*recovered)(void *ctx, const struct sti_batch_header *header);
+    /* A sync begins or ends; `flags` has STI_SYNCING_*. Each beginning is followed by one end with
+     * the same STI_SYNCING_AWAITED, also if the sync fails. The broker uses this to share the time
+     * of the disk between owners. An engine need not call it. */
     void (*syncing)(void *ctx, uint32_t flags);
+    /* The synced end has moved. */
+    void (*synced)(void *ctx, int64_t synced_end);
+    /* Corrupted bytes were found while the partition was open; `err` (STI_E_DATA_LOSS) names the
+     * range. The partition already behaves as after an open that returned
+     * STI_E_DATA_LOSS: appends are refused, reads of the range fail, and everything else works,
+     * including syncs. The event comes once for each range. */
+    void (*damaged)(void *ctx, const struct sti_err *err);
+    /* The partition is poisoned; `err` has the cause. */
+    void (*failed)(void *ctx, const struct sti_err *err);
 };
 
 #define STI_SYNCING_BEGINS 0x1u /* otherwise it has ended */
@@ -177,7 +175,7 @@ struct sti_storage_events {
 
 #define STI_STORAGE_CREATE 0x1u /* create it; STI_E_ALREADY_EXISTS if it exists */
 /* With CREATE: if data of another topic, or of an unknown topic, has this name, rename it and
- * create the partition. An engine that does not know this flag returns STI_E_ALREADY_EXISTS. */
+ * create the partition. An engine that cannot keep such data returns STI_E_ALREADY_EXISTS. */
 #define STI_STORAGE_SET_ASIDE 0x2u
 
 struct sti_storage_open {
@@ -185,14 +183,12 @@ struct sti_storage_open {
     uint32_t flags; /* STI_STORAGE_*; without CREATE the partition must exist: STI_E_NOT_FOUND */
     const struct sti_partition_id *id;
     const struct sti_storage_settings *settings;
+    /* Every valid batch has a lower leader epoch; 0: unknown. Recovery uses it to distinguish a
+     * corrupted epoch from a new one that is not in leader-epoch-checkpoint yet. */
+    int32_t epoch_end;
+    uint32_t reserved;
     const struct sti_storage_events *events; /* valid until close */
     void *events_ctx;
-    /* since 0.6 */
-    int32_t
-        /* Every valid batch has a lower leader epoch; 0: unknown. Recovery uses it to distinguish a
-         * corrupted epoch from a new one that is not in leader-epoch-checkpoint yet. */
-        epoch_end;
-    uint32_t reserved;
 };
 
 /* One batch to append: the patched bytes 0-15 and the payload from byte 16 on, scattered. */
@@ -209,22 +205,27 @@ struct sti_append_batch {
     uint8_t head[STI_BATCH_PATCH_LEN];
 };
 
-/* Since 0.3. For a small append on a network thread: only write to the page cache, into a file that
- * is open and has the space. If the append needs a new segment, a sync, more space, an open, or a
- * lock that is held during one of these, it returns STI_E_WOULD_BLOCK and changes nothing. */
+/* For a small append on a network thread: only write to the page cache, into a file that is open
+ * and has the space. If the append needs a new segment, a sync, more space, an open, or a lock that
+ * is held during one of these, it returns STI_E_WOULD_BLOCK and changes nothing. */
 #define STI_APPEND_NO_WAIT 0x1u
-/* Since 0.9. A hint: this log has no regular readers now, because it is a follower's. The engine
- * need not cache its records. The hint holds until an append comes without it. */
+/* A hint: this log has no regular readers now, because it is a follower's. The engine need not
+ * cache its records. The hint holds until an append comes without it. */
 #define STI_APPEND_NO_READERS 0x2u
-/* Since 0.10. A hint: other writers wait for the disk, and this one writes much. The engine should
- * leave little data for the operating system to write back, because `syncing` cannot report that. */
+/* A hint: other writers wait for the disk, and this one writes much. The engine should leave little
+ * data for the operating system to write back, because `syncing` cannot report that. */
 #define STI_APPEND_SYNC_SOON 0x4u
 
 /* An append of one or more batches, all or nothing. Caller's memory until `done`. */
 struct sti_storage_append {
     uint32_t struct_size;
-    uint32_t batch_count;
+    /* STI_APPEND_NO_WAIT is given only to engines with STI_STORAGE_NO_WAIT. */
+    uint32_t flags; /* STI_APPEND_* */
     struct sti_append_batch *const *batches;
+    uint32_t batch_count;
+    uint32_t reserved;
+    int64_t written_end;   /* out */
+    uint64_t bytes_needed; /* out, with STI_E_DISK_FULL */
     /* status: STI_OK; STI_E_DISK_FULL (nothing changed; bytes_needed is set); STI_E_IO (poisoned);
      * STI_E_POISONED (since an earlier failure, or the log is damaged); STI_E_RESOURCE_EXHAUSTED (a
      * limit of a memory engine, or no descriptors; nothing changed); STI_E_INVALID_ARGUMENT (the
@@ -232,11 +233,6 @@ struct sti_storage_append {
      * hold the batch; nothing changed); never passed to `done`: STI_E_WOULD_BLOCK (with
      * STI_APPEND_NO_WAIT; nothing changed) */
     void (*done)(struct sti_storage_append *op, int status, const struct sti_err *err);
-    int64_t written_end;   /* out */
-    uint64_t bytes_needed; /* out, with STI_E_DISK_FULL */
-    /* since 0.3; STI_APPEND_NO_WAIT is used only by engines with STI_STORAGE_NO_WAIT */
-    uint32_t flags; /* STI_APPEND_* */
-    uint32_t reserved;
 };
 
 #define STI_READ_MEMORY  0x1u /* fill `data`, with resident pages; else it may be NULL */
@@ -261,27 +257,27 @@ struct sti_storage_read {
     uint32_t slice_max;       /* length of the array, >= 1 */
     uint32_t slice_count;     /* out: each holds a reference for the caller to release */
     uint64_t bytes;           /* out: sum of the slices; 0 when offset == end_offset */
+    /* Results with STI_OK, so that the caller can continue without parsing the bytes. */
+    int64_t next_offset; /* after the last batch of the slices; `offset` without slices */
+    int32_t last_epoch;  /* leader epoch of that batch; -1 without slices */
+    uint32_t reserved;
     /* status: STI_OK; STI_E_OFFSET_OUT_OF_RANGE; STI_E_DATA_LOSS (a damaged range: err says which);
      * STI_E_IO; STI_E_WOULD_BLOCK; STI_E_RESOURCE_EXHAUSTED (files or maps) */
     void (*done)(struct sti_storage_read *op, int status, const struct sti_err *err);
-    /* since 0.5: results with STI_OK, so that the caller can continue without parsing the bytes */
-    int64_t
-        next_offset;    /* the offset after the last batch of the slices; `offset` without slices */
-    int32_t last_epoch; /* leader epoch of that batch; -1 without slices */
-    uint32_t reserved;
+    void *user; /* for the caller */
 };
 
 /* Make everything written by now survive a loss of power. Caller's memory until `done`. */
 struct sti_storage_sync {
     uint32_t struct_size;
     uint32_t reserved;
+    int64_t synced_end; /* out */
     /* status: STI_OK; STI_E_IO (poisoned); STI_E_POISONED; STI_E_DISK_FULL and
      * STI_E_RESOURCE_EXHAUSTED (not tried: it may be repeated) */
     void (*done)(struct sti_storage_sync *op, int status, const struct sti_err *err);
-    int64_t synced_end; /* out */
 };
 
-/* Sizes for metrics and limits. */
+/* Sizes for metrics and limits. Write them with sti_result_copy. */
 struct sti_storage_usage {
     uint32_t struct_size;
     uint32_t reserved;
@@ -291,7 +287,8 @@ struct sti_storage_usage {
     uint64_t open_files, maps;
 };
 
-/* The space of an instance. The broker uses it to decide when to slow or refuse appends. */
+/* The space of an instance. The broker uses it to decide when to slow or refuse appends. Write it
+ * with sti_result_copy. */
 struct sti_storage_space {
     uint32_t struct_size;
     uint32_t reserved;
@@ -299,9 +296,21 @@ struct sti_storage_space {
     uint64_t free_bytes;  /* the part that this process can still use */
 };
 
-/* The vtable. Slots marked optional may be NULL; all others are required. */
+/* The vtable. Slots marked optional may be NULL, and so may `sync` without STI_STORAGE_DURABLE. All
+ * others are required. */
 struct sti_storage {
     struct sti_iface iface; /* id STI_STORAGE_ID */
+
+    /* Visit every stored partition. If its topic id cannot be read, the id is all zero. `visit`
+     * returns 0 to continue.
+     * @return STI_OK, STI_E_IO, or the result of `visit` */
+    int (*list)(void *self, int (*visit)(void *arg, const struct sti_partition_id *id), void *arg,
+                struct sti_err *err);
+    /* Optional: get the total and the free space. It must be cheap: the broker calls it about once
+     * a second, and more often when space is low. An engine that finds little space may release its
+     * reservations. Any executor thread, also several at once.
+     * @return STI_OK, STI_E_IO */
+    int (*space)(void *self, struct sti_storage_space *out, struct sti_err *err);
 
     /* Open or create a partition, and fill *state. After an unclean shutdown, recover it: scan from
      * the recovery point, check every CRC, rebuild indexes, and cut an incomplete tail. Called on
@@ -318,20 +327,69 @@ struct sti_storage {
     /* New settings take effect from the next append on. @return STI_OK, STI_E_UNSUPPORTED */
     int (*configure)(struct sti_storage_partition *part,
                      const struct sti_storage_settings *settings, struct sti_err *err);
+    /* Finish the work in progress, sync if the engine is durable, and close the partition. Slices
+     * that are held stay valid. Afterwards the handle is invalid, even after an error, and no event
+     * fires.
+     * @return STI_OK, STI_E_IO */
+    int (*close)(struct sti_storage_partition *part, struct sti_err *err);
+    /* Optional: close a partition that will be removed next. Unlike close, it writes and syncs
+     * nothing, so a deletion is fast even on a slow disk. If the partition is opened again instead,
+     * it looks as after a crash.
+     * @return STI_OK, STI_E_IO */
+    int (*discard)(struct sti_storage_partition *part, struct sti_err *err);
+    /* Delete a closed partition permanently. On return the name is free and the deletion survives a
+     * crash; the space is freed soon after. A partition with this name but another topic id is not
+     * touched, whether it is open or not. A partition whose topic id cannot be read is deleted by
+     * its name.
+     * @return STI_OK (also if there is none), STI_E_IO, STI_E_IN_USE (still open),
+     * STI_E_INVALID_ARGUMENT (a bad topic name or partition) */
+    int (*remove)(void *self, const struct sti_partition_id *id, struct sti_err *err);
+
     /* Get the state. Any thread; it takes no lock that is held during I/O. */
     void (*state)(struct sti_storage_partition *part, struct sti_storage_state *out);
+    void (*usage)(struct sti_storage_partition *part, struct sti_storage_usage *out);
+    /* For retention and compaction: describe the closed segment that contains `offset`, or the
+     * oldest one if `offset` is below it. A trim to *end_offset drops that segment and all before
+     * it. *max_timestamp is the largest timestamp of its batches, in ms. If that is unknown or
+     * below STI_TIMESTAMP_MS_MIN, it is the time of the last append to the segment.
+     * @return STI_OK, STI_E_NOT_FOUND (the segment is the active one) */
+    int (*segment)(struct sti_storage_partition *part, int64_t offset, int64_t *end_offset,
+                   uint64_t *bytes, int64_t *max_timestamp);
+
     /* Start an append, a read or a sync.
      * @return STI_OK: done runs exactly once. Otherwise it never runs, and the error is one of
      * those listed for `done`. */
     int (*append)(struct sti_storage_partition *part, struct sti_storage_append *op);
     int (*read)(struct sti_storage_partition *part, struct sti_storage_read *op);
     int (*sync)(struct sti_storage_partition *part, struct sti_storage_sync *op);
+    /* Visit the batch headers in order, from the batch that contains `offset` to the last one that
+     * begins below `end_offset`. Both offsets are limited as in a read. The engine avoids reading
+     * records, so checksums are not verified. Threads: as for read. `visit` runs on the calling
+     * thread without a lock of the plugin, and returns 0 to continue.
+     * @return STI_OK; the result of `visit`; STI_E_OFFSET_OUT_OF_RANGE (also after a concurrent
+     * trim or truncation); STI_E_DATA_LOSS (the batches before the damaged range were visited);
+     * STI_E_IO; STI_E_RESOURCE_EXHAUSTED */
+    int (*headers)(struct sti_storage_partition *part, int64_t offset, int64_t end_offset,
+                   int (*visit)(void *arg, const struct sti_batch_header *header), void *arg,
+                   struct sti_err *err);
     /* Find the first batch with a timestamp >= timestamp_ms. *offset is its base offset, but at
      * least log_start. *found_ms is its largest timestamp.
      * @return STI_OK, STI_E_NOT_FOUND (all are older), STI_E_IO, STI_E_DATA_LOSS,
      * STI_E_RESOURCE_EXHAUSTED */
     int (*offset_for_time)(struct sti_storage_partition *part, int64_t timestamp_ms,
                            int64_t *offset, int64_t *found_ms, struct sti_err *err);
+
+    /* Optional: close the active segment if it is older than segment_ms, as the next append would,
+     * so that an idle log can be compacted. The closed segment gets synced. Called on the
+     * partition's strand, with no append outstanding.
+     * @return STI_OK (also if there was nothing to do); STI_E_DISK_FULL, STI_E_RESOURCE_EXHAUSTED,
+     * STI_E_NO_MEMORY, STI_E_IO (nothing changed) */
+    int (*roll)(struct sti_storage_partition *part, struct sti_err *err);
+    /* Move log_start to `new_start`, and delete the segments that end at or below it.
+     * @return STI_OK (also if there was nothing to do), STI_E_OFFSET_OUT_OF_RANGE (above the
+     * written end), STI_E_IO, STI_E_DISK_FULL (nothing changed; a trim that frees a segment should
+     * succeed on a full disk) */
+    int (*trim)(struct sti_storage_partition *part, int64_t new_start, struct sti_err *err);
     /* Drop every record at or after `offset`, which is a batch boundary and not below log_start.
      * The written and the synced end move back to `offset` if they are above it. Records below it
      * stay as durable as they were, and slices that are held stay valid.
@@ -343,81 +401,19 @@ struct sti_storage {
      * nothing changed), STI_E_OFFSET_OUT_OF_RANGE (below the oldest segment), STI_E_IO,
      * STI_E_DISK_FULL, STI_E_RESOURCE_EXHAUSTED */
     int (*truncate)(struct sti_storage_partition *part, int64_t offset, struct sti_err *err);
-    /* Move log_start to `new_start`, and delete the segments that end at or below it.
-     * @return STI_OK (also if there was nothing to do), STI_E_OFFSET_OUT_OF_RANGE (above the
-     * written end), STI_E_IO, STI_E_DISK_FULL (nothing changed; a trim that frees a segment should
-     * succeed on a full disk) */
-    int (*trim)(struct sti_storage_partition *part, int64_t new_start, struct sti_err *err);
-    /* For retention and compaction: describe the closed segment that contains `offset`, or the
-     * oldest one if `offset` is below it. A trim to *end_offset drops that segment and all before
-     * it.
-     * *max_timestamp is the largest timestamp of its batches, in ms. Since 0.4, if that is unknown
-     * or below STI_TIMESTAMP_MS_MIN, it is the time of the last append to the segment. Before 0.7
-     * the function always described the oldest segment.
-     * @return STI_OK, STI_E_NOT_FOUND (the segment is the active one) */
-    int (*segment)(struct sti_storage_partition *part, int64_t offset, int64_t *end_offset,
-                   uint64_t *bytes, int64_t *max_timestamp);
-    void (*usage)(struct sti_storage_partition *part, struct sti_storage_usage *out);
-    /* Finish the work in progress, sync if the engine is durable, and close the partition. Slices
-     * that are held stay valid. Afterwards the handle is invalid, even after an error, and no event
-     * fires.
-     * @return STI_OK, STI_E_IO */
-    int (*close)(struct sti_storage_partition *part, struct sti_err *err);
-    /* Delete a closed partition permanently. On return the name is free and the deletion survives a
-     * crash; the space is freed soon after. A partition with this name but another topic id is not
-     * touched, whether it is open or not. A partition whose topic id cannot be read is deleted by
-     * its name.
-     * @return STI_OK (also if there is none), STI_E_IO, STI_E_IN_USE (still open),
-     * STI_E_INVALID_ARGUMENT (a bad topic name or partition) */
-    int (*remove)(void *self, const struct sti_partition_id *id, struct sti_err *err);
-    /* Visit every stored partition. If its topic id cannot be read, the id is all zero. `visit`
-     * returns 0 to continue.
-     * @return STI_OK, STI_E_IO, or the result of `visit` */
-    int (*list)(void *self, int (*visit)(void *arg, const struct sti_partition_id *id), void *arg,
-                struct sti_err *err);
-    /* Optional, with STI_STORAGE_BLOBS: small files that the broker stores beside the log. blob_put
-     * replaces one atomically. A name matches [a-z0-9.-]{1,64} and does not begin with a dot. The
-     * broker uses leader-epoch-checkpoint, producers-0.snapshot, producers-1.snapshot, remote-state and
-     * compaction-point; an engine may keep others for itself. blob_get allocates *data with malloc;
-     * the caller frees it.
-     * @return STI_OK, STI_E_NOT_FOUND, STI_E_IO, STI_E_DISK_FULL, STI_E_RESOURCE_EXHAUSTED,
-     * STI_E_INVALID_ARGUMENT (an invalid or reserved name) */
-    int (*blob_put)(struct sti_storage_partition *part, const char *name, const void *data,
-                    size_t len, struct sti_err *err);
-    int (*blob_get)(struct sti_storage_partition *part, const char *name, void **data, size_t *len,
-                    struct sti_err *err);
-    /* Optional, since 0.2: get the total and the free space. It must be cheap: the broker calls it
-     * about once a second, and more often when space is low. An engine that finds little space may
-     * release its reservations. Any executor thread, also several at once.
-     * @return STI_OK, STI_E_IO */
-    int (*space)(void *self, struct sti_storage_space *out, struct sti_err *err);
-    /* Optional, since 0.2: close a partition that will be removed next. Unlike close, it writes and
-     * syncs nothing, so a deletion is fast even on a slow disk. If the partition is opened again
-     * instead, it looks as after a crash.
-     * @return STI_OK, STI_E_IO */
-    int (*discard)(struct sti_storage_partition *part, struct sti_err *err);
-    /* Since 0.6: visit the batch headers in order, from the batch that contains `offset` to the
-     * last one that begins below `end_offset`. Both offsets are limited as in a read. The engine
-     * avoids reading records, so checksums are not verified. Threads: as for read. `visit` runs on
-     * the calling thread without a lock of the plugin, and returns 0 to continue.
-     * @return STI_OK; the result of `visit`; STI_E_OFFSET_OUT_OF_RANGE (also after a concurrent
-     * trim or truncation); STI_E_DATA_LOSS (the batches before the damaged range were visited);
-     * STI_E_IO; STI_E_RESOURCE_EXHAUSTED */
-    int (*headers)(struct sti_storage_partition *part, int64_t offset, int64_t end_offset,
-                   int (*visit)(void *arg, const struct sti_batch_header *header), void *arg,
-                   struct sti_err *err);
-    /* Since 0.6: drop the whole log, including any damage, and start an empty one at `offset`. A
-     * follower does this when its log ends before the start of its leader's log. The log start and
-     * both ends become `offset`. Called on the partition's strand, with no append outstanding. A
-     * crash during the call leaves the old log, a prefix of it, or an empty log.
+    /* Drop the whole log, including any damage, and start an empty one at `offset`. A follower does
+     * this when its log ends before the start of its leader's log. The log start and both ends
+     * become `offset`. Called on the partition's strand, with no append outstanding. A crash during
+     * the call leaves the old log, a prefix of it, or an empty log.
      * @return STI_OK; STI_E_INVALID_ARGUMENT (offset < 0), STI_E_RESOURCE_EXHAUSTED (nothing
      * changed); STI_E_IO, STI_E_DISK_FULL (the partition is poisoned, unless nothing changed) */
     int (*reset)(struct sti_storage_partition *part, int64_t offset, struct sti_err *err);
-    /* Optional, since 0.6: begin to rewrite a range of the log, for compaction or repair. *from and
-     * *to are widened to the boundaries of the closed segments that hold the range. *staged is an
-     * empty log that begins at *from. It is used like any other log, on a strand of its own, but
-     * has no events and does not survive a crash. Append to it up to exactly *to and pass it to
-     * `replace`, or close it to give up. Any executor thread.
+
+    /* Optional: begin to rewrite a range of the log, for compaction or repair. *from and *to are
+     * widened to the boundaries of the closed segments that hold the range. *staged is an empty log
+     * that begins at *from. It is used like any other log, on a strand of its own, but has no
+     * events and does not survive a crash. Append to it up to exactly *to and pass it to `replace`,
+     * or close it to give up. Any executor thread.
      * @return STI_OK; STI_E_NOT_FOUND (no closed segment holds *from); the errors of open */
     int (*stage)(struct sti_storage_partition *part, int64_t *from, int64_t *to,
                  struct sti_storage_partition **staged, struct sti_err *err);
@@ -430,20 +426,26 @@ struct sti_storage {
      * STI_E_RESOURCE_EXHAUSTED (nothing changed); STI_E_IO */
     int (*replace)(struct sti_storage_partition *part, struct sti_storage_partition *staged,
                    struct sti_err *err);
-    /* Optional, with `stage`, since 0.7: get the first damaged range. *from is a batch boundary, so
-     * a truncation to it ends the damage. Any thread; no I/O.
+    /* Optional, with `stage`: get the first damaged range. *from is a batch boundary, so a
+     * truncation to it ends the damage. Any thread; no I/O.
      * @return STI_OK, STI_E_NOT_FOUND (no damage is known) */
     int (*damage)(struct sti_storage_partition *part, int64_t *from, int64_t *to);
-    /* Optional, since 0.8: close the active segment if it is older than segment_ms, as the next
-     * append would, so that an idle log can be compacted. The closed segment gets synced. Called on
-     * the partition's strand, with no append outstanding.
-     * @return STI_OK (also if there was nothing to do); STI_E_DISK_FULL, STI_E_RESOURCE_EXHAUSTED,
-     * STI_E_NO_MEMORY, STI_E_IO (nothing changed) */
-    int (*roll)(struct sti_storage_partition *part, struct sti_err *err);
-    /* Optional, since 0.11: the broker has read a corrupted batch at `offset`. Check the synced
-     * batches of its segment now, and report what is corrupted through the event `damaged`.
-     * Threads: as for read. */
+    /* Optional: the broker has read a corrupted batch at `offset`. Check the synced batches of its
+     * segment now, and report what is corrupted through the event `damaged`. Threads: as for
+     * read. */
     void (*inspect)(struct sti_storage_partition *part, int64_t offset);
+
+    /* Optional, with STI_STORAGE_BLOBS: small files that the broker stores beside the log. blob_put
+     * replaces one atomically. A name matches [a-z0-9.-]{1,64} and does not begin with a dot. The
+     * broker uses leader-epoch-checkpoint, producers-0.snapshot, producers-1.snapshot, remote-state and
+     * compaction-point; an engine may keep others for itself. blob_get allocates *data with malloc;
+     * the caller frees it.
+     * @return STI_OK, STI_E_NOT_FOUND, STI_E_IO, STI_E_DISK_FULL, STI_E_RESOURCE_EXHAUSTED,
+     * STI_E_INVALID_ARGUMENT (an invalid or reserved name) */
+    int (*blob_put)(struct sti_storage_partition *part, const char *name, const void *data,
+                    size_t len, struct sti_err *err);
+    int (*blob_get)(struct sti_storage_partition *part, const char *name, void **data, size_t *len,
+                    struct sti_err *err);
 };
 
 /* The vtable behind a binding. */

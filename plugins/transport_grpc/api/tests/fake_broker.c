@@ -852,6 +852,32 @@ void fake_broker_regroup(struct fake_broker *fb)
     fake_groups_change(&fb->groups);
 }
 
+static int fake_await_topic(void *self, struct sti_await *call, struct sti_err *err)
+{
+    (void)self;
+    (void)err;
+    call->done(call);
+    return STI_OK;
+}
+
+static int fake_locate(void *self, struct sti_location *location)
+{
+    (void)self;
+    (void)location;
+    return STI_E_NOT_FOUND;
+}
+
+#define REFUSE(name, type)                                                                         \
+    static int name(void *self, struct type *call, struct sti_err *err)                            \
+    {                                                                                              \
+        (void)self;                                                                                \
+        (void)call;                                                                                \
+        return sti_err_set(err, STI_E_UNSUPPORTED, "the fake broker has no such call");            \
+    }
+REFUSE(refuse_records, sti_list_offsets)
+REFUSE(refuse_remote, sti_remote_call)
+REFUSE(refuse_transaction, sti_transaction_call)
+
 static const struct sti_broker fake_vtable = {.iface = {.struct_size = sizeof fake_vtable,
                                                         .major = STI_BROKER_MAJOR,
                                                         .minor = STI_BROKER_MINOR,
@@ -871,6 +897,12 @@ static const struct sti_broker fake_vtable = {.iface = {.struct_size = sizeof fa
                                               .describe_topic = fake_describe,
                                               .find_leader = fake_find_leader,
                                               .admit = fake_admit,
+                                              .await_topic = fake_await_topic,
+                                              .locate = fake_locate,
+                                              .delete_records = refuse_records,
+                                              .upload_records = refuse_records,
+                                              .remote = refuse_remote,
+                                              .transaction = refuse_transaction,
                                               .authenticate = fake_authenticate,
                                               .init_producer = fake_init_producer,
                                               .listener = fake_listener,
