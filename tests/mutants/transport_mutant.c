@@ -126,7 +126,7 @@ static int on_drain(void *self, uint32_t deadline_ms, struct sti_err *err)
 static int on_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     if (IS(stop_late)) {
-        (void)sleep(1 + deadline_ms / 1000);
+        (void)sleep_on(NULL);
     }
     return IS(stop_ignored) || IS(stop_early) ? STI_OK : real->stop(self, deadline_ms, err);
 }
