@@ -1,5 +1,5 @@
 # What a commit log means; to the kernel a built-in plugin.
-add_library(streamit_broker STATIC plugin.c options.c locate.c
+add_library(streamit_broker STATIC plugin.c options.c locate.c reload.c
   common/broker.c common/metrics.c common/propose.c common/ticker.c common/timeouts.c
   catalog/image.c catalog/access.c catalog/catalog.c catalog/draft.c catalog/elections.c catalog/nodes.c catalog/placement.c catalog/remote_logs.c catalog/room.c catalog/command.c catalog/topic_config.c
   limits/limits.c limits/admission.c limits/request_context.c limits/authorize.c limits/diskspace.c limits/quota.c

@@ -17,7 +17,7 @@
 #define DEFAULT_NAME(setting, field, text, help)                                                   \
     OPTION_STRING(CONF, #field, defaults.field, text, 1, TOPIC_CONFIG_STORAGE_MAX,                 \
                   "Default of the topic setting " setting ": the storage instance of new topics.", \
-                  .iface = STI_STORAGE_ID),
+                  .iface = STI_STORAGE_ID, .flags = STI_OPT_RELOADABLE),
 
 static const struct sti_option *const declared_options[] = {
     OPTION_STRING(struct brk_declared, "name", name, NULL, 0, 0, "Name of the topic.",
@@ -36,7 +36,7 @@ const struct sti_option *const brk_options[] = {
     OPTION_STRING(CONF, "assignment", groups.assignment, NULL, 1, TOPIC_CONFIG_STORAGE_MAX,
                   "Assignment instance that distributes partitions over the members of consumer "
                   "groups; needed only if several are configured.",
-                  .iface = STI_ASSIGNMENT_ID),
+                  .iface = STI_ASSIGNMENT_ID, .flags = STI_OPT_RELOADABLE),
     OPTION_STRING(CONF, "auth", limits.auth, NULL, 0, 64,
                   "Auth plugin that authenticates clients and authorizes requests. Without it, "
                   "everything is allowed.",
@@ -216,7 +216,7 @@ const struct sti_option *const brk_options[] = {
     OPTION_STRING(CONF, "objects", tiering.objects, NULL, 1, TOPIC_CONFIG_STORAGE_MAX,
                   "Objects instance that stores the old records of tiered topics; needed only if "
                   "several are configured. All nodes must reach the same store.",
-                  .iface = STI_OBJECTS_ID),
+                  .iface = STI_OBJECTS_ID, .flags = STI_OPT_RELOADABLE),
     OPTION_INT(CONF, "offsets_partitions", groups.partitions, "16", 1, BRK_OFFSETS_PARTITIONS_MAX,
                NULL,
                "Partitions of the internal topic __consumer_offsets. Only used when the topic is "

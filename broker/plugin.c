@@ -16,6 +16,7 @@
 #include "broker/compaction/compaction.h"
 #include "broker/locate.h"
 #include "broker/options.h"
+#include "broker/reload.h"
 #include "broker/users/users.h"
 
 enum {
@@ -209,10 +210,10 @@ static int broker_bind(struct broker *broker, struct sti_err *err)
         rc = brk_cluster_bind(broker, err);
     }
     if (rc == STI_OK) {
-        rc = brk_groups_bind(broker, err);
+        rc = brk_groups_bind(broker, conf->groups.assignment, err);
     }
     if (rc == STI_OK) {
-        rc = brk_tiering_bind(broker, err);
+        rc = brk_tiering_bind(broker, conf->tiering.objects, err);
     }
     if (rc == STI_OK) {
         rc = brk_limits_start(broker, err);
@@ -378,12 +379,14 @@ static const struct sti_broker vtable = {
     .locate = brk_locate,
     .upload_records = brk_upload_records,
     .remote = brk_remote_call,
+    .plugins = brk_plugins,
 };
 static const struct gate_provider gate_vtable = {
     .iface = {.struct_size = sizeof gate_vtable, .major = GATE_MAJOR, .id = GATE_ID},
     .gate = brk_requests_gate,
     .meter = brk_pauses_meter};
-static const struct sti_iface *const provides[] = {&vtable.iface, &gate_vtable.iface, NULL};
+static const struct sti_iface *const provides[] = {&vtable.iface, &gate_vtable.iface,
+                                                   &brk_reload_vtable.iface, NULL};
 
 #define NEED(name, prefix, oldest, how)                                                            \
     static const struct sti_requirement need_##name = {.struct_size =                              \

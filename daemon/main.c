@@ -2,6 +2,7 @@
  *
  * The daemon reads the command line, blocks signals before any thread exists, tunes the allocator,
  * and starts the node. The main thread then waits for signals. SIGHUP reloads the configuration.
+ * The process sends itself SIGUSR1 when a client has asked for a reload.
  * SIGTERM and SIGINT drain and stop the node; a second one ends the process at once. Between
  * signals, the main thread returns free memory to the system.
  *
@@ -136,6 +137,7 @@ static void block_signals(sigset_t *waited)
     sigaddset(waited, SIGTERM);
     sigaddset(waited, SIGINT);
     sigaddset(waited, SIGHUP);
+    sigaddset(waited, SIGUSR1);
     (void)pthread_sigmask(SIG_BLOCK, waited, NULL);
     (void)signal(SIGPIPE, SIG_IGN);
     (void)signal(SIGXFSZ, SIG_IGN); /* exceeding the file size limit then fails the write */
@@ -164,6 +166,11 @@ static void *second_signal(void *arg)
         _exit(EXIT_OTHER);
     }
     return NULL;
+}
+
+static void wake_main_thread(void)
+{
+    (void)kill(getpid(), SIGUSR1);
 }
 
 static void deadline_missed(void *arg, const char *instance, const char *phase)
@@ -205,11 +212,13 @@ static void serve(struct krn_node *node, const sigset_t *waited)
         if (sig == SIGHUP) {
             struct sti_err err = {0};
             (void)krn_node_reload(node, &err);
+        } else if (sig == SIGUSR1) {
+            krn_node_serve_call(node);
         } else if (sig < 0 && errno == EAGAIN) {
             unfed_ms += wait_ms;
             wait_ms = heap_trim(&heap, krn_node_activity(node));
         }
-        if (sig == SIGHUP || unfed_ms >= WATCHDOG_MS) { /* a signal restarts the wait */
+        if (sig > 0 || unfed_ms >= WATCHDOG_MS) { /* a signal restarts the wait */
             unfed_ms = 0;
             if (notify_wanted() && krn_node_responds(node)) {
                 notify("WATCHDOG=1");
@@ -280,7 +289,8 @@ static int run_mode(const struct args *args, struct krn_log *log, const sigset_t
                                             .log = log,
                                             .missed = deadline_missed,
                                             .missed_arg = log,
-                                            .precheck = precheck};
+                                            .precheck = precheck,
+                                            .wake = wake_main_thread};
     struct krn_node *node;
     struct sti_err err = {0};
     bool serves = !args->check && !args->list;

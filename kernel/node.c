@@ -43,7 +43,8 @@ const struct sti_option *const krn_node_options[] = {
                   "Folder of the plugins whose `file` is a bare name. Default: ../lib/streamit, "
                   "relative to the folder of the program."),
     OPTION_INT(CONF, "drain_timeout_ms", drain_timeout_ms, "10000", 100, 3600000, "ms",
-               "Timeout of a shutdown. After it the process ends with exit status 1.",
+               "Timeout of a shutdown. After it the process ends with exit status 1. An instance "
+               "that a reload removes or replaces gets the same time, but at most 15 s.",
                .flags = STI_OPT_RELOADABLE),
     OPTION_INT(CONF, "executor_threads", executor_threads, "0", 0, THREADS_MAX, NULL,
                "Limit on the threads that run appends, disk reads and other work; threads are "
@@ -196,18 +197,24 @@ int krn_node_folder(const char *config_path, char **data_dir, int32_t *node_id, 
     return status;
 }
 
-static struct krn_instance *add_instance(struct krn_node *node, const char *name,
-                                         const char *section)
+struct krn_instance *krn_instance_new(struct krn_node *node, apr_pool_t *pool, const char *name,
+                                      const char *section)
 {
-    struct krn_instance *item = apr_pcalloc(node->pool, sizeof *item);
+    struct krn_instance *item = apr_pcalloc(pool, sizeof *item);
     apr_pool_create(&item->pool, node->pool);
-    item->name = apr_pstrdup(node->pool, name);
-    item->section = apr_pstrdup(node->pool, section);
+    item->name = apr_pstrdup(pool, name);
+    item->section = apr_pstrdup(pool, section);
     item->generation = 1;
     atomic_init(&item->state, KRN_LOADED);
     krn_host_fill(&node->services, item);
-    node->registry.items[node->registry.count++] = item;
     return item;
+}
+
+static struct krn_instance *add_instance(struct krn_node *node, const char *name,
+                                         const char *section)
+{
+    return node->registry->items[node->registry->count++] =
+               krn_instance_new(node, node->pool, name, section);
 }
 
 static int fill_section(struct krn_config *config, struct krn_instance *item, struct sti_err *err)
@@ -244,7 +251,8 @@ static int load_one(struct krn_node *node, struct krn_config *config, const char
     }
     struct krn_instance *item = add_instance(node, name, section);
     struct sti_err cause = {0};
-    status = krn_loader_open(item->pool, node->plugin_dir, file, &item->plugin, &cause);
+    status = krn_loader_open(node->pool, node->plugin_dir, file, &item->plugin, &cause);
+    krn_loader_note(node->mapped, &item->plugin);
     if (status == STI_OK) {
         return fill_section(config, item, err);
     }
@@ -253,7 +261,7 @@ static int load_one(struct krn_node *node, struct krn_config *config, const char
                       "an optional plugin was refused and is not loaded",
                       STI_F_STR("instance", name), STI_F_STR("error", cause.msg));
         krn_config_skip(config, section);
-        node->registry.count--;
+        node->registry->count--;
         apr_pool_destroy(item->pool);
         return STI_OK;
     }
@@ -266,8 +274,7 @@ static int load_all(struct krn_node *node, struct krn_config *config, struct sti
     while (node->builtin_names[builtins] != NULL) {
         builtins++;
     }
-    node->registry.items =
-        apr_pcalloc(node->pool, (builtins + count + 1) * sizeof(struct krn_instance *));
+    node->services.registry = node->registry = krn_registry_new(node->pool, builtins + count);
     int status = load_builtins(node, config, err);
     for (size_t i = 0; i < count && status == STI_OK; i++) {
         status = load_one(node, config, krn_config_instance(config, i), err);
@@ -275,9 +282,9 @@ static int load_all(struct krn_node *node, struct krn_config *config, struct sti
     if (status == STI_OK) {
         status = krn_config_finish(config, err);
     }
-    for (size_t i = 0; i < node->registry.count && status == STI_OK; i++) {
-        struct krn_instance *item = node->registry.items[i];
-        status = krn_check_providers(node, config, item->pool, item, item->conf, err);
+    for (size_t i = 0; i < node->registry->count && status == STI_OK; i++) {
+        struct krn_instance *item = node->registry->items[i];
+        status = krn_check_providers(node->registry, config, item->pool, item, item->conf, err);
     }
     return status;
 }
@@ -299,10 +306,11 @@ static int open_inner(struct krn_node *node, struct sti_err *err)
         status = load_all(node, config, err);
     }
     if (status == STI_OK) {
-        status = krn_log_levels_apply(node, &node->conf, false, err);
+        status = krn_log_levels_check(config, node->builtin_names, &node->conf, err);
     }
     if (status == STI_OK) {
-        status = krn_lifecycle_init(&node->life, node->pool, &node->registry, node->args.log, err);
+        krn_log_levels_apply(node->args.log, &node->conf);
+        status = krn_lifecycle_order(&node->life, node->pool, node->registry, err);
     }
     stage_end(node, KRN_STAGE_LOAD);
     return status;
@@ -346,7 +354,11 @@ int krn_node_open(const struct krn_node_args *args, struct krn_node **out, struc
     }
     node->root_keys = find_roots(pool, args->builtins);
     node->services.log = args->log;
-    node->services.registry = &node->registry;
+    node->registry = krn_registry_new(pool, 0);
+    node->mapped = apr_hash_make(pool);
+    node->life = (struct krn_lifecycle){
+        .log = args->log, .missed = args->missed, .missed_arg = args->missed_arg};
+    pthread_mutex_init(&node->reloads.mu, NULL);
     node->services.node = (struct sti_node){.struct_size = sizeof(struct sti_node),
                                             .version = krn_version(),
                                             .disk_id = node->identity.disk_id,
@@ -359,8 +371,6 @@ int krn_node_open(const struct krn_node_args *args, struct krn_node **out, struc
         krn_node_free(node);
         return status;
     }
-    node->life.missed = args->missed;
-    node->life.missed_arg = args->missed_arg;
     node->services.node.node_id = (int32_t)node->conf.node_id;
     node->services.node.data_dir = node->data_dir;
     node->services.node.cluster = node->conf.cluster.items;
@@ -399,9 +409,6 @@ static int prepare(struct krn_node *node, struct sti_err *err)
         return sti_err_set(err, STI_E_NO_MEMORY, "kernel: out of memory");
     }
     krn_strand_init(s->urgent_executor, &s->urgent);
-    node->restart_changes =
-        krn_metrics_value(s->metrics, STI_METRIC_GAUGE, "streamit_restart_needed_changes", NULL,
-                          "Changes that the last reload has found, and that need a restart.");
     krn_executor_measure(
         s->executor,
         krn_metrics_histogram(s->metrics, "streamit_executor_wait_seconds", NULL,
@@ -441,13 +448,13 @@ static void log_ready(struct krn_node *node)
     for (size_t i = 0; i < s->listener_count; i++) {
         const struct krn_listener *l = &s->listeners[i];
         size_t k = 0;
-        while (k < count && strcmp(pairs[k].key, l->instance) != 0) {
+        while (k < count && strcmp(pairs[k].key, l->owner->name) != 0) {
             k++;
         }
         if (k < count) {
             pairs[k].value = apr_pstrcat(node->pool, pairs[k].value, ",", l->address, NULL);
         } else {
-            pairs[count++] = (struct krn_log_pair){.key = apr_pstrdup(node->pool, l->instance),
+            pairs[count++] = (struct krn_log_pair){.key = l->owner->name,
                                                    .value = apr_pstrdup(node->pool, l->address)};
         }
     }
@@ -543,12 +550,10 @@ static void datadir_sync_join(struct krn_node *node)
     }
 }
 
-/* Write the plugin marker into the folder of each instance. The node is already ready. If the write
- * fails, for example on a full disk, the next start tries again. */
-static void write_plugin_markers(struct krn_node *node)
+void krn_node_write_markers(struct krn_node *node)
 {
-    for (size_t i = 0; i < node->registry.count; i++) {
-        const struct krn_instance *item = node->registry.items[i];
+    for (size_t i = 0; i < node->registry->count; i++) {
+        const struct krn_instance *item = node->registry->items[i];
         const struct plugin_marker engine = {.instance = item->name,
                                              .engine = item->plugin.desc->name};
         struct sti_err err = {0};
@@ -573,8 +578,8 @@ static int start(struct krn_node *node, struct sti_err *err)
     if (status == STI_OK) {
         status = krn_check_engines(node, err);
     }
-    for (size_t i = 0; status == STI_OK && i < node->registry.count; i++) {
-        if (krn_registry_provides(node->registry.items[i], STI_AUTH_ID) != NULL) {
+    for (size_t i = 0; status == STI_OK && i < node->registry->count; i++) {
+        if (krn_registry_provides(node->registry->items[i], STI_AUTH_ID) != NULL) {
             status = krn_audit_check(node->services.audit, err);
         }
     }
@@ -583,10 +588,12 @@ static int start(struct krn_node *node, struct sti_err *err)
         return status;
     }
     datadir_sync_begin(node);
+    krn_reloads_start(node);
     stage_end(node, KRN_STAGE_DATA_DIR);
     status = krn_lifecycle_start(&node->life, err);
     stage_end(node, KRN_STAGE_START);
     if (status != STI_OK) {
+        krn_lifecycle_unwind(&node->life);
         (void)datadir_sync_wait(node, NULL);
         return status;
     }
@@ -603,7 +610,7 @@ static int start(struct krn_node *node, struct sti_err *err)
     atomic_store(&node->services.state, STI_NODE_READY);
     log_ready(node);
     log_stages(node);
-    write_plugin_markers(node);
+    krn_node_write_markers(node);
     return STI_OK;
 }
 
@@ -623,6 +630,7 @@ int krn_node_stop(struct krn_node *node, struct sti_err *err)
 {
     uint64_t since = krn_clock_us(STI_CLOCK_MONOTONIC);
     atomic_store(&node->services.state, STI_NODE_DRAINING);
+    krn_reloads_stop(node);
     krn_log_event(node->args.log, STI_LOG_INFO, "draining",
                   "shutting down: new requests are refused",
                   STI_F_INT("deadline_ms", node->conf.drain_timeout_ms));
@@ -631,9 +639,16 @@ int krn_node_stop(struct krn_node *node, struct sti_err *err)
     if (status != STI_OK) {
         return status;
     }
-    krn_lifecycle_destroy(&node->life);
+    if (node->reloads.stuck == NULL) { /* otherwise that instance may still call the others */
+        krn_lifecycle_destroy(&node->life);
+    }
     datadir_sync_join(node);
     clean_shutdown_stopped(node->data_dir);
+    if (node->reloads.stuck != NULL) {
+        return sti_err_set(err, STI_E_TIMED_OUT,
+                           "the old instance %s has not stopped since a reload",
+                           node->reloads.stuck->name);
+    }
     datadir_identity_close(&node->identity);
     atomic_store(&node->services.state, STI_NODE_STOPPED);
     krn_log_event(node->args.log, STI_LOG_INFO, "stopped", "the node has stopped",
@@ -644,8 +659,8 @@ int krn_node_stop(struct krn_node *node, struct sti_err *err)
 /* True if no instance is still running. Otherwise nothing may be freed or unmapped. */
 static bool all_stopped(const struct krn_node *node)
 {
-    for (size_t i = 0; i < node->registry.count; i++) {
-        int state = krn_instance_state(node->registry.items[i]);
+    for (size_t i = 0; i < node->registry->count; i++) {
+        int state = krn_instance_state(node->registry->items[i]);
         if (state == KRN_STARTED || state == KRN_STOPPED) {
             return false;
         }
@@ -661,19 +676,20 @@ void krn_node_free(struct krn_node *node)
     krn_executor_free(node->services.executor);
     krn_executor_free(node->services.urgent_executor);
     krn_audit_free(node->services.audit);
-    for (size_t i = node->registry.count; i > 0; i--) {
-        krn_loader_close(&node->registry.items[i - 1]->plugin);
+    for (size_t i = node->registry->count; i > 0; i--) {
+        krn_loader_close(&node->registry->items[i - 1]->plugin);
     }
     datadir_identity_close(&node->identity);
     krn_metrics_free(node->services.metrics);
     krn_services_fini(&node->services);
+    pthread_mutex_destroy(&node->reloads.mu);
     apr_pool_destroy(node->pool);
     apr_terminate();
 }
 
 size_t krn_node_instance_count(const struct krn_node *node)
 {
-    return node->registry.count;
+    return node->registry->count;
 }
 
 const char *krn_node_address(struct krn_node *node, const char *instance)
@@ -682,7 +698,8 @@ const char *krn_node_address(struct krn_node *node, const char *instance)
     const char *address = "";
     pthread_mutex_lock(&s->mu);
     for (size_t i = s->listener_count; i-- > 0;) {
-        if (strcmp(s->listeners[i].instance, instance) == 0) {
+        const struct krn_instance *owner = s->listeners[i].owner;
+        if (krn_instance_is_shown(owner) && strcmp(owner->name, instance) == 0) {
             address = s->listeners[i].address;
         }
     }

@@ -34,6 +34,8 @@ struct krn_node_args {
     /* Optional. Tell whether a start with the present files would be refused. A reload begins with
      * this. @return STI_OK, or the reason */
     int (*precheck)(const struct krn_node_args *args, struct sti_err *err);
+    /* Optional. Make the main thread call krn_node_serve_call soon. Any thread. */
+    void (*wake)(void);
 };
 
 /* The version of StreamIt, "0.1.0". */
@@ -54,9 +56,14 @@ int krn_node_list(struct krn_node *node, FILE *out, bool json, struct sti_err *e
 /* Create the instances, lock the data folder, start the instances, and log `ready`. After a failure
  * nothing is running. */
 int krn_node_start(struct krn_node *node, struct sti_err *err);
-/* Read and check the whole file again, then give each instance its changed reloadable options. If
- * the file is refused, nothing changes. Other changes are shown as the condition restart_needed. */
+/* Read and check the whole file again. Add, remove and replace the instances that allow it, and give
+ * the others their changed reloadable options. After an error nothing has changed. Other changes
+ * are shown as the condition restart_needed. */
 int krn_node_reload(struct krn_node *node, struct sti_err *err);
+/* Like krn_node_reload, and replace `instance` although it has not changed. For streamit-conform. */
+int krn_node_replace(struct krn_node *node, const char *instance, struct sti_err *err);
+/* Run the reload that a client has asked for, if there is one. */
+void krn_node_serve_call(struct krn_node *node);
 /* Drain, stop and destroy all instances, within node.drain_timeout_ms. After an error the process
  * must end, and krn_node_free frees nothing, because a plugin may still be running. */
 int krn_node_stop(struct krn_node *node, struct sti_err *err);

@@ -6,12 +6,14 @@
 #include <stdatomic.h>
 
 #include <apr_pools.h>
+#include <apr_tables.h>
 
 #include "kernel/config/config.h"
 #include "kernel/node.h"
 #include "kernel/plugin/lifecycle.h"
 #include "kernel/plugin/registry.h"
 #include "kernel/services/host.h"
+#include "lib/base/reload.h"
 #include "lib/datadir/clean_shutdown.h"
 #include "lib/datadir/identity.h"
 
@@ -57,6 +59,19 @@ struct krn_pulse {
     atomic_bool ran;
 };
 
+/* What reload.c keeps between reloads. */
+struct krn_reloads {
+    const struct krn_instance *broker; /* provides `provider`; NULL: no instance does */
+    const struct reload_provider *provider;
+    const struct krn_instance *stuck; /* NULL, or a retired instance that has not stopped */
+    struct sti_metric *restart_changes;
+    pthread_mutex_t mu;            /* for the fields below */
+    struct sti_plugins_call *call; /* waits for the main thread */
+    bool busy;                     /* a reload runs, or the node stops */
+    apr_pool_t *pool;              /* of `waiting` */
+    apr_table_t *waiting;          /* by instance, why it needs a restart */
+};
+
 struct krn_node {
     apr_pool_t *pool; /* root of everything below */
     struct krn_stage_time stages[KRN_STAGES], stage_began;
@@ -66,21 +81,40 @@ struct krn_node {
     struct krn_node_conf conf;
     const char *data_dir, *plugin_dir; /* absolute */
     struct krn_services services;
-    struct krn_registry registry;
+    struct krn_registry *registry;
+    apr_hash_t *mapped; /* for krn_loader_note */
     struct krn_lifecycle life;
     struct datadir_identity identity;
     struct krn_datadir_sync settling;
     char last_end[CLEAN_SHUTDOWN_MAX]; /* the file `last-end` as this start found it */
     size_t last_end_len;
     struct krn_pulse pulse;
-    struct sti_metric *restart_changes;
+    struct krn_reloads reloads;
 };
+
+/* node.c */
+/* Make an instance without a plugin, in `pool`. It is in no registry yet. */
+struct krn_instance *krn_instance_new(struct krn_node *node, apr_pool_t *pool, const char *name,
+                                      const char *section);
+/* Write the plugin marker into the folder of each instance. If the write fails, for example on a
+ * full disk, the next start tries again. */
+void krn_node_write_markers(struct krn_node *node);
+
+/* reload.c */
+/* Let the broker pass on calls of clients. The instances are created, and have not started. */
+void krn_reloads_start(struct krn_node *node);
+/* Refuse all further calls, and the one that waits. */
+void krn_reloads_stop(struct krn_node *node);
 
 /* check.c */
 /* Check the instances that `item` names or needs, given its options `conf`. A default that names a
  * missing instance may be replaced in `conf`. @return STI_OK, STI_E_CONFIG */
-int krn_check_providers(const struct krn_node *node, struct krn_config *config, apr_pool_t *pool,
-                        const struct krn_instance *item, void *conf, struct sti_err *err);
+int krn_check_providers(const struct krn_registry *registry, struct krn_config *config,
+                        apr_pool_t *pool, const struct krn_instance *item, void *conf,
+                        struct sti_err *err);
+/* Check that an administrator could log in. The auth plugin keeps what the listeners offer.
+ * @return STI_OK, STI_E_CONFIG */
+int krn_check_logins(const struct krn_registry *registry, struct sti_err *err);
 /* Compare the instances with the plugins that have written the data folder.
  * @return as plugin_marker_check */
 int krn_check_engines(const struct krn_node *node, struct sti_err *err);
@@ -89,10 +123,12 @@ int krn_check_start(const struct krn_node *node, struct sti_err *err);
 
 /* log_levels.c */
 extern const char *const krn_level_words[]; /* by enum sti_log_level; NULL-terminated */
-/* Check that node.log_levels names only existing components, and apply it unless `check_only`.
+/* Check that node.log_levels names only the kernel, built-in plugins and instances of `config`.
  * @return STI_OK, STI_E_CONFIG */
-int krn_log_levels_apply(struct krn_node *node, const struct krn_node_conf *conf, bool check_only,
-                         struct sti_err *err);
+int krn_log_levels_check(const struct krn_config *config, const char *const *builtins,
+                         const struct krn_node_conf *conf, struct sti_err *err);
+/* Apply log levels that have been checked. */
+void krn_log_levels_apply(struct krn_log *log, const struct krn_node_conf *conf);
 /* Copy node->conf.log_levels into the node's own pool. */
 void krn_log_levels_keep(struct krn_node *node);
 

@@ -17,6 +17,7 @@
 #include "broker/broker_plugin.h"
 #include "broker/catalog/topic_config.h"
 #include "kernel/node.h"
+#include "kernel/plugin/interfaces.h"
 #include "lib/base/units.h"
 
 struct doc {
@@ -97,6 +98,9 @@ static void range_cell(FILE *out, const struct sti_option *opt)
     }
 }
 
+/* What an option needs that is not reloadable, in the section that is being written. */
+static const char *fixed_word = "restart";
+
 static void markdown_row(FILE *out, const struct sti_option *opt)
 {
     if (opt->type == STI_OPT_PLACE) {
@@ -112,7 +116,7 @@ static void markdown_row(FILE *out, const struct sti_option *opt)
     }
     fputs(" | ", out);
     range_cell(out, opt);
-    fprintf(out, " | %s | ", (opt->flags & STI_OPT_RELOADABLE) != 0 ? "SIGHUP" : "restart");
+    fprintf(out, " | %s | ", (opt->flags & STI_OPT_RELOADABLE) != 0 ? "reload" : fixed_word);
     cell(out, opt->help);
     fputs((opt->flags & STI_OPT_ROOT) != 0 ? " Stands at the top of the file, beside the groups."
                                            : "",
@@ -168,9 +172,10 @@ static void markdown_head(FILE *out)
         "`T` (powers of 1,024). In the file, a value with a\n  unit needs quotes: `\"30s\"`. A "
         "number without a unit is in the unit at the end of the option's name (`_ms`), or in "
         "bytes.\n"
-        "- **Changes**: options with \"SIGHUP\" in the column \"changes with\" can be changed "
-        "while the node runs: edit the file and send\n  SIGHUP to the daemon. The others need a "
-        "restart.\n"
+        "- **Changes**: edit the file, and run `streamit reload` or send SIGHUP. The column "
+        "\"changes with\" says what happens. \"reload\": the "
+        "option\n  takes effect. \"new instance\": the reload [replaces the "
+        "instance](guides/swapping-plugins.md). \"restart\": it waits for a restart.\n"
         "- **Secrets**: any string, also in a list or with `--set`, can be `file:PATH` or "
         "`env:NAME`. The node then uses the content of that file\n"
         "  (at most 64 KiB; one trailing newline is removed) or environment variable. A relative "
@@ -378,6 +383,9 @@ static void plugin_section(void *arg, const char *file, const struct sti_plugin 
         return;
     }
     struct doc *doc = arg;
+    bool is_replaced =
+        (desc->flags & STI_PLUGIN_LIVE) != 0 && krn_interface_below(desc, KRN_SWAP_ALL) == NULL;
+    fixed_word = is_replaced ? "new instance" : "restart";
     bool api = strcmp(name, "transport_http2") == 0;
     if (doc->reference && !is_standalone(name)) {
         reference_group(doc->out, name, NULL, text, desc->options, "  # ");

@@ -55,6 +55,11 @@ struct brk_producer_ids {
     struct sti_init_producer *waiting;  /* calls that wait for an ID, newest first */
 };
 
+struct brk_listeners {
+    struct cat_listener *rows; /* owned, with their strings */
+    uint32_t count;
+};
+
 /* The registration of this node (membership.c). */
 struct brk_membership {
     struct brk_ticker ticker;
@@ -71,11 +76,10 @@ struct brk_membership {
     struct brk_proposal proposal; /* the command in flight, while `proposing` */
     pthread_mutex_t mu;           /* a leaf lock for the fields below */
     bool proposing;
-    uint32_t outdated;              /* consecutive commands that were refused as outdated */
-    uint64_t retry_us;              /* the earliest time for the next command */
-    struct sti_err last_error;      /* the result of the last command */
-    struct cat_listener *listeners; /* owned, with their strings */
-    uint32_t listener_count;
+    uint32_t outdated;         /* consecutive commands that were refused as outdated */
+    uint64_t retry_us;         /* the earliest time for the next command */
+    struct sti_err last_error; /* the result of the last command */
+    struct brk_listeners listeners;
     /* Versions of `listeners`: the current one, the last proposed one, and the last registered
      * one. */
     uint32_t listeners_version, proposed_version, registered_version;
@@ -285,6 +289,9 @@ uint64_t brk_membership_run(void *ctx);
 uint8_t *brk_level_command(struct broker *broker, uint32_t level, size_t *len);
 /* Finalize this version's feature level if the data folder is new, and wait for that. */
 void brk_finalize_new_standalone(struct broker *broker);
+/* Take the addresses of the present transports, after a reload. If they have changed, wait up to two
+ * seconds for their registration. @return STI_OK, STI_E_NO_MEMORY @thread main */
+int brk_listeners_publish(struct broker *broker, struct sti_err *err);
 /* Implements sti_broker.listener. @return STI_OK, STI_E_NO_MEMORY */
 int brk_listener(void *self, const char *instance, const char *host, int32_t port,
                  struct sti_err *err);

@@ -108,7 +108,8 @@ static int32_t own_port(struct broker *broker, const struct sti_request *request
 {
     struct brk_membership *m = &broker->cluster->membership;
     pthread_mutex_lock(&m->mu);
-    const struct cat_node self = {.listeners = m->listeners, .listener_count = m->listener_count};
+    const struct cat_node self = {.listeners = m->listeners.rows,
+                                  .listener_count = m->listeners.count};
     const struct cat_listener *listener = brk_listener_of(&self, request);
     int32_t port = listener == NULL ? 0 : listener->port;
     pthread_mutex_unlock(&m->mu);

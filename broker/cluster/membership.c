@@ -26,19 +26,22 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
+#include <unistd.h>
 
 #include "broker/cluster/cluster.h"
 #include "streamit/internal/control.pb-c.h"
+#include "streamit/transport.h"
 
 enum {
     CHECK_US = 100000, /* the interval between checks of contact and registration */
     FAST_CHECK_US = 5000,
     RETRY_US = 250000,
-    RESIGN_US = 500000,  /* the time allowed for one attempt to resign as metadata leader */
-    FINALIZE_MS = 10000, /* how long the first start of a standalone node waits for its level */
-    OUTDATED_MAX = 2,    /* one outdated registration is normal while the metadata catches up */
-    KNOWN_MAX = 1000,    /* the most incarnations in the note */
-    EMPTY_MAX = 50000    /* the most topic IDs in a registration; they must fit into a command */
+    PUBLISH_US = 2000000, /* how long a reload waits for the registration of its listeners */
+    RESIGN_US = 500000,   /* the time allowed for one attempt to resign as metadata leader */
+    FINALIZE_MS = 10000,  /* how long the first start of a standalone node waits for its level */
+    OUTDATED_MAX = 2,     /* one outdated registration is normal while the metadata catches up */
+    KNOWN_MAX = 1000,     /* the most incarnations in the note */
+    EMPTY_MAX = 50000     /* the most topic IDs in a registration; they must fit into a command */
 };
 
 static const char note_name[] = "registration";
@@ -183,8 +186,8 @@ static uint8_t *registration_encode(struct broker *broker, const struct cat_imag
                                       : node->last_end == STI_END_ORDERLY ? CAT_END_STOPPED
                                                                           : CAT_END_KILLED};
     pthread_mutex_lock(&m->mu);
-    row.listeners = m->listeners;
-    row.listener_count = m->listener_count;
+    row.listeners = m->listeners.rows;
+    row.listener_count = m->listeners.count;
     m->proposed_version = m->listeners_version;
     uint8_t *command = cat_encode_register(&reg, len);
     pthread_mutex_unlock(&m->mu);
@@ -256,31 +259,100 @@ static void join(struct broker *broker)
     broker->cluster->callbacks->joined(broker);
 }
 
+/* ---- listeners ------------------------------------------------------------------------------ */
+
+static void listeners_clear(struct brk_listeners *list)
+{
+    for (uint32_t i = 0; i < list->count; i++) {
+        free((void *)(uintptr_t)list->rows[i].name);
+        free((void *)(uintptr_t)list->rows[i].host);
+    }
+    free(list->rows);
+}
+
+/* Returns false if out of memory. */
+static bool listeners_add(struct brk_listeners *list, const char *instance, const char *host,
+                          int32_t port)
+{
+    char *name = strdup(instance), *address = strdup(host);
+    struct cat_listener *grown = realloc(list->rows, (list->count + 1u) * sizeof *list->rows);
+    list->rows = grown != NULL ? grown : list->rows;
+    if (grown == NULL || name == NULL || address == NULL) {
+        free(name);
+        free(address);
+        return false;
+    }
+    grown[list->count++] = (struct cat_listener){.name = name, .host = address, .port = port};
+    return true;
+}
+
 int brk_listener(void *self, const char *instance, const char *host, int32_t port,
                  struct sti_err *err)
 {
     struct broker *broker = self;
     struct brk_membership *m = &broker->cluster->membership;
-    char *name = strdup(instance), *address = strdup(host);
+    if (brk_is_reloading(broker)) {
+        return STI_OK; /* the reload may still fail; brk_listeners_publish follows if it does not */
+    }
     pthread_mutex_lock(&m->mu);
-    struct cat_listener *grown =
-        realloc(m->listeners, (m->listener_count + 1u) * sizeof *m->listeners);
-    if (grown != NULL) {
-        m->listeners = grown;
-    }
-    bool ok = grown != NULL && name != NULL && address != NULL;
-    if (ok) {
-        grown[m->listener_count++] =
-            (struct cat_listener){.name = name, .host = address, .port = port};
-        m->listeners_version++;
-    }
+    bool added = listeners_add(&m->listeners, instance, host, port);
+    m->listeners_version++;
     pthread_mutex_unlock(&m->mu);
-    if (!ok) {
-        free(name);
-        free(address);
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    return added ? STI_OK : sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+}
+
+struct endpoints {
+    struct brk_listeners list;
+    const struct cat_node *known;
+    bool differs, no_memory;
+};
+
+static void endpoint_add(void *arg, const struct sti_binding *binding)
+{
+    struct endpoints *found = arg;
+    const struct sti_transport *transport = (const void *)binding->vtable;
+    const struct cat_listener *known = cat_node_listener(found->known, binding->name);
+    struct sti_endpoint at = {.struct_size = sizeof at};
+    if (transport->endpoint(binding->self, &at, NULL) == STI_OK) {
+        found->no_memory |= !listeners_add(&found->list, binding->name, at.host, at.port);
+        found->differs |=
+            known == NULL || known->port != at.port || strcmp(known->host, at.host) != 0;
     }
-    return STI_OK;
+}
+
+static bool listeners_are_registered(struct brk_membership *m)
+{
+    pthread_mutex_lock(&m->mu);
+    bool registered = m->registered_version == m->listeners_version;
+    pthread_mutex_unlock(&m->mu);
+    return registered;
+}
+
+int brk_listeners_publish(struct broker *broker, struct sti_err *err)
+{
+    struct brk_membership *m = &broker->cluster->membership;
+    /* Only this thread changes the list. */
+    const struct cat_node known = {.listeners = m->listeners.rows,
+                                   .listener_count = m->listeners.count};
+    struct endpoints found = {.known = &known};
+    broker->host->each(broker->host->ctx, STI_TRANSPORT_ID, endpoint_add, &found);
+    bool changes = !found.no_memory && (found.differs || found.list.count != known.listener_count);
+    struct brk_listeners unused = changes ? m->listeners : found.list;
+    if (changes) {
+        pthread_mutex_lock(&m->mu);
+        m->listeners = found.list;
+        m->listeners_version++;
+        pthread_mutex_unlock(&m->mu);
+    }
+    listeners_clear(&unused);
+    if (changes && broker->clustered) {
+        uint64_t now = sti_now_us(broker->host);
+        brk_ticker_schedule(&m->ticker, now);
+        while (!listeners_are_registered(m) && sti_now_us(broker->host) < now + PUBLISH_US) {
+            (void)usleep(FAST_CHECK_US);
+        }
+    }
+    return found.no_memory ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory") : STI_OK;
 }
 
 /* ---- the feature level of a new cluster ------------------------------------------------------ */
@@ -528,9 +600,7 @@ uint64_t brk_membership_run(void *ctx)
     const struct cat_image *image = cat_get(broker->catalog);
     const struct cat_node *node = cat_node(image, host->node->node_id);
     bool registered = node != NULL && node->incarnation == host->node->incarnation;
-    pthread_mutex_lock(&m->mu);
-    bool listeners_current = m->registered_version == m->listeners_version;
-    pthread_mutex_unlock(&m->mu);
+    bool listeners_current = listeners_are_registered(m);
     /* This must be known before the node serves clients. */
     brk_set_secured_node(broker, secured_node(m, image, host->node));
     bool current = registered && listeners_current && node->secured == brk_is_secured(broker) &&
@@ -583,11 +653,7 @@ bool brk_membership_init(struct broker *broker)
 void brk_membership_fini(struct broker *broker)
 {
     struct brk_membership *m = &broker->cluster->membership;
-    for (uint32_t i = 0; i < m->listener_count; i++) {
-        free((void *)(uintptr_t)m->listeners[i].name);
-        free((void *)(uintptr_t)m->listeners[i].host);
-    }
-    free(m->listeners);
+    listeners_clear(&m->listeners);
     free(m->known);
     brk_ticker_fini(&m->ticker);
     sti_work_free(m->handover);

@@ -16,6 +16,7 @@
 #include "broker/common/metrics.h"
 #include "broker/common/timeouts.h"
 #include "lib/base/list.h"
+#include "lib/base/reload.h"
 #include "streamit/engine.h"
 #include "streamit/plugin.h"
 
@@ -35,8 +36,10 @@ struct broker {
     _Atomic bool clock_differs; /* the clock differs from other nodes: retention by time pauses */
     _Atomic bool stalled; /* the disk hangs, and other nodes take over: see cluster/watchdog.c */
 
-    const struct topic_config_defaults *defaults; /* this node's defaults for topic settings */
-    struct catalog *catalog;                      /* the cluster state; read it with cat_get */
+    struct reload_kernel kernel;
+    /* This node's defaults for topic settings. A reload changes only `storage`. */
+    const struct topic_config_defaults *_Atomic defaults;
+    struct catalog *catalog; /* the cluster state; read it with cat_get */
     /* Serializes changes of the cluster state and of the topic table. */
     pthread_mutex_t admin_mu;
 
@@ -55,6 +58,13 @@ struct broker {
 /* Log the reason, and end the process at once with exit status 1. This is for a committed command
  * that this node cannot follow: its state would differ from the rest of the cluster. */
 _Noreturn void brk_fatal(const struct broker *broker, const char *what);
+
+/* For a call from the `start` of a transport: true if a reload starts it, and not the node. */
+static inline bool brk_is_reloading(const struct broker *broker)
+{
+    return broker->kernel.submit != NULL &&
+           broker->host->node_state(broker->host->ctx) != STI_NODE_STARTING;
+}
 
 /* True if this node has lost contact with the controller for a session timeout, so other nodes may
  * lead its partitions. The check reads the clock, because nothing else reveals that the process was

@@ -158,9 +158,10 @@ static uint32_t rows_fill(const struct grp_offset_query *query, const struct grp
 
 static const char *assignor_name(const struct brk_groups *groups, const struct grp_group *group)
 {
+    const struct sti_binding *plugins = groups->assignors->of;
     enum grp_assignor assignor = grp_assignor_of(group);
     for (int i = GRP_ASSIGNOR_UNIFORM; assignor == GRP_ASSIGNOR_DEFAULT && i < GRP_ASSIGNORS; i++) {
-        if (groups->assignors[i].vtable == groups->assignment.vtable) {
+        if (plugins[i].vtable == plugins[GRP_ASSIGNOR_DEFAULT].vtable) {
             assignor = (enum grp_assignor)i;
         }
     }

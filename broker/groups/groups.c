@@ -67,6 +67,10 @@ void brk_groups_fini(struct broker *broker)
         grp_shard_free(groups->shards[i]);
     }
     ledger_fini(&groups->state);
+    for (struct grp_assignors *set = groups->assignors, *older; set != NULL; set = older) {
+        older = set->older;
+        free(set);
+    }
     ledger_fini(&groups->queries);
     ledger_fini(&groups->lookups);
     turns_fini(&groups->listing);
@@ -80,38 +84,72 @@ void brk_groups_fini(struct broker *broker)
     pthread_mutex_destroy(&groups->mu);
 }
 
-/* Kafka's names of assignors stand for what a plugin promises. The configured one is preferred. */
+/* Kafka's names of assignors stand for what a plugin promises. */
+static const uint64_t assignor_caps[GRP_ASSIGNORS] = {
+    [GRP_ASSIGNOR_UNIFORM] = STI_ASSIGNMENT_BALANCED,
+    [GRP_ASSIGNOR_RANGE] = STI_ASSIGNMENT_COPARTITIONED};
+
 static void assignor_add(void *arg, const struct sti_binding *binding)
 {
-    static const uint64_t caps[GRP_ASSIGNORS] = {[GRP_ASSIGNOR_UNIFORM] = STI_ASSIGNMENT_BALANCED,
-                                                 [GRP_ASSIGNOR_RANGE] =
-                                                     STI_ASSIGNMENT_COPARTITIONED};
-    struct brk_groups *groups = arg;
+    struct grp_assignors *set = arg;
     const struct sti_iface *iface = binding->vtable;
     for (int i = 0; i < GRP_ASSIGNORS; i++) {
-        if (groups->assignors[i].vtable == NULL && (iface->caps & caps[i]) != 0 &&
+        if (set->of[i].vtable == NULL && (iface->caps & assignor_caps[i]) != 0 &&
             iface->major == STI_ASSIGNMENT_MAJOR) {
-            groups->assignors[i] = *binding;
+            set->of[i] = *binding;
         }
     }
 }
 
-int brk_groups_bind(struct broker *broker, struct sti_err *err)
+int brk_groups_bind(struct broker *broker, const char *name, struct sti_err *err)
 {
     const struct sti_host *host = broker->host;
-    struct brk_groups *groups = broker->groups;
-    int rc = host->bind(host->ctx, STI_ASSIGNMENT_ID, groups->conf->assignment,
-                        STI_ASSIGNMENT_MAJOR, 0, &groups->assignment, err);
-    if (rc == STI_E_NOT_FOUND && groups->conf->assignment == NULL) {
-        groups->assignment.vtable = NULL; /* polls then fail with STI_E_UNSUPPORTED */
-        sti_err_clear(err);
-        rc = STI_OK;
+    struct grp_assignors found = {.older = broker->groups->assignors};
+    struct sti_binding chosen;
+    int rc = host->bind(host->ctx, STI_ASSIGNMENT_ID, name, STI_ASSIGNMENT_MAJOR, 0, &chosen, err);
+    if (rc == STI_OK) {
+        found.of[GRP_ASSIGNOR_DEFAULT] = chosen;
+        assignor_add(&found, &chosen); /* it is preferred */
+        host->each(host->ctx, STI_ASSIGNMENT_ID, assignor_add, &found);
+    } else if (rc != STI_E_NOT_FOUND || name != NULL) {
+        return rc;
     }
-    if (rc == STI_OK && groups->assignment.vtable != NULL) {
-        assignor_add(groups, &groups->assignment);
-        host->each(host->ctx, STI_ASSIGNMENT_ID, assignor_add, groups);
+    sti_err_clear(err); /* without a plugin, polls fail with STI_E_UNSUPPORTED */
+    if (found.older != NULL && memcmp(found.of, found.older->of, sizeof found.of) == 0) {
+        return STI_OK;
     }
-    return rc;
+    struct grp_assignors *set = malloc(sizeof *set);
+    if (set == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "broker: out of memory");
+    }
+    *set = found;
+    broker->groups->assignors = set;
+    return STI_OK;
+}
+
+int brk_assignors_check(struct broker *broker, bool any, uint64_t caps, struct sti_err *err)
+{
+    for (int i = 0; i < GRP_ASSIGNORS; i++) {
+        bool kept = any && (caps & assignor_caps[i]) == assignor_caps[i];
+        if (!kept && broker->groups->wanted[i] && broker->groups->assignors->of[i].vtable != NULL) {
+            return sti_err_set(err, STI_E_CONFIG,
+                               "plugins.%s cannot be removed, because groups use it%s%s: keep a "
+                               "plugin of this kind, or restart the node",
+                               broker->groups->assignors->of[i].name,
+                               any ? " as the assignor " : "", any ? grp_assignor_names[i] : "");
+        }
+    }
+    return STI_OK;
+}
+
+bool brk_groups_use(struct broker *broker, const struct sti_binding *assignment)
+{
+    const struct grp_assignors *set = broker->groups->assignors;
+    bool used = broker->groups->assigning > 0;
+    for (int i = 0; i < GRP_ASSIGNORS; i++) {
+        used = used || set->of[i].name == assignment->name; /* each instance has its own string */
+    }
+    return used;
 }
 
 void brk_groups_on_marker(struct brk_partition *part, int64_t producer_id)

@@ -31,11 +31,18 @@ struct brk_groups_conf {
     int64_t lookups_max, lookups_per_client_max;
 };
 
+/* The assignment plugins. A reload makes a new set; all are freed with the broker. */
+struct grp_assignors {
+    struct grp_assignors *older;
+    struct sti_binding of[GRP_ASSIGNORS]; /* a vtable is NULL if the node lacks such a plugin */
+};
+
 struct brk_groups {
     const struct brk_groups_conf *conf;
-    struct sti_binding assignment;               /* the vtable is NULL if no plugin is loaded */
-    struct sti_binding assignors[GRP_ASSIGNORS]; /* those that members can name; likewise */
-    struct ledger state;                         /* the bytes of all groups: see charge.h */
+    struct grp_assignors *_Atomic assignors;
+    _Atomic uint32_t assigning;         /* calls of an assignment plugin that are in progress */
+    _Atomic bool wanted[GRP_ASSIGNORS]; /* a group has used it since the start */
+    struct ledger state;                /* the bytes of all groups: see charge.h */
     struct ledger queries;        /* the bytes of descriptions, listings and resets in progress */
     struct ledger lookups;        /* counts open queries for offsets: see grp_query_open */
     struct turns listing;         /* one listing of each client at a time */
@@ -65,9 +72,16 @@ struct brk_groups {
  * memory has run out; call brk_groups_fini then too. */
 bool brk_groups_init(struct broker *broker, const struct brk_groups_conf *conf);
 void brk_groups_fini(struct broker *broker);
-/* Bind the assignment plugin. It is optional, unless the configuration names one.
- * @return STI_OK, STI_E_NOT_FOUND, STI_E_PRECONDITION (there are several), STI_E_ABI_MISMATCH */
-int brk_groups_bind(struct broker *broker, struct sti_err *err);
+/* Bind the assignment plugins, at the start and after a reload. Groups use them from their next
+ * assignment on. @param name  the default instance; NULL: the only one, if there is one
+ * @return STI_OK, STI_E_NOT_FOUND, STI_E_PRECONDITION (there are several), STI_E_ABI_MISMATCH,
+ * STI_E_NO_MEMORY */
+int brk_groups_bind(struct broker *broker, const char *name, struct sti_err *err);
+/* Check that the groups could do with plugins that have `caps` together, or with none.
+ * @return STI_OK, STI_E_CONFIG */
+int brk_assignors_check(struct broker *broker, bool any, uint64_t caps, struct sti_err *err);
+/* True if an assignment instance may be called now or later. Any thread. */
+bool brk_groups_use(struct broker *broker, const struct sti_binding *assignment);
 /* The callback for a partition that was opened or has a new role. Ignores other topics. */
 void brk_groups_on_role(struct brk_partition *part);
 /* The callback `transaction_ended` of broker/partition. Ignores other topics. */

@@ -163,7 +163,7 @@ static int assignor_find(struct beat *beat, struct sti_err *err)
     }
     for (int i = GRP_ASSIGNOR_UNIFORM; i < GRP_ASSIGNORS; i++) {
         if (strcmp(name, grp_assignor_names[i]) == 0 &&
-            beat->shard->broker->groups->assignors[i].vtable != NULL) {
+            beat->shard->broker->groups->assignors->of[i].vtable != NULL) {
             beat->assignor = (enum grp_assignor)i;
             return STI_OK;
         }

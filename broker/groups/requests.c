@@ -317,7 +317,7 @@ int brk_group_poll(void *self, struct sti_group_poll *call, struct sti_err *err)
     if (rc == STI_OK) {
         rc = poll_check(broker, call, &reason);
     }
-    if (rc == STI_OK && broker->groups->assignment.vtable == NULL) {
+    if (rc == STI_OK && broker->groups->assignors->of[GRP_ASSIGNOR_DEFAULT].vtable == NULL) {
         rc = refuse_without_assignment(broker, call, &reason);
     }
     if (rc == STI_OK) {

@@ -227,12 +227,17 @@ static bool match_members(struct grp_shard *shard, struct grp_group *group,
     return all;
 }
 
-/* The plugin that the members ask for, or else that of this node. */
-static const struct sti_binding *assignment_of(const struct brk_groups *groups,
-                                               const struct grp_group *group)
+/* Call the plugin that the members ask for, or else that of this node, if it has one. */
+static int plugin_assign(struct brk_groups *groups, struct grp_group *group, struct sti_err *err)
 {
-    const struct sti_binding *wanted = &groups->assignors[grp_assignor_of(group)];
-    return wanted->vtable != NULL ? wanted : &groups->assignment;
+    groups->assigning++; /* first, so that a reload either waits for this call or is seen */
+    const struct sti_binding *plugins = groups->assignors->of;
+    enum grp_assignor assignor = grp_assignor_of(group);
+    assignor = plugins[assignor].vtable != NULL ? assignor : GRP_ASSIGNOR_DEFAULT;
+    groups->wanted[assignor] = true;
+    int rc = plugins[assignor].vtable != NULL ? grp_assign(group, &plugins[assignor], err) : STI_OK;
+    groups->assigning--;
+    return rc;
 }
 
 /* Compute the assignment of a stale group. @return false if the plugin has failed */
@@ -245,8 +250,7 @@ static bool assign(struct grp_shard *shard, struct grp_group *group, const struc
     group->prepaid = false;
     group->assigned_epoch = group->epoch;
     grp_mark_subscribed(group);
-    bool failed = broker->groups->assignment.vtable != NULL &&
-                  grp_assign(group, assignment_of(broker->groups, group), &err) != STI_OK;
+    bool failed = plugin_assign(broker->groups, group, &err) != STI_OK;
     if (failed) {
         sti_log(broker->host, STI_LOG_ERROR, "group_not_assigned", err.msg,
                 STI_F_STR("group", group->name));

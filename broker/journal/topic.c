@@ -38,9 +38,10 @@ static bool is_durable(const struct brk_disk *disk)
 static const char *choose_storage(struct broker *broker)
 {
     const char *name = broker->defaults->storage;
-    for (uint32_t i = 0; i < broker->limits->disk_count; i++) {
-        if (!is_durable(brk_disk_find(broker, name)) && is_durable(&broker->limits->disks[i])) {
-            name = broker->limits->disks[i].storage.name;
+    const struct brk_disks *disks = broker->limits->disks;
+    for (uint32_t i = 0; disks != NULL && i < disks->count; i++) {
+        if (!is_durable(brk_disk_find(broker, name)) && is_durable(disks->rows[i])) {
+            name = disks->rows[i]->storage.name;
         }
     }
     return name;

@@ -72,6 +72,18 @@ int brk_disk_next_level(int level, uint64_t free_bytes, const struct brk_disk_li
 
 /* ---- checking ------------------------------------------------------------------------------- */
 
+static void health_set(const struct brk_disk *disk, int level, const char *detail)
+{
+    const struct sti_host *host = disk->broker->host;
+    char low[64], full[64];
+    (void)snprintf(low, sizeof low, "disk_low:%.50s", disk->storage.name);
+    (void)snprintf(full, sizeof full, "disk_full:%.50s", disk->storage.name);
+    host->health(host->ctx, low, level == BRK_DISK_THROTTLED ? STI_HEALTH_DEGRADED : STI_HEALTH_OK,
+                 detail);
+    host->health(host->ctx, full, level == BRK_DISK_READ_ONLY ? STI_HEALTH_DEGRADED : STI_HEALTH_OK,
+                 detail);
+}
+
 /* Log a change of level, and set the health conditions. Only `check` leads here. */
 static void level_report(struct brk_disk *disk, int level, uint64_t free_bytes,
                          const struct brk_disk_limits *limits)
@@ -90,18 +102,13 @@ static void level_report(struct brk_disk *disk, int level, uint64_t free_bytes,
     };
     const struct sti_host *host = disk->broker->host;
     const char *name = disk->storage.name;
-    char low[64], full[64], detail[192];
+    char detail[192];
     uint64_t until = level == BRK_DISK_READ_ONLY ? limits->refuse_until : limits->throttle_until;
-    (void)snprintf(low, sizeof low, "disk_low:%.50s", name);
-    (void)snprintf(full, sizeof full, "disk_full:%.50s", name);
     (void)snprintf(detail, sizeof detail,
                    "storage %.50s has %" PRIu64 " bytes free; appends are %s until %" PRIu64
                    " are free",
                    name, free_bytes, level == BRK_DISK_READ_ONLY ? "refused" : "slowed", until);
-    host->health(host->ctx, low, level == BRK_DISK_THROTTLED ? STI_HEALTH_DEGRADED : STI_HEALTH_OK,
-                 detail);
-    host->health(host->ctx, full, level == BRK_DISK_READ_ONLY ? STI_HEALTH_DEGRADED : STI_HEALTH_OK,
-                 detail);
+    health_set(disk, level, detail);
     sti_log(host, events[level].log_level, events[level].event, events[level].msg,
             STI_F_STR("storage", name), STI_F_UINT("free_bytes", free_bytes),
             STI_F_UINT("total_bytes", atomic_load(&disk->total_bytes)),
@@ -183,7 +190,12 @@ static void check(struct brk_disk *disk, bool timer)
     uint32_t requested;
     do {
         requested = atomic_load(&disk->checking);
-        check_once(disk, timer);
+        if (!disk->dropped) {
+            check_once(disk, timer);
+        } else {
+            sti_metric_set(disk->level_metric, BRK_DISK_NORMAL);
+            health_set(disk, BRK_DISK_NORMAL, "");
+        }
     } while (!atomic_compare_exchange_strong(&disk->checking, &requested, 0));
 }
 
@@ -194,8 +206,9 @@ static uint64_t timer_run(void *ctx)
     struct broker *broker = ctx;
     uint64_t wait_us = (uint64_t)broker->limits->conf->disk.check_interval_ms * 1000u;
     bool low = false;
-    for (uint32_t i = 0; i < broker->limits->disk_count; i++) {
-        struct brk_disk *disk = &broker->limits->disks[i];
+    const struct brk_disks *disks = broker->limits->disks;
+    for (uint32_t i = 0; disks != NULL && i < disks->count; i++) {
+        struct brk_disk *disk = disks->rows[i];
         check(disk, true);
         low = low || atomic_load(&disk->level) != BRK_DISK_NORMAL;
     }
@@ -208,15 +221,15 @@ static void disk_count(void *arg, const struct sti_binding *binding)
     (*(uint32_t *)arg)++;
 }
 
-static void disk_make(void *arg, const struct sti_binding *binding)
+static void disk_init(struct broker *broker, struct brk_disk *disk,
+                      const struct sti_binding *binding)
 {
-    struct broker *broker = arg;
     const struct sti_host *host = broker->host;
     const struct sti_storage *vt = sti_storage_of(binding);
-    struct brk_disk *disk = &broker->limits->disks[broker->limits->disk_count++];
     char labels[128];
     (void)snprintf(labels, sizeof labels, "storage=\"%.64s\"", binding->name);
     disk->broker = broker;
+    disk->older = broker->limits->newest_disk;
     disk->storage = *binding;
     disk->measured = STI_IFACE_HAS(vt, space);
     disk->enforced = disk->measured && (vt->iface.caps & STI_STORAGE_DURABLE) != 0;
@@ -239,18 +252,72 @@ static void disk_make(void *arg, const struct sti_binding *binding)
                      "Appends refused with a time to retry, because disk space is low");
 }
 
+struct listing {
+    struct broker *broker;
+    struct brk_disks *disks;
+    bool grown, no_memory;
+};
+
+static void disk_list(void *arg, const struct sti_binding *binding)
+{
+    struct listing *listing = arg;
+    struct brk_disk *disk = brk_disk_find(listing->broker, binding->name);
+    if (disk == NULL && (disk = calloc(1, sizeof *disk)) != NULL) {
+        disk_init(listing->broker, disk, binding);
+        listing->broker->limits->newest_disk = disk;
+        listing->grown = true;
+        check(disk, false);
+    }
+    listing->no_memory |= disk == NULL;
+    listing->disks->rows[listing->disks->count++] = disk;
+}
+
+int brk_disks_bind(struct broker *broker, struct sti_err *err)
+{
+    const struct sti_host *host = broker->host;
+    struct brk_disks *old = broker->limits->disks;
+    uint32_t count = 0;
+    host->each(host->ctx, STI_STORAGE_ID, disk_count, &count);
+    struct listing listing = {.broker = broker,
+                              .disks = calloc(1, sizeof *old + count * sizeof(struct brk_disk *))};
+    if (listing.disks != NULL) {
+        host->each(host->ctx, STI_STORAGE_ID, disk_list, &listing);
+    }
+    if (listing.disks == NULL || listing.no_memory) {
+        free(listing.disks);
+        return sti_err_set(err, STI_E_NO_MEMORY, "broker: out of memory");
+    }
+    if (old != NULL && old->count == count && !listing.grown) {
+        free(listing.disks);
+        return STI_OK;
+    }
+    listing.disks->older = old;
+    broker->limits->disks = listing.disks;
+    for (uint32_t i = 0; old != NULL && i < old->count; i++) {
+        if (brk_disk_find(broker, old->rows[i]->storage.name) == NULL) {
+            old->rows[i]->dropped = true;
+            check(old->rows[i], false); /* ends its conditions */
+        }
+    }
+    return STI_OK;
+}
+
+bool brk_disk_uses(struct broker *broker, const struct sti_binding *storage)
+{
+    bool used = brk_disk_find(broker, storage->name) != NULL;
+    for (const struct brk_disk *disk = broker->limits->newest_disk; disk != NULL;
+         disk = disk->older) {
+        used = used || (disk->storage.self == storage->self && disk->checking > 0);
+    }
+    return used;
+}
+
 int brk_disk_start(struct broker *broker, struct sti_err *err)
 {
     const struct sti_host *host = broker->host;
-    uint32_t count = 0;
-    host->each(host->ctx, STI_STORAGE_ID, disk_count, &count);
-    broker->limits->disks = calloc(count + 1u, sizeof *broker->limits->disks);
-    if (broker->limits->disks == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "broker: out of memory");
-    }
-    host->each(host->ctx, STI_STORAGE_ID, disk_make, broker);
-    for (uint32_t i = 0; i < broker->limits->disk_count; i++) {
-        check(&broker->limits->disks[i], false);
+    int rc = brk_disks_bind(broker, err);
+    if (rc != STI_OK) {
+        return rc;
     }
     brk_ticker_schedule(&broker->limits->disk_ticker,
                         sti_now_us(host) +
@@ -271,14 +338,22 @@ void brk_disk_stop(struct broker *broker)
 void brk_disk_fini(struct broker *broker)
 {
     brk_ticker_fini(&broker->limits->disk_ticker);
-    free(broker->limits->disks);
+    for (struct brk_disks *list = broker->limits->disks, *older; list != NULL; list = older) {
+        older = list->older;
+        free(list);
+    }
+    for (struct brk_disk *disk = broker->limits->newest_disk, *older; disk != NULL; disk = older) {
+        older = disk->older;
+        free(disk);
+    }
 }
 
 struct brk_disk *brk_disk_find(struct broker *broker, const char *storage)
 {
-    for (uint32_t i = 0; i < broker->limits->disk_count; i++) {
-        if (strcmp(broker->limits->disks[i].storage.name, storage) == 0) {
-            return &broker->limits->disks[i];
+    const struct brk_disks *disks = broker->limits->disks;
+    for (uint32_t i = 0; disks != NULL && i < disks->count; i++) {
+        if (strcmp(disks->rows[i]->storage.name, storage) == 0) {
+            return disks->rows[i];
         }
     }
     return NULL;
@@ -417,8 +492,9 @@ bool brk_disk_reserve_is_low(const struct brk_disk *disk)
 /* Return the disk of the internal topics if its reserve is low, or NULL. */
 static struct brk_disk *low_journal_disk(struct broker *broker)
 {
-    for (uint32_t i = 0; i < broker->limits->disk_count; i++) {
-        struct brk_disk *disk = &broker->limits->disks[i];
+    const struct brk_disks *disks = broker->limits->disks;
+    for (uint32_t i = 0; disks != NULL && i < disks->count; i++) {
+        struct brk_disk *disk = disks->rows[i];
         if (atomic_load(&disk->has_journal) && brk_disk_reserve_is_low(disk)) {
             return disk;
         }

@@ -53,10 +53,12 @@ struct brk_disk_limits {
 
 /* The disk of one storage instance. */
 struct brk_disk {
+    struct brk_disk *older; /* links all disks that the broker has had */
     struct broker *broker;
     struct sti_binding storage;
-    bool measured; /* the instance reports its free space */
-    bool enforced; /* the instance is measured and durable, so the levels apply */
+    _Atomic bool dropped; /* a reload has removed the instance */
+    bool measured;        /* the instance reports its free space */
+    bool enforced;        /* the instance is measured and durable, so the levels apply */
     _Atomic int level;
     _Atomic bool tight;                       /* see brk_disk_is_tight */
     _Atomic uint32_t syncs;                   /* counts completed syncs, for partition/stall.c */
@@ -76,6 +78,14 @@ struct brk_disk {
     struct sti_metric *level_metric, *free_metric, *total_metric, *refused, *throttled;
 };
 
+/* The disks of the present storage instances, in the order of the configuration. A reload makes a
+ * new list. Lists and disks are freed with the broker, so any thread may read them. */
+struct brk_disks {
+    struct brk_disks *older;
+    uint32_t count;
+    struct brk_disk *rows[];
+};
+
 /* Compute the thresholds for a disk of `total_bytes`. */
 void brk_disk_limits(const struct brk_disk_options *options, uint64_t total_bytes,
                      struct brk_disk_limits *out);
@@ -87,6 +97,11 @@ void brk_disk_init(struct broker *broker);
 /* Find the storage instances and measure them. Call this before the first partition is opened.
  * @return STI_OK, STI_E_NO_MEMORY */
 int brk_disk_start(struct broker *broker, struct sti_err *err);
+/* Find the storage instances again, and measure the new ones.
+ * @return STI_OK; STI_E_NO_MEMORY: nothing has changed @thread main */
+int brk_disks_bind(struct broker *broker, struct sti_err *err);
+/* True if a storage instance is measured now, or will be. Any thread. */
+bool brk_disk_uses(struct broker *broker, const struct sti_binding *storage);
 /* Stop the timer. May be called twice. */
 void brk_disk_stop(struct broker *broker);
 void brk_disk_fini(struct broker *broker);

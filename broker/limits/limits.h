@@ -54,8 +54,8 @@ struct brk_limits {
     pthread_mutex_t admit_mu;
     struct list admit_clients;  /* those whose transports wait. @locks admit_mu */
     _Atomic bool admit_waiting; /* admit_clients may have entries */
-    struct brk_disk *disks;     /* one for each storage instance; constant after start */
-    uint32_t disk_count;
+    struct brk_disks *_Atomic disks;
+    struct brk_disk *_Atomic newest_disk;
     struct brk_ticker disk_ticker;
     /* Callback: apply retention to the partitions on this disk now. No lock is held. */
     void (*run_retention)(struct broker *broker, const struct brk_disk *disk);

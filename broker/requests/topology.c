@@ -24,6 +24,7 @@ struct topology {
     struct broker *broker;
     struct sti_topology *call;
     const struct cat_image *image;
+    const struct brk_disks *disks; /* those of cluster.disks */
     struct sti_topology_cluster cluster;
     int32_t *listed; /* the IDs of cluster.nodes */
     bool in_turn, begun, logged;
@@ -132,9 +133,9 @@ static int show_cluster(struct topology *t)
 
 static int begin(struct topology *t)
 {
-    const struct brk_limits *limits = t->broker->limits;
+    t->disks = t->broker->limits->disks;
     size_t node_count = t->image->nodes == NULL ? 1 : t->image->nodes->count;
-    uint32_t disk_count = has_flag(t, STI_TOPOLOGY_STORAGE) ? limits->disk_count : 0;
+    uint32_t disk_count = has_flag(t, STI_TOPOLOGY_STORAGE) ? t->disks->count : 0;
     struct sti_topology_node *nodes = calloc(node_count + 1, sizeof *nodes);
     struct sti_topology_disk *disks = calloc(disk_count + 1u, sizeof *disks);
     const struct sti_topology_node **node_rows = calloc(node_count + 1, sizeof(void *));
@@ -150,7 +151,7 @@ static int begin(struct topology *t)
             node_rows[i] = &nodes[i];
         }
         for (uint32_t i = 0; i < disk_count; i++) {
-            disks[i] = disk_of(&limits->disks[i]);
+            disks[i] = disk_of(t->disks->rows[i]);
             disk_rows[i] = &disks[i];
         }
         t->cluster.nodes = node_rows;
@@ -168,18 +169,21 @@ static int begin(struct topology *t)
 /* ---- topics --------------------------------------------------------------------------------- */
 
 /* Fill in the disk and the size of the local replica, if there is one. */
-static void describe_replica(struct broker *broker, const struct cat_topic *topic,
+static void describe_replica(const struct topology *t, const struct cat_topic *topic,
                              struct sti_topology_partition *out)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
     struct brk_partition *part;
-    if (brk_lookup(broker, topic->name, topic->id, out->partition, &part, NULL) != STI_OK) {
+    if (brk_lookup(t->broker, topic->name, topic->id, out->partition, &part, NULL) != STI_OK) {
         return;
     }
     struct sti_storage_partition *store = brk_partition_read_begin(part);
     if (store != NULL) {
         sti_storage_of(&part->storage)->state(store, &state);
-        out->disk = part->disk == NULL ? -1 : (int32_t)(part->disk - broker->limits->disks);
+        out->disk = (int32_t)t->disks->count - 1;
+        while (out->disk >= 0 && t->disks->rows[out->disk] != part->disk) {
+            out->disk--;
+        }
         out->bytes = state.bytes;
         brk_partition_read_end(part);
     }
@@ -205,7 +209,7 @@ static void show_partition(const struct topology *t, const struct cat_topic *top
         out.offline |= is_listed(t, p->replicas[i]) ? 0 : 1u << i;
     }
     if (has_flag(t, STI_TOPOLOGY_STORAGE)) {
-        describe_replica(t->broker, topic, &out);
+        describe_replica(t, topic, &out);
     }
     t->call->partition(t->call, &out);
 }

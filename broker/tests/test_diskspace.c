@@ -378,7 +378,7 @@ static void test_other_instances_go_on(void **state)
 static void wait_over(struct fixture *fix)
 {
     struct broker *broker = fix->self;
-    atomic_store(&broker->limits->disks[0].next_us, 0);
+    atomic_store(&broker->limits->disks->rows[0]->next_us, 0);
 }
 
 static void test_slows(void **state)
@@ -442,7 +442,7 @@ static void test_delays(void **state)
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     free_bytes(fix, 99000, BRK_DISK_THROTTLED);
     struct broker *broker = fix->self;
-    atomic_store(&broker->limits->disks[0].next_us, UINT64_MAX / 2);
+    atomic_store(&broker->limits->disks->rows[0]->next_us, UINT64_MAX / 2);
     for (int i = 0; i < 3; i++) {
         produce_init(&calls[i], STI_ACKS_LEADER);
         produce_add(&calls[i], "t", 0, 1, 1000, 1000);

@@ -312,7 +312,7 @@ int brk_remote_call(void *self, struct sti_remote_call *call, struct sti_err *er
     if (rc != STI_OK) {
         return rc;
     }
-    if (tiering->store.objects.vtable == NULL) {
+    if (tier_store_get(tiering, NULL).vtable == NULL) {
         return sti_err_set(
             err, STI_E_UNSUPPORTED,
             "node %d has no object store: add the plugin objects_s3 or objects_folder",

@@ -116,6 +116,7 @@ struct tier_io {
     /* The rest belongs to store.c. */
     struct sti_task task;
     struct list_node node;
+    struct sti_binding objects; /* that has got the call */
     tier_step *next, *after_fetch, *after_marker;
     enum tier_kind kind;
     struct tier_object object;
@@ -128,10 +129,13 @@ struct tier_io {
     char key[TIER_KEY_SIZE], marker[32];
 };
 
+enum { TIER_LOCATION_SIZE = 101 };
+
 /* The connection to the store. */
 struct tier_store {
-    struct sti_binding objects; /* its vtable is NULL if the node has no such plugin */
-    pthread_mutex_t mu;         /* for the fields below; the plugin's calls start under it */
+    pthread_mutex_t mu;                /* for the fields below; the plugin's calls start under it */
+    struct sti_binding objects;        /* its vtable is NULL if the node has no such plugin */
+    char location[TIER_LOCATION_SIZE]; /* of `objects`, for messages */
     struct list calls;
     bool stopping;
     bool probing, ready;    /* `ready`: the last request has not failed */
@@ -144,6 +148,10 @@ struct tier_store {
     struct brk_proposal proposal;
 };
 
+/* Use another instance, or with a NULL vtable none. The calls of the old one are cancelled. */
+void tier_store_set(struct brk_tiering *tiering, const struct sti_binding *objects);
+/* Return the present instance, and copy its location unless `location` is NULL. */
+struct sti_binding tier_store_get(struct brk_tiering *tiering, char location[TIER_LOCATION_SIZE]);
 /* Continue a job with `status` on the executor, without a request. */
 void tier_continue(struct tier_io *io, int status, tier_step *next);
 /* These start a request. Statuses: STI_OK, STI_E_UNAVAILABLE, STI_E_TIMED_OUT, STI_E_CANCELLED,
@@ -453,10 +461,13 @@ void tier_restore(struct tier_io *io);
 
 /* ---- tiering.c ------------------------------------------------------------------------------- */
 
+/* NULL until the node has an object store, which a reload can add. */
+typedef struct sti_metric *_Atomic tier_metric;
+
 struct tier_metrics {
-    struct sti_metric *requests[4], *failures; /* put, get, list, remove */
-    struct sti_metric *uploaded, *downloaded, *served, *damage;
-    struct sti_metric *cache_bytes, *bytes, *upload_lag, *failing, *removals, *store_up;
+    tier_metric requests[4], failures; /* put, get, list, remove */
+    tier_metric uploaded, downloaded, served, damage;
+    tier_metric cache_bytes, bytes, upload_lag, failing, removals, store_up;
 };
 
 struct brk_tiering {

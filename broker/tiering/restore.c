@@ -505,11 +505,11 @@ static int log_choose(struct tier_call *job, struct tier_restore *restore, struc
                            "which `streamit list-remote` shows",
                            matches, call->topic);
     }
-    const struct sti_binding *objects = &job->io.tiering->store.objects;
+    char location[TIER_LOCATION_SIZE];
+    (void)tier_store_get(job->io.tiering, location);
     return matches == 1 ? STI_OK
                         : sti_err_set(err, STI_E_NOT_FOUND, "%.100s has no topic %.100s%s",
-                                      sti_objects_of(objects)->location(objects->self), call->topic,
-                                      count > 0 ? " with this id" : "");
+                                      location, call->topic, count > 0 ? " with this id" : "");
 }
 
 void tier_restore(struct tier_io *io)

@@ -27,11 +27,6 @@ enum {
     DAMAGE_SHOWN = 6     /* /ready shows damage for this many times remote_delete_delay_ms */
 };
 
-static const struct sti_objects *objects_of(const struct brk_tiering *tiering)
-{
-    return sti_objects_of(&tiering->store.objects);
-}
-
 void tier_wake(struct brk_tiering *tiering)
 {
     if (atomic_load(&tiering->started)) {
@@ -82,7 +77,6 @@ static void call_start(struct tier_io *io, enum operation operation, tier_step *
 {
     struct brk_tiering *tiering = io->tiering;
     struct tier_store *store = &tiering->store;
-    const struct sti_objects *vt = objects_of(tiering);
     uint64_t now_us = sti_now_us(tiering->broker->host);
     int rc = io->request == NULL ? STI_OK : brk_request_status_at(io->request, now_us);
     if (rc == STI_OK) {
@@ -94,6 +88,8 @@ static void call_start(struct tier_io *io, enum operation operation, tier_step *
     io->call.done = call_done;
     io->next = next;
     pthread_mutex_lock(&store->mu);
+    io->objects = store->objects;
+    const struct sti_objects *vt = sti_objects_of(&io->objects);
     if (rc != STI_OK) {
         sti_err_set(&io->err, rc, "%s", sti_status_text(rc));
     } else if (store->stopping) {
@@ -158,15 +154,47 @@ void tier_remove(struct tier_io *io, tier_step *next)
     call_start(io, REMOVE, next);
 }
 
+/* @locks store->mu held */
+static void calls_cancel(struct tier_store *store)
+{
+    LIST_FOR_EACH (io, &store->calls, struct tier_io, node) {
+        sti_objects_of(&io->objects)->cancel(io->objects.self, &io->call);
+    }
+}
+
 void tier_store_stop(struct brk_tiering *tiering)
 {
     struct tier_store *store = &tiering->store;
     pthread_mutex_lock(&store->mu);
     store->stopping = true;
-    LIST_FOR_EACH (io, &store->calls, struct tier_io, node) {
-        objects_of(tiering)->cancel(store->objects.self, &io->call);
-    }
+    calls_cancel(store);
     pthread_mutex_unlock(&store->mu);
+}
+
+void tier_store_set(struct brk_tiering *tiering, const struct sti_binding *objects)
+{
+    struct tier_store *store = &tiering->store;
+    const struct sti_objects *vt = sti_objects_of(objects);
+    pthread_mutex_lock(&store->mu);
+    calls_cancel(store);
+    store->objects = *objects;
+    store->ready = false;
+    store->retry_us = 0;
+    (void)snprintf(store->location, sizeof store->location, "%s",
+                   vt == NULL ? "" : vt->location(objects->self));
+    pthread_mutex_unlock(&store->mu);
+    tier_wake(tiering);
+}
+
+struct sti_binding tier_store_get(struct brk_tiering *tiering, char location[TIER_LOCATION_SIZE])
+{
+    pthread_mutex_lock(&tiering->store.mu);
+    struct sti_binding objects = tiering->store.objects;
+    if (location != NULL) {
+        memcpy(location, tiering->store.location, TIER_LOCATION_SIZE);
+    }
+    pthread_mutex_unlock(&tiering->store.mu);
+    return objects;
 }
 
 /* ---- the marker ------------------------------------------------------------------------------ */
@@ -190,12 +218,11 @@ static void marker_read(struct tier_io *io)
     if (io->status == STI_E_NOT_FOUND && io->marker_id == 0) { /* the cluster has no marker yet */
         io->status = STI_OK;
     } else if (io->status == STI_E_NOT_FOUND) {
-        io->status =
-            sti_err_set(&io->err, STI_E_UNAVAILABLE,
-                        "%.100s is not the object store of this cluster: it lacks %s; "
-                        "check the bucket and the prefix, or the folder",
-                        objects_of(tiering)->location(tiering->store.objects.self), io->marker);
         pthread_mutex_lock(&tiering->store.mu);
+        io->status = sti_err_set(&io->err, STI_E_UNAVAILABLE,
+                                 "%.100s is not the object store of this cluster: it lacks %s; "
+                                 "check the bucket and the prefix, or the folder",
+                                 tiering->store.location, io->marker);
         tiering->store.ready = false;
         pthread_mutex_unlock(&tiering->store.mu);
         tier_wake(tiering);
@@ -389,7 +416,7 @@ static void probe_end(struct tier_io *io, uint64_t verified)
     sti_metric_set(tiering->metrics.store_up, works);
     pthread_mutex_lock(&store->mu);
     store->failure = io->err;
-    store->ready = works;
+    store->ready = works && io->objects.name == store->objects.name; /* a reload may intervene */
     store->verified = verified;
     store->failures = works ? 0 : MIN(store->failures + 1, PROBE_DOUBLINGS);
     store->retry_us = sti_now_us(host) + ((uint64_t)PROBE_PAUSE_US << store->failures);

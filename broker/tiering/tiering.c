@@ -515,7 +515,7 @@ static uint64_t tick(void *ctx)
         sti_metadata_of(&broker->metadata)->is_leader(broker->metadata.self, &term, &controller);
     bool needed = !list_is_empty(&tiering->logs) ||
                   (is_controller && image->removals != NULL && image->removals->count > 0);
-    if (needed || tiering->store.objects.vtable != NULL) {
+    if (needed || tier_store_get(tiering, NULL).vtable != NULL) {
         round.store = tier_store_check(tiering, needed, &round.store_err);
     } else {
         broker->host->health(broker->host->ctx, "object_store", STI_HEALTH_OK, "");
@@ -611,7 +611,7 @@ static void metrics_register(struct brk_tiering *tiering)
                                              "operation=\"list\"", "operation=\"remove\""};
     struct tier_metrics *m = &tiering->metrics;
     const struct {
-        struct sti_metric **metric;
+        tier_metric *metric;
         const char *name, *help;
     } rows[] = {
         {&m->failures, "streamit_remote_request_failures_total",
@@ -647,28 +647,70 @@ static void metrics_register(struct brk_tiering *tiering)
     }
 }
 
-int brk_tiering_bind(struct broker *broker, struct sti_err *err)
+int brk_tiering_bind(struct broker *broker, const char *name, struct sti_err *err)
 {
     const struct sti_host *host = broker->host;
     struct brk_tiering *tiering = broker->tiering;
+    struct sti_binding objects;
     struct sti_err cause;
-    int rc = host->bind(host->ctx, STI_OBJECTS_ID, tiering->conf->objects, STI_OBJECTS_MAJOR, 0,
-                        &tiering->store.objects, &cause);
+    int rc = host->bind(host->ctx, STI_OBJECTS_ID, name, STI_OBJECTS_MAJOR, 0, &objects, &cause);
     if (rc == STI_OK) {
         metrics_register(tiering);
+    } else if (rc == STI_E_NOT_FOUND && name == NULL) {
+        objects = (struct sti_binding){.vtable = NULL};
+    } else {
+        return sti_err_set(err, rc, "broker.objects: %.200s", cause.msg);
+    }
+    if (objects.name != tier_store_get(tiering, NULL).name) { /* each instance has its own string */
+        tier_store_set(tiering, &objects);
+    }
+    return STI_OK;
+}
+
+int brk_tiering_check(struct broker *broker, const struct sti_binding *next, struct sti_err *err)
+{
+    const char *present = tier_store_get(broker->tiering, NULL).name;
+    if (present == NULL || (next != NULL && next->name == present)) {
         return STI_OK;
     }
-    tiering->store.objects = (struct sti_binding){.vtable = NULL};
-    return rc == STI_E_NOT_FOUND && tiering->conf->objects == NULL
-               ? STI_OK
-               : sti_err_set(err, rc, "broker.objects: %.200s", cause.msg);
+    const struct cat_image *image = cat_get(broker->catalog);
+    const struct cat_topic *topic;
+    struct cat_cursor at = {0};
+    while ((topic = cat_next(image, &at)) != NULL && topic->remotes == NULL) {
+    }
+    int rc = STI_OK;
+    if (topic != NULL) {
+        rc = sti_err_set(err, STI_E_CONFIG,
+                         "the object store plugins.%s is in use by the topic %.100s: keep it, or "
+                         "restart the node",
+                         present, topic->name);
+    } else if (image->removals != NULL && image->removals->count > 0) {
+        rc = sti_err_set(err, STI_E_CONFIG,
+                         "the object store plugins.%s still has objects of deleted topics: keep it "
+                         "until streamit_remote_topics_deleting is 0",
+                         present);
+    }
+    cat_unref(image);
+    return rc;
+}
+
+bool brk_tiering_uses(struct broker *broker, const struct sti_binding *objects)
+{
+    struct tier_store *store = &broker->tiering->store;
+    pthread_mutex_lock(&store->mu);
+    bool used = store->objects.name == objects->name;
+    LIST_FOR_EACH (io, &store->calls, struct tier_io, node) {
+        used = used || io->objects.name == objects->name;
+    }
+    pthread_mutex_unlock(&store->mu);
+    return used;
 }
 
 void brk_tiering_start(struct broker *broker)
 {
     struct brk_tiering *tiering = broker->tiering;
     atomic_store(&tiering->started, true);
-    if (tiering->store.objects.vtable != NULL || atomic_load(&tiering->log_count) > 0) {
+    if (tier_store_get(tiering, NULL).vtable != NULL || atomic_load(&tiering->log_count) > 0) {
         tier_wake(tiering);
     }
 }

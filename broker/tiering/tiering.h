@@ -24,8 +24,14 @@ struct brk_remote_read {
  * @return false if memory has run out; brk_tiering_fini must be called all the same */
 bool brk_tiering_init(struct broker *broker, const struct brk_tiering_conf *conf);
 void brk_tiering_fini(struct broker *broker);
-/* Bind the objects plugin, if the node has one. @return STI_OK, or an error of sti_host.bind */
-int brk_tiering_bind(struct broker *broker, struct sti_err *err);
+/* Bind an objects instance, at the start and after a reload.
+ * @param name  NULL: the only one, if there is one @return STI_OK, or an error of sti_host.bind */
+int brk_tiering_bind(struct broker *broker, const char *name, struct sti_err *err);
+/* Check that the node could change to the instance `next`, or with NULL to none.
+ * @return STI_OK, STI_E_CONFIG (topics use the present one) */
+int brk_tiering_check(struct broker *broker, const struct sti_binding *next, struct sti_err *err);
+/* True if an objects instance has calls, or may get some. Any thread. */
+bool brk_tiering_uses(struct broker *broker, const struct sti_binding *objects);
 /* Begin the work in the background. */
 void brk_tiering_start(struct broker *broker);
 /* Cancel all requests to the store, and start no more. May be called twice. */

@@ -358,6 +358,9 @@ int brk_offer(void *self, uint32_t offers, struct sti_err *err)
 {
     struct broker *broker = self;
     const struct sti_auth *auth = brk_managed_auth(broker);
+    if (brk_is_reloading(broker)) {
+        return STI_OK; /* in a reload, the kernel checks all listeners together */
+    }
     broker->users->offers |= offers;
     return --broker->users->transports > 0 || auth == NULL
                ? STI_OK

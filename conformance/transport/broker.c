@@ -216,6 +216,7 @@ REFUSE(access)
 REFUSE(topology)
 REFUSE(transaction_call)
 REFUSE(remote_call)
+REFUSE(plugins_call)
 REFUSE_VISIT(list_topics, sti_topic_info, )
 REFUSE_VISIT(describe_cluster, sti_cluster_info, )
 REFUSE_VISIT(describe_options, sti_topic_config, )
@@ -315,7 +316,8 @@ static const struct sti_broker broker = {.iface = {.struct_size = sizeof broker,
                                          .transaction = refuse_transaction_call,
                                          .locate = locate_nothing,
                                          .upload_records = refuse_list_offsets,
-                                         .remote = refuse_remote_call};
+                                         .remote = refuse_remote_call,
+                                         .plugins = refuse_plugins_call};
 
 static const struct sti_auth auth = {.iface = {.struct_size = sizeof auth,
                                                .major = STI_AUTH_MAJOR,

@@ -33,12 +33,12 @@ struct providers {
     bool has_wanted;
 };
 
-static struct providers providers_of(const struct krn_node *node, apr_pool_t *pool,
+static struct providers providers_of(const struct krn_registry *registry, apr_pool_t *pool,
                                      const char *iface, const char *wanted)
 {
     struct providers found = {.names = "none"};
-    for (size_t i = 0; i < node->registry.count; i++) {
-        const struct krn_instance *item = node->registry.items[i];
+    for (size_t i = 0; i < registry->count; i++) {
+        const struct krn_instance *item = registry->items[i];
         if (krn_registry_provides(item, iface) != NULL) {
             found.first = found.count == 0 ? item->name : found.first;
             found.names = found.count++ == 0
@@ -52,13 +52,13 @@ static struct providers providers_of(const struct krn_node *node, apr_pool_t *po
 
 /* Check an option that names an instance. A default that the node lacks gives way to the only
  * provider, so that a node with storage_memory alone works. */
-static int check_named(const struct krn_node *node, struct krn_config *config, apr_pool_t *pool,
-                       const struct krn_instance *item, const struct sti_option *opt, void *conf,
-                       struct sti_err *err)
+static int check_named(const struct krn_registry *registry, struct krn_config *config,
+                       apr_pool_t *pool, const struct krn_instance *item,
+                       const struct sti_option *opt, void *conf, struct sti_err *err)
 {
     const char **name = string_of(opt, conf);
     const char *where = krn_config_where(config, pool, item->section, opt->key);
-    struct providers found = providers_of(node, pool, opt->iface, *name);
+    struct providers found = providers_of(registry, pool, opt->iface, *name);
     if (*name == NULL || found.has_wanted || (where == NULL && found.count == 0)) {
         return STI_OK;
     }
@@ -76,47 +76,49 @@ static int check_named(const struct krn_node *node, struct krn_config *config, a
 }
 
 /* Check that an instance can tell which provider of a needed interface it must bind. */
-static int check_choice(const struct krn_node *node, apr_pool_t *pool,
+static int check_choice(const struct krn_registry *registry, apr_pool_t *pool,
                         const struct krn_instance *item, const char *iface, void *conf,
                         struct sti_err *err)
 {
     const struct krn_interface *known = krn_interface_find(iface);
     const struct sti_option *opt = krn_registry_chooser(item, iface);
     if (known == NULL || !known->single || (opt != NULL && *string_of(opt, conf) != NULL) ||
-        providers_of(node, pool, iface, NULL).count < 2 ||
+        providers_of(registry, pool, iface, NULL).count < 2 ||
         krn_registry_provides(item, iface) != NULL) { /* a wrapper chooses by itself */
         return STI_OK;
     }
-    return krn_registry_refuse_several(&node->registry, item, iface, STI_E_CONFIG, err);
+    return krn_registry_refuse_several(registry, item, iface, STI_E_CONFIG, err);
 }
 
-int krn_check_providers(const struct krn_node *node, struct krn_config *config, apr_pool_t *pool,
-                        const struct krn_instance *item, void *conf, struct sti_err *err)
+int krn_check_providers(const struct krn_registry *registry, struct krn_config *config,
+                        apr_pool_t *pool, const struct krn_instance *item, void *conf,
+                        struct sti_err *err)
 {
     const struct sti_plugin *desc = item->plugin.desc;
     int status = STI_OK;
-    for (size_t i = 0; status == STI_OK && desc->options != NULL && desc->options[i] != NULL; i++) {
+    for (size_t i = 0; desc->options != NULL && desc->options[i] != NULL; i++) {
         if (desc->options[i]->iface != NULL && desc->options[i]->type == STI_OPT_STRING) {
-            status = check_named(node, config, pool, item, desc->options[i], conf, err);
+            int found = check_named(registry, config, pool, item, desc->options[i], conf,
+                                    status == STI_OK ? err : NULL);
+            status = status == STI_OK ? found : status; /* later defaults are still replaced */
         }
     }
     for (size_t i = 0; status == STI_OK && desc->needs != NULL && desc->needs[i] != NULL; i++) {
-        status = check_choice(node, pool, item, desc->needs[i]->iface, conf, err);
+        status = check_choice(registry, pool, item, desc->needs[i]->iface, conf, err);
     }
     return status;
 }
 
 /* ---- listeners ----------------------------------------------------------------------------- */
 
-/* Check that an administrator could log in, as the start of the last transport does. */
-static int check_logins(const struct krn_registry *registry, struct sti_err *err)
+int krn_check_logins(const struct krn_registry *registry, struct sti_err *err)
 {
     const struct krn_instance *owner = NULL;
     const struct sti_auth *auth = NULL;
     uint32_t offers = 0, transports = 0, auths = 0;
     for (size_t i = 0; i < registry->count; i++) {
         const struct krn_instance *item = registry->items[i];
-        if (item->state != KRN_CREATED) {
+        if (item->state != KRN_CREATED && item->state != KRN_STARTED) {
             continue;
         }
         const struct sti_transport *transport =
@@ -196,10 +198,10 @@ static int check_ports(const struct krn_registry *registry, struct sti_err *err)
 
 int krn_check_engines(const struct krn_node *node, struct sti_err *err)
 {
-    size_t count = node->registry.count;
+    size_t count = node->registry->count;
     const struct plugin_marker **engines = apr_pcalloc(node->pool, (count + 1) * sizeof *engines);
     for (size_t i = 0; i < count; i++) {
-        const struct krn_instance *item = node->registry.items[i];
+        const struct krn_instance *item = node->registry->items[i];
         struct plugin_marker *engine = apr_pcalloc(node->pool, sizeof *engine);
         *engine = (struct plugin_marker){.instance = item->name, .engine = item->plugin.desc->name};
         engines[i] = engine;
@@ -231,7 +233,7 @@ static int check_audit_folder(const struct krn_node *node, struct sti_err *err)
     const char *path = node->conf.audit.path;
     path = path[0] == '/' ? path : apr_pstrcat(node->pool, node->data_dir, "/", path, NULL);
     const char *folder = dirname(apr_pstrdup(node->pool, path));
-    bool missing = providers_of(node, node->pool, STI_AUTH_ID, NULL).count > 0 &&
+    bool missing = providers_of(node->registry, node->pool, STI_AUTH_ID, NULL).count > 0 &&
                    strncmp(node->data_dir, folder, strlen(folder)) != 0 && /* a start creates it */
                    access(folder, F_OK) != 0 && errno != EACCES;
     return missing ? sti_err_set(err, STI_E_CONFIG, "node.audit_log: cannot open %s: %s", path,
@@ -246,7 +248,7 @@ int krn_check_start(const struct krn_node *node, struct sti_err *err)
         status = check_audit_folder(node, err);
     }
     if (status == STI_OK) {
-        status = check_ports(&node->registry, err);
+        status = check_ports(node->registry, err);
     }
-    return status == STI_OK ? check_logins(&node->registry, err) : status;
+    return status == STI_OK ? krn_check_logins(node->registry, err) : status;
 }

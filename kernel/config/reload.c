@@ -1,164 +1,29 @@
-/* reload.c -- reloads the configuration on SIGHUP.
+/* reload.c -- applies a changed configuration file, for SIGHUP and `streamit reload`.
  *
- * The whole file is first read and checked, as at a start. Any error refuses all of it. The
- * sections are then compared with the running configuration. An option that is not reloadable keeps
- * its value, and waits for a restart. So do instances that were added or removed, or whose file has
- * changed. The condition restart_needed lists them until the next reload. An instance with changed reloadable options, or with
- * an STI_OPT_FILE, gets one call of its reload. If that fails, it keeps its old options.
+ *     check the file as a start does -> plan -> create and start the new instances
+ *     -> reload the options of the others -> switch -> answer -> stop the old instances
  *
- * Memory. A struct that an instance has seen stays until its destroy, as plugin.h promises. All
- * others are freed with their pool. So a SIGHUP without changes costs nothing, and each change
- * costs a few hundred bytes.
+ * A failure before the switch undoes the earlier steps, so nothing has changed. The switch cannot
+ * fail. Changes that need a restart are reported until the next reload.
+ *
+ * A client's call is answered before the old instances drain, because one of them may carry it. For
+ * the same reason, no call waits during a reload: it is refused, and the client retries.
  */
 #include <string.h>
 
 #include <apr_strings.h>
-#include <apr_tables.h>
+#include <sys/param.h>
 
-#include "kernel/config/option.h"
-#include "kernel/node_internal.h"
+#include "kernel/config/plan.h"
+#include "lib/base/secret.h"
 
-struct reload {
-    struct krn_node *node;
-    apr_pool_t *scratch;
-    struct krn_config *config;
-    apr_array_header_t
-        *waiting; /* of const char *: the options and instances that need a restart */
-    int status;   /* the first error of an instance's reload */
-};
+enum { RETIRE_MS_MAX = 15000 }; /* the main thread must also feed the watchdog of systemd */
 
-static void needs_restart(struct reload *reload, const char *path, const char *msg)
-{
-    APR_ARRAY_PUSH(reload->waiting, const char *) = path;
-    krn_log_event(reload->node->args.log, STI_LOG_WARN, "reload_waits", msg,
-                  STI_F_STR("option", path));
-}
+static const char *const action_words[] = {
+    [KRN_UNCHANGED] = "unchanged", [KRN_ADDED] = "added",       [KRN_REMOVED] = "removed",
+    [KRN_REPLACED] = "replaced",   [KRN_RELOADED] = "reloaded", [KRN_RESTART] = "restart"};
 
-/* Restore and log the options that may not change. @return true if a reloadable option changed */
-static bool merge(struct reload *reload, const char *section, const struct sti_option *const *table,
-                  const void *old_conf, void *new_conf)
-{
-    bool changed = false;
-    for (; table != NULL && *table != NULL; table++) {
-        const struct sti_option *opt = *table;
-        if (krn_option_equal(opt, old_conf, new_conf)) {
-            krn_option_copy(opt, new_conf, old_conf);
-        } else if ((opt->flags & STI_OPT_RELOADABLE) != 0) {
-            changed = true;
-        } else {
-            krn_option_copy(opt, new_conf, old_conf);
-            bool root = (opt->flags & STI_OPT_ROOT) != 0;
-            needs_restart(reload,
-                          root ? opt->key
-                               : apr_pstrcat(reload->scratch, section, ".", opt->key, NULL),
-                          "the changed option takes effect after a restart");
-        }
-    }
-    return changed;
-}
-
-/* The new options of one instance, which have been read but not applied yet. */
-struct change {
-    apr_pool_t *pool; /* a child of the instance's pool */
-    void *conf;       /* NULL: it keeps its options */
-    bool other_file;
-};
-
-/* Return the index of a running instance, or the number of instances. */
-static size_t find_instance(const struct krn_node *node, const char *name)
-{
-    size_t at = 0;
-    while (at < node->registry.count && strcmp(node->registry.items[at]->name, name) != 0) {
-        at++;
-    }
-    return at;
-}
-
-static bool is_configured(const struct krn_config *config, const struct krn_instance *item)
-{
-    bool there = item->plugin.path[0] == '\0';
-    for (size_t i = 0; !there && i < krn_config_instance_count(config); i++) {
-        there = strcmp(krn_config_instance(config, i), item->name) == 0;
-    }
-    return there;
-}
-
-/* Find the instances of the file that are new, or would load another file. The running plugins
- * cannot read their sections. */
-static int compare_files(struct reload *reload, struct change *changes, struct sti_err *err)
-{
-    struct krn_node *node = reload->node;
-    apr_pool_t *scratch = reload->scratch;
-    for (size_t i = 0; i < krn_config_instance_count(reload->config); i++) {
-        const char *name = krn_config_instance(reload->config, i), *file, *where;
-        const char *section = apr_pstrcat(scratch, "plugins.", name, NULL);
-        size_t at = find_instance(node, name);
-        int status = krn_config_instance_file(reload->config, scratch, name, &file, &where, err);
-        if (status != STI_OK) {
-            return status;
-        }
-        const char *path =
-            file[0] == '/' ? file : apr_pstrcat(scratch, node->plugin_dir, "/", file, NULL);
-        if (at == node->registry.count) {
-            krn_config_skip(reload->config, section);
-            needs_restart(reload, section, "the new instance starts after a restart");
-        } else if (!krn_loader_is_loaded(&node->registry.items[at]->plugin, path)) {
-            changes[at].other_file = true;
-            needs_restart(reload, apr_pstrcat(scratch, section, ".file", NULL),
-                          "the changed file is loaded after a restart");
-        }
-    }
-    return STI_OK;
-}
-
-/* Read the new options of a running instance. */
-static int read_change(struct reload *reload, struct krn_instance *item, struct change *change,
-                       struct sti_err *err)
-{
-    const struct sti_plugin *desc = item->plugin.desc;
-    if (!is_configured(reload->config, item)) {
-        needs_restart(reload, item->section, "the removed instance runs until a restart");
-        return STI_OK;
-    }
-    apr_pool_create(&change->pool, item->pool);
-    int status = krn_config_section(reload->config, change->pool, item->section, desc->options,
-                                    desc->conf_size, &change->conf, err);
-    if (status != STI_OK && change->other_file) { /* the new code may have other options */
-        krn_config_skip(reload->config, item->section);
-        change->conf = NULL;
-        return STI_OK;
-    }
-    if (status == STI_OK) { /* for its defaults; an option may name a new instance */
-        (void)krn_check_providers(reload->node, reload->config, change->pool, item, change->conf,
-                                  NULL);
-    }
-    return status;
-}
-
-static int read_changes(struct reload *reload, struct krn_node_conf **node_conf,
-                        struct change *changes, struct sti_err *err)
-{
-    struct krn_node *node = reload->node;
-    void *conf = NULL;
-    int status = krn_config_read(reload->scratch, node->args.config_path, node->args.sets,
-                                 node->args.set_count, node->builtin_names, node->root_keys,
-                                 &reload->config, err);
-    if (status == STI_OK) {
-        status = krn_config_section(reload->config, reload->scratch, "node", krn_node_options,
-                                    sizeof(struct krn_node_conf), &conf, err);
-    }
-    *node_conf = conf;
-    if (status == STI_OK) {
-        status = compare_files(reload, changes, err);
-    }
-    for (size_t i = 0; i < node->registry.count && status == STI_OK; i++) {
-        status = read_change(reload, node->registry.items[i], &changes[i], err);
-    }
-    if (status == STI_OK) {
-        status = krn_log_levels_apply(node, *node_conf, true, err);
-    }
-    return status == STI_OK ? krn_config_finish(reload->config, err) : status;
-}
+/* ---- options -------------------------------------------------------------------------------- */
 
 static bool names_file(const struct sti_option *const *table, const void *conf)
 {
@@ -172,114 +37,480 @@ static bool names_file(const struct sti_option *const *table, const void *conf)
     return false;
 }
 
-/* Apply the new options of one instance. @return true if the instance has kept the pool */
-static bool apply_one(struct reload *reload, struct krn_instance *item, struct change *change,
-                      struct sti_err *err)
+/* The options that a running instance has after the reload. */
+static void *conf_of(const struct krn_change *change)
 {
-    struct krn_node *node = reload->node;
-    const struct sti_plugin *desc = item->plugin.desc;
-    if (krn_instance_state(item) != KRN_STARTED || change->conf == NULL) {
-        return false;
-    }
-    bool changed = merge(reload, item->section, desc->options, item->conf, change->conf);
-    if (!changed && !names_file(desc->options, item->conf)) {
-        return false;
-    }
-    if (desc->life->reload == NULL) {
-        if (changed) {
-            needs_restart(
-                reload, item->section,
-                "the plugin cannot reload options: the change takes effect after a restart");
-        }
-        return false;
-    }
+    return change->differs ? change->conf : change->old->conf;
+}
+
+/* Give an instance its changed options, or let it read its files again. */
+static int options_apply(struct krn_change *change, struct sti_err *err)
+{
+    const struct krn_instance *item = change->old;
     struct sti_err cause = {0};
-    int status = desc->life->reload(item->self, changed ? change->conf : item->conf, &cause);
-    if (status != STI_OK) {
-        krn_log_event(node->args.log, STI_LOG_ERROR, "reload_refused",
-                      "a plugin instance refused its changed options and keeps the old ones",
+    if (item == NULL || krn_change_drops(change) || krn_instance_state(item) != KRN_STARTED) {
+        return STI_OK;
+    }
+    const struct sti_plugin *desc = item->plugin.desc;
+    if (desc->life->reload == NULL || !(change->differs || names_file(desc->options, item->conf))) {
+        return STI_OK;
+    }
+    int status = desc->life->reload(item->self, conf_of(change), &cause);
+    change->called = status == STI_OK;
+    return status == STI_OK ? status
+                            : sti_err_set(err, status, "%s (%s): reload: %s", item->section,
+                                          item->plugin.file, cause.msg);
+}
+
+static void options_undo(struct krn_plan *plan, const struct krn_change *change)
+{
+    struct krn_instance *item = change->old;
+    struct sti_err cause = {0};
+    if (change->called && change->differs &&
+        item->plugin.desc->life->reload(item->self, item->conf, &cause) != STI_OK) {
+        item->conf = change->conf;
+        krn_log_event(plan->node->args.log, STI_LOG_ERROR, "reload_not_undone",
+                      "a plugin instance has refused its old options, and keeps the new ones",
                       STI_F_STR("instance", item->name), STI_F_STR("error", cause.msg));
-        if (reload->status == STI_OK) {
-            reload->status = sti_err_set(err, status, "%s (%s): reload: %s", item->section,
-                                         item->plugin.file, cause.msg);
+    }
+}
+
+/* ---- before the switch ---------------------------------------------------------------------- */
+
+static bool has_swaps(const struct krn_plan *plan)
+{
+    return plan->life.registry != plan->node->registry;
+}
+
+/* Ask the broker whether it can work with the new instances and options. */
+static int broker_prepare(struct krn_plan *plan, struct sti_err *err)
+{
+    const struct krn_reloads *reloads = &plan->node->reloads;
+    const struct krn_registry *registry = plan->life.registry;
+    apr_array_header_t *rows = apr_array_make(plan->scratch, 16, sizeof(struct sti_binding));
+    const void *conf = NULL;
+    for (size_t i = 0; i < registry->count; i++) {
+        const struct krn_instance *item = registry->items[i];
+        const struct sti_iface *const *vtable = item->plugin.desc->provides;
+        for (; item->state != KRN_FAILED && vtable != NULL && *vtable != NULL; vtable++) {
+            APR_ARRAY_PUSH(rows, struct sti_binding) = krn_registry_binding(item, *vtable);
         }
-        return false;
     }
-    if (!changed) {
-        return false;
+    for (size_t i = 0; reloads->broker != NULL && i < plan->count; i++) {
+        conf = plan->changes[i].old == reloads->broker ? conf_of(&plan->changes[i]) : conf;
     }
-    item->conf = change->conf;
-    krn_log_event(node->args.log, STI_LOG_INFO, "plugin_reloaded",
-                  "a plugin instance uses its changed options", STI_F_STR("instance", item->name));
-    return true;
+    const struct reload_bindings planned = {.rows = (const void *)rows->elts,
+                                            .count = (size_t)rows->nelts};
+    return reloads->broker == NULL
+               ? STI_OK
+               : reloads->provider->prepare(reloads->broker->self, conf, planned, err);
 }
 
-static void apply_node(struct reload *reload, struct krn_node_conf *conf)
+/* Start the new instances, and reload the options of the others. */
+static int start_all(struct krn_plan *plan, struct sti_err *err)
 {
-    struct krn_node *node = reload->node;
-    if (merge(reload, "node", krn_node_options, &node->conf, conf)) {
-        node->conf = *conf;
+    int status = krn_lifecycle_start(&plan->life, err);
+    bool swaps = status == STI_OK && has_swaps(plan);
+    if (swaps && broker_prepare(plan, err) != STI_OK) { /* again: a start can take time */
+        return err->code;
+    }
+    if (swaps) { /* the auth plugin checks its new options against the new listeners */
+        (void)krn_check_logins(plan->life.registry, NULL);
+    }
+    for (size_t i = 0; status == STI_OK && i < plan->count; i++) {
+        status = options_apply(&plan->changes[i], err);
+    }
+    if (status == STI_OK && swaps) {
+        status = krn_check_logins(plan->life.registry, err);
+    }
+    if (status != STI_OK && swaps) {
+        (void)krn_check_logins(plan->node->registry, NULL);
+    }
+    for (size_t i = 0; status != STI_OK && i < plan->count; i++) {
+        options_undo(plan, &plan->changes[i]);
+    }
+    return status;
+}
+
+static int prepare(struct krn_plan *plan, struct sti_err *err)
+{
+    struct krn_node *node = plan->node;
+    int status = node->args.precheck == NULL ? STI_OK : node->args.precheck(&node->args, err);
+    if (status == STI_OK) {
+        status = krn_plan_make(plan, err);
+    }
+    if (status != STI_OK) {
+        return status;
+    }
+    for (size_t i = 0; i < plan->count; i++) {
+        if (plan->changes[i].old != NULL) {
+            plan->changes[i].old->leaving = krn_change_drops(&plan->changes[i]);
+        }
+    }
+    status = krn_lifecycle_create(&plan->life, err);
+    if (status == STI_OK) {
+        status = broker_prepare(plan, err);
+    }
+    if (status == STI_OK && !plan->dry_run) {
+        status = start_all(plan, err);
+    }
+    if (status != STI_OK || plan->dry_run) {
+        krn_lifecycle_destroy(&plan->life);
+    }
+    return status;
+}
+
+/* ---- the switch ----------------------------------------------------------------------------- */
+
+static void log_change(struct krn_node *node, const struct krn_change *change)
+{
+    static const struct {
+        const char *event, *msg;
+    } lines[] = {[KRN_ADDED] = {"plugin_added", "started a new plugin instance"},
+                 [KRN_REMOVED] = {"plugin_removed", "removed a plugin instance"},
+                 [KRN_REPLACED] = {"plugin_replaced", "replaced a plugin instance"}};
+    const struct krn_instance *item = change->next != NULL ? change->next : change->old;
+    if (change->action == KRN_ADDED || krn_change_drops(change)) {
+        krn_log_event(node->args.log, STI_LOG_INFO | STI_LOG_EVERY, lines[change->action].event,
+                      lines[change->action].msg, STI_F_STR("instance", item->name),
+                      STI_F_STR("file", item->plugin.file),
+                      STI_F_UINT("generation", item->generation),
+                      STI_F_STR("address", krn_node_address(node, item->name)));
+    } else if (change->called && change->differs) {
+        krn_log_event(node->args.log, STI_LOG_INFO, "plugin_reloaded",
+                      "a plugin instance uses its changed options",
+                      STI_F_STR("instance", item->name));
+    }
+}
+
+static void switch_all(struct krn_plan *plan)
+{
+    struct krn_node *node = plan->node;
+    bool swaps = has_swaps(plan);
+    node->life = plan->life;
+    node->services.registry = node->registry = plan->life.registry;
+    for (size_t i = 0; i < plan->count; i++) {
+        struct krn_change *change = &plan->changes[i];
+        if (krn_change_drops(change)) {
+            change->old->role = KRN_RETIRED;
+        } else if (change->called) {
+            change->old->conf = conf_of(change);
+        }
+        if (change->next != NULL) {
+            change->next->role = KRN_CURRENT;
+        }
+        if (change->next != NULL && change->next->state == KRN_FAILED) {
+            change->action = KRN_UNCHANGED;
+            change->reason = "it is optional, and is left out: the log has the error";
+        }
+    }
+    if (plan->changes[0].differs) {
+        node->conf = *plan->node_conf;
         krn_log_levels_keep(node);
-        (void)krn_log_levels_apply(node, &node->conf, false, NULL); /* checked before */
+        krn_log_levels_apply(node->args.log, &node->conf);
+    }
+    if (node->reloads.broker != NULL) {
+        node->reloads.provider->commit(node->reloads.broker->self, node->reloads.broker->conf);
+    }
+    if (swaps) {
+        krn_node_write_markers(node);
+        krn_host_warn_open(&node->services);
+    }
+    for (size_t i = 0; i < plan->count; i++) {
+        log_change(node, &plan->changes[i]);
     }
 }
 
-/* Say what a reload that was not refused as a whole has achieved. */
-static void report(const struct reload *reload)
+/* ---- reports -------------------------------------------------------------------------------- */
+
+static struct sti_instance_info info_of(const char *name, const struct krn_instance *item,
+                                        enum krn_action action, const char *reason)
 {
-    struct krn_node *node = reload->node;
-    int count = reload->waiting->nelts;
+    struct sti_instance_info info = {.struct_size = sizeof info,
+                                     .name = name,
+                                     .plugin = "",
+                                     .file = "",
+                                     .version = "",
+                                     .action = action_words[action],
+                                     .reason = reason};
+    if (item != NULL && krn_instance_state(item) != KRN_FAILED) {
+        info.plugin = item->plugin.desc->name;
+        info.file = item->plugin.file;
+        info.version = item->plugin.desc->version;
+        info.generation = item->generation;
+    }
+    return info;
+}
+
+/* Remember what waits for a restart, for `streamit plugin list`. */
+static void waiting_keep(const struct krn_plan *plan)
+{
+    struct krn_reloads *reloads = &plan->node->reloads;
+    pthread_mutex_lock(&reloads->mu);
+    apr_pool_clear(reloads->pool);
+    reloads->waiting = apr_table_make(reloads->pool, 4);
+    for (size_t i = 0; i < plan->count; i++) {
+        if (plan->changes[i].action == KRN_RESTART) {
+            apr_table_add(reloads->waiting, plan->changes[i].name, plan->changes[i].reason);
+        }
+    }
+    pthread_mutex_unlock(&reloads->mu);
+}
+
+/* Say what a reload that has not failed has achieved. */
+static void report(const struct krn_plan *plan)
+{
+    struct krn_node *node = plan->node;
+    int count = plan->waiting->nelts;
     const char *detail = "the node must be restarted to apply its changes of";
     for (int i = 0; i < count; i++) {
-        detail = apr_pstrcat(reload->scratch, detail, i == 0 ? " " : ", ",
-                             APR_ARRAY_IDX(reload->waiting, i, const char *), NULL);
+        const char *path = APR_ARRAY_IDX(plan->waiting, i, const char *);
+        detail = apr_pstrcat(plan->scratch, detail, i == 0 ? " " : ", ", path, NULL);
+        krn_log_event(node->args.log, STI_LOG_WARN, "reload_waits",
+                      "the change takes effect after a restart", STI_F_STR("option", path));
     }
-    sti_metric_set(node->restart_changes, (uint64_t)count);
-    krn_host_health(&node->services, "kernel", "restart_needed",
+    waiting_keep(plan);
+    sti_metric_set(node->reloads.restart_changes, (uint64_t)count);
+    krn_host_health(&node->services, NULL, "restart_needed",
                     count > 0 ? STI_HEALTH_DEGRADED : STI_HEALTH_OK, detail);
-    if (count > 0 || reload->status != STI_OK) {
-        krn_log_event(node->args.log, STI_LOG_WARN, "reloaded_in_part",
-                      count > 0 ? detail : "a plugin instance has refused its changed options",
-                      STI_F_STR("config", node->args.config_path));
-    } else {
-        krn_log_event(node->args.log, STI_LOG_INFO, "reloaded", "reloaded the configuration",
-                      STI_F_STR("config", node->args.config_path));
+    krn_host_health(&node->services, NULL, "reload_failed", STI_HEALTH_OK, NULL);
+    krn_log_event(node->args.log, (count > 0 ? STI_LOG_WARN : STI_LOG_INFO) | STI_LOG_EVERY,
+                  count > 0 ? "reloaded_in_part" : "reloaded",
+                  count > 0 ? detail : "reloaded the configuration",
+                  STI_F_STR("config", node->args.config_path));
+}
+
+static void report_failure(struct krn_node *node, const struct sti_err *err)
+{
+    krn_host_health(&node->services, NULL, "reload_failed", STI_HEALTH_DEGRADED,
+                    "the last reload of the configuration has failed; the log has the reason");
+    krn_log_event(node->args.log, STI_LOG_ERROR | STI_LOG_EVERY, "reload_failed",
+                  "the configuration was not reloaded: nothing has changed",
+                  STI_F_STR("error", err->msg));
+}
+
+static void call_end(struct krn_node *node, struct sti_plugins_call *call, int status,
+                     const char *msg)
+{
+    char masked[sizeof call->err.msg];
+    secret_mask(msg, masked, sizeof masked);
+    sti_err_clear(&call->err);
+    call->status = status == STI_OK ? status : sti_err_set(&call->err, status, "%s", masked);
+    node->reloads.provider->finish(node->reloads.broker->self, call);
+}
+
+static void answer(const struct krn_plan *plan, struct sti_plugins_call *call, int status,
+                   const struct sti_err *err)
+{
+    for (size_t i = 0; status == STI_OK && i < plan->count; i++) {
+        const struct krn_change *change = &plan->changes[i];
+        const struct sti_instance_info info =
+            info_of(change->name, change->next != NULL ? change->next : change->old, change->action,
+                    change->reason);
+        if (i > 0 || change->action != KRN_UNCHANGED) {
+            call->visit(call, &info);
+        }
     }
+    call_end(plan->node, call, status == STI_OK ? STI_OK : STI_E_CONFIG, err->msg);
+}
+
+/* ---- after the switch ----------------------------------------------------------------------- */
+
+/* True if another thread may still call an instance. @thread any */
+static bool is_used(void *arg, const struct krn_instance *item)
+{
+    const struct krn_reloads *reloads = arg;
+    const struct sti_iface *const *vtable = item->plugin.desc->provides;
+    bool used = item->visitors > 0;
+    for (; item->leaving && reloads->broker != NULL && vtable != NULL && *vtable != NULL;
+         vtable++) {
+        const struct sti_binding binding = krn_registry_binding(item, *vtable);
+        used = used || reloads->provider->uses(reloads->broker->self, &binding);
+    }
+    return used;
+}
+
+/* List the instances that must stop: the old ones, or after a failure the new ones. */
+static struct krn_registry *retirees_of(const struct krn_plan *plan, bool switched)
+{
+    struct krn_registry *list = krn_registry_new(plan->scratch, plan->count);
+    for (size_t i = 0; i < plan->count; i++) {
+        const struct krn_change *change = &plan->changes[i];
+        struct krn_instance *item = switched ? change->old : change->next;
+        if (item != NULL && (switched ? krn_change_drops(change) : item->state == KRN_STARTED)) {
+            item->role = KRN_RETIRED;
+            list->items[list->count++] = item;
+        }
+    }
+    return list;
+}
+
+static void retire(struct krn_node *node, const struct krn_registry *list)
+{
+    char detail[160];
+    krn_lifecycle_retire(&node->life, list,
+                         (uint32_t)MIN(node->conf.drain_timeout_ms, RETIRE_MS_MAX), is_used,
+                         &node->reloads);
+    for (size_t i = 0; i < list->count; i++) {
+        struct krn_instance *item = list->items[i];
+        if (item->state == KRN_DESTROYED || item->state == KRN_FAILED) {
+            apr_pool_destroy(item->pool);
+            continue;
+        }
+        node->reloads.stuck = item;
+        (void)snprintf(
+            detail, sizeof detail,
+            "the old instance %.64s did not stop, and keeps its resources until a restart",
+            item->name);
+        krn_host_health(&node->services, NULL, "plugin_not_stopped", STI_HEALTH_DEGRADED, detail);
+        krn_log_event(node->args.log, STI_LOG_ERROR, "plugin_not_stopped", detail,
+                      STI_F_STR("instance", item->name), STI_F_STR("file", item->plugin.file));
+    }
+}
+
+static int reload(struct krn_node *node, struct sti_plugins_call *call, const char *renew,
+                  struct sti_err *err)
+{
+    struct krn_plan plan = {.node = node,
+                            .dry_run = call != NULL && call->operation == STI_PLUGINS_DRY_RUN,
+                            .renew = renew};
+    apr_pool_create(&plan.scratch, node->pool);
+    sti_err_clear(err);
+    int status = prepare(&plan, err);
+    bool switched = status == STI_OK && !plan.dry_run;
+    if (switched) {
+        switch_all(&plan);
+        report(&plan);
+    } else if (!plan.dry_run) {
+        report_failure(node, err);
+    }
+    if (call != NULL) {
+        answer(&plan, call, status, err);
+    }
+    const struct krn_registry *retirees = retirees_of(&plan, switched);
+    krn_plan_clear(&plan);
+    retire(node, retirees);
+    apr_pool_destroy(plan.scratch);
+    return status;
+}
+
+/* ---- calls of clients ----------------------------------------------------------------------- */
+
+static void list(struct krn_node *node, struct sti_plugins_call *call)
+{
+    struct krn_reloads *reloads = &node->reloads;
+    const struct krn_registry *registry = node->services.registry;
+    pthread_mutex_lock(&reloads->mu);
+    const apr_array_header_t *rows = apr_table_elts(reloads->waiting);
+    const apr_table_entry_t *waiting = (const void *)rows->elts;
+    for (size_t i = 0; i < registry->count; i++) {
+        const struct krn_instance *item = registry->items[i];
+        struct sti_instance_info info = info_of(item->name, item, KRN_UNCHANGED, "");
+        for (int k = 0; k < rows->nelts; k++) {
+            if (strcmp(waiting[k].key, item->name) == 0) {
+                info = info_of(item->name, item, KRN_RESTART, waiting[k].val);
+            }
+        }
+        call->visit(call, &info);
+    }
+    for (int k = 0; k < rows->nelts; k++) {
+        const struct sti_instance_info info =
+            info_of(waiting[k].key, NULL, KRN_RESTART, waiting[k].val);
+        if (krn_registry_find(registry, info.name) == NULL) {
+            call->visit(call, &info);
+        }
+    }
+    pthread_mutex_unlock(&reloads->mu);
+    call_end(node, call, STI_OK, "");
+}
+
+/* Implements reload_kernel.submit. */
+static int submit(void *ctx, struct sti_plugins_call *call, struct sti_err *err)
+{
+    struct krn_node *node = ctx;
+    struct krn_reloads *reloads = &node->reloads;
+    if (call->operation == STI_PLUGINS_LIST) {
+        list(node, call);
+        return STI_OK;
+    }
+    pthread_mutex_lock(&reloads->mu);
+    bool idle = !reloads->busy && reloads->call == NULL && node->args.wake != NULL &&
+                node->services.state == STI_NODE_READY;
+    reloads->call = idle ? call : reloads->call;
+    pthread_mutex_unlock(&reloads->mu);
+    if (!idle) {
+        return sti_err_set(err, STI_E_UNAVAILABLE,
+                           "node %d has not finished its start or an earlier reload",
+                           node->services.node.node_id);
+    }
+    node->args.wake();
+    return STI_OK;
+}
+
+/* Begin or end the time in which calls are refused. @return the call that has waited, or NULL */
+static struct sti_plugins_call *set_busy(struct krn_node *node, bool busy)
+{
+    struct krn_reloads *reloads = &node->reloads;
+    pthread_mutex_lock(&reloads->mu);
+    struct sti_plugins_call *call = reloads->call;
+    reloads->call = NULL;
+    reloads->busy = busy;
+    pthread_mutex_unlock(&reloads->mu);
+    return call;
+}
+
+/* Run the call that waits, if there is one, and then a reload if `own` is set. */
+static int run(struct krn_node *node, bool own, const char *renew, struct sti_err *err)
+{
+    struct sti_plugins_call *call = set_busy(node, true);
+    if (call != NULL) {
+        (void)reload(node, call, NULL, err);
+    }
+    int status = own ? reload(node, NULL, renew, err) : STI_OK;
+    (void)set_busy(node, false);
+    return status;
 }
 
 int krn_node_reload(struct krn_node *node, struct sti_err *err)
 {
-    struct reload reload = {.node = node};
-    struct krn_node_conf *node_conf = NULL;
-    apr_pool_create(&reload.scratch, node->pool);
-    reload.waiting = apr_array_make(reload.scratch, 8, sizeof(const char *));
-    struct change *changes =
-        apr_pcalloc(reload.scratch, (node->registry.count + 1) * sizeof *changes);
-    int status = node->args.precheck == NULL ? STI_OK : node->args.precheck(&node->args, err);
-    if (status == STI_OK) {
-        status = read_changes(&reload, &node_conf, changes, err);
-    }
-    if (status == STI_OK) {
-        apply_node(&reload, node_conf);
-    }
-    for (size_t i = 0; i < node->registry.count; i++) {
-        bool taken =
-            status == STI_OK && apply_one(&reload, node->registry.items[i], &changes[i], err);
-        if (!taken && changes[i].pool != NULL) {
-            apr_pool_destroy(changes[i].pool);
+    return run(node, true, NULL, err);
+}
+
+int krn_node_replace(struct krn_node *node, const char *instance, struct sti_err *err)
+{
+    return run(node, true, instance, err);
+}
+
+void krn_node_serve_call(struct krn_node *node)
+{
+    struct sti_err err;
+    (void)run(node, false, NULL, &err);
+}
+
+void krn_reloads_start(struct krn_node *node)
+{
+    struct krn_reloads *reloads = &node->reloads;
+    apr_pool_create(&reloads->pool, node->pool);
+    reloads->waiting = apr_table_make(reloads->pool, 1);
+    reloads->restart_changes = krn_metrics_value(
+        node->services.metrics, STI_METRIC_GAUGE, "streamit_restart_needed_changes", NULL,
+        "Changes that the last reload has found, and that need a restart.");
+    for (size_t i = 0; node->builtin_names[i] != NULL; i++) {
+        const struct krn_instance *item = node->registry->items[i];
+        const struct reload_provider *provider =
+            (const void *)krn_registry_provides(item, RELOAD_ID);
+        if (provider != NULL) {
+            reloads->broker = item;
+            reloads->provider = provider;
+            provider->attach(item->self, (struct reload_kernel){.submit = submit, .ctx = node});
         }
     }
-    int first = status != STI_OK ? status : reload.status;
-    krn_host_health(&node->services, "kernel", "reload_failed",
-                    first != STI_OK ? STI_HEALTH_DEGRADED : STI_HEALTH_OK,
-                    "the last reload of the configuration has failed; the log has the reason");
-    if (status == STI_OK) {
-        report(&reload);
-    } else {
-        krn_log_event(node->args.log, STI_LOG_ERROR, "reload_failed",
-                      "the configuration is invalid and was not reloaded: nothing has changed",
-                      STI_F_STR("error", err->msg));
+}
+
+void krn_reloads_stop(struct krn_node *node)
+{
+    struct sti_plugins_call *call = set_busy(node, true);
+    if (call != NULL) {
+        call_end(node, call, STI_E_UNAVAILABLE, "the node is shutting down");
     }
-    apr_pool_destroy(reload.scratch);
-    return first;
 }

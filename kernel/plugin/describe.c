@@ -93,8 +93,8 @@ static void plugin_line(const char *instance, const struct krn_plugin *plugin, F
 int krn_node_list(struct krn_node *node, FILE *out, bool json, struct sti_err *err)
 {
     json_t *rows = json ? json_array() : NULL;
-    for (size_t i = 0; i < node->registry.count; i++) {
-        const struct krn_instance *item = node->registry.items[i];
+    for (size_t i = 0; i < node->registry->count; i++) {
+        const struct krn_instance *item = node->registry->items[i];
         if (json) {
             (void)json_array_append_new(rows, plugin_json(item->name, &item->plugin));
         } else {

@@ -97,24 +97,24 @@ static const struct krn_slot auth_slots[] = {SLOT(sti_auth, authenticate),
 
 /* `last` is the last slot of the vtable in the minor `oldest`. Later slots are optional, so older
  * plugins still load. */
-#define ROW(name, lower, oldest, last, single)                                                     \
+#define ROW(name, lower, oldest, last, single, swap)                                               \
     {                                                                                              \
         STI_##name##_ID, STI_##name##_MAJOR, STI_##name##_MINOR, (oldest),                         \
             offsetof(struct sti_##lower, last) + sizeof(void *), lower##_slots,                    \
-            COUNT(lower##_slots), (single)                                                         \
+            COUNT(lower##_slots), (single), KRN_SWAP_##swap                                        \
     }
 
 static const struct krn_interface interfaces[] = {
-    ROW(STORAGE, storage, 0, blob_get, false),
-    ROW(BROKER, broker, STI_BROKER_MINOR_MIN, change_cluster, false),
-    ROW(METADATA, metadata, 0, remove, true),
-    ROW(REPLICATION, replication, 0, close, true),
-    ROW(PEER, peer, 0, info, false), /* one may wrap another */
-    ROW(TRANSPORT, transport, 0, offers, false),
-    ROW(METRICS, metrics, 0, export_now, false),
-    ROW(ASSIGNMENT, assignment, 0, assign, true),
-    ROW(AUTH, auth, STI_AUTH_MINOR_MIN, exchange, false),
-    ROW(OBJECTS, objects, 0, location, true),
+    ROW(STORAGE, storage, 0, blob_get, false, ADD_REMOVE),
+    ROW(BROKER, broker, STI_BROKER_MINOR_MIN, plugins, false, NEVER),
+    ROW(METADATA, metadata, 0, remove, true, NEVER),
+    ROW(REPLICATION, replication, 0, close, true, NEVER),
+    ROW(PEER, peer, 0, info, false, NEVER), /* one may wrap another */
+    ROW(TRANSPORT, transport, 0, offers, false, ALL),
+    ROW(METRICS, metrics, 0, export_now, false, ALL),
+    ROW(ASSIGNMENT, assignment, 0, assign, true, ALL),
+    ROW(AUTH, auth, STI_AUTH_MINOR_MIN, exchange, false, NEVER),
+    ROW(OBJECTS, objects, 0, location, true, ADD_REMOVE),
 };
 
 const struct krn_interface *krn_interface_at(size_t index)
@@ -142,6 +142,17 @@ int krn_interface_check_need(const char *id, uint16_t major, uint16_t minor, str
                            id, major, minor, known->major, known->minor_min);
     }
     return STI_OK;
+}
+
+const char *krn_interface_below(const struct sti_plugin *desc, enum krn_swap wanted)
+{
+    for (size_t i = 0; desc->provides != NULL && desc->provides[i] != NULL; i++) {
+        const struct krn_interface *known = krn_interface_find(desc->provides[i]->id);
+        if (known != NULL && known->swap < wanted) {
+            return known->id;
+        }
+    }
+    return NULL;
 }
 
 static bool slot_is_null(const struct sti_iface *iface, size_t offset)

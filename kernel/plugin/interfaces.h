@@ -16,6 +16,13 @@ struct krn_slot {
     uint64_t caps; /* required with any of these capabilities; 0: always */
 };
 
+/* What a reload may do with an instance that provides an interface. */
+enum krn_swap {
+    KRN_SWAP_NEVER,      /* it holds the state of every partition, or others have relied on it */
+    KRN_SWAP_ADD_REMOVE, /* it holds data, so two instances cannot take turns */
+    KRN_SWAP_ALL
+};
+
 struct krn_interface {
     const char *id;
     uint16_t major, minor; /* the version in this kernel's SDK */
@@ -24,12 +31,16 @@ struct krn_interface {
     const struct krn_slot *slots;
     size_t slot_count;
     bool single; /* a plugin that needs it uses one instance, so it must be able to choose */
+    enum krn_swap swap;
 };
 
 /* Find an interface of the SDK by its id. @return NULL if there is none */
 const struct krn_interface *krn_interface_find(const char *id);
 /* The interface with this index. @return NULL after the last one */
 const struct krn_interface *krn_interface_at(size_t index);
+
+/* The id of a plugin's first interface that allows less than `wanted`, or NULL. */
+const char *krn_interface_below(const struct sti_plugin *desc, enum krn_swap wanted);
 
 /* Check one vtable: its header, its size, and the slots that its capabilities require.
  * @return STI_OK, STI_E_ABI_MISMATCH (major, minor), STI_E_PLUGIN_REFUSED. The message starts with

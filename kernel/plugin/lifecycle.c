@@ -5,16 +5,22 @@
 #include <errno.h>
 #include <inttypes.h>
 #include <pthread.h>
+#include <stdlib.h>
 #include <string.h>
 #include <time.h>
+#include <unistd.h>
 
 #include <apr_strings.h>
 
 #include "kernel/services/executor.h"
 #include "kernel/services/host.h"
 #include "kernel/services/log.h"
+#include "kernel/services/sockets.h"
 
-enum { UNWIND_MS = 2000 }; /* deadline for stopping instances after a failed start */
+enum {
+    UNWIND_MS = 2000, /* deadline for stopping instances after a failed start */
+    POLL_US = 1000
+};
 
 /* ---- requirements -------------------------------------------------------------------------- */
 
@@ -81,8 +87,7 @@ static int check_needs(const struct krn_registry *registry, const struct krn_ins
     return STI_OK;
 }
 
-/* The id of an interface that `who` needs and `provider` provides, or NULL. */
-static const char *need_between(const struct krn_instance *who, const struct krn_instance *provider)
+const char *krn_lifecycle_needs(const struct krn_instance *who, const struct krn_instance *provider)
 {
     const struct sti_plugin *desc = who->plugin.desc;
     for (size_t i = 0; desc->needs != NULL && desc->needs[i] != NULL; i++) {
@@ -110,7 +115,7 @@ static struct krn_instance *waits_for(const struct krn_lifecycle *life, size_t p
 {
     for (size_t i = 0; i < life->registry->count; i++) {
         struct krn_instance *item = life->registry->items[i];
-        if (need_between(who, item) != NULL && !is_placed(life, placed, item)) {
+        if (krn_lifecycle_needs(who, item) != NULL && !is_placed(life, placed, item)) {
             return item;
         }
     }
@@ -131,17 +136,17 @@ static int print_cycle(const struct krn_lifecycle *life, size_t placed, apr_pool
         const struct krn_instance *next = waits_for(life, placed, at);
         if (next != NULL) {
             text = apr_psprintf(pool, "%s%s'%s' needs %s of '%s'", text, *text == '\0' ? "" : ", ",
-                                at->name, need_between(at, next), next->name);
+                                at->name, krn_lifecycle_needs(at, next), next->name);
         }
         at = next == who ? NULL : next;
     }
     return sti_err_set(err, STI_E_PLUGIN_REFUSED, "cycle of requirements: %s", text);
 }
 
-int krn_lifecycle_init(struct krn_lifecycle *life, apr_pool_t *pool, struct krn_registry *registry,
-                       struct krn_log *log, struct sti_err *err)
+int krn_lifecycle_order(struct krn_lifecycle *life, apr_pool_t *pool, struct krn_registry *registry,
+                        struct sti_err *err)
 {
-    *life = (struct krn_lifecycle){.registry = registry, .log = log};
+    life->registry = registry;
     life->order = apr_pcalloc(pool, (registry->count + 1) * sizeof(struct krn_instance *));
     for (size_t i = 0; i < registry->count; i++) {
         int status = check_needs(registry, registry->items[i], false, err);
@@ -195,7 +200,7 @@ static void log_transition(struct krn_lifecycle *life, const struct krn_instance
 static void destroy_one(struct krn_instance *item)
 {
     item->plugin.desc->life->destroy(item->self);
-    item->self = NULL;
+    krn_host_forget(item->services, item);
     krn_instance_set(item, KRN_DESTROYED);
 }
 
@@ -204,6 +209,9 @@ int krn_lifecycle_create(struct krn_lifecycle *life, struct sti_err *err)
     for (size_t i = 0; i < life->registry->count; i++) {
         struct krn_instance *item = life->order[i];
         struct sti_err cause = {0};
+        if (krn_instance_state(item) != KRN_LOADED) {
+            continue;
+        }
         uint64_t since = krn_clock_us(STI_CLOCK_MONOTONIC);
         int status = item->plugin.desc->life->create(&item->host, item->conf, &item->self, &cause);
         if (status == STI_OK) {
@@ -211,7 +219,7 @@ int krn_lifecycle_create(struct krn_lifecycle *life, struct sti_err *err)
             log_transition(life, item, "plugin_created", "created a plugin instance", since);
             continue;
         }
-        item->self = NULL;
+        krn_host_forget(item->services, item);
         if (skip_if_optional(life, item, "create", &cause)) {
             continue;
         }
@@ -231,6 +239,7 @@ static int start_one(struct krn_lifecycle *life, struct krn_instance *item, stru
     uint64_t since = krn_clock_us(STI_CLOCK_MONOTONIC);
     int status = check_needs(life->registry, item, true, &cause);
     if (status == STI_OK) {
+        item->has_run = true;
         krn_instance_set(item, KRN_STARTING);
         status = item->plugin.desc->life->start(item->self, &cause);
     }
@@ -270,7 +279,6 @@ int krn_lifecycle_start(struct krn_lifecycle *life, struct sti_err *err)
         }
         int status = start_one(life, life->order[i], err);
         if (status != STI_OK) {
-            krn_lifecycle_unwind(life);
             return status;
         }
     }
@@ -347,6 +355,10 @@ static void drain_one(struct krn_lifecycle *life, struct krn_instance *item, uin
 {
     struct sti_err cause = {0};
     uint64_t since = krn_clock_us(STI_CLOCK_MONOTONIC);
+    krn_sockets_release(item);
+    if (item->plugin.desc->life->drain == NULL) {
+        return;
+    }
     int status = item->plugin.desc->life->drain(item->self, left_ms(due_us), &cause);
     if (status != STI_OK) {
         krn_log_event(life->log, STI_LOG_WARN, "drain_incomplete",
@@ -386,7 +398,7 @@ int krn_lifecycle_stop(struct krn_lifecycle *life, uint32_t deadline_ms, struct 
     watchdog_start(&dog, life, stop_due);
     for (size_t i = life->registry->count; i > 0; i--) {
         struct krn_instance *item = life->order[i - 1];
-        if (krn_instance_state(item) == KRN_STARTED && item->plugin.desc->life->drain != NULL) {
+        if (krn_instance_state(item) == KRN_STARTED) {
             watchdog_set_phase(&dog, item->name, "drain");
             drain_one(life, item, drain_due);
         }
@@ -413,5 +425,98 @@ void krn_lifecycle_destroy(struct krn_lifecycle *life)
         if (state == KRN_CREATED || state == KRN_STOPPED) {
             destroy_one(item);
         }
+    }
+}
+
+/* ---- retirement ---------------------------------------------------------------------------- */
+
+/* What the threads of one krn_lifecycle_retire share. It is never freed if one of them hangs. */
+struct retirement {
+    struct krn_lifecycle life;
+    uint64_t drain_due_us, stop_due_us;
+    bool (*is_used)(void *arg, const struct krn_instance *item);
+    void *arg;
+    size_t count;
+    struct retiree {
+        struct retirement *all;
+        struct krn_instance *item;
+        pthread_t thread;
+        bool started, stopped;
+    } rows[];
+};
+
+static bool must_wait(const struct retirement *all, const struct krn_instance *item)
+{
+    bool needed = false;
+    for (size_t i = 0; i < all->count; i++) {
+        const struct krn_instance *other = all->rows[i].item;
+        needed |=
+            krn_instance_state(other) == KRN_STARTED && krn_lifecycle_needs(other, item) != NULL;
+    }
+    return needed || all->is_used(all->arg, item);
+}
+
+static void *retiree_main(void *arg)
+{
+    struct retiree *row = arg;
+    struct retirement *all = row->all;
+    while (must_wait(all, row->item)) {
+        if (left_ms(all->drain_due_us) == 0) {
+            return NULL;
+        }
+        (void)usleep(POLL_US);
+    }
+    drain_one(&all->life, row->item, all->drain_due_us);
+    row->stopped = stop_one(&all->life, row->item, all->stop_due_us, NULL) == STI_OK;
+    return NULL;
+}
+
+static bool retiree_join(struct retiree *row)
+{
+    while (row->started && pthread_tryjoin_np(row->thread, NULL) != 0) {
+        if (left_ms(row->all->stop_due_us) == 0) {
+            (void)pthread_detach(row->thread);
+            return false;
+        }
+        (void)usleep(POLL_US);
+    }
+    return true;
+}
+
+void krn_lifecycle_retire(struct krn_lifecycle *life, const struct krn_registry *list,
+                          uint32_t deadline_ms,
+                          bool (*is_used)(void *arg, const struct krn_instance *item), void *arg)
+{
+    uint64_t now = krn_clock_us(STI_CLOCK_MONOTONIC);
+    struct retirement *all = calloc(1, sizeof *all + list->count * sizeof *all->rows);
+    bool joined = true;
+    if (all == NULL) {
+        return;
+    }
+    *all = (struct retirement){.life = *life,
+                               .drain_due_us = now + (uint64_t)deadline_ms * 750u,
+                               .stop_due_us = now + (uint64_t)deadline_ms * 1000u,
+                               .is_used = is_used,
+                               .arg = arg};
+    for (size_t i = 0; i < list->count; i++) {
+        if (krn_instance_state(list->items[i]) == KRN_STARTED) {
+            all->rows[all->count++] = (struct retiree){.all = all, .item = list->items[i]};
+        }
+    }
+    for (struct retiree *row = all->rows; row < all->rows + all->count; row++) {
+        row->started = pthread_create(&row->thread, NULL, retiree_main, row) == 0;
+        if (!row->started) {
+            (void)retiree_main(row);
+        }
+    }
+    for (struct retiree *row = all->rows; row < all->rows + all->count; row++) {
+        bool ended = retiree_join(row);
+        if (ended && row->stopped) {
+            destroy_one(row->item);
+        }
+        joined = joined && ended;
+    }
+    if (joined) {
+        free(all);
     }
 }

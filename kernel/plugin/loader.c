@@ -411,6 +411,31 @@ bool krn_loader_is_loaded(const struct krn_plugin *plugin, const char *path)
            now.st_mtim.tv_nsec == then->st_mtim.tv_nsec;
 }
 
+void krn_loader_note(apr_hash_t *mapped, const struct krn_plugin *plugin)
+{
+    apr_pool_t *pool = apr_hash_pool_get(mapped);
+    struct krn_plugin *known = apr_hash_get(mapped, plugin->path, APR_HASH_KEY_STRING);
+    if (known == NULL) {
+        known = apr_pcalloc(pool, sizeof *known);
+        apr_hash_set(mapped, apr_pstrdup(pool, plugin->path), APR_HASH_KEY_STRING, known);
+    }
+    known->loaded = plugin->loaded;
+}
+
+bool krn_loader_is_stale(apr_hash_t *mapped, const char *path)
+{
+    char real[PATH_MAX];
+    const struct krn_plugin *known =
+        realpath(path, real) == NULL ? NULL : apr_hash_get(mapped, real, APR_HASH_KEY_STRING);
+    void *library = known == NULL || krn_loader_is_loaded(known, real)
+                        ? NULL
+                        : dlopen(real, RTLD_NOW | RTLD_LOCAL | RTLD_NOLOAD);
+    if (library != NULL) {
+        (void)dlclose(library);
+    }
+    return library != NULL;
+}
+
 void krn_loader_close(struct krn_plugin *plugin)
 {
     plugin->desc = NULL;

@@ -18,6 +18,7 @@
 
 #include <sys/stat.h>
 
+#include <apr_hash.h>
 #include <apr_pools.h>
 
 #include "streamit/plugin.h"
@@ -42,6 +43,11 @@ int krn_loader_builtin(apr_pool_t *pool, const struct sti_plugin *desc, struct k
                        struct sti_err *err);
 /* True if `path` leads to the file that is mapped, and that file was not modified since. */
 bool krn_loader_is_loaded(const struct krn_plugin *plugin, const char *path);
+/* Remember the state of a plugin's file in `mapped`, by its path. */
+void krn_loader_note(apr_hash_t *mapped, const struct krn_plugin *plugin);
+/* True if `path` has changed since it was noted, and is still mapped. dlopen would then return the
+ * old code. */
+bool krn_loader_is_stale(apr_hash_t *mapped, const char *path);
 void krn_loader_close(struct krn_plugin *plugin);
 
 /* Check a descriptor without loading anything. `known` is the size of its symbol, in bytes. */

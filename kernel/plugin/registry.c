@@ -5,6 +5,23 @@
 
 #include "kernel/plugin/interfaces.h"
 
+struct krn_registry *krn_registry_new(apr_pool_t *pool, size_t capacity)
+{
+    struct krn_registry *registry = apr_pcalloc(pool, sizeof *registry);
+    registry->items = apr_pcalloc(pool, (capacity + 1) * sizeof(struct krn_instance *));
+    return registry;
+}
+
+struct krn_instance *krn_registry_find(const struct krn_registry *registry, const char *name)
+{
+    for (size_t i = 0; i < registry->count; i++) {
+        if (strcmp(registry->items[i]->name, name) == 0) {
+            return registry->items[i];
+        }
+    }
+    return NULL;
+}
+
 const struct sti_iface *krn_registry_provides(const struct krn_instance *instance,
                                               const char *iface)
 {
@@ -22,8 +39,8 @@ static bool is_serving(const struct krn_instance *instance)
     return krn_instance_state(instance) == KRN_STARTED;
 }
 
-static struct sti_binding binding_of(const struct krn_instance *instance,
-                                     const struct sti_iface *vtable)
+struct sti_binding krn_registry_binding(const struct krn_instance *instance,
+                                        const struct sti_iface *vtable)
 {
     return (struct sti_binding){.vtable = vtable,
                                 .self = instance->self,
@@ -118,7 +135,7 @@ int krn_registry_bind(const struct krn_registry *registry, const struct krn_inst
                            "'%s' is not started: list %s under needs of '%s'", found->name, iface,
                            who->name);
     }
-    *out = binding_of(found, vtable);
+    *out = krn_registry_binding(found, vtable);
     return STI_OK;
 }
 
@@ -128,15 +145,18 @@ void krn_registry_each(const struct krn_registry *registry, const struct krn_ins
 {
     bool creating = krn_instance_state(who) == KRN_LOADED;
     for (size_t i = 0; i < registry->count; i++) {
-        const struct krn_instance *item = registry->items[i];
+        struct krn_instance *item = registry->items[i];
         const struct sti_iface *vtable = krn_registry_provides(item, iface);
-        bool visible = creating ? krn_instance_state(item) != KRN_FAILED : is_serving(item);
-        if (vtable != NULL && visible) {
-            struct sti_binding binding = binding_of(item, vtable);
-            if (creating) {
-                binding.self = NULL;
-            }
+        if (vtable == NULL) {
+            continue;
+        }
+        item->visitors++; /* first, so that a retirement either waits for this visit or is seen */
+        if (item->role != KRN_RETIRED &&
+            (creating ? krn_instance_state(item) != KRN_FAILED : is_serving(item))) {
+            struct sti_binding binding = krn_registry_binding(item, vtable);
+            binding.self = creating ? NULL : binding.self;
             visit(arg, &binding);
         }
+        item->visitors--;
     }
 }

@@ -1,8 +1,9 @@
 /* registry.h -- the instances of a node, and the lookup of interfaces.
  *
- * Built-in plugins come first, then those of `plugins` in the order of the file. The list is
- * complete before the first instance is created and is not changed after; only the states change,
- * on the main thread, and any thread may read them.
+ * Built-in plugins come first, then those of `plugins` in the order of the file. A registry does not
+ * change once it is in use: a reload makes a new one. Registries and instances are freed only with
+ * the node, so any thread may read them. States and roles change on the main thread, and on the
+ * thread that retires an instance.
  *
  * An interface can be looked up while its instance is started or draining, by an instance that is
  * itself past `create`.
@@ -17,6 +18,7 @@
 #include "streamit/plugin.h"
 
 struct krn_services;
+struct krn_socket;
 
 enum krn_instance_state {
     KRN_LOADED = 0,
@@ -28,6 +30,13 @@ enum krn_instance_state {
     KRN_DESTROYED = 6
 };
 
+/* Only the collectors, resources, health conditions and listeners of current instances are shown. */
+enum krn_role {
+    KRN_CURRENT = 0,
+    KRN_PLANNED = 1, /* a reload has made it, and has not switched yet */
+    KRN_RETIRED = 2  /* a reload has dropped it */
+};
+
 struct krn_instance {
     const char *name;    /* "storage_mmap"          */
     const char *section; /* "plugins.storage_mmap"  */
@@ -36,6 +45,12 @@ struct krn_instance {
     void *conf;       /* the options that it runs with; NULL if it has none */
     void *self;       /* returned by create */
     _Atomic int state;
+    _Atomic int role;
+    _Atomic unsigned visitors;          /* the visits of host->each that are in progress */
+    const struct krn_registry *planned; /* what it looks up while it is planned */
+    bool has_run;                       /* its `start` was called, so its code stays mapped */
+    bool leaving;                       /* the present reload removes or replaces it */
+    struct krn_socket *sockets;
     uint64_t generation;
     struct sti_host host;
     struct krn_services *services;
@@ -51,11 +66,24 @@ static inline int krn_instance_state(const struct krn_instance *instance)
     return atomic_load_explicit(&instance->state, memory_order_acquire);
 }
 
+/* True if what an instance reports is shown. NULL stands for the kernel. */
+static inline bool krn_instance_is_shown(const struct krn_instance *instance)
+{
+    return instance == NULL || instance->role == KRN_CURRENT;
+}
+
 static inline void krn_instance_set(struct krn_instance *instance, int state)
 {
     atomic_store_explicit(&instance->state, state, memory_order_release);
 }
 
+/* Make an empty registry with room for `capacity` instances. */
+struct krn_registry *krn_registry_new(apr_pool_t *pool, size_t capacity);
+/* The instance with this name, or NULL. */
+struct krn_instance *krn_registry_find(const struct krn_registry *registry, const char *name);
+/* The binding of one of an instance's vtables. */
+struct sti_binding krn_registry_binding(const struct krn_instance *instance,
+                                        const struct sti_iface *vtable);
 /* The instance's vtable for an interface. @return NULL if it does not provide it */
 const struct sti_iface *krn_registry_provides(const struct krn_instance *instance,
                                               const char *iface);

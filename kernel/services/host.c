@@ -8,6 +8,7 @@
 #include <sys/random.h>
 
 #include "kernel/plugin/registry.h"
+#include "kernel/services/sockets.h"
 #include "lib/base/assert.h"
 #include "lib/base/escape.h"
 #include "lib/datadir/system_limits.h"
@@ -197,7 +198,7 @@ static void host_metrics_visit(void *ctx, const struct sti_metrics_visitor *visi
 
 static void host_resource_add(void *ctx, struct sti_meter *resource)
 {
-    krn_resources_add(&services_of(ctx)->resources, resource, instance_of(ctx)->name);
+    krn_resources_add(&services_of(ctx)->resources, resource, ctx);
 }
 
 static void host_resource_remove(void *ctx, struct sti_meter *resource)
@@ -207,7 +208,7 @@ static void host_resource_remove(void *ctx, struct sti_meter *resource)
 
 static void host_collector_add(void *ctx, struct sti_collector *collector)
 {
-    krn_metrics_collector_add(services_of(ctx)->metrics, collector);
+    krn_metrics_collector_add(services_of(ctx)->metrics, collector, ctx);
 }
 
 static void host_collector_remove(void *ctx, struct sti_collector *collector)
@@ -217,17 +218,23 @@ static void host_collector_remove(void *ctx, struct sti_collector *collector)
 
 /* ---- interfaces ---------------------------------------------------------------------------- */
 
+static const struct krn_registry *registry_of(void *ctx)
+{
+    const struct krn_instance *who = instance_of(ctx);
+    return who->role == KRN_PLANNED ? who->planned : who->services->registry;
+}
+
 static int host_bind(void *ctx, const char *iface, const char *instance, uint16_t major,
                      uint16_t minor_min, struct sti_binding *out, struct sti_err *err)
 {
-    return krn_registry_bind(services_of(ctx)->registry, instance_of(ctx), iface, instance, major,
-                             minor_min, out, err);
+    return krn_registry_bind(registry_of(ctx), instance_of(ctx), iface, instance, major, minor_min,
+                             out, err);
 }
 
 static void host_each(void *ctx, const char *iface,
                       void (*visit)(void *arg, const struct sti_binding *binding), void *arg)
 {
-    krn_registry_each(services_of(ctx)->registry, ctx, iface, visit, arg);
+    krn_registry_each(registry_of(ctx), ctx, iface, visit, arg);
 }
 
 /* ---- listeners, health, state -------------------------------------------------------------- */
@@ -255,7 +262,7 @@ static void host_announce(void *ctx, const char *address)
     bool room = s->listener_count < KRN_LISTENERS_MAX;
     if (room) {
         struct krn_listener *l = &s->listeners[s->listener_count++];
-        (void)snprintf(l->instance, sizeof l->instance, "%s", instance_of(ctx)->name);
+        l->owner = ctx;
         (void)snprintf(l->address, sizeof l->address, "%s", address);
     }
     pthread_mutex_unlock(&s->mu);
@@ -267,27 +274,26 @@ static void host_announce(void *ctx, const char *address)
 }
 
 /* @locks s->mu held */
-static struct krn_condition *find_condition(struct krn_services *s, const char *instance,
-                                            const char *name)
+static struct krn_condition *find_condition(struct krn_services *s,
+                                            const struct krn_instance *owner, const char *name)
 {
     STI_ASSERT_LOCKED(&s->mu);
     for (size_t i = 0; i < s->condition_count; i++) {
-        if (strcmp(s->conditions[i].instance, instance) == 0 &&
-            strcmp(s->conditions[i].name, name) == 0) {
+        if (s->conditions[i].owner == owner && strcmp(s->conditions[i].name, name) == 0) {
             return &s->conditions[i];
         }
     }
     return NULL;
 }
 
-void krn_host_health(struct krn_services *s, const char *instance, const char *condition, int level,
-                     const char *detail)
+void krn_host_health(struct krn_services *s, const struct krn_instance *owner,
+                     const char *condition, int level, const char *detail)
 {
     char name[sizeof s->conditions->name];
     (void)snprintf(name, sizeof name, "%s", condition == NULL ? "" : condition);
     bool full = false;
     pthread_mutex_lock(&s->mu);
-    struct krn_condition *c = find_condition(s, instance, name);
+    struct krn_condition *c = find_condition(s, owner, name);
     if (level == STI_HEALTH_OK) {
         if (c != NULL) {
             *c = s->conditions[--s->condition_count];
@@ -298,7 +304,7 @@ void krn_host_health(struct krn_services *s, const char *instance, const char *c
         }
         full = c == NULL;
         if (c != NULL) {
-            (void)snprintf(c->instance, sizeof c->instance, "%s", instance);
+            c->owner = owner;
             (void)snprintf(c->name, sizeof c->name, "%s", name);
             (void)escape_text(c->detail, sizeof c->detail, detail,
                               detail == NULL ? 0 : strlen(detail));
@@ -315,7 +321,7 @@ void krn_host_health(struct krn_services *s, const char *instance, const char *c
 
 static void host_health(void *ctx, const char *condition, int level, const char *detail)
 {
-    krn_host_health(services_of(ctx), instance_of(ctx)->name, condition, level, detail);
+    krn_host_health(services_of(ctx), ctx, condition, level, detail);
 }
 
 static bool is_local(const char *address)
@@ -332,7 +338,7 @@ static bool is_open(const struct krn_registry *registry, const struct krn_listen
     for (size_t i = 0; i < registry->count; i++) {
         const struct krn_instance *item = registry->items[i];
         const struct sti_peer *peer = (const void *)krn_registry_provides(item, STI_PEER_ID);
-        if (peer != NULL && strcmp(item->name, l->instance) == 0) {
+        if (peer != NULL && item == l->owner) {
             struct sti_peer_info info = {.struct_size = sizeof info};
             for_peers = true;
             peers_verified = peer->info(item->self, &info, NULL) == STI_OK && info.authenticated;
@@ -352,9 +358,9 @@ void krn_host_warn_open(struct krn_services *s)
     pthread_mutex_unlock(&s->mu);
     for (size_t i = 0, len = 0; i < count && len < sizeof open; i++) {
         const struct krn_listener *l = &listeners[i];
-        if (is_open(s->registry, l)) {
+        if (krn_instance_is_shown(l->owner) && is_open(s->registry, l)) {
             len += (size_t)snprintf(open + len, sizeof open - len, "%s%s (%s)", len > 0 ? ", " : "",
-                                    l->address, l->instance);
+                                    l->address, l->owner->name);
         }
     }
     pthread_mutex_lock(&s->mu);
@@ -391,12 +397,16 @@ static void host_health_visit(void *ctx,
     pthread_mutex_lock(&s->mu);
     size_t count = s->condition_count;
     struct krn_condition *copy = count == 0 ? NULL : malloc(count * sizeof *copy);
-    if (copy != NULL) {
-        memcpy(copy, s->conditions, count * sizeof *copy);
+    size_t shown = 0;
+    for (size_t i = 0; copy != NULL && i < count; i++) {
+        if (krn_instance_is_shown(s->conditions[i].owner)) {
+            copy[shown++] = s->conditions[i];
+        }
     }
     pthread_mutex_unlock(&s->mu);
-    for (size_t i = 0; copy != NULL && i < count; i++) {
-        visit(arg, copy[i].instance, copy[i].name, copy[i].level, copy[i].detail);
+    for (size_t i = 0; i < shown; i++) {
+        visit(arg, copy[i].owner == NULL ? "kernel" : copy[i].owner->name, copy[i].name,
+              copy[i].level, copy[i].detail);
     }
     if (copy == NULL && count > 0) {
         visit(arg, "kernel", "memory", STI_HEALTH_DEGRADED,
@@ -467,6 +477,7 @@ void krn_host_fill(struct krn_services *services, struct krn_instance *instance)
                                        .histogram = host_histogram,
                                        .bind = host_bind,
                                        .each = host_each,
+                                       .listen = krn_sockets_listen,
                                        .announce = host_announce,
                                        .cluster_id = host_cluster_id,
                                        .cluster_join = host_cluster_join,
@@ -484,17 +495,18 @@ void krn_host_fill(struct krn_services *services, struct krn_instance *instance)
                                        .resource_remove = host_resource_remove};
 }
 
-void krn_host_forget(struct krn_services *s, const struct krn_instance *instance)
+void krn_host_forget(struct krn_services *s, struct krn_instance *instance)
 {
+    krn_sockets_release(instance);
     pthread_mutex_lock(&s->mu);
     for (size_t i = s->condition_count; i > 0; i--) {
-        if (strcmp(s->conditions[i - 1].instance, instance->name) == 0) {
+        if (s->conditions[i - 1].owner == instance) {
             s->conditions[i - 1] = s->conditions[--s->condition_count];
         }
     }
     size_t kept = 0;
     for (size_t i = 0; i < s->listener_count; i++) {
-        if (strcmp(s->listeners[i].instance, instance->name) != 0) {
+        if (s->listeners[i].owner != instance) {
             s->listeners[kept++] = s->listeners[i];
         }
     }

@@ -24,12 +24,14 @@
 enum { KRN_CONDITIONS_MAX = 256, KRN_LISTENERS_MAX = 64 };
 
 struct krn_condition {
-    char instance[72], name[64], detail[192];
+    const struct krn_instance *owner; /* NULL: the kernel */
+    char name[64], detail[192];
     int level;
 };
 
 struct krn_listener {
-    char instance[72], address[128];
+    const struct krn_instance *owner;
+    char address[128];
 };
 
 struct krn_services {
@@ -39,7 +41,7 @@ struct krn_services {
     struct sti_strand urgent; /* the only work of urgent_executor */
     struct krn_metrics *metrics;
     struct krn_audit *audit;
-    struct krn_registry *registry;
+    const struct krn_registry *_Atomic registry;
     struct sti_node node;
     struct datadir_identity *identity; /* of the data folder; NULL before the start */
     _Atomic int state;                 /* enum sti_node_state */
@@ -58,15 +60,15 @@ int krn_services_init(struct krn_services *services, struct sti_err *err);
 void krn_services_fini(struct krn_services *services);
 /* Implements host->random. `ctx` is not used. */
 void krn_host_random(void *ctx, void *buf, size_t len);
-/* Implements host->health. `instance` is "kernel" for the kernel's own conditions. */
-void krn_host_health(struct krn_services *s, const char *instance, const char *condition, int level,
-                     const char *detail);
+/* Implements host->health. `owner` is NULL for the kernel's own conditions. */
+void krn_host_health(struct krn_services *s, const struct krn_instance *owner,
+                     const char *condition, int level, const char *detail);
 /* Fill the instance's table. */
 void krn_host_fill(struct krn_services *services, struct krn_instance *instance);
 /* Log one warning that names the listeners that lack authentication, and keep it as advice.
  * @thread main, when all instances have started */
 void krn_host_warn_open(struct krn_services *s);
-/* Forget the listeners and health conditions of an instance that has ended. */
-void krn_host_forget(struct krn_services *services, const struct krn_instance *instance);
+/* Forget the listeners, sockets and health conditions of an instance that has ended. */
+void krn_host_forget(struct krn_services *services, struct krn_instance *instance);
 
 #endif /* STREAMIT_KERNEL_SERVICES_HOST_H */

@@ -11,17 +11,20 @@
 
 const char *const krn_level_words[] = {"debug", "info", "warn", "error", NULL};
 
-static bool is_component(const struct krn_node *node, const char *name)
+static bool is_component(const struct krn_config *config, const char *const *builtins,
+                         const char *name)
 {
     bool found = strcmp(name, "kernel") == 0;
-    for (size_t i = 0; i < node->registry.count && !found; i++) {
-        found = strcmp(node->registry.items[i]->name, name) == 0;
+    for (; *builtins != NULL; builtins++) {
+        found = found || strcmp(*builtins, name) == 0;
+    }
+    for (size_t i = 0; i < krn_config_instance_count(config); i++) {
+        found = found || strcmp(krn_config_instance(config, i), name) == 0;
     }
     return found;
 }
 
-static int parse(const struct krn_node *node, const char *row, struct krn_log_component *out,
-                 struct sti_err *err)
+static int parse(const char *row, struct krn_log_component *out, struct sti_err *err)
 {
     const char *equals = strchr(row, '=');
     size_t len = equals == NULL ? 0 : (size_t)(equals - row);
@@ -31,12 +34,6 @@ static int parse(const struct krn_node *node, const char *row, struct krn_log_co
     }
     memcpy(out->name, row, len);
     out->name[len] = '\0';
-    if (!is_component(node, out->name)) {
-        return sti_err_set(err, STI_E_CONFIG,
-                           "node.log_levels: there is no component \"%s\": expected kernel, or the "
-                           "name of an instance",
-                           out->name);
-    }
     for (out->level = 0; krn_level_words[out->level] != NULL; out->level++) {
         if (strcmp(krn_level_words[out->level], equals + 1) == 0) {
             return STI_OK;
@@ -47,25 +44,36 @@ static int parse(const struct krn_node *node, const char *row, struct krn_log_co
                        out->name, equals + 1);
 }
 
-int krn_log_levels_apply(struct krn_node *node, const struct krn_node_conf *conf, bool check_only,
-                         struct sti_err *err)
+int krn_log_levels_check(const struct krn_config *config, const char *const *builtins,
+                         const struct krn_node_conf *conf, struct sti_err *err)
 {
-    struct krn_log_component rows[KRN_LOG_COMPONENTS_MAX];
+    struct krn_log_component row;
     size_t count = conf->log_levels.count;
+    int status = STI_OK;
     if (count > KRN_LOG_COMPONENTS_MAX) {
         return sti_err_set(err, STI_E_CONFIG, "node.log_levels: %zu rows, expected at most %d",
                            count, KRN_LOG_COMPONENTS_MAX);
     }
-    for (size_t i = 0; i < count; i++) {
-        int status = parse(node, conf->log_levels.items[i], &rows[i], err);
-        if (status != STI_OK) {
-            return status;
+    for (size_t i = 0; status == STI_OK && i < count; i++) {
+        status = parse(conf->log_levels.items[i], &row, err);
+        if (status == STI_OK && !is_component(config, builtins, row.name)) {
+            status =
+                sti_err_set(err, STI_E_CONFIG,
+                            "node.log_levels: there is no component \"%s\": expected kernel, or "
+                            "the name of an instance",
+                            row.name);
         }
     }
-    if (!check_only) {
-        krn_log_levels_set(node->args.log, conf->log_level, rows, count);
+    return status;
+}
+
+void krn_log_levels_apply(struct krn_log *log, const struct krn_node_conf *conf)
+{
+    struct krn_log_component rows[KRN_LOG_COMPONENTS_MAX];
+    for (size_t i = 0; i < conf->log_levels.count; i++) {
+        (void)parse(conf->log_levels.items[i], &rows[i], NULL);
     }
-    return STI_OK;
+    krn_log_levels_set(log, conf->log_level, rows, conf->log_levels.count);
 }
 
 void krn_log_levels_keep(struct krn_node *node)

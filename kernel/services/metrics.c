@@ -255,8 +255,10 @@ static double as_number(int type, const struct sti_metric *metric)
 
 /* ---- collectors ---------------------------------------------------------------------------- */
 
-void krn_metrics_collector_add(struct krn_metrics *m, struct sti_collector *collector)
+void krn_metrics_collector_add(struct krn_metrics *m, struct sti_collector *collector,
+                               const struct krn_instance *owner)
 {
+    collector->owner = owner;
     pthread_mutex_lock(&m->collect_mu);
     collector->next = m->collectors;
     m->collectors = collector;
@@ -289,7 +291,9 @@ static void collect(struct krn_metrics *m, const struct sti_metrics_visitor *vis
     struct sti_collector *c = m->collectors;
     pthread_mutex_unlock(&m->collect_mu);
     for (; c != NULL; c = c->next) {
-        c->collect(c, visitor, arg);
+        if (krn_instance_is_shown(c->owner)) {
+            c->collect(c, visitor, arg);
+        }
     }
     pthread_mutex_lock(&m->collect_mu);
     m->collecting = false;

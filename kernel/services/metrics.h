@@ -10,6 +10,7 @@
 #ifndef STREAMIT_KERNEL_SERVICES_METRICS_H
 #define STREAMIT_KERNEL_SERVICES_METRICS_H
 
+#include "kernel/plugin/registry.h"
 #include "streamit/plugin.h"
 
 struct krn_metrics;
@@ -24,7 +25,8 @@ struct sti_metric *krn_metrics_value(struct krn_metrics *metrics, int type, cons
 struct sti_histogram *krn_metrics_histogram(struct krn_metrics *metrics, const char *name,
                                             const char *labels, const char *help);
 /* These implement host->collector_add and host->collector_remove. */
-void krn_metrics_collector_add(struct krn_metrics *metrics, struct sti_collector *collector);
+void krn_metrics_collector_add(struct krn_metrics *metrics, struct sti_collector *collector,
+                               const struct krn_instance *owner);
 void krn_metrics_collector_remove(struct krn_metrics *metrics, struct sti_collector *collector);
 /* Run the collectors, then visit the families in the order of their creation. No lock is held
  * during a callback. */

@@ -16,10 +16,11 @@ struct row {
     char owner[OWNER_SIZE];
 };
 
-void krn_resources_add(struct krn_resources *all, struct sti_meter *resource, const char *instance)
+void krn_resources_add(struct krn_resources *all, struct sti_meter *resource,
+                       const struct krn_instance *owner)
 {
     resource->next = NULL;
-    resource->instance = instance;
+    resource->owner = owner;
     pthread_mutex_lock(&all->mu);
     struct sti_meter **at = &all->first;
     while (*at != NULL) {
@@ -64,9 +65,10 @@ static const char *or_empty(const char *text)
 static void row_fill(struct row *row, struct sti_meter *resource)
 {
     struct sti_meter_reading *usage = &row->usage;
+    const struct krn_instance *instance = resource->owner;
     usage->struct_size = sizeof *usage;
     resource->measure(resource, usage);
-    (void)snprintf(row->instance, sizeof row->instance, "%s", resource->instance);
+    (void)snprintf(row->instance, sizeof row->instance, "%s", instance->name);
     (void)snprintf(row->name, sizeof row->name, "%s", or_empty(usage->name));
     (void)snprintf(row->what, sizeof row->what, "%s", or_empty(usage->what));
     (void)snprintf(row->total_option, sizeof row->total_option, "%s",
@@ -87,7 +89,9 @@ static struct row *measure_all(struct krn_resources *all, size_t *count)
     struct row *rows = calloc(listed + 1, sizeof *rows);
     *count = 0;
     for (struct sti_meter *r = all->first; rows != NULL && r != NULL; r = r->next) {
-        row_fill(&rows[(*count)++], r);
+        if (krn_instance_is_shown(r->owner)) {
+            row_fill(&rows[(*count)++], r);
+        }
     }
     pthread_mutex_unlock(&all->mu);
     return rows;

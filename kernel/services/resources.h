@@ -9,6 +9,7 @@
 
 #include <pthread.h>
 
+#include "kernel/plugin/registry.h"
 #include "lib/datadir/system_limits.h"
 #include "streamit/plugin.h"
 
@@ -17,8 +18,9 @@ struct krn_resources {
     struct sti_meter *first; /* in the order of their addition. @locks mu */
 };
 
-/* These implement host->resource_add and host->resource_remove. `instance` is borrowed. */
-void krn_resources_add(struct krn_resources *all, struct sti_meter *resource, const char *instance);
+/* These implement host->resource_add and host->resource_remove. */
+void krn_resources_add(struct krn_resources *all, struct sti_meter *resource,
+                       const struct krn_instance *owner);
 void krn_resources_remove(struct krn_resources *all, struct sti_meter *resource);
 
 /* Visit the metric families streamit_resource_*. `visitor->value` must be set. */

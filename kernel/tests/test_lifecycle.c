@@ -390,10 +390,11 @@ static void test_reload(void **state)
     fail_reload = "base";
     assert_int_equal(krn_node_reload(node, &err), STI_E_UNAVAILABLE);
     assert_string_equal(err.msg, "base (built in): reload: not now");
-    assert_string_equal(story, "reload-7 base, reload-7 middle");
+    assert_string_equal(story, "reload-7 base, reload-7 middle, reload middle"); /* undone */
     fail_reload = NULL;
-    assert_int_equal(krn_node_reload(node, &err), STI_OK); /* base is still to be changed */
-    assert_string_equal(story, "reload-7 base, reload-7 middle, reload base");
+    assert_int_equal(krn_node_reload(node, &err), STI_OK);
+    assert_string_equal(
+        story, "reload-7 base, reload-7 middle, reload middle, reload-7 middle, reload base");
     assert_int_equal(krn_node_stop(node, &err), STI_OK);
     krn_node_free(node);
     write_config("");

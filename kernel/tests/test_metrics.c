@@ -116,7 +116,7 @@ static void test_collectors_run_first(void **state)
     const struct sti_metrics_visitor visitor = {.struct_size = sizeof visitor, .value = note_value};
     struct gatherer g = {.collector.collect = gather,
                          .gauge = krn_metrics_value(m, STI_METRIC_GAUGE, "g", NULL, "G.")};
-    krn_metrics_collector_add(m, &g.collector);
+    krn_metrics_collector_add(m, &g.collector, NULL);
     krn_metrics_visit(m, &visitor, out);
     assert_string_equal(out, "own{}O.=7 g{}G.=1 ");
     krn_metrics_collector_remove(m, &g.collector);
@@ -150,7 +150,7 @@ static void test_a_collector_leaves_while_others_visit(void **state)
         struct gatherer *g = calloc(1, sizeof *g);
         assert_non_null(g);
         g->collector.collect = gather;
-        krn_metrics_collector_add(m, &g->collector);
+        krn_metrics_collector_add(m, &g->collector, NULL);
         krn_metrics_collector_remove(m, &g->collector);
         memset(g, 0, sizeof *g);
         free(g);

@@ -33,8 +33,12 @@ static void publish(struct ledger *ledger, struct sti_host *host, const char *in
                                                 .share_option = "seats_per_client_max",
                                                 .total = 200,
                                                 .share = 100};
+    static struct krn_instance owners[8];
+    static size_t owner_count;
+    assert_in_range(owner_count, 0, 7);
+    owners[owner_count].name = instance;
     *host = (struct sti_host){.struct_size = sizeof *host,
-                              .ctx = (void *)(uintptr_t)instance,
+                              .ctx = &owners[owner_count++],
                               .resource_add = on_add,
                               .resource_remove = on_remove};
     ledger_init(ledger, &limits);

@@ -7,6 +7,7 @@
 #include <sys/param.h>
 
 #include "console.h"
+#include "lib/base/peer_claim.h"
 #include "lib/base/turns.h"
 #include "streamit/broker.h"
 #include "streamit/engine.h"
@@ -41,6 +42,7 @@ struct con {
     const struct sti_host *host;
     struct sti_binding broker; /* vtable NULL: not looked up yet. @thread strand */
     struct sti_binding peer;   /* vtable NULL: a standalone node */
+    struct peer_claim claim;
     struct con_peer *peers;    /* @thread strand */
     struct list logins;        /* wait in the broker. @thread strand */
     uint32_t cancelled_logins; /* wait there too, but are not in that list. @thread strand */

@@ -217,14 +217,12 @@ int con_peers_serve(struct con *con, struct sti_err *err)
         return STI_OK;
     }
     int rc = host->bind(host->ctx, STI_PEER_ID, NULL, STI_PEER_MAJOR, 0, &con->peer, err);
-    return rc == STI_OK ? peer_of(con)->serve(con->peer.self, &service, err) : rc;
+    return rc == STI_OK ? peer_claim_start(&con->claim, host, &con->peer, &service, err) : rc;
 }
 
 void con_peers_withdraw(struct con *con)
 {
-    if (con->peer.vtable != NULL) {
-        (void)peer_of(con)->withdraw(con->peer.self, SERVICE, NULL);
-    }
+    peer_claim_end(&con->claim);
 }
 
 void con_peers_hang_up(struct con *con)

@@ -14,9 +14,8 @@
 #include "http2_internal.h"
 
 enum {
-    FINAL_GOAWAY_US = 200000, /* the longest time between the two GOAWAY frames of a drain */
-    STATUS_BYTES = 1024,      /* an unsent frame, with its stream */
-    BLOCK_TIMES = 2,          /* decoding makes a header at most this many times larger */
+    STATUS_BYTES = 1024, /* an unsent frame, with its stream */
+    BLOCK_TIMES = 2,     /* decoding makes a header at most this many times larger */
     BACKLOG_FREE_BYTES = BLOCK_TIMES * HEADER_BYTES_MAX,
     BACKLOG_CHECK_US = 20000,
     BACKLOG_RECHECK_US = 1000000
@@ -39,6 +38,8 @@ static bool on_open(struct net_conn *base)
         net_conn_set_error(base, "out of memory");
         return false;
     }
+    conn->takes_calls = !base->dialed;
+    (void)atomic_fetch_add(&conn->h2->taking_calls, conn->takes_calls);
     return !base->dialed || h2_dial_connected(conn);
 }
 
@@ -53,10 +54,19 @@ static void on_drain(struct net_conn *base)
     (void)nghttp2_submit_ping(conn->session, 0, NULL); /* its ACK triggers the final GOAWAY */
 }
 
+static void calls_refuse(struct conn *conn)
+{
+    if (conn->takes_calls) {
+        conn->takes_calls = false;
+        (void)atomic_fetch_sub(&conn->h2->taking_calls, 1);
+    }
+}
+
 void h2_conn_final_goaway(struct conn *conn)
 {
     if (conn->base.draining && conn->final_goaway_us != UINT64_MAX) {
         conn->final_goaway_us = UINT64_MAX;
+        calls_refuse(conn);
         (void)nghttp2_submit_goaway(conn->session, 0,
                                     nghttp2_session_get_last_proc_stream_id(conn->session),
                                     NGHTTP2_NO_ERROR, NULL, 0);
@@ -109,6 +119,7 @@ static void on_closed(struct net_conn *base)
                                .message = base->error[0] != '\0' ? base->error
                                                                  : "the connection was closed",
                                .refused = base->connect_refused};
+    calls_refuse(conn);
     LIST_FOR_EACH_SAFE (call, &conn->calls, struct h2_call, conn_node) {
         h2_call_disconnected(call, &status);
     }

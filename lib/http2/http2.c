@@ -1,5 +1,7 @@
 /* http2.c -- creates, starts and stops an endpoint. lib/net does most of the work. */
 #include <stdlib.h>
+#include <sys/param.h>
+#include <unistd.h>
 
 #include "http2_internal.h"
 
@@ -28,6 +30,15 @@ int h2_new(const struct sti_host *host, const struct h2_conf *conf, const struct
 int h2_listen(struct h2 *h2, const char *host, int *port, struct sti_err *err)
 {
     return net_listen(h2->net, host, port, err);
+}
+
+void h2_hand_over(struct h2 *h2, uint32_t deadline_ms)
+{
+    net_hand_over(h2->net, deadline_ms / 2);
+    uint32_t left_ms = MIN(deadline_ms / 2, 2 * FINAL_GOAWAY_US / 1000);
+    for (; left_ms > 0 && atomic_load(&h2->taking_calls) > 0; left_ms--) {
+        (void)usleep(1000);
+    }
 }
 
 int h2_stop(struct h2 *h2, uint32_t deadline_ms, struct sti_err *err)

@@ -133,6 +133,10 @@ int h2_new(const struct sti_host *host, const struct h2_conf *conf, const struct
            void *ctx, struct h2 **out, struct sti_err *err);
 /* Listen for connections. The parameters and errors are those of net_listen. @thread main */
 int h2_listen(struct h2 *h2, const char *host, int *port, struct sti_err *err);
+
+/* Call net_hand_over, and wait until the clients begin their new calls on other connections. The
+ * calls in progress go on. h2_stop must follow. */
+void h2_hand_over(struct h2 *h2, uint32_t deadline_ms);
 /* Close the listener, send GOAWAY, and wait for the calls. After three quarters of the deadline,
  * the remaining calls fail with UNAVAILABLE. After success no thread or socket is left, and
  * `closed` has run for every call.

@@ -39,6 +39,8 @@ struct loop {
     uint8_t scratch[SCRATCH]; /* receives all input that is not read directly into a message */
 };
 
+enum { FINAL_GOAWAY_US = 200000 }; /* the longest time between the two GOAWAY frames of a drain */
+
 struct h2 {
     const struct sti_host *host;
     struct h2_conf conf;
@@ -49,6 +51,7 @@ struct h2 {
     nghttp2_session_callbacks *callbacks;
     atomic_uint_fast64_t calls, abuse, stalled; /* for h2_stats */
     atomic_uint_fast64_t backlog_bytes;         /* the sum over all connections */
+    atomic_uint taking_calls;                   /* the connections with `takes_calls` */
     struct loop loops[];
 };
 
@@ -64,6 +67,7 @@ struct conn {
     uint64_t pinged_us;       /* when the unanswered keepalive ping was sent, or 0 */
     uint64_t reply_ping_us;   /* no ping is sent during an incoming message before this time */
     uint64_t next_ping_us;    /* a ping of the peer before this time is a strike */
+    bool takes_calls;         /* it was accepted, and has not had its final GOAWAY */
     uint64_t final_goaway_us; /* when the final GOAWAY of a drain is due; UINT64_MAX once sent */
     uint32_t ping_strikes;
     uint64_t cost, cost_us; /* a leaky bucket of resets and SETTINGS, and its last update */

@@ -217,13 +217,20 @@ static int wait_ms(struct net_loop *loop)
 
 /* ---- stop ------------------------------------------------------------------------------------ */
 
-static void stop(struct net_loop *loop, int phase)
+/* Closing alone would not end the events, because the socket can have other descriptors. */
+static void listener_close(struct net_loop *loop)
 {
-    loop->stop_phase = phase;
     if (loop->index == 0 && loop->net->listener >= 0) {
+        (void)epoll_ctl(loop->epoll_fd, EPOLL_CTL_DEL, loop->net->listener, NULL);
         (void)close(loop->net->listener);
         loop->net->listener = -1;
     }
+}
+
+static void stop(struct net_loop *loop, int phase)
+{
+    loop->stop_phase = phase;
+    listener_close(loop);
     LIST_FOR_EACH_SAFE (conn, &loop->conns, struct net_conn, loop_node) {
         if (phase == STOP_ABORT) {
             net_conn_set_error(conn, "the node is stopping");
@@ -637,6 +644,9 @@ void net_loop_pass(struct net_loop *loop)
     run_signals(loop);
     if (acceptable && loop->stop_phase == STOP_NONE) {
         net_accept(loop);
+    }
+    if (atomic_load_explicit(&net->handing_over, memory_order_relaxed)) {
+        listener_close(loop);
     }
     if (loop->now_us >= loop->make_room_us) {
         net_accept_make_room(loop);

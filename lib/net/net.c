@@ -1,21 +1,21 @@
 /* net.c -- creates, starts and stops the loops, and opens the listening socket. */
 #include <errno.h>
 #include <fcntl.h>
-#include <netdb.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/epoll.h>
 #include <sys/eventfd.h>
+#include <sys/param.h>
 #include <sys/socket.h>
 #include <time.h>
 #include <unistd.h>
 
+#include "lib/base/listen.h"
 #include "lib/base/timespec.h"
 #include "net_internal.h"
 
 enum {
-    BACKLOG = 1024,
     START_UNDO_MS = 1000,
     ABORT_PART = 4 /* the last quarter of the deadline of net_stop is for aborting */
 };
@@ -157,79 +157,26 @@ static bool is_wildcard(const char *host)
            strcmp(host, "[::]") == 0;
 }
 
-static int bind_to(const struct addrinfo *at, bool all)
-{
-    const int on = 1, off = 0;
-    int fd = socket(at->ai_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
-    if (fd < 0) {
-        return -1;
-    }
-    (void)setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof on);
-    if (at->ai_family == AF_INET6) {
-        (void)setsockopt(fd, IPPROTO_IPV6, IPV6_V6ONLY, all ? &off : &on, sizeof on);
-    }
-    if (bind(fd, at->ai_addr, at->ai_addrlen) != 0 || listen(fd, BACKLOG) != 0) {
-        int error = errno;
-        (void)close(fd);
-        errno = error;
-        return -1;
-    }
-    return fd;
-}
-
-static int listen_error(const struct net *net, const char *host, int port, int error,
-                        struct sti_err *err)
-{
-    char option[80] = "";
-    bool bare_ipv6 = strchr(host, ':') != NULL && host[0] != '[';
-    int code = error == EADDRINUSE                  ? STI_E_IN_USE
-               : error == EACCES                    ? STI_E_PERMISSION_DENIED
-               : error == EMFILE || error == ENFILE ? STI_E_RESOURCE_EXHAUSTED
-                                                    : STI_E_INVALID_ARGUMENT;
-    if (error == EADDRINUSE || error == EACCES) {
-        (void)snprintf(option, sizeof option, "; change plugins.%.40s.port", net->host->instance);
-    }
-    return sti_err_set(err, code,
-                       bare_ipv6 ? "cannot listen on [%.100s]:%d: %s%s"
-                                 : "cannot listen on %.100s:%d: %s%s",
-                       host[0] == '\0' ? "0.0.0.0" : host, port,
-                       error == EADDRINUSE ? "another process uses the port, perhaps another node"
-                                           : strerror(error),
-                       option);
-}
-
 int net_listen(struct net *net, const char *host, int *port, struct sti_err *err)
 {
-    struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_PASSIVE | AI_NUMERICSERV};
-    struct addrinfo *found = NULL;
+    const struct sti_host *kernel = net->host;
     union net_sockaddr at = {0};
     socklen_t len = sizeof at;
-    char text[16];
     bool all = is_wildcard(host);
-    (void)snprintf(text, sizeof text, "%d", *port);
-    int rc = getaddrinfo(all ? "::" : host, text, &hints, &found);
-    if (rc != 0) {
-        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "cannot listen on %.100s:%d: %s", host,
-                           *port, gai_strerror(rc));
+    int rc = kernel->listen(kernel->ctx, all ? "::" : host, (uint16_t)*port, &net->listener, err);
+    if (all && rc == STI_E_INVALID_ARGUMENT) { /* the machine lacks IPv6 */
+        rc = kernel->listen(kernel->ctx, "0.0.0.0", (uint16_t)*port, &net->listener, err);
     }
-    int fd = bind_to(found, all);
-    int error = errno;
-    freeaddrinfo(found);
-    if (fd < 0 && all && error != EADDRINUSE && getaddrinfo("0.0.0.0", text, &hints, &found) == 0) {
-        fd = bind_to(found, all); /* the machine may lack IPv6 */
-        error = errno;
-        freeaddrinfo(found);
+    if (rc != STI_OK) {
+        return rc;
     }
-    if (fd < 0) {
-        return listen_error(net, host, *port, error, err);
-    }
-    if (getsockname(fd, &at.any, &len) == 0) {
+    if (getsockname(net->listener, &at.any, &len) == 0) {
         *port = ntohs(at.v4.sin_port);
     }
     struct epoll_event event = {.events = EPOLLIN, .data.ptr = &net->listener};
-    net->listener = fd;
-    rc = epoll_ctl(net->loops[0].epoll_fd, EPOLL_CTL_ADD, fd, &event) != 0
-             ? listen_error(net, host, *port, errno, err)
+    rc = epoll_ctl(net->loops[0].epoll_fd, EPOLL_CTL_ADD, net->listener, &event) != 0
+             ? sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "cannot listen on %.100s:%d: %s", host,
+                           *port, strerror(errno))
              : net_start(net, err);
     if (rc != STI_OK) {
         (void)net_stop(net, START_UNDO_MS, NULL); /* some threads may have started */
@@ -247,6 +194,14 @@ static void request_stop(struct net *net, int phase)
         }
         net_loop_wake(&net->loops[i]);
     }
+}
+
+void net_hand_over(struct net *net, uint32_t deadline_ms)
+{
+    atomic_store(&net->handing_over, true);
+    net_loop_wake(&net->loops[0]);
+    (void)usleep(MIN(deadline_ms, LISTEN_HANDOVER_MS) * 1000u);
+    request_stop(net, STOP_DRAIN);
 }
 
 /* Wait for the threads to end, until `ms` after `from`. @return true if all have ended */

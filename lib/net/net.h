@@ -219,6 +219,10 @@ int net_new(const struct sti_host *host, const struct net_conf *conf,
  * @thread main */
 int net_listen(struct net *net, const char *host, int *port, struct sti_err *err);
 
+/* Leave new connections to another instance, which may share the socket. After a short time for the
+ * newest connections, begin to drain all. net_stop must follow. @thread that of net_stop */
+void net_hand_over(struct net *net, uint32_t deadline_ms);
+
 /* Close the listener, drain the accepted connections, and wait until all connections have closed.
  * After three quarters of the deadline, abort the rest. After success no thread or socket is left.
  * @return STI_OK; STI_E_TIMED_OUT if a callback or a name lookup blocks: call again

@@ -66,7 +66,8 @@ struct net {
     void *ctx;
     struct net_pool pool;
     struct net_loop *loops;
-    int listener;     /* -1: none. The first loop accepts */
+    int listener;             /* -1: none. The first loop accepts */
+    atomic_bool handing_over; /* the first loop must close `listener` */
     int spare_fd;     /* closed when accept needs a descriptor and the process has none left */
     atomic_uint refs; /* one for the user, and one for each connection */
     atomic_uint next_loop;

@@ -75,12 +75,21 @@ static int prom_reload(void *self, const void *conf, struct sti_err *err)
     return tls_reload(prom->tls, &((const struct mpr_conf *)conf)->tls, err);
 }
 
-static int prom_drain(void *self, uint32_t deadline_ms, struct sti_err *err)
+static int console_drain(struct prom *prom, uint32_t deadline_ms, struct sti_err *err)
 {
-    struct prom *prom = self;
     return prom->con == NULL || con_drain(prom->con, deadline_ms)
                ? STI_OK
                : sti_err_set(err, STI_E_TIMED_OUT, "questions to the console are still under way");
+}
+
+/* During a shutdown the server goes on, so that /ready reports it. */
+static int prom_drain(void *self, uint32_t deadline_ms, struct sti_err *err)
+{
+    struct prom *prom = self;
+    if (prom->host->node_state(prom->host->ctx) == STI_NODE_READY) { /* after a reload */
+        mpr_server_hand_over(prom->server, deadline_ms / 4);
+    }
+    return console_drain(prom, deadline_ms, err);
 }
 
 static int prom_start(void *self, struct sti_err *err)
@@ -91,7 +100,7 @@ static int prom_start(void *self, struct sti_err *err)
              ? mpr_server_start(&prom->server, prom->host, prom->conf, prom->con, prom->tls, err)
              : rc;
     if (rc != STI_OK) {
-        (void)prom_drain(prom, 0, NULL);
+        (void)console_drain(prom, 0, NULL);
     } else {
         tls_start(prom->tls);
     }
@@ -105,7 +114,7 @@ static int prom_start(void *self, struct sti_err *err)
 static int prom_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     struct prom *prom = self;
-    int rc = prom_drain(prom, deadline_ms, err);
+    int rc = console_drain(prom, deadline_ms, err);
     if (rc == STI_OK) {
         tls_stop(prom->tls);
         mpr_server_stop(prom->server);
@@ -184,6 +193,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .struct_size = sizeof(struct sti_plugin),
     .abi_major = STI_ABI_MAJOR,
     .abi_minor = 0,
+    .flags = STI_PLUGIN_LIVE,
     .name = "metrics_prom",
     .version = "0.1.0",
     .license = "Apache-2.0",

@@ -2,10 +2,7 @@
 #include "server.h"
 
 #include <arpa/inet.h>
-#include <errno.h>
-#include <inttypes.h>
 #include <microhttpd.h>
-#include <netdb.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
 #include <stdlib.h>
@@ -18,13 +15,13 @@
 #include "connections.h"
 #include "console_http.h"
 #include "host_names.h"
+#include "lib/base/listen.h"
 #include "pacer.h"
 #include "pages.h"
 #include "renderer.h"
 #include "tls_proxy.h"
 
 enum {
-    BACKLOG = 1024,
     MEMORY_PER_CONNECTION = 16 * 1024, /* request line, headers and the head of the answer */
     UNSENT_BYTES = 64 * 1024, /* in the kernel; they are charged to nobody, and outlast a cut */
     STACK_BYTES = 256 * 1024,
@@ -47,6 +44,10 @@ struct mpr_server {
     struct ledger answers; /* bytes that clients have not read yet */
     struct sti_metric *requests, *errors;
     uint16_t port;
+    _Atomic unsigned active;      /* requests that have not been answered completely */
+    atomic_bool handing_over;     /* the next accepted connection is the last one */
+    _Atomic uint64_t accepted_us; /* when the last connection was accepted */
+    int released;                 /* the listener, once the daemon has given it back; else -1 */
 };
 
 /* A request without a body, from its headers until its response is sent. */
@@ -57,23 +58,6 @@ struct request {
     struct ledger_account *account;
     uint64_t charged;
 };
-
-static int status_of_socket(int error)
-{
-    switch (error) {
-    case EADDRINUSE:
-        return STI_E_IN_USE;
-    case EACCES:
-    case EPERM:
-        return STI_E_PERMISSION_DENIED;
-    case EADDRNOTAVAIL:
-        return STI_E_INVALID_ARGUMENT;
-    case ENOMEM:
-        return STI_E_NO_MEMORY;
-    default:
-        return STI_E_UNAVAILABLE;
-    }
-}
 
 /* Format the address that a socket is bound to: "0.0.0.0:9090" or "[::1]:9090".
  * @return true if it is a loopback address */
@@ -100,38 +84,6 @@ static bool address_show(int fd, char out[ADDRESS_LEN], uint16_t *port)
     return mpr_is_loopback(&bound.any);
 }
 
-/* Bind and listen on the first address that the name stands for. SO_REUSEADDR lets a restart take
- * over a port with connections that are closing; a second listener is still refused. */
-static int listen_on(const struct mpr_conf *conf, int *out, struct sti_err *err)
-{
-    const struct addrinfo hints = {
-        .ai_family = AF_UNSPEC, .ai_socktype = SOCK_STREAM, .ai_flags = AI_PASSIVE};
-    struct addrinfo *found = NULL;
-    char port[16];
-    const int on = 1, unsent = UNSENT_BYTES;
-    (void)snprintf(port, sizeof port, "%" PRId64, conf->port);
-    int problem = getaddrinfo(conf->address, port, &hints, &found);
-    if (problem != 0 || found == NULL) {
-        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "cannot listen on %s:%s: %s", conf->address,
-                           port, gai_strerror(problem));
-    }
-    int fd = socket(found->ai_family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
-    if (fd < 0 || setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof on) != 0 ||
-        bind(fd, found->ai_addr, found->ai_addrlen) != 0 || listen(fd, BACKLOG) != 0) {
-        int error = errno;
-        if (fd >= 0) {
-            (void)close(fd);
-        }
-        freeaddrinfo(found);
-        return sti_err_set(err, status_of_socket(error), "cannot listen on %s:%s: %s",
-                           conf->address, port, strerror(error));
-    }
-    freeaddrinfo(found);
-    (void)setsockopt(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &unsent, sizeof unsent); /* inherited */
-    *out = fd;
-    return STI_OK;
-}
-
 /* ---- connections --------------------------------------------------------------------------- */
 
 static void on_connection(void *arg, struct MHD_Connection *connection, void **context,
@@ -139,6 +91,11 @@ static void on_connection(void *arg, struct MHD_Connection *connection, void **c
 {
     struct mpr_server *server = arg;
     if (what == MHD_CONNECTION_NOTIFY_STARTED) {
+        server->accepted_us = sti_now_us(server->host);
+        /* On any other thread, this call races with the daemon's own use of the listener. */
+        if (server->handing_over && server->proxy == NULL && server->released < 0) {
+            server->released = MHD_quiesce_daemon(server->daemon);
+        }
         int fd = MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CONNECTION_FD)->connect_fd;
         *context = mpr_connection_open(
             &server->all, fd,
@@ -174,6 +131,7 @@ static void on_completed(void *arg, struct MHD_Connection *connection, void **co
         mpr_query_free(request->query);
         free(request);
         *context = NULL;
+        server->active--;
     }
 }
 
@@ -195,6 +153,9 @@ static enum MHD_Result send_response(struct mpr_server *server, struct MHD_Conne
     }
     if (response == NULL) {
         return MHD_NO;
+    }
+    if (server->handing_over) {
+        (void)MHD_add_response_header(response, MHD_HTTP_HEADER_CONNECTION, "close");
     }
     (void)MHD_add_response_header(response, MHD_HTTP_HEADER_CACHE_CONTROL, "no-store");
     (void)MHD_add_response_header(response, "Content-Security-Policy", policy);
@@ -365,6 +326,7 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
     (void)upload_data_size;
     if (request == NULL && !has_body(connection)) {
         *context = calloc(1, sizeof *request);
+        server->active += *context != NULL;
         return *context != NULL ? MHD_YES : MHD_NO;
     }
     bool hasty = mpr_connection_was_served(&server->all, client_of(connection), MPR_PAUSE_US);
@@ -455,6 +417,9 @@ static void server_free(struct mpr_server *server)
     if (server->daemon != NULL) {
         MHD_stop_daemon(server->daemon);
     }
+    if (server->released >= 0) {
+        (void)close(server->released);
+    }
     mpr_renderer_free(server->renderer);
     mpr_pacer_fini(&server->pacer);
     mpr_connections_fini(&server->all);
@@ -468,18 +433,21 @@ int mpr_server_start(struct mpr_server **out, const struct sti_host *host,
                      struct sti_err *err)
 {
     char address[ADDRESS_LEN];
+    const int unsent = UNSENT_BYTES;
     int fd = -1;
     *out = NULL;
     struct mpr_server *server = calloc(1, sizeof *server);
     if (server == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: no memory to start", host->instance);
     }
-    int rc = listen_on(conf, &fd, err);
+    int rc = host->listen(host->ctx, conf->address, (uint16_t)conf->port, &fd, err);
     if (rc != STI_OK) {
         free(server);
         return rc;
     }
+    (void)setsockopt(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &unsent, sizeof unsent); /* inherited */
     server->host = host;
+    server->released = -1;
     server->con = con;
     if (con != NULL) {
         server->flags =
@@ -518,6 +486,19 @@ int mpr_server_start(struct mpr_server **out, const struct sti_host *host,
 uint16_t mpr_server_port(const struct mpr_server *server)
 {
     return server->port;
+}
+
+void mpr_server_hand_over(struct mpr_server *server, uint32_t deadline_ms)
+{
+    uint64_t began_us = sti_now_us(server->host), now_us = began_us;
+    server->handing_over = true;
+    mpr_proxy_hand_over(server->proxy);
+    while (now_us < began_us + deadline_ms * UINT64_C(1000) &&
+           (server->active > 0 ||
+            now_us < MAX(began_us, server->accepted_us) + LISTEN_HANDOVER_MS * UINT64_C(1000))) {
+        (void)usleep(1000);
+        now_us = sti_now_us(server->host);
+    }
 }
 
 void mpr_server_stop(struct mpr_server *server)

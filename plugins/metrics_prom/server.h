@@ -33,9 +33,7 @@ struct MHD_Connection;
  * @param con  runs queries of the console and checks permissions; NULL: neither is needed. It
  * outlives the server, and is drained before mpr_server_stop
  * @param tls  NULL: plain connections only. It outlives the server
- * @return STI_OK, STI_E_IN_USE, STI_E_PERMISSION_DENIED, STI_E_INVALID_ARGUMENT (an address that
- * cannot be resolved), STI_E_UNAVAILABLE (any other failure of the socket), STI_E_NO_MEMORY,
- * STI_E_RESOURCE_EXHAUSTED (no thread) */
+ * @return STI_OK, an error of sti_host.listen, STI_E_NO_MEMORY, STI_E_RESOURCE_EXHAUSTED (no thread) */
 int mpr_server_start(struct mpr_server **out, const struct sti_host *host,
                      const struct mpr_conf *conf, struct con *con, struct tls *tls,
                      struct sti_err *err);
@@ -46,6 +44,8 @@ uint16_t mpr_server_port(const struct mpr_server *server);
  * the connection is open.
  * @thread the server's, during a request */
 bool mpr_server_encrypted(struct MHD_Connection *connection, const char **certificate_name);
+/* Leave new connections to another instance, and wait until the requests in progress are answered. */
+void mpr_server_hand_over(struct mpr_server *server, uint32_t deadline_ms);
 /* Close listener and connections, end the thread, free. NULL is ignored. */
 void mpr_server_stop(struct mpr_server *server);
 

@@ -15,6 +15,7 @@
 #include <netinet/in.h>
 #include <netinet/tcp.h>
 #include <poll.h>
+#include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/eventfd.h>
@@ -56,6 +57,7 @@ struct client {
 
 struct mpr_proxy {
     int listener, stop;
+    atomic_bool handing_over; /* it accepts no more connections */
     struct tls *tls;
     struct MHD_Daemon *daemon;
     struct mpr_connections *all;
@@ -328,7 +330,8 @@ static void *run(void *arg)
         bool paused =
             (why != 0 && why != EAGAIN && why != ECONNABORTED) || proxy->count == proxy->count_max;
         fds[0] = (struct pollfd){.fd = proxy->stop, .events = POLLIN};
-        fds[1] = (struct pollfd){.fd = paused ? -1 : proxy->listener, .events = POLLIN};
+        fds[1] = (struct pollfd){.fd = paused || proxy->handing_over ? -1 : proxy->listener,
+                                 .events = POLLIN};
         for (size_t i = 0; i < proxy->count; i++) {
             client_watch(proxy->clients[i], &fds[OWN_FDS + 2 * i]);
         }
@@ -339,7 +342,7 @@ static void *run(void *arg)
             }
         }
         turn_next(proxy);
-        why = fds[1].revents != 0 ? 0 : EAGAIN;
+        why = fds[1].revents != 0 && !proxy->handing_over ? 0 : EAGAIN;
         for (int i = 0; i < ACCEPTS && why == 0 && proxy->count < proxy->count_max; i++) {
             why = accept_one(proxy);
         }
@@ -383,6 +386,13 @@ struct mpr_proxy *mpr_proxy_start(int listener, struct tls *tls, struct MHD_Daem
     }
     (void)pthread_setname_np(proxy->thread, "http-tls");
     return proxy;
+}
+
+void mpr_proxy_hand_over(struct mpr_proxy *proxy)
+{
+    if (proxy != NULL) {
+        proxy->handing_over = true;
+    }
 }
 
 void mpr_proxy_stop(struct mpr_proxy *proxy)

@@ -138,6 +138,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .struct_size = sizeof(struct sti_plugin),
     .abi_major = STI_ABI_MAJOR,
     .abi_minor = 0,
+    .flags = STI_PLUGIN_LIVE,
     .name = "objects_folder",
     .version = "0.1.0",
     .license = "Apache-2.0",

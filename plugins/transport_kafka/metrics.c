@@ -117,6 +117,7 @@ void kfk_metrics_unpublish(struct kfk_listener *listener)
     }
     listener->published = false;
     host->collector_remove(host->ctx, &listener->metrics.collector);
+    collect(&listener->metrics.collector, NULL, NULL); /* the metrics outlive the instance */
     net_memory_unpublish(&listener->memory);
     ledger_unpublish(&listener->fetch_sessions);
     host->resource_remove(host->ctx, &listener->metrics.unread);

@@ -180,7 +180,11 @@ static int reload(void *self, const void *conf, struct sti_err *err)
  * left to the broker, which must close all partitions. */
 static int drain(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
-    return net_stop(((struct kfk_listener *)self)->net, deadline_ms / 6, err);
+    struct kfk_listener *listener = self;
+    if (listener->host->node_state(listener->host->ctx) == STI_NODE_READY) { /* after a reload */
+        net_hand_over(listener->net, deadline_ms / 2);
+    }
+    return net_stop(listener->net, deadline_ms / 6, err);
 }
 
 static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
@@ -282,7 +286,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .struct_size = sizeof(struct sti_plugin),
     .abi_major = STI_ABI_MAJOR,
     .abi_minor = 0,
-    .flags = STI_PLUGIN_RESIDENT,
+    .flags = STI_PLUGIN_RESIDENT | STI_PLUGIN_LIVE,
     .name = "transport_kafka",
     .version = "0.1.0",
     .license = "Apache-2.0",

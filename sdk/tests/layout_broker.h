@@ -492,7 +492,7 @@ LAYOUT_FIELD(sti_group_call, done, 376, 8);
 LAYOUT_FIELD(sti_group_call, user, 384, 8);
 LAYOUT_FIELD(sti_group_call, state, 392, 32);
 
-LAYOUT_SIZE(sti_broker, 336);
+LAYOUT_SIZE(sti_broker, 344);
 LAYOUT_FIELD(sti_broker, iface, 0, 24);
 LAYOUT_FIELD(sti_broker, listener, 24, 8);
 LAYOUT_FIELD(sti_broker, offer, 32, 8);
@@ -533,6 +533,7 @@ LAYOUT_FIELD(sti_broker, locate, 304, 8);
 LAYOUT_FIELD(sti_broker, describe_cluster, 312, 8);
 LAYOUT_FIELD(sti_broker, describe_options, 320, 8);
 LAYOUT_FIELD(sti_broker, change_cluster, 328, 8);
+LAYOUT_FIELD(sti_broker, plugins, 336, 8);
 
 LAYOUT_VALUE(STI_PRODUCE_GAPS, 0x4);
 LAYOUT_VALUE(STI_LOCATE_PARTITION, 1);
@@ -684,6 +685,31 @@ LAYOUT_FIELD(sti_transaction_call, retry_after_ms, 120, 4);
 LAYOUT_FIELD(sti_transaction_call, err, 124, 256);
 LAYOUT_FIELD(sti_transaction_call, done, 384, 8);
 LAYOUT_FIELD(sti_transaction_call, user, 392, 8);
+
+/* ---- broker_plugins.h */
+LAYOUT_VALUE(STI_PLUGINS_LIST, 1);
+LAYOUT_VALUE(STI_PLUGINS_RELOAD, 2);
+LAYOUT_VALUE(STI_PLUGINS_DRY_RUN, 3);
+LAYOUT_SIZE(sti_instance_info, 64);
+LAYOUT_FIELD(sti_instance_info, struct_size, 0, 4);
+LAYOUT_FIELD(sti_instance_info, reserved, 4, 4);
+LAYOUT_FIELD(sti_instance_info, name, 8, 8);
+LAYOUT_FIELD(sti_instance_info, plugin, 16, 8);
+LAYOUT_FIELD(sti_instance_info, file, 24, 8);
+LAYOUT_FIELD(sti_instance_info, version, 32, 8);
+LAYOUT_FIELD(sti_instance_info, generation, 40, 8);
+LAYOUT_FIELD(sti_instance_info, action, 48, 8);
+LAYOUT_FIELD(sti_instance_info, reason, 56, 8);
+LAYOUT_SIZE(sti_plugins_call, 304);
+LAYOUT_FIELD(sti_plugins_call, struct_size, 0, 4);
+LAYOUT_FIELD(sti_plugins_call, operation, 4, 4);
+LAYOUT_FIELD(sti_plugins_call, request, 8, 8);
+LAYOUT_FIELD(sti_plugins_call, visit, 16, 8);
+LAYOUT_FIELD(sti_plugins_call, done, 24, 8);
+LAYOUT_FIELD(sti_plugins_call, user, 32, 8);
+LAYOUT_FIELD(sti_plugins_call, status, 40, 4);
+LAYOUT_FIELD(sti_plugins_call, reserved, 44, 4);
+LAYOUT_FIELD(sti_plugins_call, err, 48, 256);
 
 /* ---- broker_remote.h */
 

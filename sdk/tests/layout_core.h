@@ -218,9 +218,10 @@ LAYOUT_FIELD(sti_metrics_visitor, reserved, 4, 4);
 LAYOUT_FIELD(sti_metrics_visitor, value, 8, 8);
 LAYOUT_FIELD(sti_metrics_visitor, histogram, 16, 8);
 
-LAYOUT_SIZE(sti_collector, 16);
+LAYOUT_SIZE(sti_collector, 24);
 LAYOUT_FIELD(sti_collector, next, 0, 8);
-LAYOUT_FIELD(sti_collector, collect, 8, 8);
+LAYOUT_FIELD(sti_collector, owner, 8, 8);
+LAYOUT_FIELD(sti_collector, collect, 16, 8);
 
 LAYOUT_SIZE(sti_meter_reading, 336);
 LAYOUT_FIELD(sti_meter_reading, struct_size, 0, 4);
@@ -238,7 +239,7 @@ LAYOUT_FIELD(sti_meter_reading, top_owner, 80, 256);
 
 LAYOUT_SIZE(sti_meter, 24);
 LAYOUT_FIELD(sti_meter, next, 0, 8);
-LAYOUT_FIELD(sti_meter, instance, 8, 8);
+LAYOUT_FIELD(sti_meter, owner, 8, 8);
 LAYOUT_FIELD(sti_meter, measure, 16, 8);
 
 LAYOUT_SIZE(sti_host, 272);

@@ -15,6 +15,7 @@
 
 #include "idle_services.h"
 #include "kernel/services/executor.h"
+#include "lib/base/listen.h"
 
 enum { ENTRIES_MAX = 256, INSTANCES_MAX = 16 };
 
@@ -362,6 +363,7 @@ const struct sti_host *test_host_for(struct test_host *th, const char *instance)
                                  .histogram = host_histogram,
                                  .bind = host_bind,
                                  .each = host_each,
+                                 .listen = listen_unshared,
                                  .announce = host_announce,
                                  .cluster_id = host_cluster_id,
                                  .health = host_health,

@@ -1,5 +1,7 @@
 /* fake_host.c -- see fake_host.h. */
 #include "fake_host.h"
+
+#include "lib/base/listen.h"
 #include "tests/lib/idle_services.h"
 
 struct fake fake;
@@ -86,6 +88,7 @@ void fake_reset(void)
                                   .node = &fake.node,
                                   .clock_us = fake_clock_us,
                                   .metric = fake_metric,
+                                  .listen = listen_unshared,
                                   .log_visit = idle_log_visit,
                                   .audit = idle_audit,
                                   .resource_add = idle_resource,

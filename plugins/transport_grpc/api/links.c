@@ -16,6 +16,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "lib/base/peer_claim.h"
 #include "status_map.h"
 #include "streamit/peer/forward.pb-c.h"
 #include "subcall.h"
@@ -45,6 +46,7 @@ struct gsv_links {
     struct sti_binding peer;
     struct sti_peer_info info;
     char service[STI_PEER_NAME_MAX + 1];
+    struct peer_claim claim;
     struct ledger ledgers[2];  /* CALLS and BYTES */
     struct sti_work *watching; /* counts the timer */
     pthread_mutex_t mu;        /* for the next fields and the links; held while a call is sent */
@@ -574,7 +576,7 @@ static int links_open(struct gsv_links *links, struct sti_err *err)
         links->info.struct_size = sizeof links->info;
         rc = peer_of(links)->info(links->peer.self, &links->info, err);
     }
-    return rc == STI_OK ? peer_of(links)->serve(links->peer.self, &service, err) : rc;
+    return rc == STI_OK ? peer_claim_start(&links->claim, host, &links->peer, &service, err) : rc;
 }
 
 static void links_free(struct gsv_links *links)
@@ -627,7 +629,7 @@ void gsv_links_stop(struct gsv *gsv)
     }
     pthread_mutex_unlock(&links->mu);
     if (was_serving) {
-        (void)peer_of(links)->withdraw(links->peer.self, links->service, NULL);
+        peer_claim_end(&links->claim);
         links_close(links, true);
         (void)sti_work_wait(links->watching, UINT32_MAX, NULL);
         ledger_unpublish(&links->ledgers[CALLS]);

@@ -352,6 +352,16 @@ static int reload(void *self, const void *conf, struct sti_err *err)
     return tls_reload(listener->h2_conf.net.tls, &((const struct conf *)conf)->gsv.tls, err);
 }
 
+/* After a reload, calls are refused only when no client sends them here any more. */
+static int drain(void *self, uint32_t deadline_ms, struct sti_err *err)
+{
+    struct listener *listener = self;
+    if (listener->host->node_state(listener->host->ctx) == STI_NODE_READY) {
+        h2_hand_over(listener->h2, deadline_ms / 2);
+    }
+    return gsv_drain(self, deadline_ms, err);
+}
+
 static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     struct listener *listener = self;
@@ -367,6 +377,7 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     if (rc == STI_OK && listener->listening) {
         listener->listening = false;
         listener->host->collector_remove(listener->host->ctx, &listener->collector);
+        collect(&listener->collector, NULL, NULL); /* the metrics outlive the instance */
     }
     return rc;
 }
@@ -412,7 +423,7 @@ static const struct sti_lifecycle life = {.struct_size = sizeof life,
                                           .create = create,
                                           .start = start,
                                           .reload = reload,
-                                          .drain = gsv_drain,
+                                          .drain = drain,
                                           .stop = stop,
                                           .destroy = destroy};
 
@@ -422,7 +433,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .struct_size = sizeof(struct sti_plugin),
     .abi_major = STI_ABI_MAJOR,
     .abi_minor = 0,
-    .flags = STI_PLUGIN_RESIDENT,
+    .flags = STI_PLUGIN_RESIDENT | STI_PLUGIN_LIVE,
     .name = "transport_http2",
     .version = "0.1.0",
     .license = "Apache-2.0",

@@ -55,6 +55,7 @@
 
 #include "streamit/auth.h"
 #include "streamit/broker_groups.h"
+#include "streamit/broker_plugins.h"
 #include "streamit/broker_remote.h"
 #include "streamit/broker_topology.h"
 #include "streamit/broker_transactions.h"
@@ -673,7 +674,7 @@ struct sti_broker {
     struct sti_iface iface; /* id STI_BROKER_ID */
 
     /* Register the address of a listener, so that other nodes can refer clients to it. Once for
-     * each listener, before the node is ready. @return STI_OK, STI_E_NO_MEMORY */
+     * each listener, in its `start`. @return STI_OK, STI_E_NO_MEMORY */
     int (*listener)(void *self, const char *instance, const char *host, int32_t port,
                     struct sti_err *err);
     /* If the node has an auth plugin, each transport must call this once in its `start`, with the
@@ -903,6 +904,11 @@ struct sti_broker {
      * @return STI_OK; STI_E_UNAVAILABLE, STI_E_THROTTLED, STI_E_TIMED_OUT, STI_E_NO_MEMORY: done
      * never runs */
     int (*change_cluster)(void *self, struct sti_cluster_change *call, struct sti_err *err);
+    /* Run one operation of enum sti_plugins_operation on this node; the struct lists the statuses.
+     * Any thread; `done` runs on any thread, possibly before the call returns.
+     * @return STI_OK; STI_E_UNAVAILABLE (also while an earlier reload runs), STI_E_INVALID_ARGUMENT,
+     * STI_E_PERMISSION_DENIED, STI_E_THROTTLED, STI_E_TIMED_OUT, STI_E_UNSUPPORTED: done never runs */
+    int (*plugins)(void *self, struct sti_plugins_call *call, struct sti_err *err);
 };
 
 /* The vtable behind a binding. */

@@ -40,6 +40,13 @@
  *
  * The kernel calls all of them on its main thread, one at a time.
  *
+ * Live changes. A reload may create and start an instance while the node runs. If a later step of
+ * that reload fails, the instance is drained, stopped and destroyed again. An instance with
+ * STI_PLUGIN_LIVE may also be removed, or replaced after its successor has started. In all these
+ * cases node_state stays STI_NODE_READY, and drain and stop run on a thread of their own. The
+ * collectors, resources and health conditions of a successor appear when those of its predecessor
+ * disappear. An instance that another plugin needs is not removed live, except from the broker.
+ *
  * Threads. Any thread may call a host service from `create` on, unless the service says "from start
  * on". A plugin takes time, random numbers, timers and threads only from the host, so that a test
  * or a simulator can drive it. A transport may have its own I/O threads.
@@ -352,6 +359,7 @@ struct sti_metrics_visitor {
  * do no I/O. Frozen. */
 struct sti_collector {
     struct sti_collector *next; /* used by the kernel */
+    const void *owner;          /* used by the kernel */
     void (*collect)(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,
                     void *arg);
 };
@@ -375,7 +383,7 @@ struct sti_meter_reading {
  * short lock, but must do no I/O and call no service. Frozen. */
 struct sti_meter {
     struct sti_meter *next; /* used by the kernel */
-    const char *instance;   /* used by the kernel */
+    const void *owner;      /* used by the kernel */
     void (*measure)(struct sti_meter *resource, struct sti_meter_reading *usage);
 };
 
@@ -459,10 +467,10 @@ struct sti_host {
 
     /* Get a listening TCP socket. The kernel owns the socket, and *fd is a descriptor of it that is
      * non-blocking and close-on-exec. The instance closes *fd, but must never call shutdown() on
-     * it. Instances of one name that ask for the same address and port get descriptors of the same
-     * socket, so no client is refused while an instance is replaced. Only inside `create` or
-     * `start`.
-     * @param address  a host name or an IP address; "", "0.0.0.0" and "::" mean all addresses
+     * it, and must remove it from an epoll set first. An instance that asks for the address and
+     * port of one that the same reload drops gets the same socket, so no client is refused. Only
+     * inside `start`.
+     * @param address  a host name or an IP address; "0.0.0.0": all of IPv4; "::": also of IPv6
      * @param port  0: a free port, which the instance's successor also gets; getsockname() returns
      * it
      * @return STI_OK; STI_E_IN_USE (the message names the port), STI_E_PERMISSION_DENIED (a

@@ -8,6 +8,9 @@
  * stops accepting, answers waiting calls and lets calls in flight finish; no new request reaches the
  * broker afterwards. `stop` closes everything.
  *
+ * Reloads. A transport with STI_PLUGIN_LIVE gets its socket from host->listen. After a reload, the
+ * broker takes the addresses from `endpoint`.
+ *
  * Duties. A transport fills one complete struct sti_request for each call. It limits connections,
  * frame sizes and bytes in flight; each limit has an option, a metric and a test. A malformed
  * message affects only its sender. Responses are in order if the protocol requires it. Records are

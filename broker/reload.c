@@ -1,0 +1,199 @@
+/* reload.c -- lets the broker follow a reload, and passes the calls of clients to the kernel.
+ *
+ * The broker binds storage, assignment and objects instances, and publishes the addresses of the
+ * transports. It refuses a reload that would take away an instance that it uses.
+ */
+#include "broker/reload.h"
+
+#include <string.h>
+
+#include "broker/cluster/cluster.h"
+#include "broker/options.h"
+#include "streamit/assignment.h"
+#include "streamit/objects.h"
+#include "streamit/transport.h"
+
+/* ---- calls of clients ----------------------------------------------------------------------- */
+
+static void attach(void *self, struct reload_kernel kernel)
+{
+    ((struct broker *)self)->kernel = kernel;
+}
+
+int brk_plugins(void *self, struct sti_plugins_call *call, struct sti_err *err)
+{
+    struct broker *broker = self;
+    bool lists = call->operation == STI_PLUGINS_LIST;
+    uint32_t retry_after_ms;
+    if (call->operation < STI_PLUGINS_LIST || call->operation > STI_PLUGINS_DRY_RUN) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "unknown operation %d", call->operation);
+    }
+    int rc =
+        brk_request_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms, err);
+    if (rc == STI_OK) {
+        rc = brk_authorize_action(broker, call->request, lists ? STI_OP_DESCRIBE : STI_OP_ALTER,
+                                  STI_RESOURCE_CLUSTER, "", lists ? NULL : "reload", err);
+    }
+    if (rc == STI_OK && broker->kernel.submit == NULL) {
+        rc = sti_err_set(err, STI_E_UNSUPPORTED, "the host of this broker has no plugins");
+    }
+    return rc == STI_OK ? broker->kernel.submit(broker->kernel.ctx, call, err) : rc;
+}
+
+static void finish(void *self, struct sti_plugins_call *call)
+{
+    if (call->operation == STI_PLUGINS_RELOAD && call->status == STI_OK) {
+        brk_audit_done(self, call->request, STI_OP_ALTER, STI_RESOURCE_CLUSTER, "configuration");
+    }
+    call->done(call);
+}
+
+/* ---- checks --------------------------------------------------------------------------------- */
+
+static bool brk_storage_is_used(struct broker *broker, const char *name) /* TEMP */
+{
+    const struct cat_image *image = cat_get(broker->catalog);
+    const struct cat_topic *topic;
+    struct cat_cursor at = {0};
+    while ((topic = cat_next(image, &at)) != NULL &&
+           strcmp(cat_setting(topic, "storage", NULL), name) != 0) {
+    }
+    cat_unref(image);
+    return topic != NULL;
+}
+
+/* The planned instances of one interface. */
+struct providers {
+    size_t count;
+    uint64_t caps;                    /* of all of them */
+    const struct sti_binding *chosen; /* the named one, or else the only one; NULL: none */
+};
+
+static struct providers providers_of(struct reload_bindings planned, const char *iface,
+                                     const char *name)
+{
+    struct providers found = {.count = 0};
+    for (const struct sti_binding *row = planned.rows; row < planned.rows + planned.count; row++) {
+        if (strcmp(row->vtable->id, iface) == 0) {
+            found.count++;
+            found.caps |= row->vtable->caps;
+            found.chosen = name == NULL || strcmp(row->name, name) == 0 ? row : found.chosen;
+        }
+    }
+    found.chosen = name == NULL && found.count > 1 ? NULL : found.chosen;
+    return found;
+}
+
+/* The file is valid for a start, but an instance that waits for a restart is not there yet. */
+static int choice_check(struct providers found, const char *option, const char *name,
+                        struct sti_err *err)
+{
+    return found.chosen != NULL || (name == NULL && found.count == 0)
+               ? STI_OK
+               : sti_err_set(err, STI_E_CONFIG,
+                             "broker.%s does not select an instance that can run without a "
+                             "restart: restart the node",
+                             option);
+}
+
+static int storage_check(struct broker *broker, const char *name, struct reload_bindings planned,
+                         struct sti_err *err)
+{
+    const struct brk_disks *disks = broker->limits->disks;
+    for (uint32_t i = 0; i < disks->count; i++) {
+        const char *present = disks->rows[i]->storage.name;
+        if (providers_of(planned, STI_STORAGE_ID, present).chosen == NULL &&
+            brk_storage_is_used(broker, present)) {
+            return sti_err_set(
+                err, STI_E_CONFIG,
+                "plugins.%s cannot be removed, because topics use it: move them with "
+                "`streamit alter-topic --config storage=INSTANCE`, or delete them",
+                present);
+        }
+    }
+    return choice_check(providers_of(planned, STI_STORAGE_ID, name), "storage", name, err);
+}
+
+static int assignment_check(struct broker *broker, const char *name, struct reload_bindings planned,
+                            struct sti_err *err)
+{
+    struct providers found = providers_of(planned, STI_ASSIGNMENT_ID, name);
+    int rc = choice_check(found, "assignment", name, err);
+    return rc == STI_OK ? brk_assignors_check(broker, found.count > 0, found.caps, err) : rc;
+}
+
+static int objects_check(struct broker *broker, const char *name, struct reload_bindings planned,
+                         struct sti_err *err)
+{
+    struct providers found = providers_of(planned, STI_OBJECTS_ID, name);
+    int rc = choice_check(found, "objects", name, err);
+    return rc == STI_OK ? brk_tiering_check(broker, found.chosen, err) : rc;
+}
+
+static void count_one(void *count, const struct sti_binding *binding)
+{
+    (void)binding;
+    ++*(size_t *)count;
+}
+
+static int prepare(void *self, const void *options, struct reload_bindings planned,
+                   struct sti_err *err)
+{
+    struct broker *broker = self;
+    const struct brk_conf *conf = options;
+    size_t transports = 0;
+    broker->host->each(broker->host->ctx, STI_TRANSPORT_ID, count_one, &transports);
+    if (transports > 0 && providers_of(planned, STI_TRANSPORT_ID, NULL).count == 0) {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "no listener for clients would be left: keep one, or restart the node");
+    }
+    int rc = storage_check(broker, conf->defaults.storage, planned, err);
+    if (rc == STI_OK) {
+        rc = assignment_check(broker, conf->groups.assignment, planned, err);
+    }
+    return rc == STI_OK ? objects_check(broker, conf->tiering.objects, planned, err) : rc;
+}
+
+/* ---- the switch ----------------------------------------------------------------------------- */
+
+static void commit(void *self, const void *options)
+{
+    struct broker *broker = self;
+    const struct brk_conf *conf = options;
+    struct sti_err err;
+    int rc = brk_disks_bind(broker, &err);
+    if (rc == STI_OK) {
+        broker->defaults = &conf->defaults;
+        rc = brk_groups_bind(broker, conf->groups.assignment, &err);
+    }
+    if (rc == STI_OK) {
+        rc = brk_tiering_bind(broker, conf->tiering.objects, &err);
+    }
+    if (rc == STI_OK) {
+        rc = brk_listeners_publish(broker, &err);
+    }
+    if (rc != STI_OK) { /* `uses` keeps the instances that are still bound */
+        sti_log(broker->host, STI_LOG_ERROR, "reload_incomplete",
+                "the broker does not use all new instances: reload again",
+                STI_F_STR("error", err.msg));
+    }
+}
+
+static bool uses(void *self, const struct sti_binding *dropped)
+{
+    const char *iface = dropped->vtable->id;
+    if (strcmp(iface, STI_STORAGE_ID) == 0) {
+        return brk_disk_uses(self, dropped) || brk_storage_is_used(self, dropped->name);
+    }
+    return strcmp(iface, STI_ASSIGNMENT_ID) == 0 ? brk_groups_use(self, dropped)
+           : strcmp(iface, STI_OBJECTS_ID) == 0  ? brk_tiering_uses(self, dropped)
+                                                 : false;
+}
+
+const struct reload_provider brk_reload_vtable = {
+    .iface = {.struct_size = sizeof brk_reload_vtable, .major = RELOAD_MAJOR, .id = RELOAD_ID},
+    .attach = attach,
+    .finish = finish,
+    .prepare = prepare,
+    .commit = commit,
+    .uses = uses};

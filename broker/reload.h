@@ -1,0 +1,12 @@
+/* reload.h -- the broker's part in a reload: see lib/base/reload.h. */
+#ifndef STREAMIT_BROKER_RELOAD_H
+#define STREAMIT_BROKER_RELOAD_H
+
+#include "lib/base/reload.h"
+
+extern const struct reload_provider brk_reload_vtable;
+
+/* Implements sti_broker.plugins. */
+int brk_plugins(void *self, struct sti_plugins_call *call, struct sti_err *err);
+
+#endif /* STREAMIT_BROKER_RELOAD_H */

@@ -1,0 +1,67 @@
+/* plan.h -- compares the configuration file with the running node, for a reload.
+ *
+ * A plan has one change for each instance, and the registry that the node has after them. Making a
+ * plan loads the files of new plugins, but calls none of their functions. reload.c applies it.
+ *
+ * Memory. Options that an instance has seen stay until its destroy, as plugin.h promises. Instances
+ * and registries stay until the node ends, because other threads read them without a lock. So a
+ * reload without changes costs nothing, and a new instance costs less than a kilobyte. Main thread.
+ */
+#ifndef STREAMIT_KERNEL_CONFIG_PLAN_H
+#define STREAMIT_KERNEL_CONFIG_PLAN_H
+
+#include <apr_tables.h>
+
+#include "kernel/node_internal.h"
+
+enum krn_action {
+    KRN_UNCHANGED,
+    KRN_ADDED,
+    KRN_REMOVED,
+    KRN_REPLACED,
+    KRN_RELOADED,
+    KRN_RESTART /* the reloadable options of such an instance still change */
+};
+
+struct krn_change {
+    const char *name, *section;
+    enum krn_action action;
+    const char *reason;        /* a sentence, or "" */
+    struct krn_instance *old;  /* NULL: none runs */
+    struct krn_instance *next; /* the new instance; NULL: none */
+    struct krn_plugin plugin;  /* loaded for `next`; its desc is NULL if nothing was loaded */
+    apr_pool_t *pool;          /* of `conf`; a child of the old instance's pool */
+    void *conf;                /* the options in the file, if `old` can read them */
+    bool differs;              /* a reloadable option of `old` has changed */
+    bool called;               /* the `reload` of `old` has got `conf`, or its old options */
+};
+
+struct krn_plan {
+    /* set by the caller */
+    struct krn_node *node;
+    apr_pool_t *scratch;
+    bool dry_run;
+    const char *renew; /* NULL, or an instance to replace although it has not changed */
+    /* results */
+    struct krn_config *config;
+    struct krn_node_conf *node_conf;
+    struct krn_change *changes; /* the group `node`, the file's instances, then the removed ones */
+    size_t count;
+    apr_array_header_t
+        *waiting;              /* of const char *: the options and instances that need a restart */
+    struct krn_lifecycle life; /* with the new registry */
+};
+
+/* Read the file and fill the plan. krn_plan_clear must follow, also after an error.
+ * @return STI_OK, STI_E_CONFIG, STI_E_PLUGIN_REFUSED, STI_E_ABI_MISMATCH */
+int krn_plan_make(struct krn_plan *plan, struct sti_err *err);
+/* Free the options and unload the plugins that were not used. */
+void krn_plan_clear(struct krn_plan *plan);
+
+/* True if the old instance of a change stops. */
+static inline bool krn_change_drops(const struct krn_change *change)
+{
+    return change->action == KRN_REMOVED || change->action == KRN_REPLACED;
+}
+
+#endif /* STREAMIT_KERNEL_CONFIG_PLAN_H */

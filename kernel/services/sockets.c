@@ -1,0 +1,101 @@
+/* sockets.c -- opens listening sockets, and passes them from an instance to its successor. */
+#include "kernel/services/sockets.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "kernel/services/host.h"
+#include "lib/base/listen.h"
+
+struct krn_socket {
+    struct krn_socket *next;
+    union listen_address wanted; /* its port may be 0 */
+    uint16_t port;               /* that it is bound to, in network order */
+    int fd;
+};
+
+/* True if `old` is the socket that `who` asks for. Port 0 stays with the instance's name. */
+static bool is_same(const struct krn_instance *who, const union listen_address *wanted,
+                    const struct krn_instance *owner, const struct krn_socket *old)
+{
+    union listen_address has = old->wanted;
+    if (wanted->v4.sin_port != 0) {
+        has.v4.sin_port = old->port;
+    } else if (strcmp(who->name, owner->name) != 0) {
+        return false;
+    }
+    return memcmp(&has, wanted, sizeof has) == 0;
+}
+
+/* Duplicate the socket of a leaving instance, or open a new one. */
+static int socket_get(const struct krn_instance *who, struct krn_socket *out, struct sti_err *err)
+{
+    const struct krn_registry *running = who->services->registry;
+    int beside = -1;
+    for (size_t i = 0; i < running->count; i++) {
+        const struct krn_instance *owner = running->items[i];
+        for (struct krn_socket *old = owner->sockets; owner->leaving && old != NULL;
+             old = old->next) {
+            if (is_same(who, &out->wanted, owner, old)) {
+                out->fd = fcntl(old->fd, F_DUPFD_CLOEXEC, 0);
+                return STI_OK;
+            }
+            beside = old->port == out->wanted.v4.sin_port ? old->fd : beside;
+        }
+    }
+    int status = listen_open(&out->wanted, beside, &out->fd, err);
+    if ((status == STI_E_IN_USE || status == STI_E_PERMISSION_DENIED) && err != NULL) {
+        struct sti_err cause = *err;
+        sti_err_set(err, status, "%s; change %s.port", cause.msg, who->section);
+    }
+    return status;
+}
+
+int krn_sockets_listen(void *ctx, const char *address, uint16_t port, int *fd, struct sti_err *err)
+{
+    struct krn_instance *who = ctx;
+    union listen_address bound = {.v4.sin_port = 0};
+    socklen_t len = sizeof bound;
+    *fd = -1;
+    if (krn_instance_state(who) != KRN_STARTING) {
+        return sti_err_set(err, STI_E_PRECONDITION, "listen: only allowed inside start");
+    }
+    struct krn_socket *own = calloc(1, sizeof *own);
+    if (own == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "listen: out of memory");
+    }
+    own->fd = -1;
+    int status = listen_resolve(address, port, &own->wanted, err);
+    if (status == STI_OK) {
+        status = socket_get(who, own, err);
+    }
+    if (status == STI_OK && (own->fd < 0 || (*fd = fcntl(own->fd, F_DUPFD_CLOEXEC, 0)) < 0)) {
+        status = sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "cannot listen on %.100s:%u: %s",
+                             address, port, strerror(errno));
+    }
+    if (status != STI_OK) {
+        if (own->fd >= 0) {
+            (void)close(own->fd);
+        }
+        free(own);
+        return status;
+    }
+    (void)getsockname(own->fd, &bound.any, &len);
+    own->port = bound.v4.sin_port;
+    own->next = who->sockets;
+    who->sockets = own;
+    return STI_OK;
+}
+
+void krn_sockets_release(struct krn_instance *instance)
+{
+    while (instance->sockets != NULL) {
+        struct krn_socket *own = instance->sockets;
+        instance->sockets = own->next;
+        (void)close(own->fd);
+        free(own);
+    }
+}
