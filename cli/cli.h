@@ -114,7 +114,7 @@ extern const struct cli_command cli_create_topic, cli_alter_topic, cli_describe_
     cli_delete_group, cli_doctor, cli_login, cli_user_create, cli_user_delete, cli_user_list,
     cli_acl_add, cli_acl_remove, cli_acl_list, cli_copy, cli_list_transactions,
     cli_describe_transaction, cli_abort_transaction, cli_upload, cli_list_remote, cli_verify_remote,
-    cli_restore_topic;
+    cli_restore_topic, cli_reload, cli_plugin_list;
 
 /* Set by SIGINT and SIGTERM after cli_enable_graceful_stop. A second signal ends the process. */
 extern volatile sig_atomic_t cli_interrupted;

@@ -77,10 +77,11 @@ static const struct advice advice[] = {
      "Give each transport instance the same name on all nodes. To swap its plugin, change only "
      "`file`. See docs/guides/swapping-plugins.md."},
     {"reload_failed", true, "The node uses its old options, and may not start again.",
-     "Correct the configuration, check it with `streamitd --config FILE --check`, and send "
-     "SIGHUP."},
+     "Correct the configuration, and run `streamit reload`, which shows the error."},
+    {"plugin_not_stopped", true, "The old instance keeps its memory, threads and files.",
+     "Restart the node when that suits you, and tell the author of the plugin."},
     {"restart_needed", true, "The node does not run as its configuration says.",
-     "Restart the node, or undo the changes and send SIGHUP."},
+     "Restart the node, or undo the changes and run `streamit reload`."},
     {"disk_full", true, "The node refuses records.",
      "Enlarge the disk, or lower retention.ms or retention.bytes of large topics. Tiered topics "
      "free their space as soon as they can upload."},

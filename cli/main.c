@@ -57,6 +57,8 @@ static const struct cli_command *const commands[] = {
     &cli_acl_remove,
     &cli_acl_list,
     &cli_dump,
+    &cli_reload,
+    &cli_plugin_list,
     &cli_plugin_new,
     &cli_plugin_check,
 };

@@ -56,6 +56,8 @@ CALLS = {
     "FindLeader": ({"topic": "missing"}, "describe", "missing"),
     "DescribeCluster": ({}, "describe", None),
     "ChangeCluster": ({"operation": 1, "node_id": 1}, "drain", "node 1"),
+    "ListPlugins": ({}, "describe", None),
+    "Reload": ({}, "reload", None),
     "PollAssignment": ({"group": "theirs", "topics": ["own"]}, "read", "theirs"),
     "Consume": ({"group": "theirs", "topics": ["own"]}, "read", "theirs"),
     "CommitOffsets": ({"group": "own", "partitions": [{"topic": "secret", "offset": 0}]}, "read", "secret"),

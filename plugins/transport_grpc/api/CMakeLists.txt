@@ -10,7 +10,7 @@ add_custom_command(OUTPUT "${descriptor_set}"
 add_custom_target(grpc_services_descriptors DEPENDS "${descriptor_set}")
 
 add_library(grpc_services STATIC access.c batches.c calls.c clients.c cluster.c context.c descriptors.c fetch.c fetch_encode.c fetch_stream.c groups.c
-  health.c connection_order.c leader.c metrics.c stream_order.c park.c produce.c produce_decode.c produce_stream.c records.c reflection.c remote.c rpc.c services.c
+  health.c connection_order.c leader.c metrics.c stream_order.c park.c produce.c produce_decode.c produce_stream.c records.c reflection.c reload.c remote.c rpc.c services.c
   status_map.c topics.c transactions.c wire.c
   keys.c message.c job.c nested.c links.c subcall.c route_request.c route.c routed.c reader.c routed_fetch_stream.c consume_member.c consume.c)
 set_source_files_properties(descriptors.c PROPERTIES OBJECT_DEPENDS "${descriptor_set}"

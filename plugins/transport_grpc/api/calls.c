@@ -88,6 +88,8 @@ const struct gsv_method gsv_methods[GSV_METHODS] = {
           ROUTED(GSV_TO_NAMED, describe_cluster)),
     UNARY(GSV_API "ChangeCluster", "ChangeCluster", gsv_change_cluster_handle, .broker = true,
           .changes = true),
+    UNARY(GSV_API "ListPlugins", "ListPlugins", gsv_list_plugins_handle, .broker = true),
+    UNARY(GSV_API "Reload", "Reload", gsv_reload_handle, .broker = true, .changes = true),
     UNARY(GSV_API "InitProducer", "InitProducer", gsv_init_producer_handle, .broker = true,
           .changes = true, ROUTED(GSV_TO_TRANSACTION, init_producer)),
     UNARY(GSV_API "PollAssignment", "PollAssignment", gsv_poll_assignment_handle, .broker = true,
@@ -152,7 +154,10 @@ const struct gsv_method *gsv_method_of(const char *path)
 
 int gsv_shutting_down(const struct gsv *gsv, struct sti_err *err)
 {
-    return sti_err_set(err, STI_E_UNAVAILABLE, "node %d is shutting down",
+    bool goes_on = gsv->host->node_state(gsv->host->ctx) == STI_NODE_READY;
+    return sti_err_set(err, STI_E_UNAVAILABLE,
+                       goes_on ? "a reload of node %d ends this listener: connect again"
+                               : "node %d is shutting down",
                        (int)gsv->host->node->node_id);
 }
 

@@ -84,7 +84,7 @@ struct gsv_method {
     void (*drain)(struct gsv_rpc *rpc); /* called for a parked call */
 };
 
-enum { GSV_METHODS = 47, GSV_NESTED_METHOD = GSV_METHODS - 2 /* counts all nested calls */ };
+enum { GSV_METHODS = 49, GSV_NESTED_METHOD = GSV_METHODS - 2 /* counts all nested calls */ };
 extern const struct gsv_method gsv_methods[GSV_METHODS];
 /* @return the last row if there is no such method */
 const struct gsv_method *gsv_method_of(const char *path);
@@ -346,6 +346,8 @@ void gsv_describe_producers_handle(struct gsv_rpc *rpc);
 /* Convert the transaction of a request, whose id it borrows. NULL becomes one without a producer. */
 struct sti_transaction gsv_transaction_of(const Streamit__V1__Transaction *from);
 
+void gsv_list_plugins_handle(struct gsv_rpc *rpc);
+void gsv_reload_handle(struct gsv_rpc *rpc);
 void gsv_list_remote_handle(struct gsv_rpc *rpc);
 void gsv_verify_remote_handle(struct gsv_rpc *rpc);
 void gsv_restore_topic_handle(struct gsv_rpc *rpc);

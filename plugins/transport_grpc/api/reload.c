@@ -1,0 +1,76 @@
+/* reload.c -- Reload and ListPlugins: the calls about the plugin instances of this node. */
+#include "rpc.h"
+
+struct operation {
+    struct sti_plugins_call call;
+    struct gsv_list rows;
+};
+
+static void visit(struct sti_plugins_call *call, const struct sti_instance_info *info)
+{
+    struct gsv_list *rows = &STI_CONTAINER_OF(call, struct operation, call)->rows;
+    Streamit__V1__PluginInstance *row = gsv_list_add(rows, sizeof *row);
+    if (row != NULL) {
+        streamit__v1__plugin_instance__init(row);
+        row->name = gsv_list_text(rows, info->name);
+        row->plugin = gsv_list_text(rows, info->plugin);
+        row->file = gsv_list_text(rows, info->file);
+        row->version = gsv_list_text(rows, info->version);
+        row->generation = info->generation;
+        row->action = gsv_list_text(rows, info->action);
+        row->reason = gsv_list_text(rows, info->reason);
+    }
+}
+
+static void on_done(struct sti_plugins_call *call)
+{
+    const struct gsv_list *rows = &STI_CONTAINER_OF(call, struct operation, call)->rows;
+    struct gsv_rpc *rpc = call->user;
+    Streamit__V1__PluginsResponse response = STREAMIT__V1__PLUGINS_RESPONSE__INIT;
+    if (call->status == STI_OK && rows->no_memory) {
+        call->status = sti_err_set(&call->err, STI_E_NO_MEMORY, "no memory for a response");
+        call->err.traits = STI_TRAIT_INDEFINITE;
+    }
+    if (call->status != STI_OK) {
+        gsv_rpc_finish(rpc, call->status, &call->err);
+    } else {
+        response.node_id = rpc->gsv->host->node->node_id;
+        response.instances = (Streamit__V1__PluginInstance **)rows->rows;
+        response.n_instances = rows->count;
+        gsv_rpc_reply(rpc, &response.base);
+    }
+    gsv_rpc_unref(rpc);
+}
+
+static void begin(struct gsv_rpc *rpc, enum sti_plugins_operation operation)
+{
+    struct operation *op = net_arena_alloc(&rpc->arena, 1, sizeof *op);
+    struct sti_err err;
+    int rc = sti_err_set(&err, STI_E_NO_MEMORY, "no memory for a call");
+    if (op != NULL) {
+        op->rows.arena = &rpc->arena;
+        op->call = (struct sti_plugins_call){.struct_size = sizeof op->call,
+                                             .operation = operation,
+                                             .request = &rpc->request,
+                                             .visit = visit,
+                                             .done = on_done,
+                                             .user = rpc};
+        rc = gsv_broker(rpc->gsv)->plugins(rpc->gsv->broker.self, &op->call, &err);
+    }
+    if (rc != STI_OK) {
+        gsv_rpc_finish(rpc, rc, &err);
+        gsv_rpc_unref(rpc);
+    }
+}
+
+void gsv_list_plugins_handle(struct gsv_rpc *rpc)
+{
+    GSV_REQUEST(ListPluginsRequest, list_plugins_request)
+    begin(rpc, STI_PLUGINS_LIST);
+}
+
+void gsv_reload_handle(struct gsv_rpc *rpc)
+{
+    GSV_REQUEST(ReloadRequest, reload_request)
+    begin(rpc, request->dry_run ? STI_PLUGINS_DRY_RUN : STI_PLUGINS_RELOAD);
+}
