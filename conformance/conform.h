@@ -93,6 +93,11 @@ void cfm_stop(struct cfm *cfm);
 /* Like cfm_start, but an error is returned. @return STI_OK, or the status of the failed start */
 int cfm_try_start(struct cfm *cfm);
 
+/* Skip the case unless the plugin has STI_PLUGIN_LIVE. */
+void cfm_need_live(void);
+/* Replace the running instance, as a reload does, and wait until the old one has stopped. */
+void cfm_replace(struct cfm *cfm);
+
 /* The first address that the running plugin has announced; "" if there is none. */
 const char *cfm_address(const struct cfm *cfm);
 

@@ -22,6 +22,7 @@ enum { DRAIN_MS = 15000 };
 struct cfm_host {
     struct krn_log *log;
     struct krn_node *node;
+    char *config;
     const char **sets;
     uint32_t stop_ms;
 };
@@ -185,29 +186,26 @@ static int node_open(struct cfm_host *host, const char *dir, const char *data_di
     static const struct sti_plugin *const builtins[] = {&own_plugin, NULL};
     static const struct sti_plugin *const none[] = {NULL};
     size_t set_count;
-    char *config;
-    if (asprintf(&config, "%s/node-%d.cfg", dir, (int)node_id) < 0) {
+    if (asprintf(&host->config, "%s/node-%d.cfg", dir, (int)node_id) < 0) {
         abort();
     }
     host->stop_ms = host->stop_ms == 0 ? DRAIN_MS : host->stop_ms;
     host->log = krn_log_new(log_fd, KRN_LOG_TEXT, STI_LOG_DEBUG);
     host->sets = make_sets(dir, more, &set_count);
     if (host->log == NULL || host->sets == NULL) {
-        free(config);
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
-    struct krn_node_args node_args = {.config_path = config,
+    struct krn_node_args node_args = {.config_path = host->config,
                                       .sets = host->sets,
                                       .set_count = set_count,
                                       .builtins = need.iface == NULL ? none : builtins,
                                       .log = host->log,
                                       .missed = on_missed,
                                       .missed_arg = host};
-    int rc = write_config(config, data_dir, node_id, host->stop_ms, err);
+    int rc = write_config(host->config, data_dir, node_id, host->stop_ms, err);
     if (rc == STI_OK) {
         rc = krn_node_open(&node_args, &host->node, err);
     }
-    free(config);
     return rc;
 }
 
@@ -216,6 +214,7 @@ static void node_free(struct cfm_host *host)
     krn_node_free(host->node);
     krn_log_free(host->log);
     free_sets(host->sets);
+    free(host->config);
     *host = (struct cfm_host){0};
 }
 
@@ -289,6 +288,31 @@ void cfm_start(struct cfm *cfm)
 int cfm_try_start(struct cfm *cfm)
 {
     return cfm_answered("start", start(cfm, &cfm->start_err), &cfm->start_err);
+}
+
+static void note_flags(void *flags, const char *file, const struct sti_plugin *desc)
+{
+    (void)file;
+    *(uint32_t *)flags = desc->flags;
+}
+
+void cfm_need_live(void)
+{
+    uint32_t flags = 0;
+    (void)krn_plugin_visit(running->file, note_flags, &flags, NULL);
+    if ((flags & STI_PLUGIN_LIVE) == 0) {
+        cfm_skip("needs the flag STI_PLUGIN_LIVE");
+    }
+}
+
+void cfm_replace(struct cfm *cfm)
+{
+    struct sti_err err = {0};
+    int rc = krn_node_replace(cfm->node->node, CFM_SUBJECT, &err);
+    CFM_EXPECT(rc == STI_OK, "the instance does not start beside its predecessor: %s", err.msg);
+    CFM_EQ(own_host->bind(own_host->ctx, need.iface, CFM_SUBJECT, need.major, need.minor,
+                          &cfm->subject, &err),
+           STI_OK);
 }
 
 const char *cfm_address(const struct cfm *cfm)

@@ -415,6 +415,39 @@ static void case_drain_refuses(struct cfm *cfm)
     tra_end(cfm);
 }
 
+/* ---- a replacement -------------------------------------------------------------------------- */
+
+static void *answer_after_switch(void *arg)
+{
+    struct sti_binding now;
+    const struct sti_host *host = arg;
+    TRA_AWAIT(host->bind(host->ctx, STI_TRANSPORT_ID, CFM_SUBJECT, STI_TRANSPORT_MAJOR, 0, &now,
+                         NULL) == STI_OK &&
+                  now.generation > 1,
+              "the instance is not replaced");
+    (void)usleep(4 * QUIET_US);
+    answer(0, clients[0]);
+    return NULL;
+}
+
+static void case_replaced(struct cfm *cfm)
+{
+    pthread_t thread;
+    char address[128];
+    cfm_need_live();
+    begin_with_request(cfm, TRA_HOLD);
+    (void)snprintf(address, sizeof address, "%s", cfm_address(cfm));
+    clients[0] = produce(tra_connect());
+    atomic_store(&tra_broker.mode, TRA_ANSWER);
+    CFM_EQ(pthread_create(&thread, NULL, answer_after_switch, (void *)(uintptr_t)cfm->host), 0);
+    cfm_replace(cfm);
+    pthread_join(thread, NULL);
+    CFM_EXPECT(strcmp(address, cfm_address(cfm)) == 0, "the successor listens on %s instead of %s",
+               cfm_address(cfm), address);
+    await_response(produce(tra_connect()));
+    tra_end(cfm);
+}
+
 /* ---- the suite ------------------------------------------------------------------------------ */
 
 #define CASE(id, text)                                                                             \
@@ -438,6 +471,7 @@ static const struct cfm_case cases[] = {
     CASE(drain_finishes, "a call in flight gets its response during drain"),
     CASE(drain_refuses, "no new request reaches the broker after drain"),
     CASE(stop_waits, "stop waits for the `done` of a call in flight"),
+    CASE(replaced, "a successor gets the socket, and a call in flight gets its response"),
 };
 static const char *const cap_names[] = {NULL};
 

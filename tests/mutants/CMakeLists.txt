@@ -27,7 +27,7 @@ function(streamit_mutant name bug engine)
   else()
     add_library(mutant_${name} MODULE mutant.c)
   endif()
-  target_link_libraries(mutant_${name} PRIVATE streamit_flags streamit_sdk streamit_batch ${CMAKE_DL_LIBS} Threads::Threads)
+  target_link_libraries(mutant_${name} PRIVATE streamit_flags streamit_sdk streamit_batch lib_base ${CMAKE_DL_LIBS} Threads::Threads)
   target_compile_definitions(mutant_${name} PRIVATE BUG=BUG_${bug} ENGINE="${STREAMIT_PLUGIN_DIR}/${engine}.so")
   set_target_properties(mutant_${name} PROPERTIES PREFIX "" OUTPUT_NAME ${name}
     LIBRARY_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}/mutants")
@@ -87,7 +87,7 @@ streamit_mutant(replication_replicas_ignored replication_replicas_ignored replic
 # The same of streamit.transport, over transport_kafka.
 streamit_mutant(none_transport none transport_kafka)
 foreach(bug blocks call_after_stop connection_same descriptor_kept drain_cuts drain_ignored not_announced not_registered offer_ignored
-    port_error_untyped principal_ignored refusal_ignored request_reused stop_early stop_ignored stop_late thread_kept time_missing)
+    port_error_untyped principal_ignored refusal_ignored request_reused socket_not_shared stop_early stop_ignored stop_late thread_kept time_missing)
   streamit_mutant(transport_${bug} transport_${bug} transport_kafka)
 endforeach()
 

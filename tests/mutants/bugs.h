@@ -116,6 +116,7 @@ enum bug {
     BUG_transport_principal_ignored,  /* every client is anonymous */
     BUG_transport_refusal_ignored,    /* a refused call gets no response */
     BUG_transport_request_reused,     /* a request changes before `done` */
+    BUG_transport_socket_not_shared,  /* a LIVE plugin opens its socket itself */
     BUG_transport_stop_early,         /* stop does not wait for calls in flight */
     BUG_transport_stop_ignored,       /* stop does nothing */
     BUG_transport_stop_late,          /* stop misses its deadline */

@@ -124,6 +124,7 @@ CAUGHT_BY = {
     "transport_principal_ignored": (["request"], r"the principal is not the one", None),
     "transport_refusal_ignored": (["completions"], r"gets no response", 3),
     "transport_request_reused": (["client_gone"], r"have changed before its `done`", None),
+    "transport_socket_not_shared": (["replaced"], r"the successor listens on", None),
     "transport_stop_early": (["stop_waits"], r"stop returned before the `done`", None),
     "transport_stop_ignored": (["stop"], r"the port is still open", None),
     "transport_stop_late": (["stop"], r"stop of 'subject' did not return", 6),

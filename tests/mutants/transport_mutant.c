@@ -1,7 +1,7 @@
 /* transport_mutant.c -- an implementation of streamit.transport with one planted bug.
  *
  * The plugin loads a real implementation, and wraps its lifecycle, its host and the broker that it
- * binds. It supports one instance. BUG_none is the control.
+ * binds. It supports an instance and its successor. BUG_none is the control.
  */
 #include <dlfcn.h>
 #include <fcntl.h>
@@ -10,6 +10,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "lib/base/listen.h"
 #include "streamit/broker.h"
 
 #include "bugs.h"
@@ -19,7 +20,6 @@
 static const struct sti_lifecycle *real;
 static const struct sti_host *real_host;
 static const struct sti_broker *real_broker;
-static struct sti_host own_host;
 static struct sti_broker own_broker;
 static void *broker_self;
 
@@ -89,11 +89,15 @@ static void on_announce(void *ctx, const char *address)
 static int on_create(const struct sti_host *host, const void *conf, void **self,
                      struct sti_err *err)
 {
+    static struct sti_host own_hosts[2];
+    static unsigned created;
+    struct sti_host *own_host = &own_hosts[created++ % 2];
     real_host = host;
-    own_host = *host;
-    own_host.bind = on_bind;
-    own_host.announce = on_announce;
-    return real->create(&own_host, conf, self, err);
+    *own_host = *host;
+    own_host->bind = on_bind;
+    own_host->announce = on_announce;
+    own_host->listen = IS(socket_not_shared) ? listen_unshared : host->listen;
+    return real->create(own_host, conf, self, err);
 }
 
 static void *sleep_on(void *arg)
