@@ -114,7 +114,12 @@ static bool host_timer_cancel(void *ctx, struct sti_timer *timer)
 static struct sti_metric *host_metric(void *ctx, int type, const char *name, const char *labels,
                                       const char *help)
 {
-    return krn_metrics_value(services_of(ctx)->metrics, type, name, labels, help);
+    struct krn_metrics *all = services_of(ctx)->metrics;
+    struct sti_metric *metric = krn_metrics_value(all, type, name, labels, help);
+    if (metric != NULL && type == STI_METRIC_GAUGE) {
+        krn_metrics_own(all, metric, ctx);
+    }
+    return metric;
 }
 
 static struct sti_histogram *host_histogram(void *ctx, const char *name, const char *labels,
@@ -498,6 +503,9 @@ void krn_host_fill(struct krn_services *services, struct krn_instance *instance)
 void krn_host_forget(struct krn_services *s, struct krn_instance *instance)
 {
     krn_sockets_release(instance);
+    if (instance->role != KRN_CURRENT) {
+        krn_metrics_disown(s->metrics, instance);
+    }
     pthread_mutex_lock(&s->mu);
     for (size_t i = s->condition_count; i > 0; i--) {
         if (s->conditions[i - 1].owner == instance) {

@@ -10,7 +10,7 @@
 #include "lib/base/assert.h"
 #include "lib/base/hash.h"
 
-enum { BUCKETS = 1024, CACHE_LINE = 64, TEXT_MAX = 512 };
+enum { BUCKETS = 1024, CACHE_LINE = 64, TEXT_MAX = 512, OWNERS = 3 };
 
 struct family;
 
@@ -21,6 +21,9 @@ struct value {
     _Atomic(struct value *) list_next; /* in the family, oldest first     */
     struct family *family;
     char *labels;
+    const struct krn_instance *owners[OWNERS]; /* of a gauge; under mu */
+    bool shared;                               /* it has had more owners than fit; under mu */
+    _Atomic bool hidden;                       /* all its owners were dropped */
 };
 _Static_assert(sizeof(struct value) <= CACHE_LINE, "cells begin on the next line");
 
@@ -216,6 +219,40 @@ struct sti_metric *krn_metrics_value(struct krn_metrics *m, int type, const char
     return v == NULL ? NULL : cells_of(v);
 }
 
+void krn_metrics_own(struct krn_metrics *m, struct sti_metric *gauge,
+                     const struct krn_instance *owner)
+{
+    struct value *v = (struct value *)(void *)((char *)gauge - CACHE_LINE);
+    size_t at = OWNERS;
+    pthread_mutex_lock(&m->mu);
+    for (size_t i = 0; i < OWNERS; i++) {
+        at = v->owners[i] == owner || (v->owners[i] == NULL && at == OWNERS) ? i : at;
+    }
+    if (at < OWNERS) {
+        v->owners[at] = owner;
+    }
+    v->shared |= at == OWNERS;
+    v->hidden = false;
+    pthread_mutex_unlock(&m->mu);
+}
+
+void krn_metrics_disown(struct krn_metrics *m, const struct krn_instance *owner)
+{
+    pthread_mutex_lock(&m->mu);
+    for (size_t bucket = 0; bucket < BUCKETS; bucket++) {
+        for (struct value *v = m->buckets[bucket]; v != NULL; v = v->hash_next) {
+            bool owned = false, kept = v->shared;
+            for (size_t i = 0; i < OWNERS; i++) {
+                owned |= v->owners[i] == owner;
+                v->owners[i] = v->owners[i] == owner ? NULL : v->owners[i];
+                kept |= v->owners[i] != NULL;
+            }
+            v->hidden = v->hidden || (owned && !kept);
+        }
+    }
+    pthread_mutex_unlock(&m->mu);
+}
+
 struct sti_histogram *krn_metrics_histogram(struct krn_metrics *m, const char *name,
                                             const char *labels, const char *help)
 {
@@ -311,7 +348,7 @@ static void visit_family(struct family *f, const struct sti_metrics_visitor *vis
             struct sti_histogram_totals totals;
             krn_metrics_totals(cells_of(v), &totals);
             visitor->histogram(arg, f->name, v->labels, f->help, &totals);
-        } else if (f->type != STI_METRIC_HISTOGRAM && visitor->value != NULL) {
+        } else if (f->type != STI_METRIC_HISTOGRAM && visitor->value != NULL && !v->hidden) {
             visitor->value(arg, f->type, f->name, v->labels, f->help,
                            as_number(f->type, cells_of(v)));
         }

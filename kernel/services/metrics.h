@@ -24,6 +24,11 @@ struct sti_metric *krn_metrics_value(struct krn_metrics *metrics, int type, cons
                                      const char *labels, const char *help);
 struct sti_histogram *krn_metrics_histogram(struct krn_metrics *metrics, const char *name,
                                             const char *labels, const char *help);
+/* Note that an instance has looked up a gauge. */
+void krn_metrics_own(struct krn_metrics *metrics, struct sti_metric *gauge,
+                     const struct krn_instance *owner);
+/* Hide the gauges that only a dropped instance has used. Their last values could raise alerts. */
+void krn_metrics_disown(struct krn_metrics *metrics, const struct krn_instance *owner);
 /* These implement host->collector_add and host->collector_remove. */
 void krn_metrics_collector_add(struct krn_metrics *metrics, struct sti_collector *collector,
                                const struct krn_instance *owner);

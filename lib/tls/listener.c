@@ -330,6 +330,8 @@ void tls_stop(struct tls *tls)
     while (tls->armed) {
         pthread_cond_wait(&tls->idle, &tls->watch_mu);
     }
+    sti_metric_sub(tls->crl_listeners, tls->crl_counted); /* the other listeners may go on */
+    tls->crl_counted = false;
     pthread_mutex_unlock(&tls->watch_mu);
 }
 

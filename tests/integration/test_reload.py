@@ -142,6 +142,8 @@ class Listeners(Case):
         self.assertEqual(self.reload(), {"renamed": "removed"})
         self.settle()
         self.assertFalse(accepts(address))
+        self.assertEqual([name for name in node.metrics() if name.startswith("streamit_kafka_connections{")],
+                         ['streamit_kafka_connections{listener="transport_kafka"}'], "the gauges of a removed instance end")
         self.assertTrue(accepts(node.kafka))
 
     def test_a_dry_run_changes_nothing(self):

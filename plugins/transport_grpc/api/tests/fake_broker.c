@@ -876,6 +876,7 @@ static int fake_locate(void *self, struct sti_location *location)
     }
 REFUSE(refuse_records, sti_list_offsets)
 REFUSE(refuse_remote, sti_remote_call)
+REFUSE(refuse_plugins, sti_plugins_call)
 REFUSE(refuse_transaction, sti_transaction_call)
 
 static const struct sti_broker fake_vtable = {.iface = {.struct_size = sizeof fake_vtable,
@@ -902,6 +903,7 @@ static const struct sti_broker fake_vtable = {.iface = {.struct_size = sizeof fa
                                               .delete_records = refuse_records,
                                               .upload_records = refuse_records,
                                               .remote = refuse_remote,
+                                              .plugins = refuse_plugins,
                                               .transaction = refuse_transaction,
                                               .authenticate = fake_authenticate,
                                               .init_producer = fake_init_producer,

@@ -212,7 +212,7 @@ static void test_call_errors(void **state)
         API "AlterTopic",    API "DeleteTopic",   API "ListTopics",      API "DescribeTopic",
         API "FindLeader",    API "InitProducer",  API "DescribeCluster", API "ChangeCluster",
         API "DeleteRecords", API "UploadRecords", API "ListRemote",      API "VerifyRemote",
-        API "RestoreTopic",  HEALTH "Check"};
+        API "RestoreTopic",  API "ListPlugins",   API "Reload",          HEALTH "Check"};
     for (size_t i = 0; i < sizeof methods / sizeof methods[0]; i++) {
         expect(f, methods[i], "\xff\xff\xff", 3, GRPC_STATUS_INVALID_ARGUMENT,
                -STI_E_INVALID_ARGUMENT, "malformed");
