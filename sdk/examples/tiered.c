@@ -69,7 +69,7 @@ static int copy_batch(const struct log *to, const uint8_t *data, const struct st
                                      .max_timestamp = h->max_timestamp,
                                      .leader_epoch = h->leader_epoch};
     struct sti_append_batch *const batches[] = {&batch};
-    struct sti_storage_append op = {.struct_size = sizeof op, .batch_count = 1, .batches = batches};
+    struct sti_storage_append op = {.struct_size = sizeof op, .batches = batches, .batch_count = 1};
     memcpy(batch.head, data, STI_BATCH_PATCH_LEN);
     return sti_storage_append_wait(to->vt->append, to->part, &op, NULL);
 }
@@ -371,19 +371,19 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 }
 
 static const struct sti_option opt_fast = {.struct_size = sizeof(struct sti_option),
-                                           .key = "fast",
                                            .type = STI_OPT_STRING,
-                                           .flags = STI_OPT_REQUIRED,
-                                           .iface = STI_STORAGE_ID,
+                                           .key = "fast",
                                            .offset = offsetof(struct conf, names[FAST]),
-                                           .help = "Storage instance for new records."};
+                                           .flags = STI_OPT_REQUIRED,
+                                           .help = "Storage instance for new records.",
+                                           .iface = STI_STORAGE_ID};
 static const struct sti_option opt_archive = {.struct_size = sizeof(struct sti_option),
-                                              .key = "archive",
                                               .type = STI_OPT_STRING,
-                                              .flags = STI_OPT_REQUIRED,
-                                              .iface = STI_STORAGE_ID,
+                                              .key = "archive",
                                               .offset = offsetof(struct conf, names[ARCHIVE]),
-                                              .help = "Storage instance for closed segments."};
+                                              .flags = STI_OPT_REQUIRED,
+                                              .help = "Storage instance for closed segments.",
+                                              .iface = STI_STORAGE_ID};
 static const struct sti_option *const options[] = {&opt_fast, &opt_archive, NULL};
 
 static const struct sti_storage storage = {
@@ -392,24 +392,24 @@ static const struct sti_storage storage = {
               .minor = STI_STORAGE_MINOR,
               .id = STI_STORAGE_ID,
               .caps = STI_STORAGE_DURABLE | STI_STORAGE_BLOBS},
+    .list = t_list,
     .open = t_open,
     .configure = t_configure,
+    .close = t_close,
+    .remove = t_remove,
     .state = t_state,
+    .usage = t_usage,
+    .segment = t_segment,
     .append = t_append,
     .read = t_read,
     .sync = t_sync,
+    .headers = t_headers,
     .offset_for_time = t_offset_for_time,
-    .truncate = t_truncate,
     .trim = t_trim,
-    .segment = t_segment,
-    .usage = t_usage,
-    .close = t_close,
-    .remove = t_remove,
-    .list = t_list,
+    .truncate = t_truncate,
+    .reset = t_reset,
     .blob_put = t_blob_put,
     .blob_get = t_blob_get,
-    .headers = t_headers,
-    .reset = t_reset,
 };
 static const struct sti_iface *const provides[] = {&storage.iface, NULL};
 

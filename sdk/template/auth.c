@@ -94,12 +94,12 @@ static const struct sti_option opt_token = {
     .struct_size = sizeof(struct sti_option),
     .type = STI_OPT_STRING,
     .key = "token",
+    .offset = offsetof(struct conf, token),
+    .flags = STI_OPT_SECRET,
     .min = 8,
     .max = 200,
     .help =
-        "What clients send as \"authorization: Bearer TOKEN\" to be User:admin; unset: nobody is.",
-    .flags = STI_OPT_SECRET,
-    .offset = offsetof(struct conf, token)};
+        "What clients send as \"authorization: Bearer TOKEN\" to be User:admin; unset: nobody is."};
 static const struct sti_option *const options[] = {&opt_token, NULL};
 
 static const struct sti_auth auth = {

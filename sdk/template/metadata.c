@@ -326,12 +326,12 @@ static const struct sti_metadata metadata = {
               .id = STI_METADATA_ID,
               .caps = 0},
     .open = open_log,
+    .close = close_log,
     .propose = propose,
     .is_leader = is_leader,
-    .close = close_log,
-    .members = NULL,
     .note_put = note_put,
     .note_get = note_get,
+    .members = NULL,
 };
 static const struct sti_iface *const provides[] = {&metadata.iface, NULL};
 

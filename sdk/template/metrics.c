@@ -203,14 +203,14 @@ static void destroy(void *self)
 static const struct sti_option opt_interval = {.struct_size = sizeof(struct sti_option),
                                                .type = STI_OPT_INT,
                                                .key = "interval_ms",
+                                               .offset = offsetof(struct conf, interval_ms),
+                                               .flags = 0,
+                                               .reserved = 0,
                                                .def = "10000",
                                                .min = 10,
                                                .max = 86400000,
                                                .unit = "ms",
-                                               .help = "Time between two writes of the file.",
-                                               .flags = 0,
-                                               .reserved = 0,
-                                               .offset = offsetof(struct conf, interval_ms)};
+                                               .help = "Time between two writes of the file."};
 static const struct sti_option *const options[] = {&opt_interval, NULL};
 
 static const struct sti_metrics metrics = {

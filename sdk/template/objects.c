@@ -325,9 +325,9 @@ static void destroy(void *self)
 static const struct sti_option opt_path = {.struct_size = sizeof(struct sti_option),
                                            .type = STI_OPT_STRING,
                                            .key = "path",
-                                           .help = "Folder that holds the objects. It must exist.",
+                                           .offset = offsetof(struct conf, path),
                                            .flags = STI_OPT_REQUIRED,
-                                           .offset = offsetof(struct conf, path)};
+                                           .help = "Folder that holds the objects. It must exist."};
 static const struct sti_option *const options[] = {&opt_path, NULL};
 
 static const struct sti_objects objects = {

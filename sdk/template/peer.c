@@ -122,14 +122,14 @@ static void destroy(void *self)
 static const struct sti_option opt_through = {.struct_size = sizeof(struct sti_option),
                                               .type = STI_OPT_STRING,
                                               .key = "through",
+                                              .offset = offsetof(struct conf, through),
+                                              .flags = 0,
+                                              .reserved = 0,
                                               .def = "peer_grpc",
                                               .min = 1,
                                               .max = 64,
                                               .unit = NULL,
-                                              .help = "Peer instance that carries the calls.",
-                                              .flags = 0,
-                                              .reserved = 0,
-                                              .offset = offsetof(struct conf, through)};
+                                              .help = "Peer instance that carries the calls."};
 static const struct sti_option *const options[] = {&opt_through, NULL};
 
 static const struct sti_peer peer_iface = {

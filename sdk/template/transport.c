@@ -314,14 +314,14 @@ static int endpoint(void *self, struct sti_endpoint *out, struct sti_err *err)
 static const struct sti_option opt_port = {.struct_size = sizeof(struct sti_option),
                                            .type = STI_OPT_INT,
                                            .key = "port",
+                                           .offset = offsetof(struct conf, port),
+                                           .flags = 0,
+                                           .reserved = 0,
                                            .def = "7000",
                                            .min = 0,
                                            .max = 65535,
                                            .unit = NULL,
-                                           .help = "UDP port; 0 picks a free one.",
-                                           .flags = 0,
-                                           .reserved = 0,
-                                           .offset = offsetof(struct conf, port)};
+                                           .help = "UDP port; 0 picks a free one."};
 static const struct sti_option *const options[] = {&opt_port, NULL};
 
 static const struct sti_transport transport = {
