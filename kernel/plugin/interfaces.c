@@ -220,6 +220,12 @@ int krn_interface_check(const struct sti_iface *iface, struct sti_err *err)
                            "against this SDK",
                            iface->id, iface->major, iface->minor, known->major, known->minor_min);
     }
+    if (known->major == 0 && iface->minor > known->minor) { /* its layout may have changed */
+        return sti_err_set(err, STI_E_ABI_MISMATCH,
+                           "%s: interface 0.%u, kernel supports up to 0.%u: upgrade StreamIt or "
+                           "rebuild the plugin",
+                           iface->id, iface->minor, known->minor);
+    }
     if (iface->struct_size < known->size_min) {
         return sti_err_set(err, STI_E_PLUGIN_REFUSED,
                            "%s: struct_size %" PRIu32 ", expected at least %zu: rebuild the plugin "

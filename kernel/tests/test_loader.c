@@ -311,6 +311,11 @@ static void test_interfaces(void **state)
              "plugin against this SDK",
              STI_AUTH_MINOR_MIN);
     expect_refusal("auth_minor", STI_E_ABI_MISMATCH, text);
+    snprintf(text, sizeof text,
+             "auth_newer.so: streamit.auth: interface 0.77, kernel supports up to 0.%d: upgrade "
+             "StreamIt or rebuild the plugin",
+             STI_AUTH_MINOR);
+    expect_refusal("auth_newer", STI_E_ABI_MISMATCH, text);
 }
 
 static void test_needs(void **state)

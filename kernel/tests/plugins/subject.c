@@ -152,6 +152,10 @@ static const struct sti_storage provided = {
     ANY(list),
     ANY(blob_put)};
 #define FIRST &provided.iface
+#elif defined(WRONG_AUTH_NEWER)
+static const struct sti_iface provided = {
+    .struct_size = sizeof provided, .id = "streamit.auth", .minor = 77};
+#define FIRST &provided
 #elif defined(WRONG_AUTH_MINOR)
 static const struct sti_iface provided = {
     .struct_size = sizeof provided, .id = "streamit.auth", .minor = 4};
