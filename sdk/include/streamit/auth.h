@@ -158,7 +158,8 @@ struct sti_exchange {
 
 /* An operation is allowed if a rule allows it and none denies it. A rule that allows any operation
  * on a topic or group, or ALTER of the cluster, also allows DESCRIBE. A rule that allows CREATE on
- * the cluster allows it for all topics. A name with * allows nothing on internal topics (sti_topic_is_internal). */
+ * the cluster allows it for all topics. A name with * allows nothing on internal topics
+ * (sti_topic_is_internal). */
 struct sti_acl {
     uint32_t struct_size;
     int32_t resource;      /* STI_RESOURCE_CLUSTER, _TOPIC, _GROUP or _TRANSACTIONAL_ID */

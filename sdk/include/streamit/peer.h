@@ -8,7 +8,8 @@
  *     dial ---> (call ---> done)* ---> hang_up
  *
  * Connections. One dial is one connection. It connects at once, and reconnects with backoff and
- * jitter until hang_up. In a handshake both sides send their cluster id, node id, incarnation and protocol version. Another cluster is refused with STI_E_PERMISSION_DENIED, an unexpected node
+ * jitter until hang_up. In a handshake both sides send their cluster id, node id, incarnation and
+ * protocol version. Another cluster is refused with STI_E_PERMISSION_DENIED, an unexpected node
  * with STI_E_PRECONDITION, and an unknown protocol with STI_E_UNSUPPORTED. The message names both
  * sides. The dialer keeps trying, because the node at an address may change.
  *

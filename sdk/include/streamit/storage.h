@@ -65,8 +65,10 @@
  * engine lacks. storage_mmap and storage_memory pass. streamit/engine.h has helpers for engines.
  *
  * Uses. A follower appends batches with the leader's offsets and epochs, and truncates by epoch. A
- * transport can send file ranges without reading the bytes. An engine on an object store would complete an append when its upload is acknowledged, return slices of cached memory without a file, and report
- * equal written and synced ends. The broker combines the batches that wait into the next append.
+ * transport can send file ranges without reading the bytes. An engine on an object store would
+ * complete an append when its upload is acknowledged, return slices of cached memory without a
+ * file, and report equal written and synced ends. The broker combines the batches that wait into
+ * the next append.
  *
  * Caveats. `read` may stop before its limit even if more is there: it returns whole batches only,
  * and stops at the end of a segment. If an index and the log disagree, the log is right. Nothing is
@@ -437,9 +439,9 @@ struct sti_storage {
 
     /* Optional, with STI_STORAGE_BLOBS: small files that the broker stores beside the log. blob_put
      * replaces one atomically. A name matches [a-z0-9.-]{1,64} and does not begin with a dot. The
-     * broker uses leader-epoch-checkpoint, producers-0.snapshot, producers-1.snapshot, remote-state and
-     * compaction-point; an engine may keep others for itself. blob_get allocates *data with malloc;
-     * the caller frees it.
+     * broker uses leader-epoch-checkpoint, producers-0.snapshot, producers-1.snapshot, remote-state
+     * and compaction-point, and later versions may use more; an engine may keep others for itself.
+     * blob_get allocates *data with malloc; the caller frees it.
      * @return STI_OK, STI_E_NOT_FOUND, STI_E_IO, STI_E_DISK_FULL, STI_E_RESOURCE_EXHAUSTED,
      * STI_E_INVALID_ARGUMENT (an invalid or reserved name) */
     int (*blob_put)(struct sti_storage_partition *part, const char *name, const void *data,
