@@ -439,6 +439,15 @@ static bool row_await_stable(struct brk_fetch_row *row)
     return false;
 }
 
+/* Answer that the log differs from what the client has read, from `offset` on. */
+static enum row_step row_diverges(struct brk_fetch_row *row, int64_t offset, int32_t epoch)
+{
+    row->row->diverging_offset = offset;
+    row->row->diverging_epoch = epoch;
+    row->fetch->respond_now = true;
+    return ROW_ANSWERED;
+}
+
 /* Fill the row with the state of its partition, and decide what to do with it.
  * @param loaded  row_load has just run */
 static enum row_step row_prepare(struct brk_fetch_row *row, bool loaded)
@@ -504,10 +513,7 @@ static enum row_step row_prepare(struct brk_fetch_row *row, bool loaded)
     }
     out->log_start = start;
     if (diverges) {
-        out->diverging_offset = epoch_end;
-        out->diverging_epoch = epoch;
-        row->fetch->respond_now = true;
-        return ROW_ANSWERED;
+        return row_diverges(row, epoch_end, epoch);
     }
     if (out->offset < start || out->offset > written) {
         row_fail_out_of_range(row, start, high);
