@@ -168,6 +168,8 @@ def gate(sdk, work, write=False, rewrite=False):
     own = sdk / "abi" / new.name
     if write and own.exists():
         return f"sdk/abi/{new.name} exists: raise STI_ABI_MINOR first"
+    if rewrite and (own / "RELEASED").exists():
+        return f"ABI {new.name} is released, so its baseline never changes"
     baselines = [Abi(path / "include", work / path.name) for path in sdk.glob("abi/*.*/") if path.is_dir() and not (rewrite and path == own)]
     additions = []
     for old in sorted(baselines, key=lambda abi: abi.version):

@@ -142,9 +142,7 @@ static void case_offer(struct cfm *cfm)
     tra_begin(cfm);
     CFM_EXPECT(tra_broker.offer_calls == 1, "start has called the broker's `offer` %u times",
                tra_broker.offer_calls);
-    if (STI_IFACE_HAS(vtable(cfm), offers)) {
-        CFM_EQ(vtable(cfm)->offers(cfm->subject.self), tra_broker.offers);
-    }
+    CFM_EQ(vtable(cfm)->offers(cfm->subject.self), tra_broker.offers);
     tra_end(cfm);
     cfm_step("the broker refuses the offer");
     tra_broker_reset(true);

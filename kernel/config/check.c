@@ -123,9 +123,6 @@ int krn_check_logins(const struct krn_registry *registry, struct sti_err *err)
         }
         const struct sti_transport *transport =
             (const void *)krn_registry_provides(item, STI_TRANSPORT_ID);
-        if (transport != NULL && !STI_IFACE_HAS(transport, offers)) {
-            return STI_OK; /* only a start can tell */
-        }
         if (transport != NULL) {
             offers |= transport->offers(item->self);
             transports++;

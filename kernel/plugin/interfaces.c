@@ -84,7 +84,8 @@ static const struct krn_slot objects_slots[] = {
     SLOT(sti_objects, remove), SLOT(sti_objects, cancel), SLOT(sti_objects, location),
 };
 
-static const struct krn_slot transport_slots[] = {SLOT(sti_transport, endpoint)};
+static const struct krn_slot transport_slots[] = {SLOT(sti_transport, endpoint),
+                                                  SLOT(sti_transport, offers)};
 static const struct krn_slot metrics_slots[] = {SLOT(sti_metrics, export_now)};
 static const struct krn_slot assignment_slots[] = {SLOT(sti_assignment, assign)};
 static const struct krn_slot auth_slots[] = {SLOT(sti_auth, authenticate),
@@ -231,6 +232,13 @@ int krn_interface_check(const struct sti_iface *iface, struct sti_err *err)
                            "%s: struct_size %" PRIu32 ", expected at least %zu: rebuild the plugin "
                            "against this SDK",
                            iface->id, iface->struct_size, known->size_min);
+    }
+    if (strcmp(iface->id, STI_STORAGE_ID) == 0 &&
+        slot_is_null(iface, offsetof(struct sti_storage, stage)) !=
+            slot_is_null(iface, offsetof(struct sti_storage, replace))) {
+        return sti_err_set(err, STI_E_PLUGIN_REFUSED,
+                           "%s: one of the slots stage and replace is null: fill in both, or none",
+                           iface->id);
     }
     return check_slots(iface, known, err);
 }

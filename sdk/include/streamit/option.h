@@ -52,12 +52,12 @@ enum sti_option_type {
     STI_OPT_PLACE = 7
 };
 
-/* A reload may change it. Otherwise a changed value waits for a restart. */
+/* `reload` can apply it. Otherwise a changed value needs a new instance, or a restart. */
 #define STI_OPT_RELOADABLE 0x1u
 #define STI_OPT_REQUIRED   0x2u /* has no default and must be given */
 #define STI_OPT_SECRET     0x4u /* never printed in a message or a listing */
 #define STI_OPT_ROOT       0x8u /* built-in plugins only: a top-level key of the file */
-/* A string that is the path of a file. While it is set, each SIGHUP calls `reload`, even if no
+/* A string that is the path of a file. While it is set, each reload calls `reload`, even if no
  * option has changed. */
 #define STI_OPT_FILE 0x10u
 

@@ -31,7 +31,8 @@
  *            create, destroy is not called.
  *   start    Binds the interfaces that it needs, and begins to serve. Instances start in the order
  *            of their requirements. A failed start undoes its own work; destroy follows, not stop.
- *   reload   Applies changed reloadable options, all or none. Optional.
+ *   reload   Applies changed reloadable options, all or none. If another step of the reload fails,
+ *            it is called again with the old options. Optional.
  *   drain    Stops accepting work, and finishes the work in progress before the deadline.
  *            Called in reverse order. Optional.
  *   stop     Ends everything. After it returns, no thread or callback of the plugin runs.
@@ -40,12 +41,13 @@
  *
  * The kernel calls all of them on its main thread, one at a time.
  *
- * Live changes. A reload may create and start an instance while the node runs. If a later step of
- * that reload fails, the instance is drained, stopped and destroyed again. An instance with
- * STI_PLUGIN_LIVE may also be removed, or replaced after its successor has started. In all these
- * cases node_state stays STI_NODE_READY, and drain and stop run on a thread of their own. The
- * collectors, resources and health conditions of a successor appear when those of its predecessor
- * disappear. An instance that another plugin needs is not removed live, except from the broker.
+ * Live changes. A reload may create an instance beside the running one of the same name, and both
+ * then share their metrics. A dry run destroys it again at once. Otherwise it is started, and if a
+ * later step fails, it is drained, stopped and destroyed. An instance with STI_PLUGIN_LIVE may also
+ * be removed, or replaced after its successor has started. In these cases node_state stays
+ * STI_NODE_READY, and drain and stop run on a thread of their own, beside the lifecycle calls of
+ * other instances. The collectors, resources and health conditions of a successor appear when those
+ * of its predecessor disappear. An instance that a plugin needs or has bound is not removed live.
  *
  * Threads. Any thread may call a host service from `create` on, unless the service says "from start
  * on". A plugin takes time, random numbers, timers and threads only from the host, so that a test
@@ -454,14 +456,15 @@ struct sti_host {
     bool (*timer_cancel)(void *ctx, struct sti_timer *timer);
 
     /* Look up an interface of the named instance. If `instance` is NULL, use the only instance that
-     * provides it. From start on.
+     * provides it. From start on. The binding is valid until the caller's `stop` returns if the
+     * caller needs the interface, and otherwise until the node begins to drain.
      * @return STI_OK; STI_E_NOT_FOUND (no such provider); STI_E_PRECONDITION (several providers,
      * and no name was given); STI_E_ABI_MISMATCH (another major, or a minor below `minor_min`) */
     int (*bind)(void *ctx, const char *iface, const char *instance, uint16_t major,
                 uint16_t minor_min, struct sti_binding *out, struct sti_err *err);
     /* Call `visit` with every instance that provides an interface, in the order of the
      * configuration file. Inside `create` it visits those that will be started, for their names and
-     * capabilities only: `self` is NULL then. */
+     * capabilities only: `self` is NULL then. Call an instance only during its visit, or bind it. */
     void (*each)(void *ctx, const char *iface,
                  void (*visit)(void *arg, const struct sti_binding *binding), void *arg);
 
@@ -506,7 +509,7 @@ struct sti_host {
     int (*node_state)(void *ctx);
 
     /* For exporters: visit every metric, family by family, or every health condition. The strings
-     * of metrics live until the kernel ends; those of health conditions until the visit returns.
+     * are valid until the callback returns.
      * `value` is the sum over the shards of a counter or gauge. */
     void (*metrics_visit)(void *ctx, const struct sti_metrics_visitor *visitor, void *arg);
     void (*health_visit)(void *ctx,

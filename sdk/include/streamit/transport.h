@@ -53,8 +53,8 @@ struct sti_transport {
 
     /* Get the advertised address. @return STI_OK, STI_E_PRECONDITION (not started) */
     int (*endpoint)(void *self, struct sti_endpoint *out, struct sti_err *err);
-    /* Optional. Return what the listener offers its clients: the STI_OFFERS_* that `start` passes
-     * to the broker's `offer`. `streamitd --check` calls this after `create`, without a start.
+    /* Return what the listener offers its clients: the STI_OFFERS_* that `start` passes
+     * to the broker's `offer`. `streamitd --check` and a reload call this after `create`.
      * @thread main */
     uint32_t (*offers)(void *self);
 };

@@ -411,7 +411,7 @@ struct sti_storage {
      * changed); STI_E_IO, STI_E_DISK_FULL (the partition is poisoned, unless nothing changed) */
     int (*reset)(struct sti_storage_partition *part, int64_t offset, struct sti_err *err);
 
-    /* Optional: begin to rewrite a range of the log, for compaction or repair. *from and *to are
+    /* Optional, with `replace`: begin to rewrite a range of the log, for compaction or repair. *from and *to are
      * widened to the boundaries of the closed segments that hold the range. *staged is an empty log
      * that begins at *from. It is used like any other log, on a strand of its own, but has no
      * events and does not survive a crash. Append to it up to exactly *to and pass it to `replace`,
