@@ -18,7 +18,7 @@
 
 #include "kernel/services/executor.h"
 
-enum { TIMEOUT_US = 10000000, OUTPUT_BYTES = 16 << 10 };
+enum { TIMEOUT_US = 10000000, REAP_MS = 2000, OUTPUT_BYTES = 16 << 10 };
 
 #define ERROR_PREFIX "\nstreamitd: "
 
@@ -88,6 +88,18 @@ static bool output_read(int fd, char text[OUTPUT_BYTES])
     return false;
 }
 
+/* Wait for the end of the check. On a hung disk even a killed process stays, and is left behind. */
+static bool reap(pid_t pid, int *status)
+{
+    for (int ms = 0; ms < REAP_MS; ms++) {
+        if (waitpid(pid, status, WNOHANG) != 0) {
+            return true;
+        }
+        (void)usleep(1000);
+    }
+    return false;
+}
+
 int precheck(const struct krn_node_args *args, struct sti_err *err)
 {
     char text[OUTPUT_BYTES] = "\n";
@@ -101,16 +113,14 @@ int precheck(const struct krn_node_args *args, struct sti_err *err)
     if (fds[0] >= 0) {
         (void)close(fds[0]);
     }
-    if (cause != 0) { /* a node that is short of resources must still be able to change quotas */
-        krn_log_event(args->log, STI_LOG_WARN, "reload_not_checked",
-                      "cannot run streamitd --check: a restart may refuse this configuration",
-                      STI_F_STR("error", strerror(cause)));
-        return STI_OK;
+    if (cause != 0) {
+        return sti_err_set(err, STI_E_UNAVAILABLE, "cannot run streamitd --check: %s",
+                           strerror(cause));
     }
     if (!ended) {
         (void)kill(pid, SIGKILL);
     }
-    (void)waitpid(pid, &status, 0);
+    ended = reap(pid, &status) && ended;
     const char *message = strstr(text, ERROR_PREFIX);
     if (ended && status == 0) {
         return STI_OK;

@@ -44,7 +44,7 @@ const struct sti_option *const krn_node_options[] = {
                   "relative to the folder of the program."),
     OPTION_INT(CONF, "drain_timeout_ms", drain_timeout_ms, "10000", 100, 3600000, "ms",
                "Timeout of a shutdown. After it the process ends with exit status 1. An instance "
-               "that a reload removes or replaces gets the same time, but at most 15 s.",
+               "that a reload removes or replaces gets the same time, but at most 10 s.",
                .flags = STI_OPT_RELOADABLE),
     OPTION_INT(CONF, "executor_threads", executor_threads, "0", 0, THREADS_MAX, NULL,
                "Limit on the threads that run appends, disk reads and other work; threads are "
@@ -639,16 +639,14 @@ int krn_node_stop(struct krn_node *node, struct sti_err *err)
     if (status != STI_OK) {
         return status;
     }
-    if (node->reloads.stuck == NULL) { /* otherwise that instance may still call the others */
-        krn_lifecycle_destroy(&node->life);
-    }
-    datadir_sync_join(node);
-    clean_shutdown_stopped(node->data_dir);
-    if (node->reloads.stuck != NULL) {
+    if (node->reloads.stuck != NULL) { /* it may still call the others */
         return sti_err_set(err, STI_E_TIMED_OUT,
                            "the old instance %s has not stopped since a reload",
                            node->reloads.stuck->name);
     }
+    krn_lifecycle_destroy(&node->life);
+    datadir_sync_join(node);
+    clean_shutdown_stopped(node->data_dir);
     datadir_identity_close(&node->identity);
     atomic_store(&node->services.state, STI_NODE_STOPPED);
     krn_log_event(node->args.log, STI_LOG_INFO, "stopped", "the node has stopped",

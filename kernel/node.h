@@ -32,7 +32,7 @@ struct krn_node_args {
     void (*missed)(void *arg, const char *instance, const char *phase);
     void *missed_arg;
     /* Optional. Tell whether a start with the present files would be refused. A reload begins with
-     * this. @return STI_OK, or the reason */
+     * this. @return STI_OK; STI_E_UNAVAILABLE (it could not be checked); else the reason */
     int (*precheck)(const struct krn_node_args *args, struct sti_err *err);
     /* Optional. Make the main thread call krn_node_serve_call soon. Any thread. */
     void (*wake)(void);

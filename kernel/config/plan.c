@@ -1,6 +1,8 @@
 /* plan.c -- decides for each instance whether a reload adds, removes, replaces or keeps it. */
 #include "kernel/config/plan.h"
 
+#include <limits.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include <apr_strings.h>
@@ -35,7 +37,7 @@ static const struct krn_instance *user_of(const struct krn_registry *registry,
             return item;
         }
     }
-    return NULL;
+    return old->bound_by;
 }
 
 /* Say why a plugin cannot take part in an action, or return NULL. */
@@ -101,7 +103,8 @@ static void hold_listeners(struct krn_plan *plan)
     bool auth_waits = false;
     for (size_t i = 0; i < plan->count; i++) {
         const struct krn_change *change = &plan->changes[i];
-        auth_waits |= change->action == KRN_RESTART && provides(change, STI_AUTH_ID);
+        bool unknown = i > 0 && change->old == NULL && change->plugin.desc == NULL; /* not loaded */
+        auth_waits |= change->action == KRN_RESTART && (unknown || provides(change, STI_AUTH_ID));
     }
     for (size_t i = 0; auth_waits && i < plan->count; i++) {
         struct krn_change *change = &plan->changes[i];
@@ -195,6 +198,8 @@ static int compare_options(struct krn_plan *plan, struct krn_change *change, str
     } else if (opt != NULL && obstacle(plan, change, KRN_REPLACED) == NULL) {
         propose(plan, change, KRN_REPLACED,
                 apr_psprintf(plan->scratch, "%s has changed", path_of(plan, change, opt)));
+    } else if (krn_instance_state(change->old) == KRN_FAILED) {
+        change->reason = "it is optional and has failed to start; a restart tries again";
     }
     return status;
 }
@@ -206,10 +211,12 @@ static int compare_plugins(struct krn_plan *plan, struct krn_change *change, con
     struct krn_node *node = plan->node;
     struct sti_err cause = {0};
     krn_config_skip(plan->config, change->section); /* the new code may have other options */
-    if (change->old != NULL) {
-        (void)read_options(plan, change, NULL);
-    }
     if (krn_loader_is_stale(node->mapped, path)) {
+        char real[PATH_MAX];
+        if (change->old != NULL && realpath(path, real) != NULL &&
+            strcmp(real, change->old->plugin.path) == 0) {
+            (void)read_options(plan, change, NULL); /* after an upgrade, they still apply */
+        }
         needs_restart(plan, change, apr_pstrcat(plan->scratch, change->section, ".file", NULL),
                       "its file has changed since it was loaded: new code needs a new file name, "
                       "or a restart");
@@ -217,6 +224,10 @@ static int compare_plugins(struct krn_plan *plan, struct krn_change *change, con
     }
     int status = krn_loader_open(plan->scratch, node->plugin_dir, file, &change->plugin, &cause);
     krn_loader_note(node->mapped, &change->plugin);
+    if (status == STI_OK && change->old != NULL &&
+        strcmp(change->old->plugin.desc->name, change->plugin.desc->name) == 0) {
+        (void)read_options(plan, change, NULL); /* in case the old instance stays */
+    }
     if (status == STI_OK) {
         propose(plan, change, change->old == NULL ? KRN_ADDED : KRN_REPLACED,
                 change->old == NULL ? "" : apr_psprintf(plan->scratch, "its file is now %s", file));
@@ -364,19 +375,22 @@ int krn_plan_make(struct krn_plan *plan, struct sti_err *err)
     return status == STI_OK ? krn_config_finish(plan->config, err) : status;
 }
 
+static void pool_end(const struct krn_instance *item)
+{
+    int state = item == NULL ? KRN_STARTED : krn_instance_state(item);
+    if (state != KRN_STARTED && state != KRN_STOPPED && item->role != KRN_CURRENT) {
+        apr_pool_destroy(item->pool);
+    }
+}
+
 void krn_plan_clear(struct krn_plan *plan)
 {
     for (size_t i = 0; i < plan->count; i++) {
-        struct krn_change *change = &plan->changes[i];
-        struct krn_instance *next = change->next;
+        const struct krn_change *change = &plan->changes[i];
         if (change->pool != NULL && !(change->called && change->differs)) {
             apr_pool_destroy(change->pool);
         }
-        if (next == NULL || (next->role == KRN_PLANNED && !next->has_run)) {
-            krn_loader_close(&change->plugin);
-        }
-        if (next != NULL && next->role == KRN_PLANNED) {
-            apr_pool_destroy(next->pool);
-        }
+        pool_end(change->old);
+        pool_end(change->next);
     }
 }

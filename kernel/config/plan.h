@@ -49,13 +49,14 @@ struct krn_plan {
     size_t count;
     apr_array_header_t
         *waiting;              /* of const char *: the options and instances that need a restart */
+    bool offered;              /* the auth plugin was told what the new listeners offer */
     struct krn_lifecycle life; /* with the new registry */
 };
 
 /* Read the file and fill the plan. krn_plan_clear must follow, also after an error.
  * @return STI_OK, STI_E_CONFIG, STI_E_PLUGIN_REFUSED, STI_E_ABI_MISMATCH */
 int krn_plan_make(struct krn_plan *plan, struct sti_err *err);
-/* Free the options and unload the plugins that were not used. */
+/* Free the options that no instance uses any more. Code is never unmapped. */
 void krn_plan_clear(struct krn_plan *plan);
 
 /* True if the old instance of a change stops. */

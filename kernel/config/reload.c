@@ -1,10 +1,10 @@
 /* reload.c -- applies a changed configuration file, for SIGHUP and `streamit reload`.
  *
- *     check the file as a start does -> plan -> create and start the new instances
- *     -> reload the options of the others -> switch -> answer -> stop the old instances
+ *     check the file as a start does -> plan -> create the new instances -> reload the options of
+ *     the others -> start the new ones -> switch -> answer -> stop the old instances
  *
- * A failure before the switch undoes the earlier steps, so nothing has changed. The switch cannot
- * fail. Changes that need a restart are reported until the next reload.
+ * A failure before the switch undoes the earlier steps in reverse order, so a new listener never
+ * serves under the old options of the auth plugin. The switch cannot fail. Changes that need a restart are reported until the next reload.
  *
  * A client's call is answered before the old instances drain, because one of them may carry it. For
  * the same reason, no call waits during a reload: it is refused, and the client retries.
@@ -17,7 +17,7 @@
 #include "kernel/config/plan.h"
 #include "lib/base/secret.h"
 
-enum { RETIRE_MS_MAX = 15000 }; /* the main thread must also feed the watchdog of systemd */
+enum { RETIRE_MS_MAX = 10000 }; /* the main thread must also feed the watchdog of systemd */
 
 static const char *const action_words[] = {
     [KRN_UNCHANGED] = "unchanged", [KRN_ADDED] = "added",       [KRN_REMOVED] = "removed",
@@ -62,16 +62,21 @@ static int options_apply(struct krn_change *change, struct sti_err *err)
                                           item->plugin.file, cause.msg);
 }
 
-static void options_undo(struct krn_plan *plan, const struct krn_change *change)
+static void options_undo(struct krn_plan *plan, struct sti_err *err)
 {
-    struct krn_instance *item = change->old;
-    struct sti_err cause = {0};
-    if (change->called && change->differs &&
-        item->plugin.desc->life->reload(item->self, item->conf, &cause) != STI_OK) {
-        item->conf = change->conf;
-        krn_log_event(plan->node->args.log, STI_LOG_ERROR, "reload_not_undone",
-                      "a plugin instance has refused its old options, and keeps the new ones",
-                      STI_F_STR("instance", item->name), STI_F_STR("error", cause.msg));
+    struct sti_err cause;
+    if (plan->offered) {
+        (void)krn_check_logins(plan->node->registry, NULL);
+    }
+    for (size_t i = 0; i < plan->count; i++) {
+        const struct krn_change *change = &plan->changes[i];
+        struct krn_instance *item = change->old;
+        if (change->called && change->differs &&
+            item->plugin.desc->life->reload(item->self, item->conf, &cause) != STI_OK) {
+            item->conf = change->conf;
+            sti_err_wrap(err, err->code, "%s refuses its old options, and keeps the new ones",
+                         item->name);
+        }
     }
 }
 
@@ -106,38 +111,42 @@ static int broker_prepare(struct krn_plan *plan, struct sti_err *err)
                : reloads->provider->prepare(reloads->broker->self, conf, planned, err);
 }
 
-/* Start the new instances, and reload the options of the others. */
+/* Reload the options of the instances that stay, and start the new ones. */
 static int start_all(struct krn_plan *plan, struct sti_err *err)
 {
-    int status = krn_lifecycle_start(&plan->life, err);
-    bool swaps = status == STI_OK && has_swaps(plan);
-    if (swaps && broker_prepare(plan, err) != STI_OK) { /* again: a start can take time */
-        return err->code;
-    }
-    if (swaps) { /* the auth plugin checks its new options against the new listeners */
+    int status = STI_OK;
+    plan->offered = has_swaps(plan);
+    if (plan->offered) { /* the auth plugin checks its new options against the new listeners */
         (void)krn_check_logins(plan->life.registry, NULL);
     }
     for (size_t i = 0; status == STI_OK && i < plan->count; i++) {
         status = options_apply(&plan->changes[i], err);
     }
-    if (status == STI_OK && swaps) {
-        status = krn_check_logins(plan->life.registry, err);
+    if (status != STI_OK || !has_swaps(plan)) {
+        return status;
     }
-    if (status != STI_OK && swaps) {
-        (void)krn_check_logins(plan->node->registry, NULL);
+    status = krn_check_logins(plan->life.registry, err);
+    if (status == STI_OK) {
+        status = krn_lifecycle_start(&plan->life, err);
     }
-    for (size_t i = 0; status != STI_OK && i < plan->count; i++) {
-        options_undo(plan, &plan->changes[i]);
-    }
-    return status;
+    return status == STI_OK ? broker_prepare(plan, err) : status; /* again: a start takes time */
 }
 
 static int prepare(struct krn_plan *plan, struct sti_err *err)
 {
     struct krn_node *node = plan->node;
+    struct sti_err unchecked = {0};
     int status = node->args.precheck == NULL ? STI_OK : node->args.precheck(&node->args, err);
+    if (status == STI_E_UNAVAILABLE) { /* a node that lacks resources must still change quotas */
+        unchecked = *err;
+        krn_log_event(node->args.log, STI_LOG_WARN, "reload_not_checked", err->msg);
+        status = STI_OK;
+    }
     if (status == STI_OK) {
         status = krn_plan_make(plan, err);
+    }
+    if (status == STI_OK && unchecked.code != STI_OK && has_swaps(plan)) {
+        status = sti_err_set(err, unchecked.code, "%s", unchecked.msg);
     }
     if (status != STI_OK) {
         return status;
@@ -285,8 +294,7 @@ static void report_failure(struct krn_node *node, const struct sti_err *err)
     krn_host_health(&node->services, NULL, "reload_failed", STI_HEALTH_DEGRADED,
                     "the last reload of the configuration has failed; the log has the reason");
     krn_log_event(node->args.log, STI_LOG_ERROR | STI_LOG_EVERY, "reload_failed",
-                  "the configuration was not reloaded: nothing has changed",
-                  STI_F_STR("error", err->msg));
+                  "the configuration was not reloaded", STI_F_STR("error", err->msg));
 }
 
 static void call_end(struct krn_node *node, struct sti_plugins_call *call, int status,
@@ -321,7 +329,7 @@ static bool is_used(void *arg, const struct krn_instance *item)
 {
     const struct krn_reloads *reloads = arg;
     const struct sti_iface *const *vtable = item->plugin.desc->provides;
-    bool used = item->visitors > 0;
+    bool used = item->visitors > 0 || (item->leaving && item->bound_by != NULL);
     for (; item->leaving && reloads->broker != NULL && vtable != NULL && *vtable != NULL;
          vtable++) {
         const struct sti_binding binding = krn_registry_binding(item, *vtable);
@@ -330,9 +338,11 @@ static bool is_used(void *arg, const struct krn_instance *item)
     return used;
 }
 
-/* List the instances that must stop: the old ones, or after a failure the new ones. */
-static struct krn_registry *retirees_of(const struct krn_plan *plan, bool switched)
+/* Stop the old instances, or after a failure the new ones. */
+static void retire(const struct krn_plan *plan, bool switched)
 {
+    struct krn_node *node = plan->node;
+    char detail[160];
     struct krn_registry *list = krn_registry_new(plan->scratch, plan->count);
     for (size_t i = 0; i < plan->count; i++) {
         const struct krn_change *change = &plan->changes[i];
@@ -342,19 +352,12 @@ static struct krn_registry *retirees_of(const struct krn_plan *plan, bool switch
             list->items[list->count++] = item;
         }
     }
-    return list;
-}
-
-static void retire(struct krn_node *node, const struct krn_registry *list)
-{
-    char detail[160];
     krn_lifecycle_retire(&node->life, list,
                          (uint32_t)MIN(node->conf.drain_timeout_ms, RETIRE_MS_MAX), is_used,
                          &node->reloads);
     for (size_t i = 0; i < list->count; i++) {
         struct krn_instance *item = list->items[i];
         if (item->state == KRN_DESTROYED || item->state == KRN_FAILED) {
-            apr_pool_destroy(item->pool);
             continue;
         }
         node->reloads.stuck = item;
@@ -382,14 +385,17 @@ static int reload(struct krn_node *node, struct sti_plugins_call *call, const ch
         switch_all(&plan);
         report(&plan);
     } else if (!plan.dry_run) {
+        retire(&plan, false);
+        options_undo(&plan, err);
         report_failure(node, err);
     }
     if (call != NULL) {
         answer(&plan, call, status, err);
     }
-    const struct krn_registry *retirees = retirees_of(&plan, switched);
+    if (switched) {
+        retire(&plan, true);
+    }
     krn_plan_clear(&plan);
-    retire(node, retirees);
     apr_pool_destroy(plan.scratch);
     return status;
 }

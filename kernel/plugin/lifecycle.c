@@ -239,7 +239,6 @@ static int start_one(struct krn_lifecycle *life, struct krn_instance *item, stru
     uint64_t since = krn_clock_us(STI_CLOCK_MONOTONIC);
     int status = check_needs(life->registry, item, true, &cause);
     if (status == STI_OK) {
-        item->has_run = true;
         krn_instance_set(item, KRN_STARTING);
         status = item->plugin.desc->life->start(item->self, &cause);
     }

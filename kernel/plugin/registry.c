@@ -101,6 +101,15 @@ int krn_registry_refuse_several(const struct krn_registry *registry, const struc
                        first->name, second->name, iface);
 }
 
+static bool is_needed(const struct krn_instance *who, const char *iface)
+{
+    const struct sti_requirement *const *need = who->plugin.desc->needs;
+    while (need != NULL && *need != NULL && strcmp((*need)->iface, iface) != 0) {
+        need++;
+    }
+    return need != NULL && *need != NULL;
+}
+
 int krn_registry_bind(const struct krn_registry *registry, const struct krn_instance *who,
                       const char *iface, const char *instance, uint16_t major, uint16_t minor_min,
                       struct sti_binding *out, struct sti_err *err)
@@ -134,6 +143,12 @@ int krn_registry_bind(const struct krn_registry *registry, const struct krn_inst
         return sti_err_set(err, STI_E_PRECONDITION,
                            "'%s' is not started: list %s under needs of '%s'", found->name, iface,
                            who->name);
+    }
+    if (who->plugin.path[0] != '\0' && !is_needed(who, iface)) {
+        krn_registry_find(registry, found->name)->bound_by = who;
+    }
+    if (found->role == KRN_RETIRED) { /* last, so that a retirement either waits or is seen */
+        return sti_err_set(err, STI_E_NOT_FOUND, "a reload has just dropped '%s'", found->name);
     }
     *out = krn_registry_binding(found, vtable);
     return STI_OK;

@@ -48,8 +48,9 @@ struct krn_instance {
     _Atomic int role;
     _Atomic unsigned visitors;          /* the visits of host->each that are in progress */
     const struct krn_registry *planned; /* what it looks up while it is planned */
-    bool has_run;                       /* its `start` was called, so its code stays mapped */
-    bool leaving;                       /* the present reload removes or replaces it */
+    /* NULL, or a loaded plugin that has bound it without a requirement. It then stays. */
+    const struct krn_instance *_Atomic bound_by;
+    bool leaving; /* the present reload removes or replaces it */
     struct krn_socket *sockets;
     uint64_t generation;
     struct sti_host host;

@@ -15,6 +15,7 @@ struct krn_socket {
     union listen_address wanted; /* its port may be 0 */
     uint16_t port;               /* that it is bound to, in network order */
     int fd;
+    const struct krn_registry *taken; /* of the last reload that has passed it on */
 };
 
 /* True if `old` is the socket that `who` asks for. Port 0 stays with the instance's name. */
@@ -39,7 +40,11 @@ static int socket_get(const struct krn_instance *who, struct krn_socket *out, st
         const struct krn_instance *owner = running->items[i];
         for (struct krn_socket *old = owner->sockets; owner->leaving && old != NULL;
              old = old->next) {
+            if (old->taken == who->planned) {
+                continue;
+            }
             if (is_same(who, &out->wanted, owner, old)) {
+                old->taken = who->planned;
                 out->fd = fcntl(old->fd, F_DUPFD_CLOEXEC, 0);
                 return STI_OK;
             }

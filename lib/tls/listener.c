@@ -265,7 +265,6 @@ static void metrics_init(struct tls *tls)
             tls->expiry[i] = host->metric(
                 host->ctx, STI_METRIC_GAUGE, "streamit_tls_expiry_timestamp_seconds", labels,
                 "Earliest expiry of the certificates loaded from a file, in seconds since 1970.");
-            sti_metric_set(tls->expiry[i], (uint64_t)tls->files->expires_s[i]);
         }
     }
 }
@@ -312,6 +311,9 @@ int tls_new(const struct sti_host *host, const struct tls_conf *conf, enum tls_p
 void tls_start(struct tls *tls)
 {
     if (tls != NULL) {
+        for (int i = 0; i < TLS_FILES; i++) { /* not earlier: a running instance may share them */
+            sti_metric_set(tls->expiry[i], (uint64_t)tls->files->expires_s[i]);
+        }
         tls->armed = true;
         tls->host->timer_arm(tls->host->ctx, &tls->timer, sti_now_us(tls->host) + CHECK_US);
     }

@@ -188,6 +188,9 @@ class Failures(Case):
         self.refused("not today", **kept, **OTHER, outside=KAFKA.replace("= 0;", f"= {free};"), second=MOODY + 'fails = "start";')
         self.assertFalse(accepts(f"127.0.0.1:{free}"))
         self.refused("has crashed", **kept, second=MOODY + 'fails = "create";')
+        shared = node.kafka.split(":")[1]
+        self.refused("another process", **kept, transport_kafka=KAFKA.replace("= 0;", f"= {shared};"),
+                     second=KAFKA.replace("= 0;", f"= {shared};").replace("127.0.0.1", "127.1"))
         self.refused("no listener", **kept, transport_grpc=None, transport_kafka=None)
         self.refused("not today", moody=kept["moody"] + "level = 1;", broker='quotas = ({ client_id = "*"; requests_per_s = 1; });', **OTHER)
         with kafka_wire.Connection(node.kafka) as wire:
