@@ -506,7 +506,9 @@ int main(int argc, char **argv)
     bytes = calloc(1, MB);
     th = test_host_new(folder, 4);
     for (const struct sti_option *const *o = plugin->options; *o != NULL; o++) {
-        option((*o)->key, (*o)->def);
+        if ((*o)->def != NULL) {
+            option((*o)->key, (*o)->def);
+        }
     }
     option("idle_close_ms", "1000");
     for (int i = 6; i < argc; i++) {

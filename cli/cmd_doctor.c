@@ -9,6 +9,8 @@
  * the round trip. The fastest of several calls is used.
  */
 #include <errno.h>
+#include <fcntl.h>
+#include <glob.h>
 #include <math.h>
 #include <stdarg.h>
 #include <stdlib.h>
@@ -19,6 +21,7 @@
 #include "cli.h"
 #include "kernel/node.h"
 #include "lib/base/escape.h"
+#include "lib/datadir/plugin_marker.h"
 #include "lib/datadir/system_limits.h"
 #include "streamit/auth.h"
 
@@ -46,6 +49,8 @@ static const struct advice advice[] = {
      "Start the voters that are down: more than half of them must work."},
     {"data_folder", true, "The node cannot start, or cannot store anything.",
      "Give the folder to the user that runs the node (chown), and run this command as that user."},
+    {"storage_folder", true, "The node does not start without the partitions in this folder.",
+     "Mount the disk that the option `folder` of the storage instance names."},
     {"no_leader", true, "These partitions can be neither written nor read.",
      "Start the nodes that have their replicas. `streamit describe-topic` names them. If they are "
      "lost permanently, replace or remove them, and give up the missing records with "
@@ -114,6 +119,10 @@ static const struct advice advice[] = {
      "Remove the limit: `ulimit -f unlimited`, or LimitFSIZE in the systemd unit."},
     {"clock", true, "Times of records, retention by time and reads from a time are wrong.",
      "Synchronise the clocks of all nodes, for example with chrony."},
+    {"move_blocked", true, "These replicas work, but stay in their old storage.",
+     "Add the storage instance to the node, or free space in it. The node keeps trying. To give "
+     "up, "
+     "set the old name again: `streamit alter-topic TOPIC --config storage=OLD`."},
     {"disk_low", true, "The node slows down producers, and will refuse records soon.",
      "Enlarge the disk, or lower retention.ms or retention.bytes of large topics. Tiered topics "
      "free their space as soon as they can upload."},
@@ -692,6 +701,38 @@ static int check_cluster(struct doctor *d)
     return status;
 }
 
+static void check_free_space(struct doctor *d, const char *dir, const struct system_limits *machine)
+{
+    if (machine->disk_free_bytes / FREE_PERCENT < machine->disk_bytes / 100) {
+        (void)add(d, "disk_full", "less than %d%% of the disk of %s is free", FREE_PERCENT, dir);
+    }
+}
+
+/* Check the folders that storage instances have outside the data folder. */
+static void check_other_folders(struct doctor *d, const char *data_dir)
+{
+    char path[PATH_MAX + 16], dir[PATH_MAX];
+    glob_t links = {.gl_pathc = 0};
+    (void)snprintf(path, sizeof path, "%s/*/" PLUGIN_MARKER_LINK, data_dir);
+    (void)glob(path, 0, NULL, &links);
+    for (size_t i = 0; i < links.gl_pathc; i++) {
+        struct system_limits machine;
+        if (!plugin_marker_link(AT_FDCWD, links.gl_pathv[i], dir)) {
+            continue;
+        }
+        (void)snprintf(path, sizeof path, "%s/" PLUGIN_MARKER_ID, dir);
+        if (access(path, F_OK) != 0 && errno == ENOENT) {
+            (void)add(d, "storage_folder", "%s is missing or empty", dir);
+        } else if (access(dir, R_OK | W_OK | X_OK) != 0) {
+            (void)add(d, "data_folder", "%s: %s", dir, strerror(errno));
+        } else {
+            system_limits_measure(dir, &machine);
+            check_free_space(d, dir, &machine);
+        }
+    }
+    globfree(&links);
+}
+
 /* Check this machine for a node that is not running. */
 static int check_machine(struct doctor *d, const char *config)
 {
@@ -702,6 +743,7 @@ static int check_machine(struct doctor *d, const char *config)
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+    check_other_folders(d, dir);
     while (access(dir, F_OK) != 0 && errno == ENOENT && strrchr(dir, '/') > dir) {
         *strrchr(dir, '/') = '\0'; /* the node will create the folder: check its parent */
     }
@@ -710,9 +752,7 @@ static int check_machine(struct doctor *d, const char *config)
     }
     system_limits_measure(dir, &machine);
     system_limits_check(&machine, on_condition, d);
-    if (machine.disk_free_bytes / FREE_PERCENT < machine.disk_bytes / 100) {
-        (void)add(d, "disk_full", "less than %d%% of the disk of %s is free", FREE_PERCENT, dir);
-    }
+    check_free_space(d, dir, &machine);
     free(dir);
     return CLI_OK;
 }

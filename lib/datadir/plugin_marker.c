@@ -74,20 +74,54 @@ static int read_marker(const char *data_dir, const char *instance, int dir_fd,
                        data_dir, instance);
 }
 
-/* True if the folder contains anything besides the marker. */
-static bool holds_data(int dir_fd)
+bool plugin_marker_link(int dir_fd, const char *file, char path[PATH_MAX])
+{
+    char text[PATH_MAX];
+    int fd = openat(dir_fd, file, O_RDONLY | O_CLOEXEC | O_NOFOLLOW);
+    ssize_t len = fd < 0 ? -1 : pread(fd, text, sizeof text - 1, 0);
+    if (fd >= 0) {
+        (void)close(fd);
+    }
+    text[len > 0 ? len : 0] = '\0';
+    const char *from = strstr(text, " /");
+    if (from != NULL) {
+        (void)snprintf(path, PATH_MAX, "%.*s", (int)strcspn(from + 1, "\n"), from + 1);
+    }
+    return from != NULL;
+}
+
+/* True if a folder contains anything besides the marker and the file `own`. */
+static bool has_entries(int dir_fd, const char *own)
 {
     int fd = openat(dir_fd, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     DIR *dir = fd < 0 ? NULL : fdopendir(fd);
     bool found = false;
     struct dirent *entry;
     while (dir != NULL && !found && (entry = readdir(dir)) != NULL) {
-        found = strcmp(entry->d_name, ".") != 0 && strcmp(entry->d_name, "..") != 0 &&
-                strncmp(entry->d_name, PLUGIN_MARKER_FILE, strlen(PLUGIN_MARKER_FILE)) != 0;
+        const char *name = entry->d_name;
+        found = strcmp(name, ".") != 0 && strcmp(name, "..") != 0 && strcmp(name, own) != 0 &&
+                strcmp(name, "lost+found") != 0 &&
+                strncmp(name, PLUGIN_MARKER_FILE, strlen(PLUGIN_MARKER_FILE)) != 0;
     }
     if (dir != NULL) {
         (void)closedir(dir);
     } else if (fd >= 0) {
+        (void)close(fd);
+    }
+    return found;
+}
+
+/* True if an instance has data, in its folder or in the one that it names. */
+static bool holds_data(int dir_fd)
+{
+    char path[PATH_MAX];
+    if (!plugin_marker_link(dir_fd, PLUGIN_MARKER_LINK, path)) {
+        return has_entries(dir_fd, "");
+    }
+    int fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    bool found = fd < 0 || faccessat(fd, PLUGIN_MARKER_ID, F_OK, 0) != 0 ||
+                 has_entries(fd, PLUGIN_MARKER_ID) || has_entries(dir_fd, PLUGIN_MARKER_LINK);
+    if (fd >= 0) {
         (void)close(fd);
     }
     return found;

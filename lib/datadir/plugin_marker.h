@@ -11,6 +11,9 @@
  * instance its topics would be missing. Both are errors. A folder without this file, or with
  * nothing else in it, is accepted.
  *
+ * An instance that keeps its data elsewhere has a file `folder`: an id, a blank, and the path. That
+ * path has a file `folder-id`. It counts as data if it has anything more, or is not mounted.
+ *
  * The file is written under another name, synced and renamed, but its folder is not synced. A crash
  * or a power failure may therefore lose it, and the next start writes it again.
  *
@@ -20,11 +23,15 @@
 #ifndef STREAMIT_LIB_DATADIR_PLUGIN_MARKER_H
 #define STREAMIT_LIB_DATADIR_PLUGIN_MARKER_H
 
+#include <limits.h>
+#include <stdbool.h>
 #include <stddef.h>
 
 #include "streamit/status.h"
 
 #define PLUGIN_MARKER_FILE "engine"
+#define PLUGIN_MARKER_LINK "folder"
+#define PLUGIN_MARKER_ID   "folder-id"
 
 struct plugin_marker {
     const char *instance; /* the folder's name     */
@@ -34,6 +41,9 @@ struct plugin_marker {
 /* Compare the markers in the data folder with the instances of the configuration. */
 int plugin_marker_check(const char *data_dir, const struct plugin_marker *const *engines,
                         size_t count, struct sti_err *err);
+/* Read the path from a PLUGIN_MARKER_LINK. `file` is absolute, or relative to dir_fd.
+ * @return false if there is no such file */
+bool plugin_marker_link(int dir_fd, const char *file, char path[PATH_MAX]);
 /* Write the marker of an instance, if the instance has a folder and the marker is missing. */
 int plugin_marker_write(const char *data_dir, const struct plugin_marker *engine,
                         struct sti_err *err);

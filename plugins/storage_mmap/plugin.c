@@ -10,6 +10,11 @@
 
 #define CONF struct smm_conf
 static const struct sti_option *const options[] = {
+    OPTION_STRING(
+        CONF, "folder", folder, NULL, 1, 1024,
+        "Absolute path of an existing folder for the partitions, usually on a disk of its "
+        "own. The node does not start if that disk is not mounted. Default: the folder "
+        "of the instance in node.data_dir."),
     OPTION_INT(CONF, "max_open_files", max_open_files, "1024", 8, 1000000, NULL,
                "Limit on open segments. Each uses two file descriptors and at most one memory map; "
                "the least recently used segment is closed first. If slow readers hold this many "
@@ -128,6 +133,17 @@ static uint32_t turns_max(void)
     return (uint32_t)MIN(MAX(cores, LEAST), TURNS_MAX);
 }
 
+static void destroy(void *self)
+{
+    struct smm_store *store = self;
+    sti_work_free(store->work);
+    turns_fini(&store->turns);
+    turns_fini(&store->awaited);
+    pthread_mutex_destroy(&store->files_mu);
+    pthread_mutex_destroy(&store->table_mu);
+    free(store);
+}
+
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {
     struct smm_store *store = calloc(1, sizeof *store);
@@ -145,6 +161,11 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     pthread_mutex_init(&store->files_mu, NULL);
     turns_init(&store->turns, host, turns_max(), TURNS_MAX);
     turns_init(&store->awaited, host, turns_max() / 2, TURNS_MAX);
+    int rc = smm_folder_check(store, err);
+    if (rc != STI_OK) {
+        destroy(store);
+        return rc;
+    }
     *self = store;
     return STI_OK;
 }
@@ -172,17 +193,6 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     struct smm_store *store = self;
     store->host->collector_remove(store->host->ctx, &store->collector);
     return smm_store_stop(store, deadline_ms, err);
-}
-
-static void destroy(void *self)
-{
-    struct smm_store *store = self;
-    sti_work_free(store->work);
-    turns_fini(&store->turns);
-    turns_fini(&store->awaited);
-    pthread_mutex_destroy(&store->files_mu);
-    pthread_mutex_destroy(&store->table_mu);
-    free(store);
 }
 
 static const struct sti_storage storage = {

@@ -60,6 +60,7 @@ struct smm_store;
 struct sti_storage_partition;
 
 struct smm_conf {
+    const char *folder; /* NULL or "": <data_dir>/<instance> */
     int64_t max_open_files;
     int64_t idle_close_ms;
     int64_t reserve_bytes_max;
@@ -340,6 +341,10 @@ int smm_store_list(void *self, int (*visit)(void *arg, const struct sti_partitio
 /* Create and lock the instance's folder, start the scrub, and resume unfinished removals.
  * @return STI_OK, STI_E_IO, STI_E_IN_USE, STI_E_NO_MEMORY */
 int smm_store_start(struct smm_store *store, struct sti_err *err);
+/* folder.c: check the instance's folder without writing. @return STI_OK, STI_E_CONFIG */
+int smm_folder_check(const struct smm_store *store, struct sti_err *err);
+/* Open and lock it as dir_fd. @return also STI_E_IN_USE, STI_E_IO, STI_E_DISK_FULL */
+int smm_folder_open(struct smm_store *store, struct sti_err *err);
 /* Make the name of the instance's folder durable, once per process. This is done before the first
  * partition is created, so that startup does not wait for the disk.
  * @return 0 or an errno

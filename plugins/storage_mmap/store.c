@@ -1,4 +1,4 @@
-/* store.c -- one instance: its folder, the table of open partitions, and background jobs.
+/* store.c -- one instance: the table of open partitions, and background jobs.
  *
  * A removal renames the partition's folder to a name that no partition can have, and syncs the
  * instance's folder. The executor then deletes the files. After a crash, the next startup finishes
@@ -15,7 +15,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/file.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -406,31 +405,7 @@ int smm_store_sync_name(struct smm_store *store)
 
 int smm_store_start(struct smm_store *store, struct sti_err *err)
 {
-    const struct sti_host *host = store->host;
-    int parent = open(host->node->data_dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    if (parent < 0) {
-        return sti_err_set(err, STI_E_IO, "%s: %s", host->node->data_dir, strerror(errno));
-    }
-    int rc = STI_OK;
-    if (mkdirat(parent, host->instance, 0750) != 0 && errno != EEXIST) {
-        rc = sti_err_set(err, STI_E_IO, "create %s/%s: %s", host->node->data_dir, host->instance,
-                         strerror(errno));
-    }
-    STI_CRASH_POINT("store.after_mkdir");
-    if (rc == STI_OK) {
-        store->dir_fd = openat(parent, host->instance, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-        if (store->dir_fd < 0) {
-            rc = sti_err_set(err, STI_E_IO, "%s/%s: %s", host->node->data_dir, host->instance,
-                             strerror(errno));
-        } else if (flock(store->dir_fd, LOCK_EX | LOCK_NB) != 0 && errno == EWOULDBLOCK) {
-            /* The data folder is locked already, but this folder may be a link or a mount. */
-            rc = sti_err_set(err, STI_E_IN_USE,
-                             "%s/%s is in use by another node, through another data folder: stop "
-                             "that node, or choose another folder",
-                             host->node->data_dir, host->instance);
-        }
-    }
-    (void)close(parent);
+    int rc = smm_folder_open(store, err);
     if (rc == STI_OK) {
         read_boot_id(store);
         rc = smm_scrub_start(store, err);

@@ -80,7 +80,9 @@ void fx_init_at(struct fixture *fx, char *dir, uint32_t threads)
                                                  .index_interval_bytes = 512};
     assert_true(sti_plugin.conf_size <= sizeof fx->conf);
     for (const struct sti_option *const *o = sti_plugin.options; *o != NULL; o++) {
-        fx_option(fx, (*o)->key, default_of(*o));
+        if ((*o)->def != NULL) {
+            fx_option(fx, (*o)->key, default_of(*o));
+        }
     }
 }
 

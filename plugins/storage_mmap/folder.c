@@ -1,0 +1,203 @@
+/* folder.c -- opens and locks the folder of an instance, which may be on a disk of its own.
+ *
+ * Without the option `folder`, the partitions are in <data_dir>/<instance>, the *home*. With it, the
+ * home has only the file `folder`, and the other folder has the file `folder-id`. Both start with the
+ * same random id. So a disk that is not mounted, another disk, and a forgotten option all stop the
+ * start, instead of looking like an instance without partitions.
+ *
+ * The id is written into the other folder first. After a crash in between, the next start finds an
+ * id without partitions, and replaces it. lib/datadir/plugin_marker.h reads both files too.
+ */
+#include <dirent.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <inttypes.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/file.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "storage_mmap.h"
+
+#define LINK_FILE "folder"
+#define ID_FILE   "folder-id"
+
+enum { ID_LEN = 32, TEXT_MAX = ID_LEN + PATH_MAX + 3 };
+
+struct folders {
+    const char *instance, *path; /* of the other folder; NULL: there is none */
+    char home[PATH_MAX];
+    int home_fd, fd; /* -1: not open */
+    bool linked;     /* the home has LINK_FILE */
+};
+
+static int open_dir(const char *path)
+{
+    return open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+}
+
+/* True if a folder has an entry that is named like a partition, or cannot be listed. */
+static bool has_partitions(int dir_fd)
+{
+    DIR *dir = smm_dir_list(dir_fd, ".");
+    bool found = dir == NULL;
+    const struct dirent *entry;
+    while (!found && (entry = readdir(dir)) != NULL) {
+        const char *dash = strrchr(entry->d_name, '-');
+        found = dash != NULL && dash[1] != '\0' && dash[1 + strspn(dash + 1, "0123456789")] == '\0';
+    }
+    if (dir != NULL) {
+        (void)closedir(dir);
+    }
+    return found;
+}
+
+/* Read a file into *text, which the caller frees. It is NULL if the folder or the file is missing. */
+static int read_text(int dir_fd, const char *dir, const char *name, char **text,
+                     struct sti_err *err)
+{
+    size_t len;
+    int rc = dir_fd < 0 ? ENOENT : sti_file_read(dir_fd, name, TEXT_MAX, text, &len);
+    return rc == 0 || rc == ENOENT
+               ? STI_OK
+               : sti_err_set(err, STI_E_IO, "%.150s/%s: %s", dir, name, strerror(rc));
+}
+
+/* Check that the folder with the partitions belongs to the home. `link` and `id` may be NULL. */
+static int compare(const struct folders *f, const char *link, const char *id, struct sti_err *err)
+{
+    if (link != NULL && (id == NULL || strncmp(link, id, ID_LEN) != 0)) {
+        const char *was = link + strcspn(link, " ");
+        return f->path == NULL
+                   ? sti_err_set(err, STI_E_CONFIG,
+                                 "the partitions of %s are in%.*s: set plugins.%s.folder, or "
+                                 "remove %.90s/" LINK_FILE,
+                                 f->instance, (int)strcspn(was, "\n"), was, f->instance, f->home)
+                   : sti_err_set(
+                         err, STI_E_CONFIG,
+                         "%.70s is not the folder of %.30s: mount its disk. If that is lost, "
+                         "remove %.90s/" LINK_FILE,
+                         f->path, f->instance, f->home);
+    }
+    if (f->path == NULL) {
+        return STI_OK;
+    }
+    if (f->home_fd >= 0 && has_partitions(f->home_fd)) {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "%.80s has partitions: move its content to %.80s, or use the folder for "
+                           "a new instance",
+                           f->home, f->path);
+    }
+    if (link == NULL && id != NULL && has_partitions(f->fd)) {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "%.100s has partitions of another node or instance: choose another "
+                           "folder, or remove its file " ID_FILE " to take them over",
+                           f->path);
+    }
+    return STI_OK;
+}
+
+/* Open both folders, and check them. Nothing is written. folders_close must follow. */
+static int folders_open(const struct smm_store *store, struct folders *f, struct sti_err *err)
+{
+    const struct sti_host *host = store->host;
+    const char *path = store->conf->folder;
+    char *link = NULL, *id = NULL;
+    *f = (struct folders){.instance = host->instance,
+                          .path = path != NULL && path[0] != '\0' ? path : NULL};
+    (void)snprintf(f->home, sizeof f->home, "%s/%s", host->node->data_dir, host->instance);
+    f->home_fd = open_dir(f->home);
+    f->fd = open_dir(f->path != NULL ? f->path : f->home);
+    if (f->path != NULL && f->path[0] != '/') {
+        return sti_err_set(err, STI_E_CONFIG, "plugins.%s.folder must be an absolute path",
+                           f->instance);
+    }
+    if (f->path != NULL && f->fd < 0) {
+        return sti_err_set(err, errno == EACCES ? STI_E_IO : STI_E_CONFIG,
+                           "plugins.%s.folder: %.120s: %s; mount its disk, or create a new folder",
+                           f->instance, f->path, strerror(errno));
+    }
+    int rc = read_text(f->home_fd, f->home, LINK_FILE, &link, err);
+    if (rc == STI_OK) {
+        rc = read_text(f->fd, f->path != NULL ? f->path : f->home, ID_FILE, &id, err);
+    }
+    if (rc == STI_OK) {
+        rc = compare(f, link, id, err);
+    }
+    f->linked = link != NULL;
+    free(link);
+    free(id);
+    return rc;
+}
+
+static void folders_close(const struct folders *f)
+{
+    smm_fd_close(f->home_fd);
+    smm_fd_close(f->fd);
+}
+
+/* Give the other folder a new id, and name it in the home. */
+static int folders_link(struct smm_store *store, const struct folders *f, struct sti_err *err)
+{
+    char text[TEXT_MAX];
+    uint64_t id[2];
+    store->host->random(store->host->ctx, id, sizeof id);
+    int len =
+        snprintf(text, sizeof text, "%016" PRIx64 "%016" PRIx64 " %s\n", id[0], id[1], f->path);
+    int parent = openat(f->fd, "..", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    if (parent >= 0) { /* the operator may have created the folder a moment ago */
+        (void)fsync(parent);
+        (void)close(parent);
+    }
+    int rc = smm_store_sync_name(store);
+    if (rc == 0) {
+        rc = sti_file_replace(f->fd, ID_FILE, text, (size_t)len, true);
+    }
+    if (rc == 0) {
+        rc = sti_file_replace(f->home_fd, LINK_FILE, text, (size_t)len, true);
+    }
+    return rc == 0 ? STI_OK
+                   : sti_err_set(err, sti_errno_status(rc), "%s cannot take the folder %.120s: %s",
+                                 f->instance, f->path, strerror(rc));
+}
+
+int smm_folder_check(const struct smm_store *store, struct sti_err *err)
+{
+    struct folders f;
+    int rc = folders_open(store, &f, err);
+    folders_close(&f);
+    return rc == STI_E_CONFIG ? rc : STI_OK; /* a check may run as a user who cannot read them */
+}
+
+int smm_folder_open(struct smm_store *store, struct sti_err *err)
+{
+    const struct sti_host *host = store->host;
+    struct folders f;
+    (void)snprintf(f.home, sizeof f.home, "%s/%s", host->node->data_dir, host->instance);
+    if (mkdir(f.home, 0750) != 0 && errno != EEXIST) {
+        return sti_err_set(err, STI_E_IO, "create %.200s: %s", f.home, strerror(errno));
+    }
+    STI_CRASH_POINT("store.after_mkdir");
+    int rc = folders_open(store, &f, err);
+    if (rc == STI_OK && (f.home_fd < 0 || f.fd < 0)) {
+        rc = sti_err_set(err, STI_E_IO, "%.200s: %s", f.home,
+                         access(f.home, R_OK) != 0 ? strerror(errno) : "it cannot be opened");
+    }
+    /* The data folder is locked already, but this folder may be elsewhere, a link or a mount. */
+    if (rc == STI_OK && flock(f.fd, LOCK_EX | LOCK_NB) != 0 && errno == EWOULDBLOCK) {
+        rc = sti_err_set(err, STI_E_IN_USE,
+                         "%.120s is in use by another node, through another data folder, or by "
+                         "another instance: stop that node, or choose another folder",
+                         f.path != NULL ? f.path : f.home);
+    }
+    if (rc == STI_OK && f.path != NULL && !f.linked) {
+        rc = folders_link(store, &f, err);
+    }
+    if (rc == STI_OK) {
+        store->dir_fd = f.fd;
+        f.fd = -1;
+    }
+    folders_close(&f);
+    return rc;
+}
