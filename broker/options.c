@@ -213,6 +213,10 @@ const struct sti_option *const brk_options[] = {
         CONF, "metrics_topics_max", topics.metrics_topics_max, "200", 0, 100000, NULL,
         "Topics with metrics of their own; all others are summed under topic=\"*\". The same "
         "number limits the pairs of group and topic. Clients get equal shares."),
+    OPTION_INT(CONF, "move_bytes_per_s", partitions.move_bytes_per_s, "128M", 1 << 20, INT64_MAX,
+               "bytes",
+               "Limit on the bytes per second that this node copies when it moves a topic to "
+               "another storage instance. It must be above the rate of the busiest partition."),
     OPTION_STRING(CONF, "objects", tiering.objects, NULL, 1, TOPIC_CONFIG_STORAGE_MAX,
                   "Objects instance that stores the old records of tiered topics; needed only if "
                   "several are configured. All nodes must reach the same store.",

@@ -65,6 +65,7 @@ static void begin_serving(struct broker *broker)
     brk_verify_start(broker);
     brk_compaction_start(broker);
     brk_orphans_start(broker);
+    brk_moves_start(broker);
     brk_tiering_start(broker);
     brk_users_start(broker);
     (void)atomic_compare_exchange_strong(&broker->state, &created, BRK_SERVING);
@@ -241,6 +242,7 @@ static void quiesce(struct broker *broker)
     brk_compaction_stop(broker);
     brk_tiering_stop(broker);
     brk_reopen_stop(broker);
+    brk_moves_stop(broker);
     brk_pauses_stop(broker);
     brk_disk_stop(broker);
     brk_groups_drain(broker);
@@ -300,6 +302,9 @@ static int broker_start(void *self, struct sti_err *err)
         return rc;
     }
     rc = broker->clustered ? STI_OK : brk_users_load(broker, err); /* after the replay */
+    if (rc == STI_OK) {
+        rc = brk_places_load(broker, err);
+    }
     if (rc == STI_OK) {
         rc = brk_applied_index_load(broker, err);
     }

@@ -50,18 +50,6 @@ static void finish(void *self, struct sti_plugins_call *call)
 
 /* ---- checks --------------------------------------------------------------------------------- */
 
-static bool brk_storage_is_used(struct broker *broker, const char *name) /* TEMP */
-{
-    const struct cat_image *image = cat_get(broker->catalog);
-    const struct cat_topic *topic;
-    struct cat_cursor at = {0};
-    while ((topic = cat_next(image, &at)) != NULL &&
-           strcmp(cat_setting(topic, "storage", NULL), name) != 0) {
-    }
-    cat_unref(image);
-    return topic != NULL;
-}
-
 /* The planned instances of one interface. */
 struct providers {
     size_t count;
@@ -183,7 +171,9 @@ static bool uses(void *self, const struct sti_binding *dropped)
 {
     const char *iface = dropped->vtable->id;
     if (strcmp(iface, STI_STORAGE_ID) == 0) {
-        return brk_disk_uses(self, dropped) || brk_storage_is_used(self, dropped->name);
+        struct broker *broker = self;
+        return atomic_load(&broker->partitions->moves.searches) > 0 ||
+               brk_disk_uses(broker, dropped) || brk_storage_is_used(broker, dropped->name);
     }
     return strcmp(iface, STI_ASSIGNMENT_ID) == 0 ? brk_groups_use(self, dropped)
            : strcmp(iface, STI_OBJECTS_ID) == 0  ? brk_tiering_uses(self, dropped)

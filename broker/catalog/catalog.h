@@ -33,6 +33,7 @@ enum {
     CAT_LEVEL_TRANSACTIONS = 3,    /* markers, and the topic of their coordinators */
     CAT_LEVEL_FENCED_JOINS = 3,    /* new partitions do not keep a fenced node from registering */
     CAT_LEVEL_TIERING = 4,         /* remote logs in an object store (decision 0103) */
+    CAT_LEVEL_STORAGE_MOVES = 4,   /* the storage of a topic can be altered (decision 0105) */
     CAT_LEVEL = 4                  /* the highest level that this release supports */
 };
 

@@ -109,8 +109,8 @@ enum { TOPIC_CONFIG_STORAGE_MAX = 64, TOPIC_CONFIG_VALUE_MAX = 1024 };
     INT("segment.ms", segment_ms, "7d", 1, INT64_MAX, "ms",                                        \
         "A segment older than this, or than retention.ms, is closed at the next append.")          \
     NAME("storage", storage, "storage_mmap",                                                       \
-         "Storage instance that stores the topic. It cannot be changed after the topic was "       \
-         "created.")                                                                               \
+         "Storage instance that stores the topic. If it is altered for a topic, each node moves "  \
+         "its replicas.")                                                                          \
     TOPIC("unclean.leader.election.enable", unclean_leader_election, "false", 0, 0,                \
           topic_config_bools, NULL,                                                                \
           "Whether a replica that may lack acknowledged records becomes leader when no in-sync "   \
@@ -145,7 +145,7 @@ enum { TOPIC_CONFIG_STORAGE_MAX = 64, TOPIC_CONFIG_VALUE_MAX = 1024 };
     ROW("remote.copy.lag.ms", INT, "0", -1, INT64_MAX, TOPIC_CONFIG_NO_EFFECT)                     \
     ROW("remote.log.copy.disable", FIXED, "false", 0, 0, "Only the default is supported.")         \
     ROW(TOPIC_CONFIG_LOG_DIR_RATE, INT, TOPIC_CONFIG_UNLIMITED, 0, INT64_MAX,                      \
-        TOPIC_CONFIG_NO_EFFECT)                                                                    \
+        "If it is set, it replaces broker.move_bytes_per_s on all nodes. 0 pauses the moves.")     \
     ROW("segment.index.bytes", INT, "10485760", 4, INT32_MAX, TOPIC_CONFIG_NO_EFFECT)              \
     ROW("segment.jitter.ms", INT, "0", 0, INT64_MAX, TOPIC_CONFIG_NO_EFFECT)
 

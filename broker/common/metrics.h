@@ -74,6 +74,7 @@ struct brk_metrics {
     _Atomic(struct sti_metric *) failed[BRK_CALLS][BRK_CODES]; /* created at first use */
     struct sti_metric *acks_waiting, *fetches_parked;
     struct sti_metric *topics, *partitions, *partitions_offline, *trimmed_segments, *reopened;
+    struct sti_metric *moving_replicas, *moved_bytes;
     struct sti_metric *repaired_bytes, *compared_bytes, *replica_differences;
     struct sti_metric *producers, *producers_evicted, *producer_replays;
     struct sti_metric *transactions_committed, *transactions_aborted, *transactions_unknown;

@@ -50,6 +50,7 @@ struct run {
     struct brk_partition *part;
     struct brk_compact_place *place;
     const struct sti_storage *vt;
+    void *instance; /* of `vt`, unless a move cancels the run */
     struct sti_storage_partition *store, *staged;
     struct brk_compacted checkpoint; /* read at the start; the run updates and saves it */
     struct brk_horizon horizon;
@@ -96,8 +97,9 @@ static bool gives_way(struct run *run)
 static void run_task(struct sti_task *task)
 {
     struct run *run = STI_CONTAINER_OF(task, struct run, timer.task);
+    struct brk_partition_snapshot snapshot = brk_partition_snapshot(run->part);
     if (run->status == STI_E_OFFSET_OUT_OF_RANGE || /* retention has deleted the offset */
-        (run->status == STI_OK && brk_partition_snapshot(run->part).closing)) {
+        (run->status == STI_OK && (snapshot.closing || snapshot.moving))) {
         run->status = STI_E_CANCELLED;
     }
     if (run->status == STI_OK && run->step != run_end && gives_way(run)) {
@@ -334,15 +336,16 @@ static void strand_run(struct sti_task *task)
     struct run *run = STI_CONTAINER_OF(task, struct run, strand_task);
     struct brk_partition *part = run->part;
     struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
-    bool same =
-        snapshot.readable && !snapshot.poisoned && snapshot.compacted.cuts == run->checkpoint.cuts;
+    bool same = snapshot.readable && !snapshot.poisoned && !snapshot.moving &&
+                snapshot.compacted.cuts == run->checkpoint.cuts;
     int rc = same ? run->exclusive(run) : STI_E_CANCELLED;
     brk_log_release(part);
     step_done(run, rc, run->step);
 }
 
 /* Run `exclusive` on the partition's strand while no append is in progress; then continue with
- * `step`. The run is cancelled instead if the log was truncated or repaired since its start. */
+ * `step`. The run is cancelled instead if the log was truncated or repaired since its start, or
+ * is being moved. */
 static void run_exclusive(struct run *run, int (*exclusive)(struct run *run),
                           void (*step)(struct run *run))
 {
@@ -504,11 +507,10 @@ static void write_batches(struct run *run)
 static void stage(struct run *run)
 {
     struct sti_storage_space space = {.struct_size = sizeof space, .free_bytes = UINT64_MAX};
-    const struct sti_binding *storage = &run->part->storage;
     int64_t from = run->segment, to = run->segment_end, end, newest_ms;
     uint64_t bytes, sum = run->segment_bytes;
     if (STI_IFACE_HAS(run->vt, space)) {
-        (void)run->vt->space(storage->self, &space, NULL);
+        (void)run->vt->space(run->instance, &space, NULL);
     }
     if (sum > space.free_bytes / 2) { /* leave half of the free space to producers */
         step_done(run,
@@ -698,7 +700,8 @@ bool brk_compact_begin(const struct brk_compact_plan *plan)
     run->broker = broker;
     run->part = part;
     run->place = plan->place;
-    run->vt = sti_storage_of(&part->storage);
+    run->vt = brk_storage_of(part, plan->store);
+    run->instance = brk_partition_snapshot(part).storage.self;
     run->store = plan->store;
     run->started_us = sti_now_us(broker->host);
     run->filter.pass.gate = &broker->compaction->gate;

@@ -42,7 +42,7 @@ struct usage {
 static void measure(struct brk_partition *part, struct sti_storage_partition *store, int64_t stable,
                     const struct topic_config *values, int64_t now_ms, struct usage *out)
 {
-    const struct sti_storage *vt = sti_storage_of(&part->storage);
+    const struct sti_storage *vt = brk_storage_of(part, store);
     struct sti_storage_state state = {.struct_size = sizeof state};
     int64_t end, newest_ms;
     int64_t start = atomic_load(&part->offsets.log_start);
@@ -81,7 +81,7 @@ static bool is_due(struct brk_partition *part, struct sti_storage_partition *sto
         return true;
     }
     if (usage->dirty > 0 && values->max_compaction_lag_ms < now_ms) {
-        (void)sti_storage_of(&part->storage)
+        (void)brk_storage_of(part, store)
             ->headers(store, usage->dirty_start, usage->dirty_start + 1, first_time, &first_ms,
                       NULL);
     }
@@ -145,12 +145,12 @@ static void consider(struct candidate *candidate, struct brk_partition *part,
         return;
     }
     struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
-    bool possible = snapshot.state == BRK_PART_ONLINE && !snapshot.closing &&
+    bool possible = snapshot.state == BRK_PART_ONLINE && !snapshot.closing && !snapshot.moving &&
                     !atomic_load(&part->compaction.running) &&
                     atomic_load(&part->compaction.loads) == 0;
     uint64_t ready_us = atomic_load(&part->compaction.retry_us);
     possible =
-        possible && ready_us <= now_us && STI_IFACE_HAS(sti_storage_of(&part->storage), replace);
+        possible && ready_us <= now_us && STI_IFACE_HAS(brk_storage_of(part, plan.store), replace);
     int64_t stable = possible ? brk_stable_offset_load(part) : -1;
     if (stable >= 0) {
         measure(part, plan.store, stable, values, candidate->now_ms, &usage);

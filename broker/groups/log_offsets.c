@@ -53,7 +53,7 @@ static bool header_at(struct brk_partition *part, int64_t offset, struct sti_bat
     struct sti_err err;
     bool found = false;
     if (store != NULL) {
-        found = sti_storage_of(&part->storage)
+        found = brk_storage_of(part, store)
                     ->headers(store, offset, offset + 1, on_header, header, &err) == 1;
         brk_partition_read_end(part);
     }
@@ -94,7 +94,7 @@ static void find_unread(struct brk_partition *part, struct grp_log_offset *row)
     struct sti_err err;
     leading.count = 0;
     if (store != NULL) { /* after an error, the time is not known */
-        (void)sti_storage_of(&part->storage)
+        (void)brk_storage_of(part, store)
             ->headers(store, row->offset, row->end, on_leading, &leading, &err);
         brk_partition_read_end(part);
     }

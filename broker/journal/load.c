@@ -81,7 +81,7 @@ static void load_next(struct brk_journal_load *load)
                                            .slices = load->slices,
                                            .slice_max = STI_FETCH_SLICES_MAX,
                                            .done = read_done};
-    int rc = sti_storage_of(&part->storage)->read(store, &load->read);
+    int rc = brk_storage_of(part, store)->read(store, &load->read);
     if (rc != STI_OK) {
         read_done(&load->read, rc, NULL);
     }

@@ -71,7 +71,7 @@ static void sync_run(struct sti_task *task)
     if (brk_pause_wait(sync->part, &sync->resume)) {
         return;
     }
-    int rc = sti_storage_of(&sync->part->storage)->sync(sync->store, &sync->op);
+    int rc = brk_storage_of(sync->part, sync->store)->sync(sync->store, &sync->op);
     if (rc != STI_OK) {
         sync_done(&sync->op, rc, NULL);
     }

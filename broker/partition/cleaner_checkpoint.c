@@ -13,7 +13,7 @@
 
 enum { TEXT_MAX = 96 };
 
-static const char file[] = "compaction-point";
+static const char file[] = BRK_BLOB_COMPACTED;
 
 /* Parse the checkpoint. Its fifth line is optional. Returns false if it is invalid. */
 static bool parse(const char *text, struct brk_compacted *out)
@@ -41,10 +41,11 @@ void brk_compacted_load(struct brk_partition *part, struct sti_storage_partition
     void *data = NULL;
     size_t len = 0;
     char text[TEXT_MAX] = "";
-    if (brk_partition_snapshot(part).compacted.known || !brk_has_blobs(part)) {
+    const struct sti_storage *vt = brk_storage_of(part, store);
+    if (brk_partition_snapshot(part).compacted.known || (vt->iface.caps & STI_STORAGE_BLOBS) == 0) {
         return;
     }
-    int rc = sti_storage_of(&part->storage)->blob_get(store, file, &data, &len, NULL);
+    int rc = vt->blob_get(store, file, &data, &len, NULL);
     if (rc == STI_OK && len < sizeof text) {
         memcpy(text, data, len);
     }

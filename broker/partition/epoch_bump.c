@@ -22,16 +22,25 @@
 /* Topics in one command; with more, all epochs are raised. */
 enum { IDS_MAX = 10000 };
 
-/* True if the storage instance of the topic exists and is not durable. */
+/* True if the storage instance exists and is not durable. */
+static bool instance_is_volatile(const struct broker *broker, const char *name)
+{
+    struct sti_binding binding;
+    return brk_storage_bind(broker, name, &binding, NULL) == STI_OK && !brk_is_durable(&binding);
+}
+
+/* True if the topic names such an instance, or a replica has not yet moved out of one. */
 static bool is_volatile(struct broker *broker, const struct cat_topic *topic)
 {
-    const struct sti_host *host = broker->host;
     struct topic_config values;
-    struct sti_binding binding;
+    struct brk_place place;
     topic_config_of(broker->defaults, topic, &values);
-    return host->bind(host->ctx, STI_STORAGE_ID, values.storage, STI_STORAGE_MAJOR, 0, &binding,
-                      NULL) == STI_OK &&
-           (binding.vtable->caps & STI_STORAGE_DURABLE) == 0;
+    bool found = instance_is_volatile(broker, values.storage);
+    for (int32_t i = 0; !found && i < topic->partition_count; i++) {
+        found = brk_place_get(broker, topic->id, i, &place) &&
+                instance_is_volatile(broker, place.storage);
+    }
+    return found;
 }
 
 const uint8_t **brk_volatile_topics(struct broker *broker, const struct cat_image *image,

@@ -95,7 +95,7 @@ static int search_visit(void *arg, const struct sti_batch_header *header)
  * part of the last epoch that was found. */
 static int search_read(struct search *s, int64_t offset, struct sti_err *err)
 {
-    int rc = sti_storage_of(&s->part->storage)
+    int rc = brk_storage_of(s->part, s->store)
                  ->headers(s->store, offset, offset + 1, search_visit, s, err);
     if (rc == STI_E_DATA_LOSS) {
         int32_t epoch = s->epochs == NULL ? -1 : s->epochs->rows[s->epochs->count - 1].epoch;
@@ -196,7 +196,7 @@ int brk_epochs_load(struct brk_partition *part, struct sti_storage_partition *st
         if (known) {
             return STI_OK;
         }
-        sti_storage_of(&part->storage)->state(store, &state);
+        brk_storage_of(part, store)->state(store, &state);
         if (state.log_start == state.written_end) { /* the epoch may be that of a remote record */
             state.last_epoch = last_epoch;
         }
@@ -268,7 +268,7 @@ void brk_epochs_save(struct brk_partition *part, struct sti_storage_partition *s
     }
     pthread_mutex_unlock(&part->mu);
     if (len <= 0 ||
-        sti_storage_of(&part->storage)->blob_put(store, STI_FILE_EPOCHS, text, (size_t)len, &err) !=
+        brk_storage_of(part, store)->blob_put(store, STI_FILE_EPOCHS, text, (size_t)len, &err) !=
             STI_OK) {
         pthread_mutex_lock(&part->mu);
         part->epochs.unsaved = true;

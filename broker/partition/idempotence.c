@@ -38,7 +38,7 @@ enum {
     US_PER_S = 1000000
 };
 
-static const char *const files[] = {"producers-0.snapshot", "producers-1.snapshot"};
+static const char *const files[] = {BRK_BLOB_PRODUCERS_0, BRK_BLOB_PRODUCERS_1};
 
 static struct producers_limits limits_of(const struct brk_partition *part)
 {
@@ -382,7 +382,7 @@ static void write_snapshot(const struct snapshot_job *s)
 {
     struct brk_partition *part = s->part;
     struct sti_err err;
-    int rc = sti_storage_of(&part->storage)->blob_put(s->store, s->file, s->data, s->len, &err);
+    int rc = brk_storage_of(part, s->store)->blob_put(s->store, s->file, s->data, s->len, &err);
     if (rc != STI_OK) { /* the next load reads more of the log instead */
         sti_log(part->broker->host, STI_LOG_WARN, "producer_snapshot_failed", err.msg,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));

@@ -6,6 +6,12 @@
 #include "broker/partition/remote.h"
 #include "broker/partition/stall.h"
 
+/* The blobs beside a log, in addition to STI_FILE_EPOCHS. move.c must copy each of them. */
+#define BRK_BLOB_COMPACTED   "compaction-point"
+#define BRK_BLOB_PRODUCERS_0 "producers-0.snapshot"
+#define BRK_BLOB_PRODUCERS_1 "producers-1.snapshot"
+#define BRK_BLOB_REMOTE      "remote-state"
+
 struct brk_epochs {
     uint32_t count;
     bool has_remote;               /* it was loaded while the partition had a remote log */
@@ -84,6 +90,37 @@ static inline bool brk_has_blobs(const struct brk_partition *part)
     return (part->storage.vtable->caps & STI_STORAGE_BLOBS) != 0;
 }
 
+/* True if the log is not in the instance that its topic names.
+ * @locks part->mu held, or on the strand */
+static inline bool brk_must_move(const struct brk_partition *part)
+{
+    return part->storage.vtable != NULL &&
+           strcmp(part->storage.name, part->config.values.storage) != 0;
+}
+
+/* Identify the partition to storage. */
+static inline struct sti_partition_id brk_partition_id(const struct brk_partition *part)
+{
+    struct sti_partition_id id = {
+        .struct_size = sizeof id, .partition = part->index, .topic = part->topic};
+    memcpy(id.topic_id, part->topic_id, sizeof id.topic_id);
+    return id;
+}
+
+/* Look up a storage instance. @return STI_OK, or an error of the host's `bind` */
+static inline int brk_storage_bind(const struct broker *broker, const char *name,
+                                   struct sti_binding *out, struct sti_err *err)
+{
+    const struct sti_host *host = broker->host;
+    return host->bind(host->ctx, STI_STORAGE_ID, name, STI_STORAGE_MAJOR, 0, out, err);
+}
+
+/* True if the instance keeps its data when the node stops. */
+static inline bool brk_is_durable(const struct sti_binding *storage)
+{
+    return (storage->vtable->caps & STI_STORAGE_DURABLE) != 0;
+}
+
 /* True if the partition is offline because its log is corrupted. @locks part->mu held */
 static inline bool brk_is_damaged(const struct brk_partition *part)
 {
@@ -107,7 +144,7 @@ void brk_load_synced(struct brk_partition *part);
 /* The function of the node's meter. */
 struct meter_pause brk_pauses_spend(void *ctx, uint64_t owner, uint64_t used_us);
 /* Note that a sync begins or ends. @param flags  STI_SYNCING_* @locks none */
-void brk_load_syncing(struct brk_partition *part, uint32_t flags);
+void brk_load_syncing(struct brk_log *log, uint32_t flags);
 /* Count a read for a follower that has succeeded. @locks none */
 void brk_load_served(struct brk_partition *part, const struct sti_storage_read *read);
 /* Call this when the partition may no longer be busy. @locks part->mu held */
@@ -155,6 +192,8 @@ void brk_batches_fail(struct brk_partition *part, struct brk_batch *batches, int
                       const char *reason);
 /* Schedule a round of reopen.c. Any thread may call this, with any lock of the broker. */
 void brk_reopen_schedule(struct broker *broker);
+/* Schedule a search for replicas that must move. Any thread, with any lock of the broker. */
+void brk_moves_schedule(struct broker *broker);
 /* Set the earliest time of the next reopen or repair. A failure doubles the delay.
  * @locks part->mu held */
 void brk_retry_backoff(struct brk_partition *part, bool failed);
@@ -166,6 +205,42 @@ void brk_table_visit(struct broker *broker, void (*visit)(struct brk_partition *
                      void *arg);
 /* Remove all topics from the table, and drop their references. */
 void brk_table_clear(struct broker *broker);
+
+/* ---- places.c -------------------------------------------------------------------------------- */
+
+/* Where the copies of a replica are. */
+struct brk_place {
+    char storage[TOPIC_CONFIG_STORAGE_MAX + 1]; /* the instance whose copy counts */
+    char other[TOPIC_CONFIG_STORAGE_MAX + 1];   /* may have a copy that does not count; or "" */
+};
+
+/* Initialize and destroy the rows. */
+void brk_places_init(struct brk_places *places);
+void brk_places_fini(struct brk_places *places);
+/* Get the row of a replica. Returns false if there is none. Any thread, like the next five. */
+bool brk_place_get(struct broker *broker, const uint8_t topic_id[16], int32_t partition,
+                   struct brk_place *out);
+/* Record that the copy in `storage` counts, and that `other` may have one too, unless it is "".
+ * brk_places_save makes that durable.
+ * @return STI_OK; STI_E_NO_MEMORY, only if the replica has no row yet */
+int brk_place_set(const struct brk_partition *part, const struct sti_binding *storage,
+                  const char *other, struct sti_err *err);
+/* Drop the loaded rows of replicas that this node no longer has. */
+void brk_places_prune(struct broker *broker);
+/* True if a row names this instance. */
+bool brk_places_name(struct broker *broker, const char *storage);
+/* Write the note if it has changed. Blocks. After an error, a restart finds the old or the new note.
+ * @return STI_OK, or an error of the metadata's `note_put` */
+int brk_places_save(struct broker *broker, struct sti_err *err);
+/* Remove the closed log of a replica from every instance. Blocks.
+ * @return STI_OK, or the first error of storage's `remove` */
+int brk_place_remove_all(const struct brk_partition *part, struct sti_err *err);
+/* Find the instance that has the log, or in which it must be created. Blocks.
+ * @param args  for storage's `open`
+ * @return STI_OK; STI_E_NOT_FOUND (the node lacks the instance); STI_E_DATA_LOSS (two copies); an
+ * error of brk_places_save or of storage's `open` @thread strand */
+int brk_place_find(const struct brk_partition *part, const struct sti_storage_open *args,
+                   struct sti_binding *out, struct sti_err *err);
 
 /* ---- remote_base.c --------------------------------------------------------------------------- */
 
@@ -428,6 +503,13 @@ void brk_partition_set_state(struct brk_partition *part, int state, const struct
 void brk_open_run(struct sti_task *task);
 void brk_settings_run(struct sti_task *task);
 void brk_close_run(struct sti_task *task);
+/* Create an empty log for a move. Its events are ignored until log->counts is set.
+ * @return as storage's `open` */
+int brk_copy_create(struct brk_log *log, const struct sti_binding *storage,
+                    const struct sti_storage_settings *settings, struct sti_storage_partition **out,
+                    struct sti_err *err);
+/* Send the events that were ignored while the log of the partition was a copy. @thread strand */
+void brk_copy_check(struct brk_log *log);
 /* Open a partition whose handles reopen.c has closed. Takes over the job. @thread strand */
 void brk_open_again(struct brk_reopen *job);
 /* Free a job, and allow the next reopen of its partition. */
@@ -438,5 +520,14 @@ void brk_reopen_free(struct brk_reopen *job);
 void brk_partition_fail_all(struct brk_partition *part, bool closed);
 /* The ticker function that starts reopens, repairs and failure reports. */
 uint64_t brk_reopen_run(void *ctx);
+
+/* ---- move.c, move_queue.c -------------------------------------------------------------------- */
+
+/* Start to remove the other copy of a replica, and then to move it if it must. Its end clears
+ * moves.running, and schedules the ticker.
+ * @return false if the partition is not online, or memory has run out @locks none */
+bool brk_move_begin(struct brk_partition *part);
+/* The ticker function that starts the next move, and reports those that cannot run. */
+uint64_t brk_moves_run(void *ctx);
 
 #endif /* STREAMIT_BROKER_PARTITION_INTERNAL_H */

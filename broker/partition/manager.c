@@ -35,6 +35,8 @@ void brk_partitions_init(struct broker *broker, const struct brk_partitions_conf
     turns_init(&parts->saving, broker->host, SNAPSHOTS_MAX, SNAPSHOTS_MAX / 2);
     brk_open_queue_init(broker);
     brk_clock_init(broker);
+    brk_places_init(&parts->moves.places);
+    brk_ticker_init(&parts->moves.ticker, broker->host, brk_moves_run, broker);
     brk_ticker_init(&parts->reopening, broker->host, brk_reopen_run, broker);
     brk_ticker_init(&parts->checkpoint.ticker, broker->host, brk_checkpoint_run, broker);
     atomic_init(&parts->checkpoint.scheduled, true);
@@ -52,6 +54,8 @@ void brk_partitions_fini(struct broker *broker)
     brk_ticker_fini(&parts->retention);
     brk_ticker_fini(&parts->pauses.ticker);
     brk_ticker_fini(&parts->reopening);
+    brk_ticker_fini(&parts->moves.ticker);
+    brk_places_fini(&parts->moves.places);
     brk_open_queue_fini(broker);
     pthread_mutex_destroy(&parts->reports.mu);
     turns_fini(&parts->syncing);

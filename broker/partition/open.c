@@ -99,12 +99,22 @@ void brk_partition_set_state(struct brk_partition *part, int state, const struct
 
 /* ---- storage events -------------------------------------------------------------------------- */
 
+/* Return the partition of an event, or NULL if the event concerns the other copy of a move. */
+static struct brk_partition *partition_of(void *ctx)
+{
+    struct brk_log *log = ctx;
+    return atomic_load(&log->counts) ? log->part : NULL;
+}
+
 /* A sync has completed. The event may be older than a truncation, after which its offset belongs to
  * other records. So the synced offset is read from storage again. */
 static void on_synced(void *ctx, int64_t synced_end)
 {
-    struct brk_partition *part = ctx;
+    struct brk_partition *part = partition_of(ctx);
     bool moved = false;
+    if (part == NULL) {
+        return;
+    }
     pthread_mutex_lock(&part->mu);
     brk_stall_synced(part);
     brk_load_synced(part);
@@ -115,7 +125,7 @@ static void on_synced(void *ctx, int64_t synced_end)
         generation = part->offsets.generation;
         pthread_mutex_unlock(&part->mu);
         if (store != NULL) { /* NULL while the log is being opened */
-            sti_storage_of(&part->storage)->state(store, &state);
+            brk_storage_of(part, store)->state(store, &state);
         }
         synced_end = state.synced_end;
         pthread_mutex_lock(&part->mu);
@@ -133,8 +143,11 @@ static void on_synced(void *ctx, int64_t synced_end)
 
 static void on_failed(void *ctx, const struct sti_err *err)
 {
-    struct brk_partition *part = ctx;
+    struct brk_partition *part = partition_of(ctx);
     struct sti_err reason;
+    if (part == NULL) {
+        return;
+    }
     sti_err_set(&reason, STI_E_POISONED, "%s-%d takes no appends until it is reopened: %.150s",
                 part->topic, part->index, err->msg);
     pthread_mutex_lock(&part->mu);
@@ -156,8 +169,11 @@ static void on_failed(void *ctx, const struct sti_err *err)
  * Written batches are still acknowledged, and reads outside the corrupted range still succeed. */
 static void on_damaged(void *ctx, const struct sti_err *err)
 {
-    struct brk_partition *part = ctx;
+    struct brk_partition *part = partition_of(ctx);
     struct sti_err reason;
+    if (part == NULL) {
+        return;
+    }
     sti_err_set(&reason, STI_E_DATA_LOSS, "%s-%d takes no appends: %.180s", part->topic,
                 part->index, err->msg);
     pthread_mutex_lock(&part->mu);
@@ -182,7 +198,7 @@ static void on_damaged(void *ctx, const struct sti_err *err)
 /* Recovery reports progress. Returning 1 aborts it, so that a close need not wait for it. */
 static int on_recovering(void *ctx, uint64_t bytes)
 {
-    struct brk_partition *part = ctx;
+    struct brk_partition *part = ((struct brk_log *)ctx)->part;
     bool closed = brk_partition_snapshot(part).closing;
     brk_open_queue_add_bytes(part, bytes);
     return closed ? 1 : 0;
@@ -241,26 +257,68 @@ static int take_disk_space(const struct brk_partition *part, struct sti_err *err
     return STI_OK;
 }
 
+int brk_copy_create(struct brk_log *log, const struct sti_binding *storage,
+                    const struct sti_storage_settings *settings, struct sti_storage_partition **out,
+                    struct sti_err *err)
+{
+    struct sti_partition_id id = brk_partition_id(log->part);
+    struct sti_storage_state state = {.struct_size = sizeof state};
+    const struct sti_storage_open args = {.struct_size = sizeof args,
+                                          .flags = STI_STORAGE_CREATE | STI_STORAGE_SET_ASIDE,
+                                          .id = &id,
+                                          .settings = settings,
+                                          .events = &events,
+                                          .events_ctx = log};
+    return sti_storage_of(storage)->open(storage->self, &args, out, &state, err);
+}
+
+void brk_copy_check(struct brk_log *log)
+{
+    struct sti_storage_state state = {.struct_size = sizeof state};
+    struct sti_err err;
+    sti_storage_of(&log->part->storage)->state(log->part->store, &state);
+    sti_err_set(&err, STI_E_IO, "storage %s failed at the end of a move", log->part->storage.name);
+    if ((state.flags & STI_STORAGE_STATE_DAMAGED) != 0) {
+        on_damaged(log, &err);
+    } else if ((state.flags & STI_STORAGE_STATE_POISONED) != 0) {
+        on_failed(log, &err);
+    } else {
+        on_synced(log, state.synced_end);
+    }
+}
+
+/* Set the storage instance and the disk of the partition. @return as brk_place_find */
+static int bind_storage(struct brk_partition *part, const struct sti_storage_open *args,
+                        struct sti_err *err)
+{
+    struct sti_binding storage;
+    int rc = brk_place_find(part, args, &storage, err);
+    if (rc == STI_OK) {
+        part->disk = brk_disk_find(part->broker, storage.name);
+        pthread_mutex_lock(&part->mu);
+        part->storage = storage;
+        pthread_mutex_unlock(&part->mu);
+    }
+    return rc;
+}
+
 static int open_storage(struct brk_partition *part, struct sti_storage_partition **store,
                         struct sti_storage_state *state, struct sti_err *err)
 {
-    struct sti_partition_id id = {
-        .struct_size = sizeof id, .partition = part->index, .topic = part->topic};
+    struct sti_partition_id id = brk_partition_id(part);
     struct sti_storage_settings settings;
+    struct brk_log *logs = part->move.logs;
     struct sti_storage_open args = {.struct_size = sizeof args,
                                     .id = &id,
                                     .settings = &settings,
                                     .events = &events,
-                                    .events_ctx = part,
+                                    .events_ctx = &logs[atomic_load(&logs[0].counts) ? 0 : 1],
                                     .epoch_end = epoch_limit(part)};
-    const struct sti_host *host = part->broker->host;
-    memcpy(id.topic_id, part->topic_id, sizeof id.topic_id);
-    (void)brk_storage_settings(part, &settings);
-    int rc = host->bind(host->ctx, STI_STORAGE_ID, part->config.values.storage, STI_STORAGE_MAJOR,
-                        0, &part->storage, err);
+    int rc = bind_storage(part, &args, err);
     if (rc != STI_OK) {
         return rc;
     }
+    (void)brk_storage_settings(part, &settings);
     const struct sti_storage *vt = sti_storage_of(&part->storage);
     if (part->create && (rc = take_disk_space(part, err)) == STI_OK &&
         (rc = create_storage(part, &args, store, state, err)) != STI_E_ALREADY_EXISTS) {
@@ -282,7 +340,7 @@ static int open_storage(struct brk_partition *part, struct sti_storage_partition
     }
     reason = *err;
     return sti_err_set(err, STI_E_DATA_LOSS, "%s-%d: its data is missing on storage %s%s%.100s; %s",
-                       part->topic, part->index, part->config.values.storage,
+                       part->topic, part->index, part->storage.name,
                        reason.msg[0] != '\0' ? ": " : "", reason.msg,
                        part->role->replica_count > 1 ? "it is copied when another replica leads"
                                                      : "restore the folder, or delete the topic");
@@ -422,7 +480,7 @@ static int open_all(struct brk_partition *part, struct sti_storage_state *state,
         part->create = false; /* from now on a missing log means data loss */
     }
     if (rc == STI_OK) {
-        bool durable = (part->storage.vtable->caps & STI_STORAGE_DURABLE) != 0;
+        bool durable = brk_is_durable(&part->storage);
         rc = brk_epoch_bump_check(part->broker, durable, err);
         if (rc != STI_OK) {
             (void)sti_err_wrap(err, rc, "%s-%d takes no appends", part->topic, part->index);
@@ -465,7 +523,13 @@ static void open_finish(struct brk_partition *part, int state, const struct sti_
         }
     }
     bool needs_base = brk_awaits_remote_end(part) || brk_base_is_missing(part);
+    bool moves = brk_must_move(part);
     pthread_mutex_unlock(&part->mu);
+    struct brk_place place;
+    if (moves || (brk_place_get(part->broker, part->topic_id, part->index, &place) &&
+                  place.other[0] != '\0')) {
+        brk_moves_schedule(part->broker);
+    }
     if (poisoned) {
         brk_reopen_schedule(part->broker);
     }
@@ -657,23 +721,6 @@ static void log_close_result(struct brk_partition *part, int rc, const struct st
     }
 }
 
-static int remove_storage(struct brk_partition *part, struct sti_err *err)
-{
-    const struct sti_host *host = part->broker->host;
-    struct sti_partition_id id = {
-        .struct_size = sizeof id, .partition = part->index, .topic = part->topic};
-    int rc = STI_OK;
-    if (part->storage.vtable == NULL) {
-        rc = host->bind(host->ctx, STI_STORAGE_ID, part->config.values.storage, STI_STORAGE_MAJOR,
-                        0, &part->storage, err);
-    }
-    if (rc == STI_OK) {
-        memcpy(id.topic_id, part->topic_id, sizeof id.topic_id);
-        rc = sti_storage_of(&part->storage)->remove(part->storage.self, &id, err);
-    }
-    return rc;
-}
-
 void brk_close_run(struct sti_task *task)
 {
     struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, close.task);
@@ -716,7 +763,7 @@ void brk_close_run(struct sti_task *task)
     if (part->close.remove) {
         /* An error of the close does not matter, because the log is deleted. */
         sti_err_clear(&err);
-        rc = remove_storage(part, &err);
+        rc = brk_place_remove_all(part, &err);
         log_close_result(part, rc, &err);
         brk_load_files(part, false);
     }
@@ -738,6 +785,10 @@ void brk_settings_run(struct sti_task *task)
     pthread_mutex_lock(&part->mu);
     part->config.posted = false;
     if (part->config.next != NULL) {
+        if (strcmp(part->config.values.storage, part->config.next->storage) != 0) {
+            part->move.retry_us = part->move.failures = 0;
+            brk_moves_schedule(broker);
+        }
         part->config.values = *part->config.next;
     }
     struct sti_storage_partition *store = part->store;

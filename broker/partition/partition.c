@@ -78,6 +78,8 @@ struct brk_partition *brk_partition_new(struct brk_topic *parent, int32_t index,
     publish_config(part, values);
     atomic_init(&part->config.durable, values->flush_policy == STI_FLUSH_COMMIT);
     part->create = create;
+    part->move.logs[0].part = part->move.logs[1].part = part;
+    atomic_init(&part->move.logs[0].counts, true);
     part->open.task.run = brk_open_run;
     part->append.task.run = brk_append_run;
     part->append.inline_task.run = brk_inline_run;

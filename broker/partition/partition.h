@@ -14,6 +14,7 @@
 #include "broker/common/broker.h"
 #include "broker/common/propose.h"
 #include "broker/limits/limits.h"
+#include "broker/partition/move.h"
 #include "broker/partition/pauses.h"
 #include "broker/partition/producer_state.h"
 #include "broker/partition/transaction_log.h"
@@ -42,7 +43,7 @@ struct brk_topic;
 struct brk_partitions_conf {
     int64_t retention_check_interval_ms, retention_clock_settle_ms;
     int64_t reopen_min_ms, reopen_max_ms;
-    int64_t compare_interval_ms;
+    int64_t compare_interval_ms, move_bytes_per_s;
     int64_t opening_parallel, opening_wait_max_ms;
     int64_t inline_append_bytes_max;
     int64_t producer_bytes_max, producer_bytes_per_client_max;
@@ -194,6 +195,7 @@ struct brk_partitions {
     struct brk_isr_changes isr;
     struct brk_checkpoint checkpoint;
     struct brk_verify verify;
+    struct brk_moves moves;
     struct brk_clock clock;
     struct brk_refusals refusals;
     struct brk_pauses pauses;
@@ -393,8 +395,8 @@ struct brk_partition {
     uint32_t reads;      /* users of `store` outside the strand */
     bool leaving;        /* the replica was reassigned and is being removed. @locks table shard */
     _Atomic bool create; /* the log may not exist yet, and is created when it is opened */
-    struct sti_binding storage;
-    struct brk_disk *disk;               /* free space; NULL if the storage instance is unknown */
+    struct sti_binding storage;          /* strand writes; see brk_storage_of */
+    struct brk_disk *_Atomic disk;       /* free space; NULL if the storage instance is unknown */
     struct sti_storage_partition *store; /* NULL unless the log can be read. Strand writes */
     struct sti_replication_partition *repl; /* strand writes */
     struct brk_counts counts;
@@ -579,7 +581,7 @@ struct brk_partition {
         bool waits_for_reads; /* the last read posts `task` again */
     } close;
 
-    bool sync_counts;  /* its running sync is in load->background_syncs. @locks mu */
+    struct brk_move move;
     uint8_t file_jobs; /* its creation and its removal, while they count as load. @locks mu */
 };
 
@@ -589,7 +591,9 @@ struct brk_partition_snapshot {
     int offline_code; /* STI_OK unless the state is BRK_PART_OFFLINE */
     bool readable;    /* the log is open for reads */
     bool poisoned, closing, leads, high_known;
-    bool unchecked; /* see compaction.unchecked */
+    bool unchecked;             /* see compaction.unchecked */
+    bool moving;                /* see move.active */
+    struct sti_binding storage; /* all zero until the open has found the log */
     int32_t leader, leader_epoch, partition_epoch, min_insync;
     int32_t last_epoch; /* the leader epoch of the last batch */
     int32_t loss_epoch; /* see struct brk_role */
@@ -846,6 +850,9 @@ int brk_epochs_find_end(struct brk_partition *part, struct sti_storage_partition
 /* Read the header of the batch that contains `offset`. @return as storage's `headers` */
 int brk_read_header(struct brk_partition *part, struct sti_storage_partition *store, int64_t offset,
                     struct sti_batch_header *out, struct sti_err *err);
+/* Let storage find the corruption in the segment of `offset`. The partition goes offline. Blocks. */
+void brk_corruption_report(struct brk_partition *part, struct sti_storage_partition *store,
+                           int64_t offset);
 
 /* ---- changing the log ------------------------------------------------------------------------ */
 

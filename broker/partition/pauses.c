@@ -329,8 +329,9 @@ void brk_load_synced(struct brk_partition *part)
     }
 }
 
-void brk_load_syncing(struct brk_partition *part, uint32_t flags)
+void brk_load_syncing(struct brk_log *log, uint32_t flags)
 {
+    struct brk_partition *part = log->part;
     bool begins = (flags & STI_SYNCING_BEGINS) != 0;
     uint32_t step = begins ? 1 : UINT32_MAX;
     if (part->load != NULL) {
@@ -343,8 +344,8 @@ void brk_load_syncing(struct brk_partition *part, uint32_t flags)
     } else if (part->load != NULL) {
         /* The appends of a follower never wait, so its owner could not pay for its syncs. */
         pthread_mutex_lock(&part->mu);
-        bool counts = begins ? part->leads : part->sync_counts;
-        part->sync_counts = begins && counts;
+        bool counts = begins ? part->leads : log->sync_counts;
+        log->sync_counts = begins && counts;
         pthread_mutex_unlock(&part->mu);
         atomic_fetch_add(&part->load->background_syncs, counts ? step : 0);
     }

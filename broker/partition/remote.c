@@ -149,6 +149,9 @@ bool brk_storage_settings(struct brk_partition *part, struct sti_storage_setting
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     topic_config_for_storage(&part->config.values, out);
+    if (brk_must_move(part) && !brk_is_durable(&part->storage)) {
+        out->flush_policy = STI_FLUSH_ONROLL; /* the policy is for the instance that it moves to */
+    }
     pthread_mutex_lock(&part->mu);
     struct brk_remote *remote = part->remote;
     bool tiered = remote != NULL && remote->enabled && part->disk != NULL;

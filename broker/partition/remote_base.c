@@ -11,8 +11,6 @@
 
 enum { FRAME_VERSION = 1, FRAME_CRC_POS = 2, FRAME_HEAD = 6 };
 
-#define BLOB "remote-state"
-
 uint8_t *brk_frame_pack(const ProtobufCMessage *message, size_t *len)
 {
     *len = FRAME_HEAD + protobuf_c_message_get_packed_size(message);
@@ -49,7 +47,7 @@ bool brk_remote_state_is_valid(const Streamit__Internal__RemoteState *state)
 enum brk_match brk_log_match(struct brk_partition *part, struct sti_storage_partition *store,
                              int64_t end, int32_t last_epoch)
 {
-    const struct sti_storage *vt = sti_storage_of(&part->storage);
+    const struct sti_storage *vt = brk_storage_of(part, store);
     struct sti_storage_state state = {.struct_size = sizeof state};
     struct sti_batch_header header = {.leader_epoch = -1};
     vt->state(store, &state);
@@ -106,8 +104,10 @@ static Streamit__Internal__RemoteState *blob_read(struct brk_partition *part,
 {
     void *data = NULL;
     size_t len = 0;
-    bool found = brk_has_blobs(part) &&
-                 sti_storage_of(&part->storage)->blob_get(store, BLOB, &data, &len, NULL) == STI_OK;
+    bool found =
+        brk_has_blobs(part) &&
+        sti_storage_of(&part->storage)->blob_get(store, BRK_BLOB_REMOTE, &data, &len, NULL) ==
+            STI_OK;
     Streamit__Internal__RemoteState *state = found ? state_unpack(data, len) : NULL;
     free(data);
     return state;
@@ -136,9 +136,9 @@ bool brk_base_set(struct brk_partition *part, const Streamit__Internal__RemoteSt
     uint8_t *data = brk_frame_pack(&state->base, &len);
     Streamit__Internal__RemoteState *copy = data == NULL ? NULL : state_unpack(data, len);
     if (copy != NULL) { /* a full disk must not keep the replica from deleting records */
-        bool saved =
-            brk_has_blobs(part) &&
-            sti_storage_of(&part->storage)->blob_put(part->store, BLOB, data, len, NULL) == STI_OK;
+        bool saved = brk_has_blobs(part) &&
+                     sti_storage_of(&part->storage)
+                             ->blob_put(part->store, BRK_BLOB_REMOTE, data, len, NULL) == STI_OK;
         base_replace(part, copy, saved);
     }
     free(data);

@@ -35,6 +35,8 @@ static bool can_reopen(const struct brk_partition *part)
     case STI_E_TIMED_OUT:
     /* Files of an earlier topic with this name are still being closed. */
     case STI_E_IN_USE:
+    /* The storage instance may be added while the node runs. */
+    case STI_E_NOT_FOUND:
         return true;
     default:
         return false;

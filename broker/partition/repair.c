@@ -41,7 +41,7 @@ struct repair {
 
 static const struct sti_storage *storage_of(const struct repair *job)
 {
-    return sti_storage_of(&job->part->storage);
+    return brk_storage_of(job->part, job->store);
 }
 
 /* ---- conditions ------------------------------------------------------------------------------ */

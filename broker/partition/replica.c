@@ -133,7 +133,7 @@ static int replica_read(void *ctx, struct sti_replica_read *op)
         return STI_OK;
     }
     if (rc == STI_OK) {
-        rc = sti_storage_of(&part->storage)->read(store, op->read);
+        rc = brk_storage_of(part, store)->read(store, op->read);
     }
     if (rc != STI_OK) {
         brk_partition_read_end(part);

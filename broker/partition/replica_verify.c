@@ -54,8 +54,8 @@ static int digest_compute(const struct brk_partition *part, struct sti_storage_p
 {
     struct sti_err err;
     digest->end = offset;
-    int rc = sti_storage_of(&part->storage)
-                 ->headers(store, offset, digest->to, digest_add, digest, &err);
+    int rc =
+        brk_storage_of(part, store)->headers(store, offset, digest->to, digest_add, digest, &err);
     return rc == 1 ? STI_OK : rc;
 }
 

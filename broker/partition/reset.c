@@ -12,6 +12,7 @@ void brk_offsets_reload(struct brk_partition *part)
     part->offsets.generation++;
     part->append.next_offset = state.written_end;
     part->fetch.mark = 0;
+    part->move.cut = MIN(part->move.cut, state.written_end);
     part->offsets.former_high = MIN(part->offsets.former_high, state.written_end);
     atomic_store(&part->offsets.written_end, state.written_end);
     atomic_store(&part->offsets.synced_end, state.synced_end);

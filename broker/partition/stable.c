@@ -169,9 +169,9 @@ static int find_since(struct brk_partition *part, struct sti_storage_partition *
     if (rc == STI_OK && end >= 0) {
         struct scan scan = {.to = to};
         struct sti_err err;
-        rc = store == NULL ? STI_E_WOULD_BLOCK
-                           : sti_storage_of(&part->storage)
-                                 ->headers(store, from, end, scan_header, &scan, &err);
+        rc = store == NULL
+                 ? STI_E_WOULD_BLOCK
+                 : brk_storage_of(part, store)->headers(store, from, end, scan_header, &scan, &err);
         rc = rc == STI_E_END ? STI_OK : rc;
         if (rc == STI_OK && atomic_load(&part->transactions.version) % 2 != 0) {
             rc = STI_E_UNAVAILABLE;
@@ -244,13 +244,13 @@ int brk_transaction_outcome(struct brk_partition *part, struct sti_storage_parti
 
 int64_t brk_log_far_end(struct brk_partition *part, uint64_t bytes_max)
 {
-    const struct sti_storage *vt = sti_storage_of(&part->storage);
     struct sti_storage_state state = {.struct_size = sizeof state};
     struct sti_storage_partition *store = brk_partition_read_begin(part);
     int64_t end = 0, start = atomic_load(&part->offsets.log_start), newest_ms;
     if (store == NULL) {
         return 0;
     }
+    const struct sti_storage *vt = brk_storage_of(part, store);
     if (STI_IFACE_HAS(vt, replace)) {
         vt->state(store, &state);
     }
@@ -271,7 +271,6 @@ int64_t brk_log_far_end(struct brk_partition *part, uint64_t bytes_max)
 
 bool brk_compaction_is_blocked(struct brk_partition *part, uint64_t bytes_max)
 {
-    const struct sti_storage *vt = sti_storage_of(&part->storage);
     const struct brk_partition_snapshot now = brk_partition_snapshot(part);
     pthread_mutex_lock(&part->mu);
     int64_t stable = brk_stable_offset(part);
@@ -281,6 +280,7 @@ bool brk_compaction_is_blocked(struct brk_partition *part, uint64_t bytes_max)
     if (store == NULL) {
         return false;
     }
+    const struct sti_storage *vt = brk_storage_of(part, store);
     int64_t end = now.compacted.end, newest_ms;
     uint64_t total = 0, bytes;
     while (vt->segment(store, end, &end, &bytes, &newest_ms) == STI_OK && end <= stable) {

@@ -31,6 +31,7 @@ void brk_partition_unref(struct brk_partition *part)
         free(part->epochs.table);
         free(part->health.offline_reason);
         free(part->config.next);
+        free(part->move.failure);
         if (part->remote != NULL) {
             streamit__internal__remote_state__free_unpacked(part->remote->base, NULL);
             free(part->remote);
@@ -58,7 +59,19 @@ void brk_partition_read_end(struct brk_partition *part)
         part->close.waits_for_reads = false;
         brk_strand_post(part, &part->close.task);
     }
+    if (part->reads == 1) { /* during a move, that read is its own */
+        part->move.retired_unread = true;
+    }
     pthread_mutex_unlock(&part->mu);
+}
+
+const struct sti_storage *brk_storage_of(const struct brk_partition *part,
+                                         const struct sti_storage_partition *store)
+{
+    /* A move sets these two in the opposite order. */
+    const void *current = __atomic_load_n(&part->storage.vtable, __ATOMIC_ACQUIRE);
+    return store != NULL && store == atomic_load(&part->move.retired) ? part->move.retired_vt
+                                                                      : current;
 }
 
 static int copy_header(void *arg, const struct sti_batch_header *header)
@@ -70,8 +83,19 @@ static int copy_header(void *arg, const struct sti_batch_header *header)
 int brk_read_header(struct brk_partition *part, struct sti_storage_partition *store, int64_t offset,
                     struct sti_batch_header *out, struct sti_err *err)
 {
-    return sti_storage_of(&part->storage)
-        ->headers(store, offset, offset + 1, copy_header, out, err);
+    return brk_storage_of(part, store)->headers(store, offset, offset + 1, copy_header, out, err);
+}
+
+void brk_corruption_report(struct brk_partition *part, struct sti_storage_partition *store,
+                           int64_t offset)
+{
+    const struct sti_storage *vt = brk_storage_of(part, store);
+    struct sti_storage_sync sync = {.struct_size = sizeof sync};
+    if (STI_IFACE_HAS(vt, inspect) &&
+        ((vt->iface.caps & STI_STORAGE_DURABLE) == 0 ||
+         sti_storage_sync_wait(vt->sync, store, &sync, NULL) == STI_OK)) {
+        vt->inspect(store, offset);
+    }
 }
 
 /* ---- errors ---------------------------------------------------------------------------------- */
@@ -237,6 +261,8 @@ static void snapshot_fill(const struct brk_partition *part, struct brk_partition
         .written_end = atomic_load(&part->offsets.written_end),
         .unreadable = part->health.unreadable,
         .unchecked = part->compaction.unchecked,
+        .moving = part->move.active,
+        .storage = part->storage,
         .compacted = part->compaction.progress};
     STI_ASSERT(role->replica_count <= CAT_REPLICATION_MAX);
     memcpy(out->replicas, role->replicas, role->replica_count * sizeof role->replicas[0]);
@@ -382,6 +408,14 @@ void brk_reopen_schedule(struct broker *broker)
     uint64_t delay_us = (uint64_t)broker->partitions->conf->reopen_min_ms * 1000u;
     if (delay_us > 0) {
         brk_ticker_schedule(&broker->partitions->reopening, sti_now_us(broker->host) + delay_us);
+    }
+}
+
+void brk_moves_schedule(struct broker *broker)
+{
+    struct brk_moves *moves = &broker->partitions->moves;
+    if (atomic_load(&moves->started)) {
+        brk_ticker_schedule(&moves->ticker, sti_now_us(broker->host));
     }
 }
 

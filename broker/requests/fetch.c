@@ -548,7 +548,7 @@ static bool row_load(struct brk_fetch_row *row)
 static void refresh_log_start(struct brk_partition *part, struct sti_storage_partition *store)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
-    sti_storage_of(&part->storage)->state(store, &state);
+    brk_storage_of(part, store)->state(store, &state);
     pthread_mutex_lock(&part->mu);
     if (state.log_start > atomic_load(&part->offsets.log_start)) {
         atomic_store(&part->offsets.log_start, state.log_start);
@@ -738,7 +738,7 @@ static bool read_start(struct brk_fetch *f, uint32_t flags)
     if (row->remote) {
         return read_remote(f, row);
     }
-    int rc = sti_storage_of(&row->part->storage)->read(store, &f->read);
+    int rc = brk_storage_of(row->part, store)->read(store, &f->read);
     if (rc != STI_OK) {
         read_done(&f->read, rc, NULL);
     }

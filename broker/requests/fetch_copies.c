@@ -173,7 +173,7 @@ int brk_fetch_charge_stored(struct brk_fetch_row *row, struct sti_err *err)
     if (row->remote) {
         len = f->remote.held;
     } else if (len == 0 || f->storage_copied <= FREE_BYTES ||
-               (sti_storage_of(&row->part->storage)->iface.caps & STI_STORAGE_FILES) == 0) {
+               (brk_storage_of(row->part, f->store)->iface.caps & STI_STORAGE_FILES) == 0) {
         return STI_OK;
     }
     struct copy *copy = copy_new(f, len, 0, &rc, err);

@@ -153,8 +153,8 @@ static int find_max_timestamp(struct brk_list_offsets *o, struct sti_storage_par
     int64_t low = 0, high = INT64_MAX;
     while (low < high) {
         int64_t middle = high - (high - low) / 2, offset = -1, found_ms = -1;
-        int rc = sti_storage_of(&o->part->storage)
-                     ->offset_for_time(store, middle, &offset, &found_ms, err);
+        int rc =
+            brk_storage_of(o->part, store)->offset_for_time(store, middle, &offset, &found_ms, err);
         if (rc == STI_OK && offset < end) {
             low = MAX(middle, found_ms);
         } else if (rc == STI_OK || rc == STI_E_NOT_FOUND) {
@@ -247,7 +247,7 @@ static int search_remote(struct brk_list_offsets *o, int64_t local_start, struct
  * been deleted); an error of storage's `offset_for_time` */
 static int search_locate(struct brk_list_offsets *o, struct sti_err *err)
 {
-    const struct sti_storage *vt = sti_storage_of(&o->part->storage);
+    const struct sti_storage *vt = brk_storage_of(o->part, o->store);
     struct sti_storage_state state = {.struct_size = sizeof state};
     int64_t offset = -1, found_ms;
     int rc = vt->offset_for_time(o->store, o->timestamp_ms, &offset, &found_ms, err);
@@ -264,7 +264,7 @@ static int search_locate(struct brk_list_offsets *o, struct sti_err *err)
  * @return false if search_read_done will run; otherwise the read has ended with *status */
 static bool search_start_read(struct brk_list_offsets *o, int *status, struct sti_err *err)
 {
-    const struct sti_storage *vt = sti_storage_of(&o->part->storage);
+    const struct sti_storage *vt = brk_storage_of(o->part, o->store);
     struct sti_storage_state state = {.struct_size = sizeof state};
     vt->state(o->store, &state);
     bool tiered = brk_has_remote(o->part);
@@ -358,7 +358,7 @@ static int batch_find(const struct brk_list_offsets *o, bool markers, struct sti
 static bool search_skip_deleted(struct brk_list_offsets *o)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
-    sti_storage_of(&o->part->storage)->state(o->store, &state);
+    brk_storage_of(o->part, o->store)->state(o->store, &state);
     return o->read_status == STI_E_OFFSET_OUT_OF_RANGE && state.log_start > o->read.offset &&
            state.log_start <= o->read.end_offset;
 }

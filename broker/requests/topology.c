@@ -179,7 +179,7 @@ static void describe_replica(const struct topology *t, const struct cat_topic *t
     }
     struct sti_storage_partition *store = brk_partition_read_begin(part);
     if (store != NULL) {
-        sti_storage_of(&part->storage)->state(store, &state);
+        brk_storage_of(part, store)->state(store, &state);
         out->disk = (int32_t)t->disks->count - 1;
         while (out->disk >= 0 && t->disks->rows[out->disk] != part->disk) {
             out->disk--;

@@ -137,9 +137,9 @@ static void test_settings(void **state)
             "flush.policy=interval: storage storage_mmap is not durable and never syncs; use "
             "onroll");
     topic_call_init(&t, "t", -1);
-    topic_call_set(&t, "storage", "storage_mmap");
+    topic_call_set(&t, "storage", NULL);
     refused(fix, fix->vt->alter_topic, &t, STI_E_UNSUPPORTED,
-            "storage cannot be changed after a topic was created");
+            "storage has no default of the cluster: name an instance for a single topic");
 }
 
 static void test_alter(void **state)

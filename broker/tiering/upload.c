@@ -31,7 +31,7 @@ bool tier_segment_is_closed(struct brk_partition *part, int64_t offset, int64_t 
     if (store == NULL) {
         return false;
     }
-    int rc = sti_storage_of(&part->storage)->segment(store, offset, &end, &bytes, &newest_ms);
+    int rc = brk_storage_of(part, store)->segment(store, offset, &end, &bytes, &newest_ms);
     brk_partition_read_end(part);
     return rc == STI_OK && end > offset && end <= limit;
 }
@@ -81,7 +81,7 @@ int tier_skip(struct tier_change *change, int64_t offset, struct sti_err *err)
     if (store == NULL) {
         return not_open(part, err);
     }
-    const struct sti_storage *vt = sti_storage_of(&part->storage);
+    const struct sti_storage *vt = brk_storage_of(part, store);
     int64_t from = MIN(MAX(change->commit.value.row.end, change->view.local_start), offset - 1);
     sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     int rc = vt->headers(store, from, offset, skip_header, &skip, err);
@@ -204,17 +204,11 @@ static int batch_add(struct tier_change *change, struct cursor *at)
     return batch_note(change, &header);
 }
 
-/* Let storage find the corruption at `offset`. The partition then goes offline, and is repaired. */
+/* Report the corruption at `offset`. @return STI_E_DATA_LOSS */
 static int damage_report(struct brk_partition *part, struct sti_storage_partition *store,
                          int64_t offset, struct sti_err *err)
 {
-    const struct sti_storage *vt = sti_storage_of(&part->storage);
-    struct sti_storage_sync sync = {.struct_size = sizeof sync};
-    if (STI_IFACE_HAS(vt, inspect) &&
-        ((vt->iface.caps & STI_STORAGE_DURABLE) == 0 ||
-         sti_storage_sync_wait(vt->sync, store, &sync, NULL) == STI_OK)) {
-        vt->inspect(store, offset);
-    }
+    brk_corruption_report(part, store, offset);
     return sti_err_set(
         err, STI_E_DATA_LOSS,
         "%.80s-%d: the batch at offset %lld is corrupted on node %d, and is not uploaded",
@@ -241,7 +235,7 @@ static int batches_read(struct tier_change *change, struct sti_storage_partition
     }
     sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d: its log has changed", change->part->topic,
                 change->part->index);
-    int rc = sti_storage_read_wait(sti_storage_of(&change->part->storage)->read, store, &op, err);
+    int rc = sti_storage_read_wait(brk_storage_of(change->part, store)->read, store, &op, err);
     if (rc != STI_OK || op.bytes == 0) {
         return rc != STI_OK ? rc : STI_E_UNAVAILABLE;
     }

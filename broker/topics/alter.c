@@ -49,6 +49,29 @@ static struct cat_topic draft_of(const struct cat_topic *topic)
     return draft;
 }
 
+/* Check that a topic may move to the storage instance `to`, which exists. @locks admin_mu held */
+static int move_check(struct broker *broker, const struct sti_topic_change *call, const char *to,
+                      struct sti_err *err)
+{
+    const struct brk_disk *disk = brk_disk_find(broker, to);
+    int rc = cat_level_require(broker->catalog->image, CAT_LEVEL_STORAGE_MOVES,
+                               "moves to another storage", err);
+    if (rc != STI_OK || (disk != NULL && (disk->storage.vtable->caps & STI_STORAGE_DURABLE) != 0)) {
+        return rc;
+    }
+    if (sti_topic_is_internal(call->name)) {
+        return sti_err_set(err, STI_E_UNSUPPORTED,
+                           "storage %s is not durable: an internal topic cannot move there", to);
+    }
+    return (call->flags & STI_TOPIC_ALLOW_DATA_LOSS) != 0
+               ? STI_OK
+               : sti_err_set(
+                     err, STI_E_PRECONDITION,
+                     "storage %s is not durable, and loses its records when the node "
+                     "stops: confirm the move with `streamit alter-topic --allow-data-loss`",
+                     to);
+}
+
 /* Check that the new settings are consistent and fit the topic's storage, and that the disk has
  * space for new partitions.
  * @locks admin_mu held */
@@ -58,7 +81,7 @@ static int alter_check_storage(struct broker *broker, struct sti_topic_change *c
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
     struct cat_topic draft = draft_of(cat);
-    struct topic_config values;
+    struct topic_config values, before;
     struct cat_setting *merged =
         settings_merge(cat, settings->rows, settings->count, &draft.setting_count);
     if (merged == NULL) {
@@ -70,6 +93,10 @@ static int alter_check_storage(struct broker *broker, struct sti_topic_change *c
                                             &values, err);
     if (rc == STI_OK) {
         rc = brk_topic_storage_check(broker->host, &values, err);
+    }
+    topic_config_of(broker->defaults, cat, &before);
+    if (rc == STI_OK && strcmp(before.storage, values.storage) != 0) {
+        rc = move_check(broker, call, values.storage, err);
     }
     if (rc == STI_OK && cat->remotes == NULL) {
         rc = brk_topic_objects_check(broker->host, &values, err);
@@ -243,13 +270,23 @@ static bool only_throttles(const struct sti_topic_change *call)
     return only;
 }
 
+/* True if a client that may alter the cluster only moves a topic. That is allowed for internal
+ * topics too, so that a storage instance can be emptied. */
+static bool only_moves(const struct sti_topic_change *call, const char *caller)
+{
+    return caller[0] == '\0' && call->partitions == -1 && call->config_count == 1 &&
+           strcmp(call->config[0]->key, "storage") == 0;
+}
+
 static int alter_run(struct broker *broker, struct sti_topic_change *call, const char *caller,
                      struct sti_err *err)
 {
     struct brk_settings *settings = NULL;
     struct target target = {.replication = 1, .min_insync = 1};
     const struct cat_image *image = cat_get(broker->catalog);
-    int rc = only_throttles(call) ? STI_OK : brk_topic_check_not_reserved(call->name, err);
+    int rc = only_throttles(call) || only_moves(call, caller)
+                 ? STI_OK
+                 : brk_topic_check_not_reserved(call->name, err);
     if (rc == STI_OK) {
         rc = brk_topic_settings_prepare(broker, image, call, true, caller, &settings, err);
     }

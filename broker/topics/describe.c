@@ -81,8 +81,10 @@ struct description {
     char values[TOPIC_CONFIG_TOTAL][VALUE_MAX];
 };
 
-/* Fill in the offsets and status of the local replica. `part` is NULL if there is none. */
-static void partition_describe(struct brk_partition *part, struct sti_partition_info *out)
+/* Fill in the offsets and status of the local replica. `part` is NULL if there is none.
+ * @param storage  the instance that the topic names */
+static void partition_describe(struct brk_partition *part, const char *storage,
+                               struct sti_partition_info *out)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
     out->log_start = out->local_start = out->high_watermark = out->log_end = out->last_stable = -1;
@@ -92,7 +94,7 @@ static void partition_describe(struct brk_partition *part, struct sti_partition_
     }
     struct sti_storage_partition *store = brk_partition_read_begin(part);
     if (store != NULL) {
-        sti_storage_of(&part->storage)->state(store, &state);
+        brk_storage_of(part, store)->state(store, &state);
         brk_partition_read_end(part);
         out->bytes = state.bytes;
         out->log_start = brk_log_start(part);
@@ -101,6 +103,10 @@ static void partition_describe(struct brk_partition *part, struct sti_partition_
         out->log_end = atomic_load(&part->offsets.written_end);
     }
     struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
+    out->storage = snapshot.storage.name;
+    if (out->storage != NULL && strcmp(out->storage, storage) != 0) {
+        out->bytes_to_move = out->bytes - MIN(out->bytes, atomic_load(&part->move.copied));
+    }
     if (snapshot.leads && !snapshot.high_known) {
         out->high_watermark = -1;
     } else if (snapshot.leads && snapshot.readable) {
@@ -115,6 +121,8 @@ static void partitions_fill(struct broker *broker, const struct cat_topic *topic
                             struct description *d)
 {
     int32_t *isr = d->isr;
+    struct topic_config values;
+    topic_config_of(broker->defaults, topic, &values);
     for (int32_t i = 0; i < topic->partition_count; i++) {
         const struct cat_partition *from = &topic->partitions[i];
         struct brk_partition *part;
@@ -135,7 +143,7 @@ static void partitions_fill(struct broker *broker, const struct cat_topic *topic
                 d->partitions[i].isr_count++;
             }
         }
-        partition_describe(part, &d->partitions[i]);
+        partition_describe(part, values.storage, &d->partitions[i]);
         if (from->leader >= 0 && from->leader != broker->host->node->node_id) {
             d->partitions[i].status = STI_OK; /* the local status is not the leader's */
         }

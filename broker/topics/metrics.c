@@ -38,7 +38,7 @@ static void partition_add(struct sums *to, struct brk_partition *part)
     struct sti_storage_state state = {.struct_size = sizeof state};
     struct sti_storage_partition *store = brk_partition_read_begin(part);
     if (store != NULL) {
-        sti_storage_of(&part->storage)->state(store, &state);
+        brk_storage_of(part, store)->state(store, &state);
         brk_partition_read_end(part);
     }
     counts_add(&to->counts, &part->counts);

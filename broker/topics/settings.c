@@ -49,9 +49,11 @@ int brk_topic_settings_check(const struct sti_topic_change *call, bool alter, st
                                "%s cannot be a default of all topics: set it for a single topic",
                                entry->key);
         }
-        if (alter && strcmp(entry->key, "storage") == 0) {
+        if (strcmp(entry->key, "storage") == 0 &&
+            ((call->flags & STI_TOPIC_DEFAULTS) != 0 || entry->value == NULL)) {
             return sti_err_set(err, STI_E_UNSUPPORTED,
-                               "storage cannot be changed after a topic was created");
+                               "storage has no default of the cluster: name an instance for a "
+                               "single topic");
         }
         for (uint32_t j = 0; j < i; j++) {
             if (strcmp(call->config[j]->key, entry->key) == 0) {
@@ -175,7 +177,7 @@ static int value_rewrite(const struct broker *broker, const struct cat_topic *to
     return STI_OK;
 }
 
-/* True if an entry of an alteration would be refused, although it changes nothing. Tools send back
+/* True if an entry of an alteration could be refused, although it changes nothing. Tools send back
  * all settings that they have read. */
 static bool changes_nothing(const struct broker *broker, const struct cat_topic *topic,
                             const struct sti_config_entry *entry)

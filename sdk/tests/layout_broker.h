@@ -180,7 +180,7 @@ LAYOUT_FIELD(sti_topic_change, done, 368, 8);
 LAYOUT_FIELD(sti_topic_change, user, 376, 8);
 LAYOUT_FIELD(sti_topic_change, state, 384, 16);
 
-LAYOUT_SIZE(sti_partition_info, 112);
+LAYOUT_SIZE(sti_partition_info, 128);
 LAYOUT_FIELD(sti_partition_info, struct_size, 0, 4);
 LAYOUT_FIELD(sti_partition_info, partition, 4, 4);
 LAYOUT_FIELD(sti_partition_info, leader, 8, 4);
@@ -199,6 +199,8 @@ LAYOUT_FIELD(sti_partition_info, bytes, 80, 8);
 LAYOUT_FIELD(sti_partition_info, local_start, 88, 8);
 LAYOUT_FIELD(sti_partition_info, remote_end, 96, 8);
 LAYOUT_FIELD(sti_partition_info, remote_bytes, 104, 8);
+LAYOUT_FIELD(sti_partition_info, storage, 112, 8);
+LAYOUT_FIELD(sti_partition_info, bytes_to_move, 120, 8);
 
 LAYOUT_SIZE(sti_topic_config, 64);
 LAYOUT_FIELD(sti_topic_config, struct_size, 0, 4);

@@ -40,6 +40,8 @@ UNIT_ONLY = ("truncate.", "reset.", "replace.", "recover.before_unlink")
 UNIT_ONLY += ("declared.",)
 # Of tiered topics: test_tiered_load.py and test_tiering.py.
 UNIT_ONLY += ("tiering.",)
+# Of moves to another storage: test_move_crashes.py.
+UNIT_ONLY += ("move.",)
 # Of metadata_raft: test_metadata_raft_journal.
 UNIT_ONLY += ("metadata.roll.",)
 # Points that a sound disk does not lead to: what has to fail before, and how the failure is called.

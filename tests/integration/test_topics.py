@@ -159,7 +159,7 @@ class Altered(TestCase):
     def test_refusals_and_trials(self):
         self.client.create("t", partitions=2)
         self.assertIn("cannot become 1", self.refused("INVALID_ARGUMENT", self.alter, partitions=1))
-        self.assertIn("storage cannot be changed", self.refused("UNSUPPORTED", self.alter, storage="storage_mmap"))
+        self.assertIn("not durable", self.refused("PRECONDITION", self.alter, storage="storage_memory"))
         sentence = self.refused("INVALID_ARGUMENT", self.alter, segment_bytes="1")
         self.assertIn("segment.bytes", sentence)
         self.assertIn("from 16k to 1G", sentence)

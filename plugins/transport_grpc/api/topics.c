@@ -309,6 +309,7 @@ void gsv_alter_topic_handle(struct gsv_rpc *rpc)
     }
     change->partitions = request->partitions == 0 ? -1 : request->partitions;
     change->flags |= request->defaults ? STI_TOPIC_DEFAULTS : 0;
+    change->flags |= request->allow_data_loss ? STI_TOPIC_ALLOW_DATA_LOSS : 0;
     change_begin(rpc, change, gsv_broker(rpc->gsv)->alter_topic);
 }
 
@@ -555,6 +556,10 @@ static Streamit__V1__PartitionDescription *describe_partition(struct gather *g, 
             STREAMIT__V1__PARTITION_DESCRIPTION__KNOWN_REMOTE_END_REMOTE_END;
         out->remote_end = info->remote_end;
         out->remote_bytes = info->remote_bytes;
+    }
+    if (info->storage != NULL) {
+        out->storage = keep(g, info->storage);
+        out->bytes_to_move = info->bytes_to_move;
     }
     if (info->status != STI_OK) {
         struct sti_err err;

@@ -423,6 +423,8 @@ struct sti_topic_change {
 #define STI_TOPIC_MUST_GROW 0x8u
 /* For delete_topic: fail with UNKNOWN_TOPIC unless the topic has `topic_id`. */
 #define STI_TOPIC_MATCH_ID 0x10u
+/* For alter_topic: the setting `storage` may name an instance that is not durable. */
+#define STI_TOPIC_ALLOW_DATA_LOSS 0x20u
 
 /* A partition, as describe_topic reports it. Everything is borrowed for the visit. */
 struct sti_partition_info {
@@ -445,6 +447,10 @@ struct sti_partition_info {
      * counts the local records, and remote_bytes those in the store. */
     int64_t local_start, remote_end;
     uint64_t remote_bytes;
+    /* The storage instance that has the replica of this node; NULL if there is none, or it is not
+     * known yet. If the topic names another one, bytes_to_move must still be copied to that. */
+    const char *storage;
+    uint64_t bytes_to_move;
 };
 
 enum sti_config_source {

@@ -1,0 +1,74 @@
+/* move.h -- moving the replicas of this node to another storage instance (decision 0105).
+ *
+ * The setting `storage` of a topic names the instance that its replicas should be in: the *wanted*
+ * one. A replica stays in its *current* instance until move.c has copied it.
+ */
+#ifndef STREAMIT_BROKER_PARTITION_MOVE_H
+#define STREAMIT_BROKER_PARTITION_MOVE_H
+
+#include "broker/catalog/topic_config.h"
+#include "broker/common/broker.h"
+#include "lib/base/list.h"
+
+struct brk_partition;
+
+/* The note that says which copy of a replica counts: places.c. */
+struct brk_places {
+    pthread_mutex_t write_mu; /* held while the note is written; taken before `mu` */
+    pthread_mutex_t mu;       /* a leaf; protects the fields below */
+    struct list rows;
+    void *tree;              /* the same rows, in a tree of tsearch */
+    uint64_t version, saved; /* counts the changes; the last one that is durable */
+};
+
+/* The moves of this node. One runs at a time. */
+struct brk_moves {
+    struct brk_places places;
+    struct brk_ticker ticker;
+    _Atomic bool started, running;
+    _Atomic uint32_t searches; /* opens and removals that call every storage instance now */
+    bool reported;             /* the health condition has been set. @thread the ticker */
+};
+
+/* The context of the events of an open log. */
+struct brk_log {
+    struct brk_partition *part;
+    _Atomic bool counts; /* it is the log of the partition, not the other copy of a move */
+    bool sync_counts;    /* its running sync is in load->background_syncs. @locks part->mu */
+};
+
+/* The part of a partition that belongs to a move. part->mu protects what is not atomic. */
+struct brk_move {
+    struct brk_log logs[2];
+    /* After the switch: the old log, until the reads that began before have ended. */
+    struct sti_storage_partition *_Atomic retired;
+    const struct sti_storage *retired_vt; /* set before `retired` */
+    bool retired_unread;                  /* those reads have ended */
+    bool active;                          /* a move runs; compaction must not */
+    const char *target;                   /* the instance that it copies to, or NULL */
+    uint8_t failures;                     /* consecutive failed moves */
+    int code;                             /* the last reported obstacle. @thread the ticker */
+    struct sti_err *failure;              /* of the last move; NULL if it has not failed */
+    uint64_t retry_us;                    /* no move starts before this time */
+    int64_t cut;             /* the lowest log end after a truncation that the move has not seen */
+    _Atomic uint64_t copied; /* the size of the copy */
+};
+
+/* Load the note, before any partition is opened.
+ * @return STI_OK, STI_E_DATA_LOSS, STI_E_IO, STI_E_NO_MEMORY */
+int brk_places_load(struct broker *broker, struct sti_err *err);
+/* Start or stop the search for replicas that must move. A running move ends when its partition is
+ * closed. */
+void brk_moves_start(struct broker *broker);
+void brk_moves_stop(struct broker *broker);
+/* Return the vtable for a log from brk_partition_read_begin. Code outside the strand must use this,
+ * because a move may change part->storage during the read. Any thread. */
+const struct sti_storage *brk_storage_of(const struct brk_partition *part,
+                                         const struct sti_storage_partition *store);
+/* True if a replica on this node is in the storage instance `name`, has a copy there, or should
+ * move there. That includes logs that are not open yet, are being deleted, or are orphans. A
+ * command that is applied later can change the answer.
+ * @thread any that may wait for the disk @locks none */
+bool brk_storage_is_used(struct broker *broker, const char *name);
+
+#endif /* STREAMIT_BROKER_PARTITION_MOVE_H */

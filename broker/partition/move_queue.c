@@ -1,0 +1,192 @@
+/* move_queue.c -- chooses the next replica to move, and reports those that cannot move.
+ *
+ * A ticker looks at all replicas: after a start, when the storage of a topic is altered, when a move
+ * ends, and every second while a replica waits. One move runs at a time, in the order of topic names.
+ * A replica whose wanted instance is missing or too small stays where it is and keeps serving.
+ */
+#include <inttypes.h>
+#include <stdlib.h>
+
+#include "broker/catalog/catalog.h"
+#include "broker/partition/internal.h"
+
+enum { RECHECK_US = 1000000 };
+
+struct round {
+    uint32_t waiting, blocked; /* replicas that have work left, and those that cannot do it */
+    struct sti_err first;      /* why the first of these is blocked */
+    bool logged;
+};
+
+/* Check that the log fits into the instance `to`, without slowing the appends there.
+ * @return STI_OK, STI_E_NOT_FOUND, STI_E_DISK_FULL */
+static int target_check(struct brk_partition *part, const char *to, struct sti_err *err)
+{
+    const struct brk_disk *disk = brk_disk_find(part->broker, to);
+    struct sti_storage_state state = {.struct_size = sizeof state};
+    if (disk == NULL) {
+        return sti_err_set(err, STI_E_NOT_FOUND, "this node has no such storage instance");
+    }
+    struct sti_storage_partition *store = brk_partition_read_begin(part);
+    if (store != NULL) {
+        brk_storage_of(part, store)->state(store, &state);
+        brk_partition_read_end(part);
+    }
+    uint64_t free_bytes = atomic_load(&disk->free_bytes), needed = state.bytes;
+    if (disk->enforced) {
+        needed += atomic_load(&disk->refuse_until) + atomic_load(&disk->gap_bytes);
+    }
+    return !disk->measured || needed <= free_bytes
+               ? STI_OK
+               : sti_err_set(err, STI_E_DISK_FULL,
+                             "%" PRIu64 " bytes must be free there, and %" PRIu64 " are", needed,
+                             free_bytes);
+}
+
+/* Count a replica that cannot move. A new reason is logged, but only one in each round. */
+static void report(struct round *round, struct brk_partition *part, const char *to,
+                   struct sti_err *err)
+{
+    bool is_new = part->move.code != err->code;
+    part->move.code = err->code;
+    if (err->code == STI_OK) {
+        return;
+    }
+    (void)sti_err_wrap(err, err->code, "%.60s-%d to storage %.40s", part->topic, part->index, to);
+    if (round->blocked++ == 0) {
+        round->first = *err;
+    }
+    if (is_new && !round->logged) {
+        round->logged = true;
+        sti_log(part->broker->host, STI_LOG_WARN, "move_blocked", err->msg,
+                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
+                STI_F_STR("code", sti_status_name(err->code)));
+    }
+}
+
+static void consider(struct round *round, struct brk_partition *part)
+{
+    struct broker *broker = part->broker;
+    struct sti_err failure = {.code = STI_OK}, err = failure;
+    struct brk_place place;
+    char to[sizeof place.other];
+    (void)brk_place_get(broker, part->topic_id, part->index, &place);
+    pthread_mutex_lock(&part->mu);
+    bool moves = brk_must_move(part), active = part->move.active;
+    bool waits = (moves || place.other[0] != '\0') && part->state != BRK_PART_CLOSED;
+    bool offline = part->state == BRK_PART_OFFLINE;
+    bool due = waits && !active && sti_now_us(broker->host) >= part->move.retry_us;
+    memcpy(to, part->config.values.storage, sizeof to);
+    if (waits && part->move.failures > 0 && part->move.failure != NULL) {
+        failure = *part->move.failure;
+    }
+    pthread_mutex_unlock(&part->mu);
+    round->waiting += waits;
+    if (waits && offline) {
+        sti_err_set(&err, STI_E_UNAVAILABLE, "the replica is offline");
+    } else if (waits && !active && place.other[0] == '\0') { /* a removal needs no space */
+        (void)target_check(part, to, &err);
+    }
+    if (due && err.code == STI_OK && !atomic_load(&broker->partitions->moves.running)) {
+        (void)brk_move_begin(part);
+    }
+    report(round, part, to, err.code != STI_OK ? &err : &failure);
+}
+
+uint64_t brk_moves_run(void *ctx)
+{
+    struct broker *broker = ctx;
+    struct brk_moves *moves = &broker->partitions->moves;
+    struct round round = {.waiting = 0};
+    struct brk_topic **topics = NULL;
+    struct sti_err err;
+    char detail[320];
+    int64_t count = brk_table_all(broker, &topics);
+    for (int64_t i = 0; i < count; i++) {
+        struct brk_partition *part;
+        for (int32_t at = 0; (part = brk_partition_next(topics[i], &at)) != NULL;) {
+            consider(&round, part);
+            brk_partition_unref(part);
+        }
+        brk_topic_unref(topics[i]);
+    }
+    free((void *)topics);
+    bool saved = brk_places_save(broker, &err) == STI_OK; /* whoever waits for it reports errors */
+    if (round.blocked > 0 || moves->reported) {
+        moves->reported = round.blocked > 0;
+        (void)snprintf(detail, sizeof detail, "%u replicas cannot move: %s", round.blocked,
+                       round.first.msg);
+        broker->host->health(broker->host->ctx, "move_blocked",
+                             moves->reported ? STI_HEALTH_DEGRADED : STI_HEALTH_OK, detail);
+    }
+    sti_metric_set(broker->metrics.moving_replicas, round.waiting);
+    return round.waiting > 0 || !saved ? sti_now_us(broker->host) + RECHECK_US : BRK_NEVER;
+}
+
+void brk_moves_start(struct broker *broker)
+{
+    brk_places_prune(broker);
+    atomic_store(&broker->partitions->moves.started, true);
+    brk_moves_schedule(broker);
+}
+
+void brk_moves_stop(struct broker *broker)
+{
+    struct sti_err err;
+    brk_ticker_stop(&broker->partitions->moves.ticker);
+    (void)brk_places_save(broker, &err);
+}
+
+/* ---- the use of an instance ------------------------------------------------------------------ */
+
+/* True if a topic with a replica on this node names the instance. */
+static bool is_wanted(struct broker *broker, const char *name)
+{
+    const struct cat_image *image = cat_get(broker->catalog);
+    struct cat_cursor at = {0};
+    const struct cat_topic *topic;
+    bool wanted = false;
+    while (!wanted && (topic = cat_next(image, &at)) != NULL) {
+        const char *storage = cat_setting(topic, "storage", NULL);
+        bool names = strcmp(storage != NULL ? storage : broker->defaults->storage, name) == 0;
+        for (int32_t i = 0; names && !wanted && i < topic->partition_count; i++) {
+            wanted = cat_replica_index(&topic->partitions[i], broker->host->node->node_id) >= 0;
+        }
+    }
+    cat_unref(image);
+    return wanted;
+}
+
+struct use {
+    const char *name;
+    bool found;
+};
+
+static void note_use(struct brk_partition *part, void *arg)
+{
+    struct use *use = arg;
+    pthread_mutex_lock(&part->mu);
+    const char *names[] = {part->config.values.storage, part->storage.name, part->move.target};
+    for (size_t i = 0; i < sizeof names / sizeof *names; i++) {
+        use->found = use->found || (names[i] != NULL && strcmp(names[i], use->name) == 0);
+    }
+    pthread_mutex_unlock(&part->mu);
+}
+
+static int refuse_any(void *arg, const struct sti_partition_id *id)
+{
+    (void)arg;
+    (void)id;
+    return STI_E_IN_USE;
+}
+
+bool brk_storage_is_used(struct broker *broker, const char *name)
+{
+    struct use use = {.name = name, .found = is_wanted(broker, name)};
+    struct sti_binding storage;
+    brk_table_visit(broker, note_use, &use);
+    /* Only storage knows the logs that are not open yet, or are being deleted. */
+    return use.found || brk_places_name(broker, name) ||
+           (brk_storage_bind(broker, name, &storage, NULL) == STI_OK &&
+            sti_storage_of(&storage)->list(storage.self, refuse_any, NULL, NULL) != STI_OK);
+}
