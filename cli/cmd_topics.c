@@ -5,6 +5,7 @@
 
 #include "cli.h"
 #include "lib/base/units.h"
+#include "streamit/move.h"
 
 enum {
     SETTINGS_MAX = 64,
@@ -12,6 +13,7 @@ enum {
     OPT_REPLICATION,
     OPT_CONFIG,
     OPT_DEFAULTS,
+    OPT_ALLOW_DATA_LOSS,
     OPT_PARTITION,
     OPT_BEFORE
 };
@@ -19,6 +21,7 @@ enum {
 struct topic_args {
     const char *name; /* NULL: the defaults of all topics */
     bool defaults;
+    uint32_t flags; /* STI_ALTER_* */
     int64_t partitions, replication;
     int64_t partition; /* -1: all */
     struct sti_assigned before;
@@ -50,6 +53,9 @@ static bool take_option(struct cli *cli, struct topic_args *args, int option, bo
     switch (option) {
     case OPT_DEFAULTS:
         args->defaults = true;
+        return true;
+    case OPT_ALLOW_DATA_LOSS:
+        args->flags |= STI_ALTER_ALLOW_DATA_LOSS;
         return true;
     case OPT_PARTITIONS:
         return cli_number(cli, "partitions", optarg, 1, 1000000, &args->partitions);
@@ -103,6 +109,7 @@ static const struct option alter_options[] = {
     CLI_GLOBAL_OPTIONS,
     CLI_TOPIC_OPTIONS,
     {"defaults", no_argument, NULL, OPT_DEFAULTS},
+    {"allow-data-loss", no_argument, NULL, OPT_ALLOW_DATA_LOSS},
     {"partitions", required_argument, NULL, OPT_PARTITIONS},
     {"config", required_argument, NULL, OPT_CONFIG},
     {NULL, 0, NULL, 0}};
@@ -153,8 +160,8 @@ static int run_alter(struct cli *cli, int argc, char **argv)
     if (args.partitions == 0 && args.setting_count == 0) {
         return cli_usage(cli, "nothing to alter: give --partitions or --config");
     }
-    int rc = sti_admin_alter_topic(cli->client, args.name, (int32_t)args.partitions, args.settings,
-                                   args.setting_count, &err);
+    int rc = sti_admin_alter_topic_with(cli->client, args.name, (int32_t)args.partitions,
+                                        args.settings, args.setting_count, args.flags, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
@@ -244,6 +251,53 @@ static json_t *partition_json(const struct sti_admin_partition *p,
     return row;
 }
 
+/* Where each replica of a partition is stored. Both values are null if its node has not answered. */
+static json_t *storage_json(const struct sti_admin_description *d, size_t index)
+{
+    json_t *rows = json_array();
+    for (uint32_t i = 0; i < d->partitions[index].replica_count; i++) {
+        int32_t node = d->partitions[index].replicas[i];
+        struct sti_admin_replica replica = sti_admin_partition_replica(d, index, node);
+        json_t *bytes =
+            replica.storage == NULL ? json_null() : json_integer((json_int_t)replica.bytes_to_move);
+        json_array_append_new(rows, json_pack("{s:i,s:s?,s:o}", "node", node, "storage",
+                                              replica.storage, "bytes_to_move", bytes));
+    }
+    return rows;
+}
+
+/* Print the replicas that are not yet in the storage of the topic, if there are any. */
+static void print_moves(const struct sti_admin_description *d)
+{
+    static const struct cli_column columns[] = {{"PARTITION", "partition", 0},
+                                                {"NODE", "node", 0},
+                                                {"STILL-IN-STORAGE", "storage", 0},
+                                                {"BYTES-TO-MOVE", "bytes", 0},
+                                                {NULL, NULL, 0}};
+    const char *wanted = NULL;
+    json_t *rows = json_array();
+    for (size_t i = 0; i < d->config_count; i++) {
+        wanted = strcmp(d->config[i].key, "storage") == 0 ? d->config[i].value : wanted;
+    }
+    for (size_t i = 0; wanted != NULL && i < d->partition_count; i++) {
+        const struct sti_admin_partition *p = &d->partitions[i];
+        for (uint32_t k = 0; k < p->replica_count; k++) {
+            struct sti_admin_replica replica = sti_admin_partition_replica(d, i, p->replicas[k]);
+            if (replica.storage != NULL && strcmp(replica.storage, wanted) != 0) {
+                json_array_append_new(rows,
+                                      json_pack("{s:i,s:i,s:s,s:I}", "partition", p->partition,
+                                                "node", p->replicas[k], "storage", replica.storage,
+                                                "bytes", (json_int_t)replica.bytes_to_move));
+            }
+        }
+    }
+    if (json_array_size(rows) > 0) {
+        cli_print_table(rows, columns);
+        putchar('\n');
+    }
+    json_decref(rows);
+}
+
 /* Print the settings as a table. Durations and sizes also get a readable form: "604800000 (7d)". */
 static void print_settings(const struct sti_admin_description *d)
 {
@@ -316,8 +370,9 @@ static void print_description(const struct cli *cli, const struct sti_admin_desc
     char id[37];
     cli_uuid(d->topic_id, id);
     for (size_t i = 0; i < d->partition_count; i++) {
-        json_array_append_new(partitions,
-                              partition_json(&d->partitions[i], sti_admin_partition_tiers(d, i)));
+        json_t *row = partition_json(&d->partitions[i], sti_admin_partition_tiers(d, i));
+        json_object_set_new(row, "replica_storage", storage_json(d, i));
+        json_array_append_new(partitions, row);
     }
     for (size_t i = 0; i < d->config_count; i++) {
         json_object_set_new(
@@ -331,6 +386,7 @@ static void print_description(const struct cli *cli, const struct sti_admin_desc
     } else {
         if (d->partition_count > 0) {
             print_partitions(d, id, partitions);
+            print_moves(d);
         }
         print_settings(d);
     }
@@ -351,6 +407,7 @@ static int run_describe(struct cli *cli, int argc, char **argv)
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+    sti_admin_ask_replicas(cli->client, d);
     print_description(cli, d);
     sti_admin_description_free(d);
     return CLI_OK;
@@ -493,9 +550,13 @@ const struct cli_command cli_alter_topic = {
     "  --config K=V          a setting, repeatable; an empty V restores the default\n"
     "  --defaults            instead of a topic: change the cluster's defaults, which apply at "
     "once\n"
-    "                        to all topics that do not set a value themselves\n\n"
+    "                        to all topics that do not set a value themselves\n"
+    "  --allow-data-loss     the new storage may be one that is not durable\n\n"
+    "With --config storage=INSTANCE, each node moves its replicas of the topic to that\n"
+    "storage instance. Clients continue meanwhile. `describe-topic` shows the progress.\n\n"
     "Example:\n"
     "  streamit alter-topic orders --config retention.ms=12h\n"
+    "  streamit alter-topic orders --config storage=disk2\n"
     "  streamit alter-topic --defaults --config retention.ms=7d\n",
     run_alter};
 const struct cli_command cli_describe_topic = {
@@ -507,6 +568,8 @@ const struct cli_command cli_describe_topic = {
     "transaction begins: consumers of committed records wait there.\n\n"
     "For a tiered topic, the object store has the records before REMOTE-END, and the\n"
     "leader's disk those from LOCAL-START on. BYTES counts only the local ones.\n\n"
+    "While the topic moves to another storage, a table lists the replicas that are not\n"
+    "there yet, with the bytes that each must still copy.\n\n"
     "Example:\n"
     "  streamit describe-topic orders\n",
     run_describe};

@@ -1,10 +1,12 @@
 /* admin.c -- administrative calls for topics and offsets. */
 #include "internal.h"
+#include "streamit/move.h"
 #include "streamit/remote.h"
 #include "streamit/transactions.h"
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -98,6 +100,13 @@ int sti_admin_alter_topic(struct sti_client *client, const char *name, int32_t p
                           const struct sti_admin_setting *settings, size_t count,
                           struct sti_err *err)
 {
+    return sti_admin_alter_topic_with(client, name, partitions, settings, count, 0, err);
+}
+
+int sti_admin_alter_topic_with(struct sti_client *client, const char *name, int32_t partitions,
+                               const struct sti_admin_setting *settings, size_t count,
+                               uint32_t flags, struct sti_err *err)
+{
     Streamit__V1__AlterTopicRequest request = STREAMIT__V1__ALTER_TOPIC_REQUEST__INIT;
     struct cl_request req = {.method = CL_ALTER_TOPIC,
                              .message = &request.base,
@@ -108,6 +117,7 @@ int sti_admin_alter_topic(struct sti_client *client, const char *name, int32_t p
         request.name = (char *)(uintptr_t)name;
     }
     request.defaults = name == NULL;
+    request.allow_data_loss = (flags & STI_ALTER_ALLOW_DATA_LOSS) != 0;
     request.partitions = partitions;
     request.timeout_ms = client->config.timeout_ms;
     request.n_config = count;
@@ -357,6 +367,69 @@ const struct sti_admin_tiers *sti_admin_partition_tiers(const struct sti_admin_d
 {
     struct description_block *block = block_of((struct sti_admin_description *)(uintptr_t)topic);
     return index < topic->partition_count ? &block->tiers[index] : NULL;
+}
+
+/* Return the description that `node` has sent of the same topic, or NULL. */
+static const Streamit__V1__TopicDescription *said_by(const struct description_block *first,
+                                                     int32_t node)
+{
+    for (const struct description_block *at = first; at != NULL; at = at->next) {
+        if (at->message->node_id == node &&
+            memcmp(at->description.topic_id, first->description.topic_id, 16) == 0) {
+            return at->message->topic;
+        }
+    }
+    return NULL;
+}
+
+static bool is_in_sync(const struct sti_admin_description *topic, int32_t node)
+{
+    for (size_t i = 0; i < topic->partition_count; i++) {
+        for (uint32_t k = 0; k < topic->partitions[i].isr_count; k++) {
+            if (topic->partitions[i].isr[k] == node) {
+                return true;
+            }
+        }
+    }
+    return false;
+}
+
+void sti_admin_ask_replicas(struct sti_client *client, struct sti_admin_description *topic)
+{
+    struct description_block *block = block_of(topic);
+    Streamit__V1__DescribeTopicRequest request = STREAMIT__V1__DESCRIBE_TOPIC_REQUEST__INIT;
+    uint64_t due = cl_due_us(LEADERS_WAIT_MS);
+    request.name = (char *)(uintptr_t)topic->name;
+    for (size_t i = 0; i < block->message->n_nodes && cl_now_us() < due; i++) {
+        const Streamit__V1__NodeAddress *node = block->message->nodes[i];
+        struct describe_request op = {.req = {.method = CL_DESCRIBE_TOPIC,
+                                              .message = &request.base,
+                                              .due_us = MIN(due, cl_due_us(LEADERS_WAIT_MS / 2)),
+                                              .fixed = true,
+                                              .once = true,
+                                              .parse = describe_parse}};
+        char address[CL_ADDRESS_SIZE];
+        cl_address_format(address, node->host, node->port);
+        if (said_by(block, node->node_id) == NULL && is_in_sync(topic, node->node_id) &&
+            (op.req.conn = cl_conn_get(client, address)) != NULL &&
+            cl_request_run(client, &op.req, NULL) == STI_OK) {
+            block_of(op.description)->next = block->next;
+            block->next = block_of(op.description);
+        }
+    }
+}
+
+struct sti_admin_replica sti_admin_partition_replica(const struct sti_admin_description *topic,
+                                                     size_t index, int32_t node)
+{
+    const Streamit__V1__TopicDescription *said =
+        said_by(block_of((struct sti_admin_description *)(uintptr_t)topic), node);
+    if (said == NULL || index >= said->n_partitions ||
+        said->partitions[index]->storage[0] == '\0') {
+        return (struct sti_admin_replica){.storage = NULL};
+    }
+    return (struct sti_admin_replica){.storage = said->partitions[index]->storage,
+                                      .bytes_to_move = said->partitions[index]->bytes_to_move};
 }
 
 void sti_admin_description_free(struct sti_admin_description *description)
