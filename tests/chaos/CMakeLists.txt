@@ -7,6 +7,7 @@ streamit_scripts(chaos copy disk_full transaction_loss LABELS chaos slow TIMEOUT
 
 # These use tests/lib/faultfs, which replaces the same calls as the sanitizers.
 streamit_scripts(chaos power LABELS chaos release TIMEOUT 3600)
+streamit_scripts(chaos move_crashes LABELS chaos release)
 streamit_scripts(chaos io_errors LABELS chaos release slow TIMEOUT 3600)
 
 foreach(name cluster groups)

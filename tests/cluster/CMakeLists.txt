@@ -1,5 +1,5 @@
 # Several daemons that form a cluster.
-streamit_scripts(cluster compacted doctor failover formation gray visible LABELS integration cluster)
+streamit_scripts(cluster cluster_move compacted doctor failover formation gray visible LABELS integration cluster)
 streamit_scripts(cluster transactional_client LABELS integration cluster slow)
 streamit_test(cluster_tiering LABELS integration cluster COMMAND test_tiered_load.py Folder)
 streamit_test(cluster_tiering_small LABELS integration cluster release slow COMMAND test_tiered_load.py FullDisks Memory)
