@@ -171,9 +171,7 @@ static bool uses(void *self, const struct sti_binding *dropped)
 {
     const char *iface = dropped->vtable->id;
     if (strcmp(iface, STI_STORAGE_ID) == 0) {
-        struct broker *broker = self;
-        return atomic_load(&broker->partitions->moves.searches) > 0 ||
-               brk_disk_uses(broker, dropped) || brk_storage_is_used(broker, dropped->name);
+        return brk_disk_uses(self, dropped) || brk_storage_is_used(self, dropped->name);
     }
     return strcmp(iface, STI_ASSIGNMENT_ID) == 0 ? brk_groups_use(self, dropped)
            : strcmp(iface, STI_OBJECTS_ID) == 0  ? brk_tiering_uses(self, dropped)

@@ -550,17 +550,18 @@ static void datadir_sync_join(struct krn_node *node)
     }
 }
 
-void krn_node_write_markers(struct krn_node *node)
+void krn_node_write_markers(struct krn_node *node, apr_pool_t *scratch)
 {
+    const struct plugin_marker **markers = krn_markers_of(node, scratch);
+    struct sti_err err = {0};
     for (size_t i = 0; i < node->registry->count; i++) {
-        const struct krn_instance *item = node->registry->items[i];
-        const struct plugin_marker engine = {.instance = item->name,
-                                             .engine = item->plugin.desc->name};
-        struct sti_err err = {0};
-        if (plugin_marker_write(node->data_dir, &engine, &err) != STI_OK) {
+        if (plugin_marker_write(node->data_dir, markers[i], &err) != STI_OK) {
             krn_log_event(node->args.log, STI_LOG_WARN, "engine_not_noted", err.msg,
-                          STI_F_STR("instance", item->name));
+                          STI_F_STR("instance", markers[i]->instance));
         }
+    }
+    if (plugin_marker_forget(node->data_dir, markers, node->registry->count, &err) != STI_OK) {
+        krn_log_event(node->args.log, STI_LOG_WARN, "engine_not_noted", err.msg);
     }
 }
 
@@ -610,7 +611,7 @@ static int start(struct krn_node *node, struct sti_err *err)
     atomic_store(&node->services.state, STI_NODE_READY);
     log_ready(node);
     log_stages(node);
-    krn_node_write_markers(node);
+    krn_node_write_markers(node, node->pool);
     return STI_OK;
 }
 

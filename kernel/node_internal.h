@@ -16,6 +16,7 @@
 #include "lib/base/reload.h"
 #include "lib/datadir/clean_shutdown.h"
 #include "lib/datadir/identity.h"
+#include "lib/datadir/plugin_marker.h"
 
 /* The values of krn_node_options. */
 struct krn_node_conf {
@@ -96,9 +97,9 @@ struct krn_node {
 /* Make an instance without a plugin, in `pool`. It is in no registry yet. */
 struct krn_instance *krn_instance_new(struct krn_node *node, apr_pool_t *pool, const char *name,
                                       const char *section);
-/* Write the plugin marker into the folder of each instance. If the write fails, for example on a
- * full disk, the next start tries again. */
-void krn_node_write_markers(struct krn_node *node);
+/* Write the plugin marker into the folder of each instance, and forget the disks of those that are
+ * gone. If that fails, for example on a full disk, the next start tries again. */
+void krn_node_write_markers(struct krn_node *node, apr_pool_t *scratch);
 
 /* reload.c */
 /* Let the broker pass on calls of clients. The instances are created, and have not started. */
@@ -115,6 +116,8 @@ int krn_check_providers(const struct krn_registry *registry, struct krn_config *
 /* Check that an administrator could log in. The auth plugin keeps what the listeners offer.
  * @return STI_OK, STI_E_CONFIG */
 int krn_check_logins(const struct krn_registry *registry, struct sti_err *err);
+/* The marker of each instance, in the order of the registry. */
+const struct plugin_marker **krn_markers_of(const struct krn_node *node, apr_pool_t *pool);
 /* Compare the instances with the plugins that have written the data folder.
  * @return as plugin_marker_check */
 int krn_check_engines(const struct krn_node *node, struct sti_err *err);

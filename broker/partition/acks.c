@@ -38,6 +38,8 @@ static void sync_done(struct sti_storage_sync *op, int status, const struct sti_
     turns_leave(&part->broker->partitions->syncing, sync->turn.owner);
     pthread_mutex_lock(&part->mu);
     part->acks.syncing = false;
+    /* The next sync begins before this read ends, so a move would never see its own read alone. */
+    part->move.retired_unread |= part->reads == 2;
     bool moved = status == STI_OK && sync->generation == part->offsets.generation &&
                  op->synced_end > atomic_load(&part->offsets.synced_end);
     if (moved) { /* the event `synced` has not come yet */
@@ -138,7 +140,9 @@ static void fill_result(struct brk_partition *part, struct brk_batch *batch)
         return;
     }
     bool quorum = atomic_load(&part->offsets.high_watermark) >= end;
-    bool synced = atomic_load(&part->offsets.synced_end) >= end;
+    /* A topic can have flush.policy=commit before its replica has moved out of memory. */
+    bool synced = atomic_load(&part->offsets.synced_end) >= end &&
+                  (!atomic_load(&part->config.durable) || brk_is_durable(&part->storage));
     batch->row->leader_epoch = batch->entry.leader_epoch;
     batch->row->log_start = brk_log_start(part);
     bool append_time = (batch->header.attributes & STI_BATCH_LOG_APPEND_TIME) != 0;

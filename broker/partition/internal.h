@@ -235,6 +235,10 @@ int brk_places_save(struct broker *broker, struct sti_err *err);
 /* Remove the closed log of a replica from every instance. Blocks.
  * @return STI_OK, or the first error of storage's `remove` */
 int brk_place_remove_all(const struct brk_partition *part, struct sti_err *err);
+/* Check that `storage` has no copy of the log. A move would overwrite it.
+ * @return STI_OK, STI_E_PRECONDITION, or an error of sti_storage.open */
+int brk_place_check_free(struct brk_partition *part, const struct sti_binding *storage,
+                         const struct sti_storage_settings *settings, struct sti_err *err);
 /* Find the instance that has the log, or in which it must be created. Blocks.
  * @param args  for storage's `open`
  * @return STI_OK; STI_E_NOT_FOUND (the node lacks the instance); STI_E_DATA_LOSS (two copies); an
@@ -527,6 +531,8 @@ uint64_t brk_reopen_run(void *ctx);
  * moves.running, and schedules the ticker.
  * @return false if the partition is not online, or memory has run out @locks none */
 bool brk_move_begin(struct brk_partition *part);
+/* Let the appends of a log go on, unless its move is already switching. Any thread. */
+void brk_move_release(struct brk_partition *part);
 /* The ticker function that starts the next move, and reports those that cannot run. */
 uint64_t brk_moves_run(void *ctx);
 

@@ -3,7 +3,8 @@
  *   1. Write the row "the old copy counts" (places.c), and create the new copy.
  *   2. Copy the batches below the high watermark, at a limited rate.
  *   3. Copy the blobs, sync, and copy what was appended meanwhile. Repeat that until it is little.
- *   4. Hold the log: appends wait in their queue. Copy the rest, and sync it.
+ *   4. Hold the log: appends wait in their queue. Copy the rest, and sync it. If that takes too long,
+ *      the ticker of move_queue.c releases the log, and the job goes back to step 2.
  *   5. In one task of the strand: check that both logs are equal, write the row "the new copy
  *      counts", and switch the partition to it. Release the log.
  *   6. Wait for the reads of the old copy, remove it, and drop the row.
@@ -102,7 +103,8 @@ static bool may_continue(struct job *job)
     struct sti_err err = {.code = STI_OK};
     bool closing = is_closing(part);
     pthread_mutex_lock(&part->mu);
-    if (closing || strcmp(part->config.values.storage, job->to.name) != 0) {
+    if (closing || strcmp(part->config.values.storage, job->to.name) != 0 ||
+        brk_disk_find(part->broker, job->to.name) == NULL) { /* a reload may have dropped it */
         err.code = STI_E_CANCELLED;
     } else if (part->state != BRK_PART_ONLINE) {
         sti_err_set(&err, STI_E_UNAVAILABLE, "the replica is offline");
@@ -111,12 +113,29 @@ static bool may_continue(struct job *job)
     return succeeded(job, err.code, &err);
 }
 
+/* Change the hold of a log, if it is in the state `from`. @return true if it was */
+static bool hold_change(struct brk_partition *part, enum brk_move_hold from, enum brk_move_hold to)
+{
+    pthread_mutex_lock(&part->mu);
+    bool changes = part->move.hold == from;
+    part->move.hold = changes ? to : part->move.hold;
+    pthread_mutex_unlock(&part->mu);
+    if (changes && to == BRK_MOVE_FREE) {
+        brk_log_release(part);
+    }
+    return changes;
+}
+
+void brk_move_release(struct brk_partition *part)
+{
+    (void)hold_change(part, BRK_MOVE_HELD, BRK_MOVE_FREE);
+}
+
 static void hold_end(struct job *job)
 {
-    if (job->held) {
-        job->held = false;
-        brk_log_release(job->part);
-    }
+    job->held = false;
+    brk_move_release(job->part);
+    (void)hold_change(job->part, BRK_MOVE_SWITCHING, BRK_MOVE_FREE);
 }
 
 /* ---- the end --------------------------------------------------------------------------------- */
@@ -338,8 +357,13 @@ static void switch_run(struct job *job)
     struct sti_storage_settings settings;
     struct sti_err err = {.code = STI_OK};
     STI_ASSERT_ON_STRAND(&part->strand);
+    if (!hold_change(part, BRK_MOVE_HELD, BRK_MOVE_SWITCHING)) { /* the ticker has ended the hold */
+        job->held = false;
+        job->rounds = 0;
+    }
     if (!may_continue(job) || !copy_follow(job) || !job->held ||
         job->next != state_of(&job->from, job->source).written_end) {
+        (void)hold_change(part, BRK_MOVE_SWITCHING, BRK_MOVE_HELD);
         step_after(job, copy_next, 0);
         return;
     }
@@ -394,6 +418,10 @@ static void sync_done(struct sti_storage_sync *op, int status, const struct sti_
 static void hold_run(struct job *job)
 {
     job->held = true;
+    pthread_mutex_lock(&job->part->mu);
+    job->part->move.hold = BRK_MOVE_HELD;
+    job->part->move.held_us = sti_now_us(job->part->broker->host);
+    pthread_mutex_unlock(&job->part->mu);
     STI_CRASH_POINT("move.after_hold");
     step_after(job, copy_next, 0);
 }
@@ -513,6 +541,13 @@ static uint64_t rate_of(struct broker *broker)
 /* Return how many bytes the next read may return; 0 if it must wait. Step 4 never waits. */
 static uint64_t read_budget(struct job *job)
 {
+    pthread_mutex_lock(&job->part->mu);
+    bool released = job->held && job->part->move.hold == BRK_MOVE_FREE; /* by the ticker */
+    pthread_mutex_unlock(&job->part->mu);
+    if (released) {
+        job->held = false;
+        job->rounds = 0;
+    }
     if (job->held) {
         return STEP_BYTES;
     }
@@ -565,7 +600,10 @@ static int copy_create(struct job *job, struct sti_err *err)
     struct brk_partition *part = job->part;
     struct sti_partition_id id = brk_partition_id(part);
     STI_CRASH_POINT("move.before_note");
-    int rc = brk_place_set(part, &job->from, job->to.name, err);
+    int rc = brk_place_check_free(part, &job->to, &job->settings, err);
+    if (rc == STI_OK) {
+        rc = brk_place_set(part, &job->from, job->to.name, err);
+    }
     if (rc == STI_OK) {
         rc = brk_places_save(part->broker, err);
     }

@@ -26,8 +26,7 @@ struct brk_moves {
     struct brk_places places;
     struct brk_ticker ticker;
     _Atomic bool started, running;
-    _Atomic uint32_t searches; /* opens and removals that call every storage instance now */
-    bool reported;             /* the health condition has been set. @thread the ticker */
+    bool reported; /* the health condition has been set. @thread the ticker */
 };
 
 /* The context of the events of an open log. */
@@ -35,6 +34,13 @@ struct brk_log {
     struct brk_partition *part;
     _Atomic bool counts; /* it is the log of the partition, not the other copy of a move */
     bool sync_counts;    /* its running sync is in load->background_syncs. @locks part->mu */
+};
+
+/* How a move holds the appends of its log. */
+enum brk_move_hold {
+    BRK_MOVE_FREE,
+    BRK_MOVE_HELD,     /* the ticker ends the hold if the new storage is too slow */
+    BRK_MOVE_SWITCHING /* only the move itself may end it */
 };
 
 /* The part of a partition that belongs to a move. part->mu protects what is not atomic. */
@@ -45,11 +51,16 @@ struct brk_move {
     const struct sti_storage *retired_vt; /* set before `retired` */
     bool retired_unread;                  /* those reads have ended */
     bool active;                          /* a move runs; compaction must not */
-    const char *target;                   /* the instance that it copies to, or NULL */
-    uint8_t failures;                     /* consecutive failed moves */
-    int code;                             /* the last reported obstacle. @thread the ticker */
-    struct sti_err *failure;              /* of the last move; NULL if it has not failed */
-    uint64_t retry_us;                    /* no move starts before this time */
+    enum brk_move_hold hold;
+    uint64_t held_us; /* when the hold began */
+    uint64_t least_left,
+        progress_us;    /* the fewest bytes to copy so far, and since when. @thread the ticker */
+    const char *target; /* the instance that it copies to, or NULL */
+    uint8_t releases;   /* holds that the ticker has ended. @thread the ticker */
+    uint8_t failures;   /* consecutive failed moves */
+    int code;           /* the last reported obstacle. @thread the ticker */
+    struct sti_err *failure; /* of the last move; NULL if it has not failed */
+    uint64_t retry_us;       /* no move starts before this time */
     int64_t cut;             /* the lowest log end after a truncation that the move has not seen */
     _Atomic uint64_t copied; /* the size of the copy */
 };

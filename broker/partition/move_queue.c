@@ -10,7 +10,12 @@
 #include "broker/catalog/catalog.h"
 #include "broker/partition/internal.h"
 
-enum { RECHECK_US = 1000000 };
+enum {
+    RECHECK_US = 1000000,
+    DOUBLINGS_MAX = 4,    /* of HOLD_US, so that a move to a slow disk ends too */
+    HOLD_US = 2000000,    /* the longest time for which a slow target may delay appends */
+    STALLED_US = 60000000 /* a move is reported if it gets no closer to its end for this long */
+};
 
 struct round {
     uint32_t waiting, blocked; /* replicas that have work left, and those that cannot do it */
@@ -18,29 +23,64 @@ struct round {
     bool logged;
 };
 
-/* Check that the log fits into the instance `to`, without slowing the appends there.
- * @return STI_OK, STI_E_NOT_FOUND, STI_E_DISK_FULL */
-static int target_check(struct brk_partition *part, const char *to, struct sti_err *err)
+static uint64_t log_bytes(struct brk_partition *part)
 {
-    const struct brk_disk *disk = brk_disk_find(part->broker, to);
     struct sti_storage_state state = {.struct_size = sizeof state};
-    if (disk == NULL) {
-        return sti_err_set(err, STI_E_NOT_FOUND, "this node has no such storage instance");
-    }
     struct sti_storage_partition *store = brk_partition_read_begin(part);
     if (store != NULL) {
         brk_storage_of(part, store)->state(store, &state);
         brk_partition_read_end(part);
     }
-    uint64_t free_bytes = atomic_load(&disk->free_bytes), needed = state.bytes;
+    return state.bytes;
+}
+
+/* Check that a running move gets on, and end a hold that lasts too long.
+ * @return STI_OK, STI_E_TIMED_OUT, STI_E_THROTTLED */
+static int progress_check(struct brk_partition *part, struct sti_err *err)
+{
+    struct brk_move *move = &part->move;
+    uint64_t bytes = log_bytes(part), now_us = sti_now_us(part->broker->host);
+    uint64_t left = bytes - MIN(bytes, atomic_load(&move->copied));
+    pthread_mutex_lock(&part->mu);
+    enum brk_move_hold hold =
+        move->held_us + ((uint64_t)HOLD_US << move->releases) < now_us ? move->hold : BRK_MOVE_FREE;
+    pthread_mutex_unlock(&part->mu);
+    if (hold != BRK_MOVE_FREE) {
+        brk_move_release(part);
+        move->releases = (uint8_t)MIN(move->releases + (hold == BRK_MOVE_HELD), DOUBLINGS_MAX);
+        return sti_err_set(err, STI_E_TIMED_OUT,
+                           hold == BRK_MOVE_HELD
+                               ? "that storage is too slow for the last step"
+                               : "appends wait, because the end of the move is not stored yet");
+    }
+    if (move->progress_us == 0 || left < move->least_left) {
+        move->least_left = left;
+        move->progress_us = now_us;
+    }
+    return now_us < move->progress_us + STALLED_US
+               ? STI_OK
+               : sti_err_set(
+                     err, STI_E_THROTTLED,
+                     "the copy does not catch up: raise the rate of moves, or check both disks");
+}
+
+/* Check that the log fits into the instance `to`, without slowing the appends there.
+ * @return STI_OK, STI_E_NOT_FOUND, STI_E_DISK_FULL */
+static int target_check(struct brk_partition *part, const char *to, struct sti_err *err)
+{
+    const struct brk_disk *disk = brk_disk_find(part->broker, to);
+    if (disk == NULL) {
+        return sti_err_set(err, STI_E_NOT_FOUND, "this node has no such storage instance");
+    }
+    uint64_t free_bytes = atomic_load(&disk->free_bytes), needed = log_bytes(part);
     if (disk->enforced) {
         needed += atomic_load(&disk->refuse_until) + atomic_load(&disk->gap_bytes);
     }
     return !disk->measured || needed <= free_bytes
                ? STI_OK
                : sti_err_set(err, STI_E_DISK_FULL,
-                             "%" PRIu64 " bytes must be free there, and %" PRIu64 " are", needed,
-                             free_bytes);
+                             "it needs %" PRIu64 " free bytes, but only %" PRIu64 " are free",
+                             needed, free_bytes);
 }
 
 /* Count a replica that cannot move. A new reason is logged, but only one in each round. */
@@ -82,9 +122,14 @@ static void consider(struct round *round, struct brk_partition *part)
     }
     pthread_mutex_unlock(&part->mu);
     round->waiting += waits;
+    if (!active) {
+        part->move.progress_us = part->move.releases = 0;
+    }
     if (waits && offline) {
         sti_err_set(&err, STI_E_UNAVAILABLE, "the replica is offline");
-    } else if (waits && !active && place.other[0] == '\0') { /* a removal needs no space */
+    } else if (active) {
+        (void)progress_check(part, &err);
+    } else if (waits && place.other[0] == '\0') { /* a removal needs no space */
         (void)target_check(part, to, &err);
     }
     if (due && err.code == STI_OK && !atomic_load(&broker->partitions->moves.running)) {
@@ -111,7 +156,8 @@ uint64_t brk_moves_run(void *ctx)
         brk_topic_unref(topics[i]);
     }
     free((void *)topics);
-    bool saved = brk_places_save(broker, &err) == STI_OK; /* whoever waits for it reports errors */
+    bool saved =
+        brk_places_save(broker, &err) == STI_OK; /* a move that waits for it reports errors */
     if (round.blocked > 0 || moves->reported) {
         moves->reported = round.blocked > 0;
         (void)snprintf(detail, sizeof detail, "%u replicas cannot move: %s", round.blocked,

@@ -293,8 +293,12 @@ static int bind_storage(struct brk_partition *part, const struct sti_storage_ope
 {
     struct sti_binding storage;
     int rc = brk_place_find(part, args, &storage, err);
+    struct brk_disk *disk = rc == STI_OK ? brk_disk_find(part->broker, storage.name) : NULL;
+    if (rc == STI_OK && disk == NULL) {
+        rc = sti_err_set(err, STI_E_NOT_FOUND, "a reload is adding storage %s", storage.name);
+    }
     if (rc == STI_OK) {
-        part->disk = brk_disk_find(part->broker, storage.name);
+        part->disk = disk;
         pthread_mutex_lock(&part->mu);
         part->storage = storage;
         pthread_mutex_unlock(&part->mu);

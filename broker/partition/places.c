@@ -4,7 +4,7 @@
  * one. Before that, it writes a row into a note of the metadata plugin. The row alone then says which
  * copy counts, until the other one is removed. So a replica without a row has at most one copy, and
  * that copy is complete. If it has two nevertheless, the note was lost: the replica then stays
- * offline, and nothing is removed.
+ * offline. Both copies stay too, unless another node has the records and replaces them.
  *
  * A replica in storage that is not durable has a row too, because a restart leaves nothing to find.
  *
@@ -270,26 +270,23 @@ int brk_places_save(struct broker *broker, struct sti_err *err)
 struct search {
     const struct brk_partition *part;
     const struct sti_storage_open *args;
+    struct brk_place place;      /* its row, for a removal */
     struct sti_binding found[2]; /* the first instances that have a copy */
     uint32_t count;
     struct sti_err err; /* the first error */
 };
-
-/* A reload does not stop an instance during a search. */
-static void search_each(struct search *search,
-                        void (*visit)(void *arg, const struct sti_binding *storage))
-{
-    const struct broker *broker = search->part->broker;
-    atomic_fetch_add(&broker->partitions->moves.searches, 1);
-    broker->host->each(broker->host->ctx, STI_STORAGE_ID, visit, search);
-    atomic_fetch_sub(&broker->partitions->moves.searches, 1);
-}
 
 static void remove_from(void *arg, const struct sti_binding *storage)
 {
     struct search *search = arg;
     struct sti_partition_id id = brk_partition_id(search->part);
     struct sti_err err = {.code = STI_OK};
+    const char *known = search->part->storage.name;
+    if (known != NULL && strcmp(known, storage->name) != 0 &&
+        strcmp(search->place.storage, storage->name) != 0 &&
+        strcmp(search->place.other, storage->name) != 0) {
+        return; /* a broken disk must not fail the removals on the others */
+    }
     int rc = sti_storage_of(storage)->remove(storage->self, &id, &err);
     if (rc != STI_OK && search->err.code == STI_OK) {
         search->err = err;
@@ -301,7 +298,8 @@ int brk_place_remove_all(const struct brk_partition *part, struct sti_err *err)
 {
     struct brk_places *places = places_of(part->broker);
     struct search search = {.part = part};
-    search_each(&search, remove_from);
+    (void)brk_place_get(part->broker, part->topic_id, part->index, &search.place);
+    part->broker->host->each(part->broker->host->ctx, STI_STORAGE_ID, remove_from, &search);
     pthread_mutex_lock(&places->mu);
     struct row *row = row_find(places, part->topic_id, part->index, false);
     bool drops = row != NULL && search.err.code == STI_OK;
@@ -316,7 +314,7 @@ int brk_place_remove_all(const struct brk_partition *part, struct sti_err *err)
     return err->code;
 }
 
-/* Note whether an instance has a copy. Storage has no cheaper question for that than an open. */
+/* Note whether an instance has a copy. Storage has no existence check, so this opens the log. */
 static void look_in(struct search *search, const struct sti_binding *storage)
 {
     const struct sti_storage *vt = sti_storage_of(storage);
@@ -333,6 +331,25 @@ static void look_in(struct search *search, const struct sti_binding *storage)
         search->err = err;
         search->err.code = rc;
     }
+}
+
+int brk_place_check_free(struct brk_partition *part, const struct sti_binding *storage,
+                         const struct sti_storage_settings *settings, struct sti_err *err)
+{
+    static const struct sti_storage_events events = {.struct_size = sizeof events};
+    const struct sti_partition_id id = brk_partition_id(part);
+    const struct sti_storage_open args = {
+        .struct_size = sizeof args, .id = &id, .settings = settings, .events = &events};
+    struct search search = {.part = part, .args = &args};
+    if (brk_is_durable(storage)) {
+        look_in(&search, storage);
+    }
+    *err = search.err;
+    return search.count == 0 ? err->code
+                             : sti_err_set(err, STI_E_PRECONDITION,
+                                           "it has an unknown copy, perhaps after a restore of the "
+                                           "metadata: remove that copy, or the one in %.40s",
+                                           brk_partition_snapshot(part).storage.name);
 }
 
 static void look_in_other(void *arg, const struct sti_binding *storage)
@@ -356,7 +373,7 @@ static int search_instances(const struct brk_partition *part, const struct sti_s
     topic_config_for_storage(&part->config.values, &settings);
     quiet.settings = &settings;
     quiet.events = &events;
-    search_each(&search, look_in_other);
+    part->broker->host->each(part->broker->host->ctx, STI_STORAGE_ID, look_in_other, &search);
     int rc = brk_storage_bind(part->broker, part->config.values.storage, out, err);
     /* An instance that has failed may have the log. But a broken disk must not block new logs. */
     if (search.count == 0 &&
@@ -367,10 +384,11 @@ static int search_instances(const struct brk_partition *part, const struct sti_s
         look_in(&search, out);
     }
     if (search.count > 1) {
-        return sti_err_set(err, STI_E_DATA_LOSS,
-                           "%.60s-%d is in storage %.30s and in %.30s, and no note says which copy "
-                           "counts: stop the node, and remove the one that ends earlier",
-                           part->topic, part->index, search.found[0].name, search.found[1].name);
+        return sti_err_set(
+            err, STI_E_DATA_LOSS,
+            "%.60s-%d is in storage %.30s and in %.30s, and the record of which copy is "
+            "current is missing: stop the node, and remove the one that ends earlier",
+            part->topic, part->index, search.found[0].name, search.found[1].name);
     }
     if (search.count == 0) {
         *err = search.err;
@@ -388,6 +406,12 @@ int brk_place_find(const struct brk_partition *part, const struct sti_storage_op
     int rc = brk_place_get(part->broker, part->topic_id, part->index, &place)
                  ? brk_storage_bind(part->broker, place.storage, out, err)
                  : search_instances(part, args, out, err);
+    if (rc == STI_E_NOT_FOUND && place.storage[0] != '\0') {
+        return sti_err_set(
+            err, rc,
+            "%.60s-%d was last in storage %.40s: add that instance again, even if it is empty",
+            part->topic, part->index, place.storage);
+    }
     if (rc != STI_OK) {
         return rc;
     }

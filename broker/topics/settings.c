@@ -52,8 +52,8 @@ int brk_topic_settings_check(const struct sti_topic_change *call, bool alter, st
         if (strcmp(entry->key, "storage") == 0 &&
             ((call->flags & STI_TOPIC_DEFAULTS) != 0 || entry->value == NULL)) {
             return sti_err_set(err, STI_E_UNSUPPORTED,
-                               "storage has no default of the cluster: name an instance for a "
-                               "single topic");
+                               "storage cannot be reset, or set for all topics: name an instance "
+                               "for one topic");
         }
         for (uint32_t j = 0; j < i; j++) {
             if (strcmp(call->config[j]->key, entry->key) == 0) {

@@ -193,17 +193,23 @@ static int check_ports(const struct krn_registry *registry, struct sti_err *err)
 
 /* ---- the data folder ----------------------------------------------------------------------- */
 
-int krn_check_engines(const struct krn_node *node, struct sti_err *err)
+const struct plugin_marker **krn_markers_of(const struct krn_node *node, apr_pool_t *pool)
 {
     size_t count = node->registry->count;
-    const struct plugin_marker **engines = apr_pcalloc(node->pool, (count + 1) * sizeof *engines);
+    const struct plugin_marker **engines = apr_pcalloc(pool, (count + 1) * sizeof *engines);
     for (size_t i = 0; i < count; i++) {
         const struct krn_instance *item = node->registry->items[i];
-        struct plugin_marker *engine = apr_pcalloc(node->pool, sizeof *engine);
+        struct plugin_marker *engine = apr_pcalloc(pool, sizeof *engine);
         *engine = (struct plugin_marker){.instance = item->name, .engine = item->plugin.desc->name};
         engines[i] = engine;
     }
-    return plugin_marker_check(node->data_dir, engines, count, err);
+    return engines;
+}
+
+int krn_check_engines(const struct krn_node *node, struct sti_err *err)
+{
+    return plugin_marker_check(node->data_dir, krn_markers_of(node, node->pool),
+                               node->registry->count, err);
 }
 
 static int check_data_dir(const struct krn_node *node, struct sti_err *err)

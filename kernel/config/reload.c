@@ -222,7 +222,7 @@ static void switch_all(struct krn_plan *plan)
         node->reloads.provider->commit(node->reloads.broker->self, node->reloads.broker->conf);
     }
     if (swaps) {
-        krn_node_write_markers(node);
+        krn_node_write_markers(node, plan->scratch);
         krn_host_warn_open(&node->services);
     }
     for (size_t i = 0; i < plan->count; i++) {

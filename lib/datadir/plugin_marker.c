@@ -158,8 +158,27 @@ static int check_one(const char *data_dir, const char *name, int dir_fd,
                        data_dir, name, engine, name, guide);
 }
 
-int plugin_marker_check(const char *data_dir, const struct plugin_marker *const *engines,
-                        size_t count, struct sti_err *err)
+/* Remove the link of an instance that is gone, if the folder that it names is there and empty. */
+static int forget_one(const char *data_dir, const char *name, int dir_fd,
+                      const struct plugin_marker *configured, struct sti_err *err)
+{
+    char path[PATH_MAX];
+    if (configured != NULL || !plugin_marker_link(dir_fd, PLUGIN_MARKER_LINK, path) ||
+        holds_data(dir_fd)) {
+        return STI_OK;
+    }
+    return unlinkat(dir_fd, PLUGIN_MARKER_LINK, 0) == 0 && fsync(dir_fd) == 0
+               ? STI_OK
+               : sti_err_set(err, STI_E_IO, "%s/%s/" PLUGIN_MARKER_LINK ": %s", data_dir, name,
+                             strerror(errno));
+}
+
+/* Call `visit` with the folder of each instance, until it fails. */
+static int folders_visit(const char *data_dir, const struct plugin_marker *const *engines,
+                         size_t count,
+                         int (*visit)(const char *data_dir, const char *name, int dir_fd,
+                                      const struct plugin_marker *configured, struct sti_err *err),
+                         struct sti_err *err)
 {
     DIR *dir = opendir(data_dir);
     if (dir == NULL) {
@@ -174,13 +193,24 @@ int plugin_marker_check(const char *data_dir, const struct plugin_marker *const 
         }
         int fd = openat(dirfd(dir), entry->d_name, O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW);
         if (fd >= 0) {
-            status =
-                check_one(data_dir, entry->d_name, fd, find(engines, count, entry->d_name), err);
+            status = visit(data_dir, entry->d_name, fd, find(engines, count, entry->d_name), err);
             (void)close(fd);
         }
     }
     (void)closedir(dir);
     return status;
+}
+
+int plugin_marker_check(const char *data_dir, const struct plugin_marker *const *engines,
+                        size_t count, struct sti_err *err)
+{
+    return folders_visit(data_dir, engines, count, check_one, err);
+}
+
+int plugin_marker_forget(const char *data_dir, const struct plugin_marker *const *engines,
+                         size_t count, struct sti_err *err)
+{
+    return folders_visit(data_dir, engines, count, forget_one, err);
 }
 
 /* @return 0 or an errno */

@@ -82,6 +82,17 @@ class Crashes(moves.MoveCase):
         self.prepare("commit")
         self.crash_at_each_step(lambda: self.machine.lose_power(rng))
 
+    def test_appends_go_on_while_the_new_storage_hangs_in_the_last_step(self):
+        self.prepare("onroll")
+        self.assertEqual(self.server.stop(), 0)
+        self.start("move.after_sync:sleep=5000@2")  # without load, the second sync is that of the last step
+        self.storage = "disk2"
+        self.move(self.storage)
+        self.assertIn("too slow for the last step", self.server.wait_log("move_blocked")["message"])
+        with grpc_client.Client(self.server) as client:
+            self.stream.send(client)
+        self.check()
+
     def test_a_move_that_fails_is_repeated_and_clients_notice_nothing(self):
         self.prepare("onroll")
         for fault, event in (("move.after_append:EIO", "move_blocked"), ("move.after_switch:EIO", "move_undecided"),

@@ -262,6 +262,29 @@ class Obstacles(Case):
         harness.until("the copy is removed", lambda: copies(self.server) == {"storage_mmap"})
         self.assertEqual(self.client.read("t", 0, 0, end=BATCH)[0].value, value_of(0))
 
+    def test_an_unknown_copy_in_the_target_is_not_overwritten(self):
+        self.start()
+        self.create()
+        stream = self.fill()
+        unknown = shutil.copytree(self.server.partition_dir("t", 0), self.server.partition_dir("t", 0, "disk2"))
+        self.move("disk2")
+        self.assertIn("unknown copy", self.server.wait_log("move_blocked")["message"])
+        self.assertEqual(copies(self.server), {"storage_mmap", "disk2"})
+        shutil.rmtree(unknown)
+        self.wait_moved("disk2")
+        stream.check()
+
+    def test_a_replica_in_memory_does_not_count_as_synced(self):
+        self.start()
+        self.create("storage=storage_memory")
+        self.fill()
+        self.begin_slowly(self.server, "disk2")
+        self.ask("alter-topic", "t", "--config=flush.policy=commit")
+        self.assertEqual(self.client.produce("t", 0, [b"early"]).replicas_synced, 0)
+        self.rate("")
+        self.wait_moved("disk2")
+        self.assertEqual(self.client.produce("t", 0, [b"late"]).replicas_synced, 1)
+
     def test_two_copies_without_the_note_are_both_kept(self):
         self.start()
         self.create()
@@ -269,7 +292,7 @@ class Obstacles(Case):
         self.begin_slowly(self.server, "disk2")
         self.server.kill()
         os.unlink(os.path.join(self.server.data_dir, "metadata_local", "note-places"))
-        self.assertIn("no note says which copy counts", self.server.start().wait_log("partition_offline", code="DATA_LOSS")["message"])
+        self.assertIn("which copy is current is missing", self.server.start().wait_log("partition_offline", code="DATA_LOSS")["message"])
         self.assertEqual(self.server.stop(), 0)
         self.assertEqual(copies(self.server), {"storage_mmap", "disk2"})
         shutil.rmtree(self.server.partition_dir("t", 0, "disk2"))
@@ -346,6 +369,7 @@ class Folder(Case):
         self.server.wait_metric("streamit_replicas_to_move", 0)
         harness.until("the old copy is deleted", lambda: os.listdir(self.disk) == ["folder-id"])
         self.assertIn("removed", self.cli(self.server, "reload").out)
+        shutil.rmtree(self.disk)  # as if it were unmounted
         self.restart()
         self.stream.check()
 
