@@ -556,7 +556,6 @@ const struct cli_command cli_alter_topic = {
     "storage instance. Clients continue meanwhile. `describe-topic` shows the progress.\n\n"
     "Example:\n"
     "  streamit alter-topic orders --config retention.ms=12h\n"
-    "  streamit alter-topic orders --config storage=disk2\n"
     "  streamit alter-topic --defaults --config retention.ms=7d\n",
     run_alter};
 const struct cli_command cli_describe_topic = {
