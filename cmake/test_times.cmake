@@ -26,6 +26,8 @@ set(STREAMIT_TEST_TIMES
   "integration_recover           43 1"
   "chaos_cluster                 42 1"
   "chaos_disk_full               40 1"
+  "chaos_move_crashes            45 1"
+  "integration_storage_move      45 1"
   "integration_reload            40 1"
   "chaos_kill_points             39 1"
   "integration_flow              39 1"

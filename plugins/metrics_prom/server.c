@@ -25,7 +25,8 @@ enum {
     MEMORY_PER_CONNECTION = 16 * 1024, /* request line, headers and the head of the answer */
     UNSENT_BYTES = 64 * 1024, /* in the kernel; they are charged to nobody, and outlast a cut */
     STACK_BYTES = 256 * 1024,
-    CLOSING = 64, /* connections that were cut and are not closed yet */
+    CLOSING = 64,            /* connections that were cut and are not closed yet */
+    IDLE_HANDOVER_MS = 1000, /* how long a replaced server waits for a request on its connections */
     ADDRESS_LEN = 80
 };
 
@@ -44,10 +45,10 @@ struct mpr_server {
     struct ledger answers; /* bytes that clients have not read yet */
     struct sti_metric *requests, *errors;
     uint16_t port;
-    _Atomic unsigned active;      /* requests that have not been answered completely */
-    atomic_bool handing_over;     /* the next accepted connection is the last one */
-    _Atomic uint64_t accepted_us; /* when the last connection was accepted */
-    int released;                 /* the listener, once the daemon has given it back; else -1 */
+    _Atomic unsigned active;  /* requests that have not been answered completely */
+    atomic_bool handing_over; /* the next accepted connection is the last one */
+    _Atomic unsigned open;    /* connections */
+    _Atomic int released;     /* the listener, once the daemon has given it back; else -1 */
 };
 
 /* A request without a body, from its headers until its response is sent. */
@@ -91,7 +92,7 @@ static void on_connection(void *arg, struct MHD_Connection *connection, void **c
 {
     struct mpr_server *server = arg;
     if (what == MHD_CONNECTION_NOTIFY_STARTED) {
-        server->accepted_us = sti_now_us(server->host);
+        server->open++;
         /* On any other thread, this call races with the daemon's own use of the listener. */
         if (server->handing_over && server->proxy == NULL && server->released < 0) {
             server->released = MHD_quiesce_daemon(server->daemon);
@@ -102,6 +103,7 @@ static void on_connection(void *arg, struct MHD_Connection *connection, void **c
             MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CLIENT_ADDRESS)->client_addr);
     } else {
         mpr_connection_close(&server->all, *context);
+        server->open--;
     }
 }
 
@@ -488,16 +490,34 @@ uint16_t mpr_server_port(const struct mpr_server *server)
     return server->port;
 }
 
+/* Give the daemon a connection that has already ended, so that its thread runs on_connection. */
+static void daemon_wake(struct mpr_server *server)
+{
+    const struct sockaddr_in from = {.sin_family = AF_INET,
+                                     .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
+    int pair[2];
+    if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0, pair) == 0) {
+        (void)close(pair[0]);
+        (void)MHD_add_connection(server->daemon, pair[1], (const struct sockaddr *)&from,
+                                 sizeof from);
+    }
+}
+
 void mpr_server_hand_over(struct mpr_server *server, uint32_t deadline_ms)
 {
-    uint64_t began_us = sti_now_us(server->host), now_us = began_us;
+    uint64_t began_us = sti_now_us(server->host);
     server->handing_over = true;
-    mpr_proxy_hand_over(server->proxy);
-    while (now_us < began_us + deadline_ms * UINT64_C(1000) &&
-           (server->active > 0 ||
-            now_us < MAX(began_us, server->accepted_us) + LISTEN_HANDOVER_MS * UINT64_C(1000))) {
+    if (server->proxy != NULL) {
+        mpr_proxy_hand_over(server->proxy);
+    } else {
+        daemon_wake(server);
+    }
+    for (uint64_t ms = 0; ms < deadline_ms; ms = (sti_now_us(server->host) - began_us) / 1000) {
+        bool accepts = server->proxy != NULL ? ms < LISTEN_HANDOVER_MS : server->released < 0;
+        if (server->active == 0 && (ms >= IDLE_HANDOVER_MS || (!accepts && server->open == 0))) {
+            return;
+        }
         (void)usleep(1000);
-        now_us = sti_now_us(server->host);
     }
 }
 

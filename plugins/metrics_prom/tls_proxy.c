@@ -390,9 +390,7 @@ struct mpr_proxy *mpr_proxy_start(int listener, struct tls *tls, struct MHD_Daem
 
 void mpr_proxy_hand_over(struct mpr_proxy *proxy)
 {
-    if (proxy != NULL) {
-        proxy->handing_over = true;
-    }
+    proxy->handing_over = true;
 }
 
 void mpr_proxy_stop(struct mpr_proxy *proxy)

@@ -28,7 +28,7 @@ void mpr_proxy_stop(struct mpr_proxy *proxy);
  * @param name  out: the name in the client's certificate, or ""
  * @return true if the client uses TLS */
 bool mpr_proxy_identify(int fd, char name[TLS_NAME_MAX + 1]);
-/* Accept no more connections. NULL is ignored. Any thread. */
+/* Accept no more connections. Any thread. */
 void mpr_proxy_hand_over(struct mpr_proxy *proxy);
 
 #endif /* STREAMIT_METRICS_PROM_TLS_PROXY_H */
