@@ -21,7 +21,7 @@ import measure
 
 import harness  # in the path since measure was imported
 
-RATE, SECONDS, TARGET = 500, 3, 0.25
+RATE, SECONDS, TARGET = 500, 2, 0.25
 STANDALONE = harness.read(harness.CONFIG).decode()
 OTHER = STANDALONE.replace("coordinator_sticky:", "coordinator_range:").replace("metrics_prom: {", "metrics_prom: { queries_max = 99;")
 OTHER = OTHER.replace("transport_grpc: {", "transport_grpc: { gather_us = 499;").replace("transport_kafka: {", "transport_kafka: { gather_us = 499;")
@@ -45,18 +45,22 @@ def longest_waits(node, action):
     kafka.produce("t", b"x")
     kafka.flush(30)
     grpc = cli(node, "produce", "t", "--size", 100, "--rate", RATE, "--duration-s", SECONDS)
-    acting = threading.Timer(1, action)
-    acting.start()
 
     def report(error, message):
         reports.append(error)
         waits.append(message.latency() * 1000)
-    end = time.monotonic() + SECONDS
-    while time.monotonic() < end:
-        kafka.produce("t", b"x" * 100, on_delivery=report)
-        kafka.poll(0)
-        time.sleep(1 / RATE)
-    acting.join()
+
+    def produce():
+        end = time.monotonic() + SECONDS
+        while time.monotonic() < end:
+            kafka.produce("t", b"x" * 100, on_delivery=report)
+            kafka.poll(0)
+            time.sleep(1 / RATE)
+    producing = threading.Thread(target=produce)
+    producing.start()
+    time.sleep(0.7)
+    action()  # on this thread, because a node ends with the thread that has started it
+    producing.join()
     if kafka.flush(30) > 0 or any(reports):
         raise measure.Failure("a Kafka record has failed")
     return result(grpc)["latency_ms"]["max"], max(waits)
