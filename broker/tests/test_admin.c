@@ -139,7 +139,7 @@ static void test_settings(void **state)
     topic_call_init(&t, "t", -1);
     topic_call_set(&t, "storage", NULL);
     refused(fix, fix->vt->alter_topic, &t, STI_E_UNSUPPORTED,
-            "storage has no default of the cluster: name an instance for a single topic");
+            "storage cannot be reset, or set for all topics: name an instance for one topic");
 }
 
 static void test_alter(void **state)
