@@ -33,7 +33,7 @@ void cl_failure_from_error(struct cl_failure *out, const Streamit__V1__Error *er
     out->leader_epoch = 0;
     out->answered = !error->other_cluster;
     out->other_cluster = error->other_cluster;
-    out->expired = false;
+    out->at_once = false;
     (void)snprintf(out->leader_hint, sizeof out->leader_hint, "%s", error->leader_hint);
 }
 

@@ -455,7 +455,7 @@ static void stream_ended(struct fstream *s)
                                GRPC_SLICE_LENGTH(s->details), trailer, trailer_len);
         cl_auth_on_failure(&s->connect, &failure);
     }
-    bool good = s->status == GRPC_STATUS_OK || failure.expired ||
+    bool good = s->status == GRPC_STATUS_OK || failure.at_once ||
                 (ours && s->status == GRPC_STATUS_CANCELLED) || calls_shrink(s, &failure.err);
     grpc_metadata_array_destroy(&s->initial);
     grpc_metadata_array_destroy(&s->trailing);

@@ -266,7 +266,7 @@ struct cl_failure {
     uint32_t retry_after_ms;
     bool answered;        /* a server of the cluster has sent this error */
     bool other_cluster;   /* the server is of another cluster, and has executed nothing */
-    bool expired;         /* the token had expired: retry at once, and count no failure */
+    bool at_once;         /* an expired token or a drained stream: no backoff, and no failure */
     int32_t leader_epoch; /* epoch of the leader in the hint; 0: not known */
     char leader_hint[CL_ADDRESS_SIZE]; /* address of the actual leader; "": not known */
 };

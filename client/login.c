@@ -287,7 +287,7 @@ void cl_auth_on_failure(const struct cl_connect *connect, struct cl_failure *fai
     }
     pthread_mutex_unlock(&client->mu);
     failure->err.traits = STI_TRAIT_RETRIABLE;
-    failure->expired = cl_now_us() - connect->token.since_us >= FRESH_US;
+    failure->at_once = cl_now_us() - connect->token.since_us >= FRESH_US;
 }
 
 /* ---- the interface ------------------------------------------------------------------------- */

@@ -192,7 +192,7 @@ static void on_refusal(struct member *m, const struct sti_err *err, uint64_t now
 /* Handle a failed call. Returns the time of the next call. */
 static uint64_t on_failure(struct member *m, const struct cl_failure *failure, uint64_t now)
 {
-    if (failure->expired) {
+    if (failure->at_once) {
         m->failures = 0; /* the token expired while the coordinator held the call */
         return now;
     }

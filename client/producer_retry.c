@@ -291,7 +291,7 @@ static bool row_failed(struct batch *b, const struct cl_failure *failure)
         return false;
     }
     b->state = BATCH_FAILED;
-    refused = refused || failure->expired;
+    refused = refused || failure->at_once;
     if (!refused) {
         b->last = failure->err;
     }

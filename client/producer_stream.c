@@ -184,7 +184,7 @@ static void stream_failed(struct pstream *s, const struct cl_failure *failure)
         producer_fail_queued(s->producer, &failure->err); /* do not wait for the timeout */
     }
     s->state = PSTREAM_CLOSED;
-    if (failure == NULL || failure->expired) {
+    if (failure == NULL || failure->at_once) {
         return;
     }
     s->last = failure->err;
@@ -227,7 +227,7 @@ static void stream_connected(struct cl_connect *connect, const struct cl_failure
         stream_release(s); /* schedules a retry if the leader is unchanged */
     } else {
         s->state = PSTREAM_OPEN;
-        s->has_status = s->sending = s->purged = false;
+        s->has_status = s->sending = s->purged = s->answered = false;
         s->receiving = true;
         s->opened_id = s->last_id;
         s->in = s->out = NULL;
@@ -611,6 +611,7 @@ static bool answer_take(struct pstream *s, const Streamit__V1__ProduceStreamResp
         }
         request_unlink(s, req);
         s->failures = 0;
+        s->answered = true;
         for (size_t row = 0; row < req->count; row++) {
             producer_on_result(req->rows[row], result->partitions[row], NULL);
         }
@@ -739,6 +740,11 @@ static void stream_end_failure(struct pstream *s, struct cl_failure *out)
                            (const char *)GRPC_SLICE_START_PTR(s->details),
                            GRPC_SLICE_LENGTH(s->details), trailer, trailer_len);
     cl_auth_on_failure(&s->connect, out);
+    /* A listener drains its streams when a reload replaces it, and its successor is ready then. */
+    if (s->answered && out->answered && out->err.code == STI_E_UNAVAILABLE &&
+        out->retry_after_ms == 0) {
+        out->at_once = true;
+    }
     if (s->status == GRPC_STATUS_OK) {
         sti_err_set(&out->err, STI_E_CONNECTION_LOST, "%.100s: the server ended the stream",
                     s->conn->address);

@@ -86,7 +86,7 @@ bool cl_coordinator_update(struct sti_client *client, struct cl_coordinator *coo
 static bool may_repeat(struct cl_request *req, uint64_t *wait_us)
 {
     const struct sti_err *err = &req->failure.err;
-    if (req->once || req->failure.expired) {
+    if (req->once || req->failure.at_once) {
         *wait_us = 0;
         return !req->once;
     }
