@@ -11,6 +11,7 @@
 #include <unistd.h>
 
 #include "grpc_client.h"
+#include "plugins/transport_grpc/api/services.h"
 #include "served.h"
 
 const char *served_file;
@@ -196,4 +197,10 @@ void served_await(struct served *f, size_t field, uint64_t value)
     }
     fail_msg("field %zu is %llu and did not become %llu", field, (unsigned long long)now,
              (unsigned long long)value);
+}
+
+int served_drain(struct served *f, uint32_t wait_ms, struct sti_err *err)
+{
+    __atomic_store_n(&served_node_state, STI_NODE_DRAINING, __ATOMIC_RELEASE);
+    return f->plugin->life->drain(f->self, wait_ms * GSV_STOP_PART, err);
 }

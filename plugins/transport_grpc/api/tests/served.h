@@ -29,6 +29,9 @@ struct served {
 extern const char *served_file;
 /* What the node says of itself, enum sti_node_state; atomic. */
 extern int served_node_state;
+
+/* Drain the listener as a shutdown of the node does. Calls get `wait_ms` to end. */
+int served_drain(struct served *f, uint32_t wait_ms, struct sti_err *err);
 /* The address that was announced last. */
 extern char served_announced[320];
 

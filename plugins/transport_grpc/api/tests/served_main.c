@@ -13,7 +13,6 @@
 #include <string.h>
 
 #include "served.h"
-#include "services.h"
 
 static void serve(void **state)
 {
@@ -25,8 +24,7 @@ static void serve(void **state)
     fflush(stdout);
     while (fgets(line, sizeof line, stdin) != NULL) {
         if (strcmp(line, "drain\n") == 0) {
-            printf("drained %s\n",
-                   sti_status_name(f->plugin->life->drain(f->self, 5000 * GSV_STOP_PART, &err)));
+            printf("drained %s\n", sti_status_name(served_drain(f, 5000, &err)));
             fflush(stdout);
         }
     }

@@ -475,7 +475,7 @@ static void test_drain(void **state)
     AWAIT(f, held, 1);
     /* The produce call is not answered: drain says so. The fetch is answered, also on a slow
      * machine. */
-    assert_int_equal(f->plugin->life->drain(f->self, 500 * GSV_STOP_PART, &err), STI_E_TIMED_OUT);
+    assert_int_equal(served_drain(f, 500, &err), STI_E_TIMED_OUT);
     assert_non_null(strstr(err.msg, "1 calls"));
     test_call_wait(&waiting);
     assert_int_equal(waiting.status, GRPC_STATUS_OK);
@@ -489,7 +489,7 @@ static void test_drain(void **state)
     test_call_wait(&held);
     assert_int_equal(held.status, GRPC_STATUS_OK);
     test_call_free(&held);
-    assert_int_equal(f->plugin->life->drain(f->self, 5000 * GSV_STOP_PART, &err), STI_OK);
+    assert_int_equal(served_drain(f, 5000, &err), STI_OK);
 }
 
 /* Stop without drain: what waits is answered, what the broker keeps is cancelled but waited for. */

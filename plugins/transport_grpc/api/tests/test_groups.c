@@ -187,7 +187,7 @@ static void test_drain(void **state)
         poll_start(f, &waiting[i], 1);
     }
     AWAIT(f, members, 3);
-    assert_int_equal(f->plugin->life->drain(f->self, 10000 * GSV_STOP_PART, &err), STI_OK);
+    assert_int_equal(served_drain(f, 10000, &err), STI_OK);
     for (int i = 0; i < 3; i++) {
         test_call_wait(&waiting[i]);
         assert_int_equal(waiting[i].status, GRPC_STATUS_UNAVAILABLE);

@@ -253,13 +253,13 @@ static void test_drain(void **state)
     grpc_slice request = grpc_slice_from_static_string("\x2a\x08\x0a\x06orders");
     assert_true(test_stream_send_slices(&follow, &request, 1));
     AWAIT(f, waiting, 1);
-    assert_int_equal(f->plugin->life->drain(f->self, 100 * GSV_STOP_PART, &err), STI_E_TIMED_OUT);
+    assert_int_equal(served_drain(f, 100, &err), STI_E_TIMED_OUT);
     expect_end(&follow, GRPC_STATUS_UNAVAILABLE, "shutting down");
     /* Half of its part is over, so the stream was cut off; what it had sent is still answered by
      * the broker, and then it is gone. */
     fake_broker_release(f->fb);
     expect_end(&s, GRPC_STATUS_UNAVAILABLE, "shutting down");
-    assert_int_equal(f->plugin->life->drain(f->self, 5000 * GSV_STOP_PART, &err), STI_OK);
+    assert_int_equal(served_drain(f, 5000, &err), STI_OK);
     test_stream_open(&s, f->channel, API "ProduceStream", LIMIT_MS);
     expect_end(&s, GRPC_STATUS_UNAVAILABLE, "shutting down");
 }
