@@ -626,7 +626,8 @@ static void test_port_in_use_names_the_address(void **state)
     taken.port = mpr_server_port(server);
     assert_int_equal(mpr_server_start(&second, &fake.host, &taken, NULL, NULL, &err), STI_E_IN_USE);
     assert_null(second);
-    snprintf(expected, sizeof expected, "cannot listen on 127.0.0.1:%u: Address already in use",
+    snprintf(expected, sizeof expected,
+             "cannot listen on 127.0.0.1:%u: another process uses the port, perhaps another node",
              mpr_server_port(server));
     assert_string_equal(err.msg, expected);
     taken.address = "256.1.1.1.";
