@@ -46,5 +46,5 @@ streamit_test(sdk_template LABELS integration release COMMAND test_install.py Au
 streamit_test(sdk_install LABELS integration release slow TIMEOUT 1800 COMMAND test_install.py)
 
 # The promise of ABI 1.0; see ../abi/README.md.
-streamit_test(sdk_abi LABELS unit release COMMAND test_abi.py Gate)
+streamit_test(sdk_abi LABELS integration release COMMAND test_abi.py Gate)
 streamit_test(sdk_frozen_headers LABELS integration release COMMAND test_abi.py FrozenHeaders)
