@@ -387,6 +387,7 @@ static int reload(struct krn_node *node, struct sti_plugins_call *call, const ch
     } else if (!plan.dry_run) {
         retire(&plan, false);
         options_undo(&plan, err);
+        krn_node_write_markers(node, plan.scratch); /* a new instance may have linked a folder */
         report_failure(node, err);
     }
     if (call != NULL) {

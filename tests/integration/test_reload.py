@@ -199,6 +199,14 @@ class Failures(Case):
         self.assertEqual(self.conditions(), {"reload_failed"})
         self.assertEqual(node.stop(), 0)
 
+    def test_a_failed_reload_does_not_tie_a_new_instance_to_its_folder(self):
+        self.start()
+        for name in "first", "second":
+            os.mkdir(self.path(name))
+        self.refused("not today", disk2=f'file = "storage_mmap.so"; folder = "{self.path("first")}";', moody=MOODY + 'fails = "start";')
+        self.assertEqual(os.listdir(self.path("first")), ["folder-id"], "the instance had started")
+        self.assertEqual(self.reload(disk2=f'file = "storage_mmap.so"; folder = "{self.path("second")}";'), {"disk2": "added"})
+
     def test_an_instance_that_does_not_stop_is_reported(self):
         deadline = "drain_timeout_ms = 1000;"
         node = self.start(moody=MOODY + 'fails = "stop";', node=deadline)
