@@ -141,7 +141,7 @@ static const struct plugin_marker *find(const struct plugin_marker *const *engin
 static int check_one(const char *data_dir, const char *name, int dir_fd,
                      const struct plugin_marker *configured, struct sti_err *err)
 {
-    char engine[ENGINE_NAME_MAX];
+    char engine[ENGINE_NAME_MAX], path[PATH_MAX];
     int status = read_marker(data_dir, name, dir_fd, engine, err);
     if (status != STI_OK || engine[0] == '\0' ||
         (configured != NULL && strcmp(configured->engine, engine) == 0) || !holds_data(dir_fd)) {
@@ -151,6 +151,13 @@ static int check_one(const char *data_dir, const char *name, int dir_fd,
         return sti_err_set(err, STI_E_CONFIG,
                            "plugins.%s loads %s, but %.80s/%s holds data of %s: load %s there; %s",
                            name, configured->engine, data_dir, name, engine, engine, guide);
+    }
+    if (plugin_marker_link(dir_fd, PLUGIN_MARKER_LINK, path)) {
+        return sti_err_set(
+            err, STI_E_CONFIG,
+            "plugins has no instance %.30s, but its folder %.70s is not empty, or "
+            "not mounted: see \"Removing a disk\" in docs/guides/swapping-plugins.md",
+            name, path);
     }
     return sti_err_set(err, STI_E_CONFIG,
                        "%.80s/%s holds data of %s, and plugins has no instance %s: configure it; "

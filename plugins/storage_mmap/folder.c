@@ -37,20 +37,42 @@ static int open_dir(const char *path)
     return open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
 }
 
-/* True if a folder has an entry that is named like a partition, or cannot be listed. */
-static bool has_partitions(int dir_fd)
+/* True if a folder has an entry that is named like a partition, or cannot be listed. With `foreign`,
+ * only an entry that lacks the metadata of a partition counts. */
+static bool has_partitions(int dir_fd, bool foreign)
 {
+    char meta[NAME_MAX + sizeof "/" STI_FILE_META];
     DIR *dir = smm_dir_list(dir_fd, ".");
     bool found = dir == NULL;
     const struct dirent *entry;
     while (!found && (entry = readdir(dir)) != NULL) {
         const char *dash = strrchr(entry->d_name, '-');
         found = dash != NULL && dash[1] != '\0' && dash[1 + strspn(dash + 1, "0123456789")] == '\0';
+        (void)snprintf(meta, sizeof meta, "%s/" STI_FILE_META, entry->d_name);
+        found = found && !(foreign && faccessat(dir_fd, meta, F_OK, 0) == 0);
     }
     if (dir != NULL) {
         (void)closedir(dir);
     }
     return found;
+}
+
+/* True if `path` is the data folder, or lies inside of it or of the folder of another instance. The
+ * deletion of a topic there could remove it. */
+static bool is_nested(const char *path, const char *data_dir)
+{
+    char at[PATH_MAX], data[PATH_MAX], id[PATH_MAX + sizeof "/" ID_FILE];
+    if (realpath(path, at) == NULL) {
+        return false;
+    }
+    bool has_data = realpath(data_dir, data) != NULL, nested = false;
+    for (char *slash; !nested && (slash = strrchr(at, '/')) != NULL;) {
+        nested = has_data && strcmp(at, data) == 0;
+        *slash = '\0';
+        (void)snprintf(id, sizeof id, "%s/" ID_FILE, at);
+        nested = nested || access(id, F_OK) == 0;
+    }
+    return nested;
 }
 
 /* Read a file into *text, which the caller frees. It is NULL if the folder or the file is missing. */
@@ -83,16 +105,22 @@ static int compare(const struct folders *f, const char *link, const char *id, st
     if (f->path == NULL) {
         return STI_OK;
     }
-    if (f->home_fd >= 0 && has_partitions(f->home_fd)) {
+    if (f->home_fd >= 0 && has_partitions(f->home_fd, false)) {
         return sti_err_set(err, STI_E_CONFIG,
                            "%.80s has partitions: move its content to %.80s, or use the folder for "
                            "a new instance",
                            f->home, f->path);
     }
-    if (link == NULL && id != NULL && has_partitions(f->fd)) {
+    if (link == NULL && id != NULL && has_partitions(f->fd, false)) {
         return sti_err_set(err, STI_E_CONFIG,
                            "%.100s has partitions of another node or instance: choose another "
                            "folder, or remove its file " ID_FILE " to take them over",
+                           f->path);
+    }
+    if (link == NULL && has_partitions(f->fd, true)) {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "%.100s has other files with a name like TOPIC-NUMBER, which the node "
+                           "could delete: choose an empty folder",
                            f->path);
     }
     return STI_OK;
@@ -117,6 +145,12 @@ static int folders_open(const struct smm_store *store, struct folders *f, struct
         return sti_err_set(err, errno == EACCES ? STI_E_IO : STI_E_CONFIG,
                            "plugins.%s.folder: %.120s: %s; mount its disk, or create a new folder",
                            f->instance, f->path, strerror(errno));
+    }
+    if (f->path != NULL && is_nested(f->path, host->node->data_dir)) {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "plugins.%s.folder: %.100s is inside the data folder, or inside the "
+                           "folder of another instance: choose another place",
+                           f->instance, f->path);
     }
     int rc = read_text(f->home_fd, f->home, LINK_FILE, &link, err);
     if (rc == STI_OK) {

@@ -344,6 +344,16 @@ class Folder(Case):
         self.assertIn("another node or instance", self.refusal(add_disk(self.node("other", self.server.sets))))
         self.assertIn("absolute path", self.refusal(add_disk(self.node("other", ["plugins.disk2.folder=disk"]))))
 
+    def test_a_folder_is_not_nested_and_has_no_foreign_partitions(self):
+        self.assertEqual(self.server.stop(), 0)
+        os.makedirs(self.path("mine", "backup-1"))
+        os.symlink(self.server.data_dir, self.path("link"))
+        for folder, words in ((os.path.join(self.disk, "t-0"), "is inside"), (self.server.data_dir, "is inside"),
+                              (self.path("link", "metadata_local"), "is inside"), (self.path("mine"), "choose an empty folder")):
+            self.server.sets.append(f"plugins.storage_mmap.folder={folder}")
+            self.assertIn(words, self.refusal(self.server))
+            self.server.sets.pop()
+
     def test_an_instance_that_has_partitions_gets_a_folder_only_with_them(self):
         self.move("storage_mmap")
         self.wait_moved("storage_mmap")
