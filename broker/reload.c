@@ -35,7 +35,7 @@ int brk_plugins(void *self, struct sti_plugins_call *call, struct sti_err *err)
                                   STI_RESOURCE_CLUSTER, "", lists ? NULL : "reload", err);
     }
     if (rc == STI_OK && broker->kernel.submit == NULL) {
-        rc = sti_err_set(err, STI_E_UNSUPPORTED, "the host of this broker has no plugins");
+        return sti_err_set(err, STI_E_UNSUPPORTED, "the host of this broker has no plugins");
     }
     return rc == STI_OK ? broker->kernel.submit(broker->kernel.ctx, call, err) : rc;
 }
