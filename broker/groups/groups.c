@@ -108,9 +108,8 @@ int brk_groups_bind(struct broker *broker, const char *name, struct sti_err *err
     struct sti_binding chosen;
     int rc = host->bind(host->ctx, STI_ASSIGNMENT_ID, name, STI_ASSIGNMENT_MAJOR, 0, &chosen, err);
     if (rc == STI_OK) {
-        STI_ASSERT(chosen.vtable != NULL);
-        found.of[GRP_ASSIGNOR_DEFAULT] = chosen;
         assignor_add(&found, &chosen); /* it is preferred */
+        found.of[GRP_ASSIGNOR_DEFAULT] = chosen;
         host->each(host->ctx, STI_ASSIGNMENT_ID, assignor_add, &found);
     } else if (rc != STI_E_NOT_FOUND || name != NULL) {
         return rc;

@@ -343,7 +343,7 @@ static bool is_open(const struct krn_registry *registry, const struct krn_listen
     for (size_t i = 0; i < registry->count; i++) {
         const struct krn_instance *item = registry->items[i];
         const struct sti_peer *peer = (const void *)krn_registry_provides(item, STI_PEER_ID);
-        if (peer != NULL && item == l->owner) {
+        if (peer != NULL && l->owner != NULL && item == l->owner) {
             struct sti_peer_info info = {.struct_size = sizeof info};
             for_peers = true;
             peers_verified = peer->info(item->self, &info, NULL) == STI_OK && info.authenticated;

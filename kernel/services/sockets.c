@@ -28,7 +28,8 @@ static bool is_same(const struct krn_instance *who, const union listen_address *
     } else if (strcmp(who->name, owner->name) != 0) {
         return false;
     }
-    return memcmp(&has, wanted, sizeof has) == 0;
+    /* listen_resolve has zeroed the bytes that an IPv4 address does not use. */
+    return memcmp((const uint8_t *)&has, (const uint8_t *)wanted, sizeof has) == 0;
 }
 
 /* Duplicate the socket of a leaving instance, or open a new one. */

@@ -50,7 +50,7 @@ static void begin(struct gsv_rpc *rpc, enum sti_plugins_operation operation)
     if (op != NULL) {
         op->rows.arena = &rpc->arena;
         op->call = (struct sti_plugins_call){.struct_size = sizeof op->call,
-                                             .operation = operation,
+                                             .operation = (int32_t)operation,
                                              .request = &rpc->request,
                                              .visit = visit,
                                              .done = on_done,
