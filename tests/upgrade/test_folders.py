@@ -11,6 +11,7 @@ import base64
 import json
 import os
 import re
+import shutil
 import subprocess
 import sys
 
@@ -208,6 +209,8 @@ class Open(Folders):
             nodes.wait_in_sync(topic)
         self.check(nodes.servers, leader, written)
         nodes.close()
+        for node in nodes.nodes.values():  # the next archive uses the same paths
+            shutil.rmtree(node.data_dir)
 
 
 class Write(Folders):
