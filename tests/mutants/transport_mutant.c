@@ -61,6 +61,17 @@ static int on_offer(void *self, uint32_t offers, struct sti_err *err)
     return IS(offer_ignored) ? STI_OK : rc;
 }
 
+static int listener_ignored(void *self, const char *name, const char *host, int32_t port,
+                            struct sti_err *err)
+{
+    (void)self;
+    (void)name;
+    (void)host;
+    (void)port;
+    (void)err;
+    return STI_OK;
+}
+
 static int on_bind(void *ctx, const char *iface, const char *instance, uint16_t major,
                    uint16_t minor_min, struct sti_binding *out, struct sti_err *err)
 {
@@ -71,7 +82,7 @@ static int on_bind(void *ctx, const char *iface, const char *instance, uint16_t 
         own_broker = *real_broker;
         own_broker.produce = on_produce;
         own_broker.offer = on_offer;
-        own_broker.listener = IS(not_registered) ? NULL : own_broker.listener;
+        own_broker.listener = IS(not_registered) ? listener_ignored : own_broker.listener;
         out->vtable = &own_broker.iface;
     }
     return rc;
