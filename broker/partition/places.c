@@ -270,10 +270,13 @@ int brk_places_save(struct broker *broker, struct sti_err *err)
 struct search {
     const struct brk_partition *part;
     const struct sti_storage_open *args;
-    struct brk_place place;      /* its row, for a removal */
-    struct sti_binding found[2]; /* the first instances that have a copy */
+    struct brk_place place;  /* its row, for a removal */
+    struct sti_binding last; /* the last instance that has a copy */
+    const char *before;      /* the name of the one before it */
     uint32_t count;
-    struct sti_err err; /* the first error */
+    int64_t start, end;       /* of the records of all copies together */
+    struct sti_binding whole; /* the last instance that has all of them; no vtable: none */
+    struct sti_err err;       /* the first error */
 };
 
 static void remove_from(void *arg, const struct sti_binding *storage)
@@ -314,6 +317,24 @@ int brk_place_remove_all(const struct brk_partition *part, struct sti_err *err)
     return err->code;
 }
 
+static void copy_found(struct search *search, const struct sti_binding *storage,
+                       const struct sti_storage_state *state)
+{
+    int64_t start = state->log_start < state->written_end ? state->log_start : INT64_MAX;
+    int64_t end = state->written_end;
+    if (search->count++ == 0 || (start <= search->start && end >= search->end)) {
+        search->whole = *storage;
+        search->start = start;
+        search->end = end;
+    } else if (start < search->start || end > search->end) {
+        search->whole.vtable = NULL;
+        search->start = MIN(search->start, start);
+        search->end = MAX(search->end, end);
+    }
+    search->before = search->last.name;
+    search->last = *storage;
+}
+
 /* Note whether an instance has a copy. Storage has no existence check, so this opens the log. */
 static void look_in(struct search *search, const struct sti_binding *storage)
 {
@@ -324,9 +345,7 @@ static void look_in(struct search *search, const struct sti_binding *storage)
     int rc = vt->open(storage->self, search->args, &store, &state, &err);
     if (store != NULL) {
         (void)vt->close(store, NULL);
-        if (search->count < 2) {
-            search->found[search->count++] = *storage;
-        }
+        copy_found(search, storage, &state);
     } else if (rc != STI_E_NOT_FOUND && search->err.code == STI_OK) {
         search->err = err;
         search->err.code = rc;
@@ -383,19 +402,24 @@ static int search_instances(const struct brk_partition *part, const struct sti_s
     if (rc == STI_OK && brk_is_durable(out)) {
         look_in(&search, out);
     }
-    if (search.count > 1) {
+    /* A plugin that wraps other instances shows their records too, so several may have the log.
+     * One must have all records, and that must be the topic's own if it has a copy. */
+    const char *own = part->config.values.storage;
+    if (search.count > 1 &&
+        (search.whole.vtable == NULL ||
+         (strcmp(search.last.name, own) == 0 && strcmp(search.whole.name, own) != 0))) {
         return sti_err_set(
             err, STI_E_DATA_LOSS,
             "%.60s-%d is in storage %.30s and in %.30s, and the record of which copy is "
             "current is missing: stop the node, and remove the one that ends earlier",
-            part->topic, part->index, search.found[0].name, search.found[1].name);
+            part->topic, part->index, search.before, search.last.name);
     }
     if (search.count == 0) {
         *err = search.err;
         return err->code;
     }
     sti_err_clear(err);
-    *out = search.found[0];
+    *out = search.whole;
     return STI_OK;
 }
 

@@ -126,8 +126,10 @@ class Author(harness.TestCase):
             file.write(text)
         node = self.node(config=self.path("tiered/node.cfg"), ports=False, sets=["plugins.transport_grpc.port=0"]).start()
         self.cli(node, "create-topic", "--name", "t", "--config", "segment.bytes=16384")
+        self.cli(node, "create-topic", "--name", "inner", "--config", "storage=storage_mmap")
         lines = b"".join(b"%0999d\n" % i for i in range(200))
         for restart in range(2):
+            self.cli(node, "produce", "--topic", "inner", data=b"the wrapper shows this log too\n")
             self.cli(node, "produce", "--topic", "t", "--batch-bytes", 4000, data=lines)
             read = self.cli(node, "consume", "--topic", "t", "--from", "beginning", "--until-end").out.encode()
             self.assertEqual(read, lines * (restart + 1))
