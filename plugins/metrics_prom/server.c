@@ -331,6 +331,10 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
         server->active += *context != NULL;
         return *context != NULL ? MHD_YES : MHD_NO;
     }
+    /* A daemon that is stopping drops a response, and may ask again. It is charged only once. */
+    if (request != NULL && request->account != NULL) {
+        return MHD_NO;
+    }
     bool hasty = mpr_connection_was_served(&server->all, client_of(connection), MPR_PAUSE_US);
     if (request != NULL &&
         mpr_pacer_postpones(&server->pacer, &request->paced, connection, hasty)) {
