@@ -270,7 +270,10 @@ class Applications(Case):
         producer.ok("send", 10, 0, "after")
         producer.ok("flush", 30000)
         self.assertEqual([report[:2] for _, report in sorted(producer.reports().items())], [("OK", 0)] + [("UNAUTHENTICATED", 0)] * 10)
-        self.assertEqual(member("poll", 30000), "UNAUTHENTICATED")
+        refusal = member("poll", 30000)
+        if refusal == "PERMISSION_DENIED":  # the end of the call that the coordinator held; the next call replaces this report
+            refusal = member("poll", 30000)
+        self.assertEqual(refusal, "UNAUTHENTICATED")
         self.cli(node, "user", "create", "reader", "--new-password-file", self.password_file)
         self.cli(node, "acl", "add", "--principal", "reader", "--topic", "t", "--allow", "read", "--group", "g*")
         self.cli(node, "produce", "t", data=b"again\n")
