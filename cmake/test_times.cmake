@@ -2,11 +2,11 @@
 # The gates give ctest three slots for each core, so a test that computes most of the time takes two. The seconds only decide
 # the order and need not be exact. Add a test that takes over 15 s.
 set(STREAMIT_TEST_TIMES
-  "sim_cluster_slow             310 2"
   "conformance_mutants          200 1"
   "security_tls                 165 1"
   "deploy_compose               145 1"
   "cluster_tiering_radosgw      130 1"
+  "sim_cluster_slow             120 2"
   "integration_tiering          110 1"
   "chaos_io_errors               80 1"
   "sdk_install                   80 1"

@@ -11,6 +11,6 @@ streamit_plugin(metadata_raft plugin.c engine.c bootstrap.c io.c journal.c links
 
 # Several instances in one process.
 streamit_unit_test(test_metadata_raft_cluster tests/test_cluster.c tests/cluster.c
-  LINK metadata_raft_linked peer_sim_linked streamit_test_host streamit_virtual_host)
+  LINK metadata_raft_linked peer_sim_linked streamit_test_host streamit_virtual_host LABELS unit one_thread)
 streamit_unit_test(test_metadata_raft_journal tests/test_journal.c
   LINK metadata_raft_linked metadata_faults lib_metadata_log streamit_test_host)

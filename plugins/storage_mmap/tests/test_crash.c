@@ -289,7 +289,9 @@ static void in_recovery_at_every_point(void **state)
         {"remove.after_rename", 1, false},
     };
     for (size_t i = 0; i < sizeof left / sizeof *left; i++) {
-        for (unsigned p = 0; p < points.count; p++) {
+        /* With sanitizers a fork is slow, so each state of the log meets every fourth point. */
+        unsigned step = STREAMIT_SANITIZED ? 4 : 1;
+        for (unsigned p = (unsigned)i % step; p < points.count; p += step) {
             bool died = true;
             for (unsigned nth = 1; nth < 8 && died; nth += 2) {
                 int32_t flush_policy = (int32_t)random_below(3);
