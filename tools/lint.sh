@@ -57,7 +57,7 @@ tidy()
     mkdir -p "$build/lint"
     to_analyze | grep -vE '(^|/)tests/|^(bench|conformance)/' > "$build/lint/analyzed" # the sanitizers watch these
     echo "lint: the static analyzer reads $(wc -l < "$build/lint/analyzed") files"
-    headers=$( (echo "$nodes"; cat .clang-tidy; files '*.h' | xargs cat) | sha256sum | cut -c1-16)
+    headers=$( (cat .clang-tidy; files '*.h' | xargs cat) | sha256sum | cut -c1-16)
     export build headers nodes
     # shellcheck disable=SC2016 # the inner shell expands them
     files '*.c' | grep -E '^(sdk|lib|kernel|conformance|broker|plugins|daemon|client|cli|bench|tests|tools)/' |
@@ -67,8 +67,8 @@ tidy()
             fi
         done | xargs -P "$jobs" -I{} sh -c '
             checks=-clang-analyzer-* stamp=$build/lint/$(cat "$1" | sha256sum | cut -c1-24)-$headers
-            if grep -qxF "$1" "$build/lint/analyzed"; then checks= stamp=$stamp-analyzed; fi
-            if [ -e "$stamp" ] || [ -e "$stamp-analyzed" ]; then exit 0; fi
+            if grep -qxF "$1" "$build/lint/analyzed"; then checks= stamp=$stamp-$nodes; fi
+            for known in "$stamp" "$stamp"-*[0-9]; do if [ -e "$known" ]; then exit 0; fi; done
             clang-tidy --quiet -p "$build" --checks="$checks" --extra-arg=-U_FORTIFY_SOURCE \
                 --extra-arg=-Xclang --extra-arg=-analyzer-config --extra-arg=-Xclang --extra-arg="max-nodes=$nodes" \
                 "$1" 2> "$stamp.err" && : > "$stamp"
