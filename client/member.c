@@ -227,12 +227,9 @@ static uint64_t on_failure(struct member *m, const struct cl_failure *failure, u
     }
     /* A quota can ask for a day. The member must report that, and notice if the quota is raised. */
     uint32_t asked_ms = MIN(failure->retry_after_ms, c->client->config.backoff_max_ms);
-    /* When a listener drains a call that it has held, the member has one second for the next. */
-    bool drained = failure->answered && failure->err.code == STI_E_UNAVAILABLE &&
-                   now - m->called_us >= PAUSE_US;
     return moved && m->failures <= IMMEDIATE_RETRIES_MAX
                ? now
-               : now + cl_backoff_us(c->client, drained ? 0 : m->failures - 1, asked_ms);
+               : now + cl_backoff_us(c->client, m->failures - 1, asked_ms);
 }
 
 /* Convert the partitions of a response to entries, and start lookups of new topics. Returns NULL if

@@ -103,7 +103,7 @@ bool brk_groups_stopped(struct broker *broker, uint32_t deadline_ms);
 /* ---- struct sti_broker documents these calls and their errors ------------------------------- */
 
 int brk_group_poll(void *self, struct sti_group_poll *call, struct sti_err *err);
-void brk_group_poll_cancel(void *self, struct sti_group_poll *call);
+void brk_group_poll_cancel(void *self, struct sti_group_poll *call, bool client_gone);
 int brk_group_call(void *self, struct sti_group_call *call, struct sti_err *err);
 int brk_group_classic(void *self, struct sti_group_classic *call, struct sti_err *err);
 void brk_group_classic_cancel(void *self, struct sti_group_classic *call);

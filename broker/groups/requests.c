@@ -344,8 +344,9 @@ void grp_cancel(struct broker *broker, struct grp_poll_state *state)
     pthread_mutex_unlock(&broker->groups->mu);
 }
 
-void brk_group_poll_cancel(void *self, struct sti_group_poll *call)
+void brk_group_poll_cancel(void *self, struct sti_group_poll *call, bool client_gone)
 {
+    atomic_store(&grp_poll_state(call)->client_gone, client_gone);
     grp_cancel(self, grp_poll_state(call));
 }
 

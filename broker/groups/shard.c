@@ -741,7 +741,8 @@ void grp_end_cancelled_polls(struct grp_shard *shard)
             if (member->poll == NULL || !atomic_load(&grp_poll_state(member->poll)->cancelled)) {
                 continue;
             }
-            if (member->instance_id[0] == '\0' && !member->kafka) {
+            if (member->instance_id[0] == '\0' && !member->kafka &&
+                atomic_load(&grp_poll_state(member->poll)->client_gone)) {
                 member->session_due_us = MIN(member->session_due_us, soon);
             }
             grp_poll_end(shard, member, STI_E_CANCELLED, &err);

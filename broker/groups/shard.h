@@ -41,6 +41,7 @@ struct grp_poll_state {
     struct sti_task task;
     struct grp_shard *shard; /* NULL once the poll is answered. @locks groups->mu */
     _Atomic bool cancelled;
+    _Atomic bool client_gone; /* why a poll was cancelled; false: its listener drains */
 };
 
 /* What the broker keeps in the `state` of any other group call. */
@@ -364,7 +365,7 @@ void grp_shard_free(struct grp_shard *shard);
 /* Post a task that checks leadership, cancelled polls and the outcomes of transactions.
  * @thread any @locks groups->mu held */
 void grp_shard_post_check(struct grp_shard *shard);
-/* Answer the cancelled polls. Their members, unless static, must poll again within a second.
+/* Answer the cancelled polls. A disconnected member, unless static, must poll within a second.
  * In a large shard, this is left to the timer if it has just been done. */
 void grp_end_cancelled_polls(struct grp_shard *shard);
 /* Remove a member, and log it. @param reason  NULL if the member has asked to leave */

@@ -703,7 +703,7 @@ static void a_large_shard_pauses_between_searches_for_cancelled_polls(void **sta
     shard->expire_us = GRP_NEVER;
     for (unsigned i = 0; i < 2; i++) {
         reader_send(fix, &r);
-        fix->vt->group_poll_cancel(fix->self, &r.call);
+        fix->vt->group_poll_cancel(fix->self, &r.call, true);
         virtual_host_run(vh, 100);
         assert_int_equal(flag_get(&r.done), r.polls - i);
     }

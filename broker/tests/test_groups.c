@@ -44,11 +44,31 @@ static void a_second_member_gets_partitions_after_the_first_releases_them(void *
     reader_await(fix, &b, 2);
     assert_int_equal(commit(fix, &b, b.rows[0].partition, 5), STI_OK);
     assert_int_equal(commit(fix, &a, b.rows[0].partition, 4), STI_E_FENCED);
-    fix->vt->group_poll_cancel(fix->self, &a.call);
+    fix->vt->group_poll_cancel(fix->self, &a.call, true);
     flag_wait(&a.done, a.polls);
     assert_int_equal(a.call.status, STI_E_CANCELLED);
     reader_await(fix, &b, 4); /* a's session expires */
     assert_int_equal(reader_poll(fix, &a), STI_E_UNKNOWN_MEMBER);
+}
+
+static void a_drained_member_outlasts_a_disconnected_one(void **state)
+{
+    struct fixture *fix = *state;
+    struct reader drained, gone, successor;
+    assert_int_equal(fix_create(fix, "t", 4, NULL, NULL), STI_OK);
+    reader_init(&drained, "g", "t");
+    reader_init(&gone, "h", "t");
+    reader_init(&successor, "h", "t");
+    drained.call.session_timeout_ms = gone.call.session_timeout_ms = 300000;
+    struct reader *both[] = {&drained, &gone};
+    for (int i = 0; i < 2; i++) {
+        reader_await(fix, both[i], 4);
+        reader_send(fix, both[i]);
+        fix->vt->group_poll_cancel(fix->self, &both[i]->call, both[i] == &gone);
+        flag_wait(&both[i]->done, both[i]->polls);
+    }
+    reader_await(fix, &successor, 4); /* over a second has passed */
+    assert_int_equal(commit(fix, &drained, 0, 5), STI_OK);
 }
 
 static void a_static_member_keeps_its_partitions_over_a_restart(void **state)
@@ -74,7 +94,7 @@ static void a_static_member_keeps_its_partitions_over_a_restart(void **state)
     assert_int_equal(a.call.status, STI_E_FENCED);
     assert_int_equal(reader_poll(fix, &a), STI_E_FENCED);
     reader_send(fix, &b); /* the assignment of b does not change */
-    fix->vt->group_poll_cancel(fix->self, &b.call);
+    fix->vt->group_poll_cancel(fix->self, &b.call, true);
     flag_wait(&b.done, b.polls);
     assert_int_equal(b.epoch, epoch);
 }
@@ -928,6 +948,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         TEST(one_member_reads_everything_and_a_restart_keeps_its_offsets),
         TEST(a_second_member_gets_partitions_after_the_first_releases_them),
+        TEST(a_drained_member_outlasts_a_disconnected_one),
         TEST(a_static_member_keeps_its_partitions_over_a_restart),
         TEST(the_patterns_of_a_member_have_a_limited_length),
         TEST(the_members_of_a_group_subscribe_to_a_limited_number_of_topics),

@@ -223,9 +223,16 @@ REFUSE_VISIT(describe_options, sti_topic_config, )
 REFUSE_VISIT(describe_topic, sti_topic_info, __attribute__((unused)) const char *name, )
 REFUSE_VISIT(describe_settings, sti_topic_config, __attribute__((unused)) const char *name, )
 NEVER_BEGUN(fetch)
-NEVER_BEGUN(group_poll)
 NEVER_BEGUN(group_classic)
 /* clang-format on */
+
+static void cancel_group_poll(void *self, struct sti_group_poll *call, bool client_gone)
+{
+    (void)self;
+    (void)call;
+    (void)client_gone;
+    CFM_FAIL("a refused call with struct sti_group_poll was cancelled");
+}
 
 static int refuse_find_leader(void *self, const struct sti_request *request, const char *topic,
                               int32_t partition, struct sti_node_info *out, struct sti_err *err)

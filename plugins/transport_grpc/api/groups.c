@@ -2,7 +2,8 @@
  *
  * A waiting poll is parked like a fetch. If its call is closed, group_poll_cancel notifies the
  * broker, and the member has a moment to poll again. A draining node fails all polls with
- * UNAVAILABLE, so that the members find the next coordinator.
+ * UNAVAILABLE, so that the members find the next coordinator. If only the listener ends, they get
+ * `unchanged`, and their next poll reaches its successor.
  *
  * A member polls again right after each response. In between it has no call that a closed
  * connection could end. So those members are kept in a list, and the broker is notified when their
@@ -338,6 +339,21 @@ static void poll_reply(struct gsv_rpc *rpc, const struct sti_group_poll *call)
     }
 }
 
+/* Answer a poll that a drain has cancelled. */
+static void poll_drained(struct gsv_rpc *rpc, const struct sti_group_poll *call)
+{
+    const struct sti_host *host = rpc->gsv->host;
+    struct sti_err err;
+    if (host->node_state(host->ctx) == STI_NODE_READY && call->member_id[0] != '\0') {
+        poll_reply(rpc, &(struct sti_group_poll){.member = call->member_id,
+                                                 .member_epoch = call->member_epoch,
+                                                 .epoch = call->member_epoch,
+                                                 .unchanged = true});
+    } else {
+        fail(rpc, gsv_shutting_down(rpc->gsv, &err), &err, -1, 0);
+    }
+}
+
 static void on_polled(struct sti_group_poll *call)
 {
     struct gsv_rpc *rpc = call->user;
@@ -356,8 +372,7 @@ static void on_polled(struct sti_group_poll *call)
             (void)member_lost(rpc->gsv, rpc->request.connection, call->group, call->member);
         }
     } else if (call->status == STI_E_CANCELLED && atomic_load(&rpc->gsv->draining)) {
-        struct sti_err err;
-        fail(rpc, gsv_shutting_down(rpc->gsv, &err), &err, -1, 0);
+        poll_drained(rpc, call);
     } else if (call->status != STI_OK) {
         fail(rpc, call->status, &call->err, call->leader_hint, call->retry_after_ms);
     } else {
@@ -371,7 +386,8 @@ static void poll_cancel(struct gsv_rpc *rpc)
 {
     struct waiting_member *member = rpc->state;
     if (rpc->with_broker && !member->answered) {
-        gsv_broker(rpc->gsv)->group_poll_cancel(rpc->gsv->broker.self, &member->call);
+        bool client_gone = rpc->closed || !atomic_load(&rpc->gsv->draining);
+        gsv_broker(rpc->gsv)->group_poll_cancel(rpc->gsv->broker.self, &member->call, client_gone);
     }
 }
 

@@ -848,10 +848,12 @@ struct sti_broker {
      * stopping).
      * @return STI_OK; STI_E_UNAVAILABLE: done never runs */
     int (*group_poll)(void *self, struct sti_group_poll *call, struct sti_err *err);
-    /* Cancel a poll whose connection has closed or whose client no longer waits. `done` runs soon,
-     * if it has not run yet, and the member has one second to poll again. Allowed after group_poll
-     * has returned STI_OK, until `done` has run. */
-    void (*group_poll_cancel)(void *self, struct sti_group_poll *call);
+    /* Cancel a poll. `done` runs soon, if it has not run yet. Allowed after group_poll has returned
+     * STI_OK, until `done` has run.
+     * @param client_gone  true: the connection has closed or the client no longer waits, so the
+     *                     member has one second to poll again. false: the listener drains, and the
+     *                     member keeps its whole session */
+    void (*group_poll_cancel)(void *self, struct sti_group_poll *call, bool client_gone);
     /* Run one operation of enum sti_group_operation. An error of the call does not mean that no
      * offset is committed.
      * Statuses: those of group_poll, and NOT_FOUND (no such group), PRECONDITION (it has members),

@@ -837,8 +837,9 @@ static int fake_group_poll(void *self, struct sti_group_poll *call, struct sti_e
     return fake_groups_poll(&((struct fake_broker *)self)->groups, call, err);
 }
 
-static void fake_group_poll_cancel(void *self, struct sti_group_poll *call)
+static void fake_group_poll_cancel(void *self, struct sti_group_poll *call, bool client_gone)
 {
+    (void)client_gone;
     fake_groups_cancel(&((struct fake_broker *)self)->groups, call);
 }
 
