@@ -740,9 +740,9 @@ static void stream_end_failure(struct pstream *s, struct cl_failure *out)
                            (const char *)GRPC_SLICE_START_PTR(s->details),
                            GRPC_SLICE_LENGTH(s->details), trailer, trailer_len);
     cl_auth_on_failure(&s->connect, out);
-    /* A listener drains its streams when a reload replaces it, and its successor is ready then. */
-    if (s->answered && out->answered && out->err.code == STI_E_UNAVAILABLE &&
-        out->retry_after_ms == 0) {
+    /* A listener drains its streams when a reload replaces it, and its successor is ready then. The
+     * delay that every UNAVAILABLE asks for applies only if the next stream delivers no result. */
+    if (s->answered && out->answered && out->err.code == STI_E_UNAVAILABLE) {
         out->at_once = true;
     }
     if (s->status == GRPC_STATUS_OK) {

@@ -12,7 +12,9 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 import harness  # noqa: E402
 import kafka_wire  # noqa: E402
 from both_wires import Applications  # noqa: E402
+from client_driver import Driver  # noqa: E402
 from cluster import ClusterCase  # noqa: E402
+from grpc_client import Client, pb  # noqa: E402
 
 FULL = os.environ.get("STREAMIT_TEST_FULL") == "1"
 PLUGINS = os.path.join(harness.BUILD, "lib", "streamit")
@@ -87,28 +89,61 @@ class Listeners(Case):
         return {"descriptors": len(os.listdir(f"{folder}/fd")), "threads": sum(name.startswith((b"grpc", b"kafka", b"MHD", b"http")) for name in names)}
 
     def memory(self):
+        self.settle()
         return int(harness.read(f"/proc/{self.it.process.pid}/statm").split()[1])
 
     def test_applications_do_not_notice_replacements(self):
         node = self.start()
         self.ask("create-topic", "t", "--partitions", "2")
         applications = Applications(self, node, "t", [node])
-        rounds = 200 if FULL else 10
+        rounds, warm = (200, 20) if FULL else (10, 5)  # in the first rounds, each arena of malloc grows to its peak
         for number in range(rounds):
             changes = {} if number % 2 else {**OTHER, **RANGE}
             gone, come = reversed(RANGE) if number % 2 else RANGE
             self.assertEqual(self.reload(**changes), {**dict.fromkeys(OTHER, "replaced"), gone: "removed", come: "added"})
             if number % 5 == 4:
                 applications.wait_progress()
-            if number == 4:
+            if number + 1 == warm:
                 memory = self.memory()
         applications.finish()
         self.assertEqual(self.plugins()["transport_kafka"]["generation"], rounds + 1)
         self.assertEqual(self.conditions(), set())
         if not harness.SANITIZED:
-            print(f"memory: {self.memory() / memory:.2f} x that after five rounds")
+            print(f"memory: {self.memory() / memory:.2f} x that after {warm} rounds")
             self.assertLess(self.memory(), 1.1 * memory)
         self.assertEqual(node.stop(), 0)
+
+    def test_a_producer_connects_again_without_a_backoff(self):
+        node = self.start()
+        self.ask("create-topic", "t")
+        driver = Driver(node.server, backoff_min_ms=3600000, backoff_max_ms=3600000)
+        self.addCleanup(driver.kill)
+        driver.ok("producer", delivery_timeout_ms=36000000)
+        driver.ok("topic", "t")
+        for changes in OTHER, {}, None:
+            driver.ok("send", 1, 0, "a")
+            driver.ok("flush", harness.WAIT_S * 1000)
+            if changes is not None:
+                self.reload(**changes)
+                self.settle()
+        self.assertEqual([report[0] for report in driver.reports().values()], ["OK"] * 3)
+
+    def test_a_waiting_member_gets_no_error(self):
+        node = self.start()
+        self.ask("create-topic", "t")
+        with Client(node) as client:
+            self.ask("reset-offsets", "--group", "g", "--topic", "t", "--to", "end")  # then the coordinator is ready
+            request = pb.PollAssignmentRequest(group="g", topics=["t"], session_timeout_ms=300000)
+            joined = client.api.PollAssignment(request)
+            request.MergeFrom(pb.PollAssignmentRequest(member_id=joined.member_id, member_epoch=joined.member_epoch, owned=joined.assigned))
+            self.assertEqual(len(joined.assigned), 1)
+            in_flight = 'streamit_grpc_calls_in_flight{listener="transport_grpc"}'
+            harness.until("the join has ended", lambda: node.metric(in_flight) == 0)
+            waiting = client.api.PollAssignment.future(request)
+            harness.until("the poll waits", lambda: node.metric(in_flight) == 1)
+            self.reload(**OTHER)
+            self.assertEqual(waiting.result(harness.WAIT_S),
+                             pb.PollAssignmentResponse(member_id=joined.member_id, member_epoch=joined.member_epoch, unchanged=True))
 
     def test_replacements_leave_no_descriptor_and_no_thread(self):
         node = self.start()
