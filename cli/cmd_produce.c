@@ -161,12 +161,12 @@ static void produce_generated(struct produce *p)
 {
     struct load_values values;
     struct sti_err err;
-    uint64_t started = cli_now_us(), due_us;
     int rc = load_values_init(&values, (size_t)p->size, &err);
     if (rc != STI_OK) {
         failed(p, rc, &err, 1);
         return;
     }
+    uint64_t started = cli_now_us(), due_us; /* the time to make the values is no latency */
     while (should_send(p, started) && await_due(p, started, &due_us)) {
         struct sti_producer_record record = {.partition = (int32_t)p->partition,
                                              .value = load_values_next(&values),
