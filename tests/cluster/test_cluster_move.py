@@ -2,6 +2,7 @@
 """The nodes of a cluster move their replicas to another storage instance, each by itself."""
 
 import os
+import shutil
 import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
@@ -70,6 +71,32 @@ class Moves(LoadCase, moves.MoveCase):
         self.wait_moved("disk2")
         self.assertEqual(len(first.events("replica_moving")), 1)
         self.assertEqual((log_of(first, 0).count(b"kept"), log_of(first, 0).count(b"lost")), (3, 0))
+
+    def test_an_older_backup_of_one_disk_loses_nothing(self):
+        """Its node has stopped last and starts first, and the rest of its data folder is current."""
+        cluster = self.cluster()
+        for node in self.nodes:
+            moves.add_disk(node)
+        cluster.start().wait_voters()
+        self.server = cluster.servers
+        self.ask("create-topic", "t", "--replication=3", "--config=storage=disk2")
+        leader = cluster[cluster.wait_in_sync("t")[0]["leader"]]
+        others = [node for node in self.nodes if node is not leader]
+        disk = os.path.join(leader.data_dir, "disk2")
+        self.cli(self.server, "produce", "t", data=b"old\n")
+        leader.pause()
+        shutil.copytree(disk, self.path("backup"))
+        leader.resume()
+        self.cli(self.server, "produce", "t", data=b"new\n")
+        for node in *others, leader:
+            self.assertEqual(node.stop(), 0)
+        shutil.rmtree(disk)
+        shutil.move(self.path("backup"), disk)
+        cluster.start(leader.id, *(node.id for node in others))
+        cluster.wait_in_sync("t")
+        self.cli(self.server, "produce", "t", data=b"last\n")
+        self.assertEqual(self.cli(self.server, "consume", "t", "--from", "beginning", "--until-end").out, "old\nnew\nlast\n")
+        self.assertEqual([log_of(node, 0).count(b"new") for node in self.nodes], [1] * 3)
 
 
 if __name__ == "__main__":
