@@ -118,6 +118,9 @@ static void restore(struct sim_node *node, const struct sim_node *copy)
     node->data_dir = copy->data_dir;
     node->disk = copy->disk;
     node->last_end = sim_chance(node->sim, 3) ? STI_END_COPIED : copy->last_end;
+    if (node->last_end != STI_END_COPIED) {
+        sim_tiers_restore(node);
+    }
     memcpy(node->cluster_id, copy->cluster_id, sizeof node->cluster_id);
 }
 

@@ -193,6 +193,8 @@ void sim_tiers_trim(struct sim *sim, const char *topic, int32_t partition,
                     int64_t start);
 /* Accept that the cluster state goes back in time now. */
 void sim_tiers_recover(struct sim *sim);
+/* Accept the loss of rows that only this machine has applied, before it starts from a copy. */
+void sim_tiers_restore(const struct sim_node *node);
 /* Say what is not uploaded or swept; with `tell`, log details. @return NULL if everything is */
 const char *sim_tiers_problem(const struct sim *sim, bool tell);
 /* Compare the replicas with the store. Some seeds then delete the remote log, which must vanish. */

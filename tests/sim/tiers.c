@@ -5,7 +5,8 @@
  * must stay until a later row no longer names them. Each batch of these objects is final: no
  * other object, no trimmed log and no replica at the end may have another batch at its offset.
  *
- * `cluster recover` brings old rows back. The first commit after it may therefore go back too.
+ * `cluster recover` brings old rows back. The first commit after it may therefore go back too. A
+ * copy of a disk that nobody notices can also lose the newest row (decision 0062).
  */
 #include <stdio.h>
 #include <stdlib.h>
@@ -298,6 +299,19 @@ void sim_tiers_recover(struct sim *sim)
     for (uint32_t i = 0; sim->tiered && i < sim->tiers->count; i++) {
         sim->tiers->recovered_us = virtual_host_now_us(sim->vh);
         sim->tiers->remotes[i].may_go_back = true;
+    }
+}
+
+void sim_tiers_restore(const struct sim_node *node)
+{
+    const struct sim *sim = node->sim;
+    for (uint32_t i = 0; sim->tiered && i < sim->tiers->count; i++) {
+        struct remote *remote = &sim->tiers->remotes[i];
+        bool alone = true;
+        for (int32_t n = 0; n < sim->node_count; n++) {
+            alone = alone && (remote->known[n] == remote->row.nonce) == (n == node->id - 1);
+        }
+        remote->may_go_back = remote->may_go_back || alone;
     }
 }
 
