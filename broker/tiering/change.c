@@ -470,7 +470,10 @@ static bool log_continues(struct tier_change *change, const struct tier_manifest
 static void newest_loaded(struct tier_io *io)
 {
     struct tier_change *change = change_of(io);
-    if (io->status == STI_OK && log_continues(change, &io->manifest)) {
+    /* A first manifest may never have been committed. If it were adopted without need, the next
+     * version might not be committed either, and would then look like proof of an old state. */
+    if (io->status == STI_OK && log_continues(change, &io->manifest) &&
+        (change->must_adopt || io->manifest.row.start < change->view.local_start)) {
         change->adopted = true;
         change->manifest = io->manifest;
         io->manifest = (struct tier_manifest){.count = 0};
