@@ -517,6 +517,22 @@ static void mark_reported(struct grp_group *group, const struct sti_group_poll *
     }
 }
 
+/* True if a poll lists the partitions that the member was given, and no others. */
+static bool reports_assignment(struct grp_group *group, const struct grp_member *member,
+                               const struct sti_group_poll *call)
+{
+    bool same = true;
+    mark_reported(group, call, true);
+    for (uint32_t t = 0; same && t < group->topic_count; t++) {
+        for (int32_t i = 0; same && i < group->topics[t]->count; i++) {
+            const struct grp_partition *p = &group->topics[t]->partitions[i];
+            same = p->assignee == member ? p->reported || p->revoke_epoch != 0 : !p->reported;
+        }
+    }
+    mark_reported(group, call, false);
+    return same;
+}
+
 /* Release the member's partitions that were revoked up to `epoch` and are not `reported`.
  * @param staged  also those with a commit in an open transaction */
 static void release_revoked(struct grp_group *group, const struct grp_member *member, int32_t epoch,
@@ -647,6 +663,12 @@ int grp_poll(struct grp_group *group, const struct sti_group_poll *call,
         group->stale = true;
         member->join_epoch = grp_raise_epoch(group);
         member->restored = false;
+    }
+    /* After a loss of the group's newest records, one epoch can stand for two assignments. A new
+     * epoch sends the stored one. A Kafka member asks for it by itself after each error. */
+    if (!member->polled && !member->kafka && call->member_epoch == member->epoch &&
+        !reports_assignment(group, member, call)) {
+        member->epoch = grp_raise_epoch(group);
     }
     if (member->revoking > 0) {
         mark_reported(group, call, true);

@@ -51,6 +51,20 @@ static void a_second_member_gets_partitions_after_the_first_releases_them(void *
     assert_int_equal(reader_poll(fix, &a), STI_E_UNKNOWN_MEMBER);
 }
 
+static void a_member_with_another_assignment_gets_the_stored_one(void **state)
+{
+    struct fixture *fix = *state;
+    struct reader r;
+    assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
+    reader_init(&r, "g", "t");
+    reader_await(fix, &r, 2);
+    fix_restart(fix);
+    r.call.owned_count = 1; /* as if a lost record had given it only this one in the same epoch */
+    assert_int_equal(reader_poll(fix, &r), STI_OK);
+    assert_false(r.call.unchanged);
+    assert_int_equal(r.call.assigned_count, 2);
+}
+
 static void a_drained_member_outlasts_a_disconnected_one(void **state)
 {
     struct fixture *fix = *state;
@@ -948,6 +962,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         TEST(one_member_reads_everything_and_a_restart_keeps_its_offsets),
         TEST(a_second_member_gets_partitions_after_the_first_releases_them),
+        TEST(a_member_with_another_assignment_gets_the_stored_one),
         TEST(a_drained_member_outlasts_a_disconnected_one),
         TEST(a_static_member_keeps_its_partitions_over_a_restart),
         TEST(the_patterns_of_a_member_have_a_limited_length),
