@@ -17,7 +17,7 @@
  *     --replay       run each seed twice, with different heap layouts; fail if the runs differ
  *     --replication FILE.so  run this plugin in place of replication_isr, with its default options
  *     -v             log every event to stderr
- *     --mutant N     (sim_mutants) enable a known bug, and stop at the first seed that finds it
+ *     --mutant N     (sim_mutants) enable a known bug, and stop at the first seed that fails only with it
  *
  * The exit status is 1 if a seed fails or, with --mutant, if no seed finds the bug. Each seed runs
  * in a child process, because killed simulated processes do not free their memory.
@@ -403,6 +403,12 @@ int main(int argc, char **argv)
         if (ok && replay) {
             ok = run_apart(seed, true, &hashes[1]) && hashes[0] == hashes[1];
             printf("seed %" PRIu64 "%s\n", seed, ok ? " does the same again" : " FAILED to replay");
+        }
+        if (!ok && sim_mutant != 0) {
+            int mutant = sim_mutant;
+            sim_mutant = 0;
+            ok = !run_apart(seed, false, &hashes[0]); /* a seed that fails anyway proves nothing */
+            sim_mutant = mutant;
         }
         failed += ok ? 0 : 1;
     }
