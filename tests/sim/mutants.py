@@ -198,7 +198,7 @@ MUTANTS = [
      "if ((row->epoch != topic->partitions[c->partition].leader_epoch && !MUTANT(92)) ||"),
     # A replica trims only below the remote end.
     (93, RETENTION, "return tiered_start(part, store, state, limit);", "return tiered_start(part, store, state, MUTANT(93) ? INT64_MAX : limit);"),
-    # The epochs of a replica begin with those of its base.
+    # The epochs of a replica begin with those of its base. Only the unclean elections of --transactions show this.
     (94, EPOCHS, "if (base == NULL) {", "if (base == NULL || MUTANT(94)) {"),
     # So do its producers.
     (95, BASE, "if (full != NULL && full->producers.len > 0) {", "if (full != NULL && full->producers.len > 0 && !MUTANT(95)) {"),
