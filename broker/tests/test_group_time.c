@@ -129,6 +129,26 @@ static void a_session_lasts_while_its_poll_waits_for_a_turn(void **state)
     assert_int_equal(reader_poll(fix, &r), STI_E_UNKNOWN_MEMBER);
 }
 
+static void a_drained_member_outlasts_a_disconnected_one(void **state)
+{
+    struct fixture *fix = *state;
+    struct reader drained, gone, successor;
+    assert_int_equal(fix_create(fix, "t", 4, NULL, NULL), STI_OK);
+    reader_init(&drained, "g", "t");
+    reader_init(&gone, "h", "t");
+    reader_init(&successor, "h", "t");
+    drained.call.session_timeout_ms = gone.call.session_timeout_ms = 300000;
+    struct reader *both[] = {&drained, &gone};
+    for (int i = 0; i < 2; i++) {
+        reader_await(fix, both[i], 4);
+        reader_send(fix, both[i]);
+        fix->vt->group_poll_cancel(fix->self, &both[i]->call, both[i] == &gone);
+        flag_wait(&both[i]->done, both[i]->polls);
+    }
+    reader_await(fix, &successor, 4); /* over a second has passed */
+    assert_int_equal(commit(fix, &drained, 0, 5), STI_OK);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -137,6 +157,7 @@ int main(void)
         TEST(a_heavy_client_gets_no_thread_in_each_coordinator),
         TEST(a_heavy_client_rests_for_the_clients_of_other_coordinators),
         TEST(a_session_lasts_while_its_poll_waits_for_a_turn),
+        TEST(a_drained_member_outlasts_a_disconnected_one),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -65,26 +65,6 @@ static void a_member_with_another_assignment_gets_the_stored_one(void **state)
     assert_int_equal(r.call.assigned_count, 2);
 }
 
-static void a_drained_member_outlasts_a_disconnected_one(void **state)
-{
-    struct fixture *fix = *state;
-    struct reader drained, gone, successor;
-    assert_int_equal(fix_create(fix, "t", 4, NULL, NULL), STI_OK);
-    reader_init(&drained, "g", "t");
-    reader_init(&gone, "h", "t");
-    reader_init(&successor, "h", "t");
-    drained.call.session_timeout_ms = gone.call.session_timeout_ms = 300000;
-    struct reader *both[] = {&drained, &gone};
-    for (int i = 0; i < 2; i++) {
-        reader_await(fix, both[i], 4);
-        reader_send(fix, both[i]);
-        fix->vt->group_poll_cancel(fix->self, &both[i]->call, both[i] == &gone);
-        flag_wait(&both[i]->done, both[i]->polls);
-    }
-    reader_await(fix, &successor, 4); /* over a second has passed */
-    assert_int_equal(commit(fix, &drained, 0, 5), STI_OK);
-}
-
 static void a_static_member_keeps_its_partitions_over_a_restart(void **state)
 {
     struct fixture *fix = *state;
@@ -963,7 +943,6 @@ int main(void)
         TEST(one_member_reads_everything_and_a_restart_keeps_its_offsets),
         TEST(a_second_member_gets_partitions_after_the_first_releases_them),
         TEST(a_member_with_another_assignment_gets_the_stored_one),
-        TEST(a_drained_member_outlasts_a_disconnected_one),
         TEST(a_static_member_keeps_its_partitions_over_a_restart),
         TEST(the_patterns_of_a_member_have_a_limited_length),
         TEST(the_members_of_a_group_subscribe_to_a_limited_number_of_topics),
