@@ -51,7 +51,7 @@ run: deps-build $(BUILD)/build.ninja ## build and run a node (CONFIG=etc/standal
 	@ninja -C $(BUILD) -j $(JOBS) node streamit
 	@exec $(BUILD)/bin/streamitd --config $(CONFIG) --first-steps
 
-test: build-all build-faults ## build everything, and run the quick tests (5 min)
+test: build-all build-faults ## build everything, and run the quick tests (9 min)
 	@ctest --test-dir $(BUILD) -LE '^slow$$' -j $(TEST_JOBS) --output-on-failure $(CTEST_ARGS)
 
 test-slow: deps-slow build-all build-faults ## run the tests that `make test` leaves to .ci/run
