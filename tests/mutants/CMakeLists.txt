@@ -91,4 +91,5 @@ foreach(bug blocks call_after_stop connection_same descriptor_kept drain_cuts dr
   streamit_mutant(transport_${bug} transport_${bug} transport_kafka)
 endforeach()
 
-streamit_test(conformance_mutants LABELS conformance release slow COMMAND test_mutants.py)
+# In make test-full each mutant meets the whole suite, which takes 13 minutes.
+streamit_test(conformance_mutants TIMEOUT 1800 LABELS conformance release slow COMMAND test_mutants.py)
