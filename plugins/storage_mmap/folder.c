@@ -32,6 +32,11 @@ struct folders {
     bool linked;     /* the home has LINK_FILE */
 };
 
+/* The instances of this process that have the option `folder`. A new folder has no id before the
+ * start, so only this list shows `streamitd --check` that two instances overlap. */
+static struct list claims;
+static pthread_mutex_t claims_mu = PTHREAD_MUTEX_INITIALIZER;
+
 static int open_dir(const char *path)
 {
     return open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
@@ -196,12 +201,74 @@ static int folders_link(struct smm_store *store, const struct folders *f, struct
                                  f->instance, f->path, strerror(rc));
 }
 
-int smm_folder_check(const struct smm_store *store, struct sti_err *err)
+/* Check that the id can be written into a new folder. Permissions count only for the owner of the
+ * data folder, because a check may run as another user than the node. */
+static int check_writable(const struct smm_store *store, const struct folders *f,
+                          struct sti_err *err)
+{
+    struct stat data;
+    bool is_owner = stat(store->host->node->data_dir, &data) == 0 && data.st_uid == geteuid();
+    if (f->linked || faccessat(AT_FDCWD, f->path, W_OK, AT_EACCESS) == 0 ||
+        !(errno == EROFS || (errno == EACCES && is_owner))) {
+        return STI_OK;
+    }
+    return sti_err_set(err, STI_E_CONFIG, "plugins.%s.folder: cannot write to %.120s: %s",
+                       f->instance, f->path, strerror(errno));
+}
+
+/* True if `path` is `folder`, or lies inside of it. Both are results of realpath. */
+static bool contains(const char *folder, const char *path)
+{
+    size_t len = strlen(folder);
+    return strncmp(folder, path, len) == 0 && (len == 1 || path[len] == '/' || path[len] == '\0');
+}
+
+/* Add the instance to `claims`, unless its folder overlaps that of an instance with another name. */
+static int claim(struct smm_store *store, const struct folders *f, struct sti_err *err)
+{
+    char *path = store->claimed = realpath(f->path, NULL);
+    int rc = STI_OK;
+    if (path == NULL) {
+        return STI_OK; /* the start reports why it cannot be opened */
+    }
+    pthread_mutex_lock(&claims_mu);
+    for (struct list_node *at = list_first(&claims); at != NULL; at = list_next(&claims, at)) {
+        const struct smm_store *other = LIST_OBJECT(at, struct smm_store, claim);
+        if (strcmp(other->host->instance, f->instance) != 0 &&
+            (contains(other->claimed, path) || contains(path, other->claimed))) {
+            rc = sti_err_set(err, STI_E_CONFIG,
+                             "plugins.%s.folder: %.100s overlaps the folder of %.40s: choose "
+                             "another place",
+                             f->instance, f->path, other->host->instance);
+        }
+    }
+    if (rc == STI_OK) {
+        list_push_back(&claims, &store->claim);
+    }
+    pthread_mutex_unlock(&claims_mu);
+    return rc;
+}
+
+int smm_folder_claim(struct smm_store *store, struct sti_err *err)
 {
     struct folders f;
     int rc = folders_open(store, &f, err);
     folders_close(&f);
+    if (rc == STI_OK && f.path != NULL) {
+        rc = check_writable(store, &f, err);
+    }
+    if (rc == STI_OK && f.path != NULL) {
+        rc = claim(store, &f, err);
+    }
     return rc == STI_E_CONFIG ? rc : STI_OK; /* a check may run as a user who cannot read them */
+}
+
+void smm_folder_release(struct smm_store *store)
+{
+    pthread_mutex_lock(&claims_mu);
+    list_remove(&store->claim);
+    pthread_mutex_unlock(&claims_mu);
+    free(store->claimed);
 }
 
 int smm_folder_open(struct smm_store *store, struct sti_err *err)

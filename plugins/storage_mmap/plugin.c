@@ -136,6 +136,7 @@ static uint32_t turns_max(void)
 static void destroy(void *self)
 {
     struct smm_store *store = self;
+    smm_folder_release(store);
     sti_work_free(store->work);
     turns_fini(&store->turns);
     turns_fini(&store->awaited);
@@ -161,7 +162,7 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     pthread_mutex_init(&store->files_mu, NULL);
     turns_init(&store->turns, host, turns_max(), TURNS_MAX);
     turns_init(&store->awaited, host, turns_max() / 2, TURNS_MAX);
-    int rc = smm_folder_check(store, err);
+    int rc = smm_folder_claim(store, err);
     if (rc != STI_OK) {
         destroy(store);
         return rc;

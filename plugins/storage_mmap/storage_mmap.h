@@ -97,6 +97,8 @@ struct smm_store {
     const struct smm_conf *conf;
     struct smm_metrics metrics;
     struct sti_collector collector;
+    struct list_node claim;         /* in the list of folder.c */
+    char *claimed;                  /* the real path of the option `folder`, or NULL */
     int dir_fd;                     /* <data_dir>/<instance>, -1 before start */
     _Atomic bool no_fallocate;      /* the file system does not support fallocate */
     _Atomic bool name_synced;       /* this process has synced the folder's name */
@@ -341,8 +343,11 @@ int smm_store_list(void *self, int (*visit)(void *arg, const struct sti_partitio
 /* Create and lock the instance's folder, start the scrub, and resume unfinished removals.
  * @return STI_OK, STI_E_IO, STI_E_IN_USE, STI_E_NO_MEMORY */
 int smm_store_start(struct smm_store *store, struct sti_err *err);
-/* folder.c: check the instance's folder without writing. @return STI_OK, STI_E_CONFIG */
-int smm_folder_check(const struct smm_store *store, struct sti_err *err);
+/* folder.c: check the instance's folder without writing, and refuse it to the other instances of
+ * this process until smm_folder_release, which must also follow a failure.
+ * @return STI_OK, STI_E_CONFIG */
+int smm_folder_claim(struct smm_store *store, struct sti_err *err);
+void smm_folder_release(struct smm_store *store);
 /* Open and lock it as dir_fd. @return also STI_E_IN_USE, STI_E_IO, STI_E_DISK_FULL */
 int smm_folder_open(struct smm_store *store, struct sti_err *err);
 /* Make the name of the instance's folder durable, once per process. This is done before the first

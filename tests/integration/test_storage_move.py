@@ -4,6 +4,7 @@
 import json
 import os
 import shutil
+import subprocess
 import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
@@ -353,6 +354,29 @@ class Folder(Case):
             self.server.sets.append(f"plugins.storage_mmap.folder={folder}")
             self.assertIn(words, self.refusal(self.server))
             self.server.sets.pop()
+
+    def test_two_new_folders_do_not_overlap(self):
+        os.makedirs(self.path("new", "inner"))
+        os.mkdir(self.path("newer"))
+        os.symlink(self.path("new"), self.path("link"))
+
+        def node(*folders):
+            return add_disk(self.node("other", [f"plugins.{instance}.folder={self.path(folder)}"
+                                                for instance, folder in zip(("disk2", "storage_mmap"), folders)]))
+
+        for folders in ("new", "new"), ("new", "link"), ("new", "new/inner"), ("new/inner", "new"):
+            self.assertIn("overlaps the folder of", self.refusal(node(*folders)))
+            self.assertEqual((os.listdir(self.path("new")), os.listdir(self.path("new", "inner"))), (["inner"], []))
+        self.assertEqual(node("new", "newer").start().stop(), 0)
+
+    def test_a_check_finds_a_new_folder_that_the_node_may_not_write(self):
+        os.mkdir(self.path("new"), 0o555)
+        node = add_disk(self.node("other", [f"plugins.disk2.folder={self.path('new')}"]))
+        os.makedirs(node.data_dir, exist_ok=True)
+        obey_modes = ["setpriv", "--bounding-set=-dac_override"] if os.geteuid() == 0 else []
+        checked = subprocess.run([*obey_modes, *node.args(), "--check"], capture_output=True, text=True, timeout=harness.WAIT_S, check=False)
+        self.assertEqual(checked.returncode, 2, checked)
+        self.assertIn(f"cannot write to {self.path('new')}: Permission denied", checked.stderr)
 
     def test_an_instance_that_has_partitions_gets_a_folder_only_with_them(self):
         self.move("storage_mmap")
