@@ -391,7 +391,7 @@ struct brk_partition {
     bool isolated;
     pthread_mutex_t mu;
     struct sti_strand strand;
-    int state;           /* enum brk_part_state; metrics read it without the lock */
+    int state;           /* enum brk_part_state */
     uint32_t reads;      /* users of `store` outside the strand */
     bool leaving;        /* the replica was reassigned and is being removed. @locks table shard */
     _Atomic bool create; /* the log may not exist yet, and is created when it is opened */

@@ -9,7 +9,7 @@
  * that leaves it with fewer than the creator of the new topic. The topics that count for no client
  * have one creator together, and never lose their rows.
  *
- * Cost. A collection locks each partition once. Appends and fetches do no extra work.
+ * Cost. A collection locks each partition briefly. Appends and fetches do no extra work.
  */
 #include <stdio.h>
 #include <stdlib.h>
@@ -43,7 +43,9 @@ static void partition_add(struct sums *to, struct brk_partition *part)
     }
     counts_add(&to->counts, &part->counts);
     to->partitions++;
-    to->offline += __atomic_load_n(&part->state, __ATOMIC_RELAXED) == BRK_PART_OFFLINE ? 1 : 0;
+    pthread_mutex_lock(&part->mu);
+    to->offline += part->state == BRK_PART_OFFLINE ? 1 : 0;
+    pthread_mutex_unlock(&part->mu);
     to->bytes += state.bytes;
 }
 
