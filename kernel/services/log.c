@@ -65,8 +65,8 @@ struct krn_log {
     uint64_t (*clock_us)(int clock_id);
     struct slot events[SLOTS], clients[SLOTS]; /* @locks mu */
     struct krn_log_stats stats;
-    json_t *recent[KRN_LOG_RECENT]; /* line n is at (n - 1) % KRN_LOG_RECENT. @locks mu */
-    uint64_t recent_count;          /* the number of the newest. @locks mu */
+    char *recent[KRN_LOG_RECENT]; /* line n is at (n - 1) % KRN_LOG_RECENT. @locks mu */
+    uint64_t recent_count;        /* the number of the newest. @locks mu */
 
     bool stuck; /* the last line timed out, so the next does not wait */
     bool torn;  /* only a part of the last line was written */
@@ -192,7 +192,7 @@ void krn_log_free(struct krn_log *log)
 {
     if (log != NULL && sink_close(log)) { /* else the relay keeps it until the process ends */
         for (size_t i = 0; i < KRN_LOG_RECENT; i++) {
-            json_decref(log->recent[i]);
+            free(log->recent[i]);
         }
         pthread_cond_destroy(&log->relayed);
         pthread_mutex_destroy(&log->mu);
@@ -573,37 +573,38 @@ static void emit(struct krn_log *log, char *text)
     log->stats.dropped += written ? 0 : 1;
 }
 
-/* Add a line to the recent lines if its level is info or above. Takes over the reference. */
-static void keep(struct krn_log *log, int level, json_t *line)
+/* Add a line to the recent lines; `text` is the line in the format of the log, or NULL. They are
+ * kept as text, because threads cannot safely share the reference count of a JSON value. */
+static void keep(struct krn_log *log, json_t *line, const char *text)
 {
-    if (level >= STI_LOG_INFO && line != NULL) {
+    char *kept = log->format != KRN_LOG_JSON ? render(line, KRN_LOG_JSON)
+                 : text != NULL              ? strdup(text)
+                                             : NULL;
+    if (kept != NULL) {
         pthread_mutex_lock(&log->mu);
-        json_t **place = &log->recent[log->recent_count++ % KRN_LOG_RECENT], *old = *place;
-        *place = line;
+        char **place = &log->recent[log->recent_count++ % KRN_LOG_RECENT], *old = *place;
+        *place = kept;
         pthread_mutex_unlock(&log->mu);
-        line = old;
+        free(old);
     }
-    json_decref(line);
 }
 
 void krn_log_visit(struct krn_log *log, uint64_t after,
                    void (*visit)(void *arg, uint64_t number, const char *line), void *arg)
 {
-    json_t *lines[KRN_LOG_RECENT];
+    char *lines[KRN_LOG_RECENT];
     size_t count = 0;
     pthread_mutex_lock(&log->mu);
     uint64_t end = log->recent_count, oldest = end > KRN_LOG_RECENT ? end - KRN_LOG_RECENT : 0;
     for (uint64_t n = after > oldest ? after : oldest; n < end; n++) {
-        lines[count++] = json_incref(log->recent[n % KRN_LOG_RECENT]);
+        lines[count++] = strdup(log->recent[n % KRN_LOG_RECENT]);
     }
     pthread_mutex_unlock(&log->mu);
     for (size_t i = 0; i < count; i++) {
-        char *text = render(lines[i], KRN_LOG_JSON);
-        if (text != NULL) {
-            visit(arg, end - count + i + 1, text);
+        if (lines[i] != NULL) {
+            visit(arg, end - count + i + 1, lines[i]);
         }
-        free(text);
-        json_decref(lines[i]);
+        free(lines[i]);
     }
 }
 
@@ -633,7 +634,10 @@ void krn_log_write_object(struct krn_log *log, int level, const char *component,
         set_field(line, key, object);
     }
     char *text = render(line, log->format);
-    keep(log, level, line);
+    if (level >= STI_LOG_INFO && line != NULL) {
+        keep(log, line, text);
+    }
+    json_decref(line);
     pthread_mutex_lock(&log->mu);
     emit(log, text);
     pthread_mutex_unlock(&log->mu);
