@@ -373,8 +373,7 @@ class Folder(Case):
         os.mkdir(self.path("new"), 0o555)
         node = add_disk(self.node("other", [f"plugins.disk2.folder={self.path('new')}"]))
         os.makedirs(node.data_dir, exist_ok=True)
-        obey_modes = ["setpriv", "--bounding-set=-dac_override"] if os.geteuid() == 0 else []
-        checked = subprocess.run([*obey_modes, *node.args(), "--check"], capture_output=True, text=True, timeout=harness.WAIT_S, check=False)
+        checked = subprocess.run([*harness.OBEY_MODES, *node.args(), "--check"], capture_output=True, text=True, timeout=harness.WAIT_S, check=False)
         self.assertEqual(checked.returncode, 2, checked)
         self.assertIn(f"cannot write to {self.path('new')}: Permission denied", checked.stderr)
 

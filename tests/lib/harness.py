@@ -17,6 +17,7 @@ the CMake cache of the build).
 """
 
 import atexit
+import itertools
 import json
 import os
 import pty
@@ -43,6 +44,8 @@ FAULT_BUILD = os.path.abspath(os.environ.get("STREAMIT_FAULT_BUILD") or BUILD + 
 FAULT_DAEMON = os.path.join(FAULT_BUILD, "bin", "streamitd")
 CONFIG = os.path.join(ROOT, "etc", "standalone.cfg")
 FULL = os.environ.get("STREAMIT_TEST_FULL") == "1"
+OBEY_MODES = ["setpriv", "--bounding-set=-dac_override"] if os.geteuid() == 0 else []  # a prefix: root then cannot write everywhere
+COMPLAINT = re.compile(rb"Sanitizer|runtime error:|assertion failed|STI_ASSERT")
 
 
 def _sanitized():
@@ -283,8 +286,12 @@ class Node:
 
     def complaints(self):
         """What a sanitizer, or an assertion that failed, has written among the log lines."""
-        words = (b"Sanitizer", b"runtime error:", b"assertion failed", b"STI_ASSERT")
-        return [line.decode(errors="replace") for line in self._lines if any(w in line for w in words)]
+        return [line.decode(errors="replace") for line in self._lines if COMPLAINT.search(line)]
+
+    def first_complaint(self):
+        """The first complaint with the lines after it, which hold the stacks; "" if there is none. The end of a log may lack them."""
+        lines = itertools.dropwhile(lambda line: not COMPLAINT.search(line), self._lines)
+        return b"".join(itertools.islice(lines, 30)).decode(errors="replace")
 
     def logs(self):
         """The log as objects. A line that is no JSON object is an error of the daemon, so it fails here."""
@@ -401,6 +408,9 @@ class TestCase(unittest.TestCase):
         failed = self._failed() or bool(complaints)
         for report in self._reports():  # before the logs, because a CI system may cut the output
             print(report[-3000:], file=sys.stderr)
+        for node in self.nodes:
+            if node.complaints():
+                print(f"---- first complaint of {node.name}\n{node.first_complaint()}", file=sys.stderr)
         for node in self.nodes if failed else []:
             print(f"---- log of {node.name}\n{node.log_text()[-6000:]}", file=sys.stderr)
         if os.environ.get("STREAMIT_KEEP") in ["1", "failed" if failed else "1"]:
