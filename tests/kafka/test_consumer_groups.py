@@ -189,8 +189,14 @@ class ConsumerGroups(Case):
         self.allow(("describe", "topic", "secret"))
         self.assertEqual(m.beat(subscribed_topic_names=["secret", "t"]), 0)
         self.cli_admin("acl", "add", "--principal", "User:anonymous", "--deny", "describe", "--topic", "secret")
-        self.assertEqual(self.describe()["members"][0]["subscribed_topic_names"], ["t"])
-        self.assertNotIn(b"secret", self.wire.call("DescribeGroups", 5, groups=["g"])["groups"][0]["members"][0]["member_metadata"])
+
+        def is_removed():
+            """The coordinator removes the member at its next check of the rules. Until then, no description names the topic."""
+            self.assertNotIn("secret", repr(self.wire.call("DescribeGroups", 5, groups=["g"])))
+            names = [member["subscribed_topic_names"] for member in self.describe()["members"]]
+            self.assertIn(names, ([["t"]], []))
+            return not names
+        harness.until("the member is removed", is_removed)
 
 
 class ThreeNodes(Case, cluster.ClusterCase):
