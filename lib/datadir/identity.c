@@ -355,6 +355,21 @@ static int read_or_make(const char *data_dir, int dir_fd, int32_t node_id, bool 
     return parse(data_dir, text, node_id, out, err);
 }
 
+/* Check that the lock file can be written, or created. Permissions count only for the owner of the
+ * folder, because the node may run as another user than the check. */
+static int check_writable(const char *data_dir, int dir_fd, struct sti_err *err)
+{
+    struct stat st;
+    bool is_owner = fstat(dir_fd, &st) == 0 && st.st_uid == geteuid();
+    const char *name = faccessat(dir_fd, "lock", F_OK, AT_EACCESS) == 0 ? "lock" : ".";
+    if (faccessat(dir_fd, name, W_OK, AT_EACCESS) == 0 ||
+        !(errno == EROFS || (errno == EACCES && is_owner))) {
+        return STI_OK;
+    }
+    return sti_err_set(err, STI_E_IO, "data folder %s: cannot open its lock file: %s", data_dir,
+                       strerror(errno));
+}
+
 int datadir_identity_check(const char *data_dir, int32_t node_id, struct sti_err *err)
 {
     struct datadir_identity identity = {.dir_fd = -1, .lock_fd = -1};
@@ -362,7 +377,10 @@ int datadir_identity_check(const char *data_dir, int32_t node_id, struct sti_err
     if (dir_fd < 0) {
         return sti_err_set(err, STI_E_IO, "data folder %s: %s", data_dir, strerror(errno));
     }
-    int status = read_or_make(data_dir, dir_fd, node_id, false, &identity, err);
+    int status = check_writable(data_dir, dir_fd, err);
+    if (status == STI_OK) {
+        status = read_or_make(data_dir, dir_fd, node_id, false, &identity, err);
+    }
     (void)close(dir_fd);
     return status;
 }

@@ -223,10 +223,11 @@ void pco_connection_on_closed(struct pco_link *link, const struct sti_err *reaso
     .call = pco_call, .cancel = pco_cancel, .sever = pco_sever, .hang_up = pco_hang_up,            \
     .info = pco_info
 
-/* The option rows of every peer plugin. `conf` has a member `struct pco_conf peer`. */
+/* The option rows of every peer plugin. `conf` has a member `struct pco_conf peer`.
+ * Replication and the metadata quorum need messages of 128 KiB. */
 #define PCO_OPTION_ROWS(conf)                                                                      \
     OPTION_INT(                                                                                    \
-        conf, "message_bytes_max", peer.message_bytes_max, "32M", 1024, 1 << 30, "bytes",          \
+        conf, "message_bytes_max", peer.message_bytes_max, "32M", 128 << 10, 1 << 30, "bytes",     \
         "Limit on the size of a request or response between nodes. Larger ones are refused."),     \
         OPTION_INT(conf, "calls_in_flight_max", peer.calls_in_flight_max, "1024", 1, 1 << 20,      \
                    NULL,                                                                           \

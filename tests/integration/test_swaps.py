@@ -6,6 +6,7 @@ import json
 import os
 import shutil
 import signal
+import subprocess
 import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
@@ -75,6 +76,7 @@ class Check(Swaps):
         for old, new, sets, words in [
                 ("plugins: {", "plugins: { coordinator_range: { };", [], "set broker.assignment"),
                 ("plugins: {", f"plugins: {{ metadata_raft: {{ }}; {PEER}", [], "set broker.metadata"),
+                ("replication_none: { };", f"replication_isr: {{ }}; {PEER}", ["plugins.peer_grpc.message_bytes_max=64k"], "message_bytes_max"),
                 ("storage_mmap: { };", "", [], "holds data of storage_mmap"),
                 ("storage_mmap: { };", 'storage_mmap: { file = "storage_memory.so"; };', [], "holds data of storage_mmap"),
                 ("storage_mmap: { };", 'disk: { file = "storage_mmap.so"; };', [], "set broker.storage to one of disk, storage_memory"),
@@ -88,6 +90,19 @@ class Check(Swaps):
                 for result in self.check(node), self.daemon(*node.args()[1:]):
                     self.assertNotEqual(result.status, 0)
                     self.assertIn(words, result.err)
+
+    def test_it_finds_a_data_folder_that_the_node_may_not_write(self):
+        node = self.node(config=self.write(STANDALONE))
+        node.prefix = harness.OBEY_MODES
+        os.makedirs(node.data_dir, exist_ok=True)
+        for path in node.data_dir, os.path.join(node.data_dir, "lock"):
+            os.chmod(path, 0o500)
+            for more in ["--check"], []:
+                result = subprocess.run([*node.args(), *more], capture_output=True, text=True, timeout=harness.WAIT_S, check=False)
+                self.assertEqual(result.returncode, 1, result)
+                self.assertIn("cannot open its lock file: Permission denied", result.stderr)
+            os.chmod(path, 0o700)
+            self.assertEqual(node.start().stop(), 0)
 
     def use_kafka(self, node):
         wire = self.enterContext(kafka_wire.Connection(node.kafka))
