@@ -24,7 +24,7 @@ RUN = "/run/streamit-containers"  # a file system of our own, see enter()
 # The entry point of an image that is not built here, as its documentation says. Taken from this machine.
 FOREIGN = {"prom/prometheus": ["prometheus"], "grafana/grafana": ["grafana-server"]}
 SOURCES = """Types: deb
-URIs: http://deb.debian.org/debian
+URIs: {mirror}
 Suites: bookworm bookworm-updates
 Components: main
 Signed-By: /usr/share/keyrings/debian-archive-keyring.gpg
@@ -77,12 +77,14 @@ def bare_debian(folder):
     if made:
         sh("cp", "-a", made, folder)
         return
-    sh("debootstrap", "--variant=minbase", "bookworm", folder, "http://deb.debian.org/debian")
+    mirrors = subprocess.check_output(["apt-get", "indextargets", "--format", "$(REPO_URI)", "Codename: bookworm"], text=True).split()
+    assert mirrors, "apt has no package lists of bookworm: run apt-get update"
+    sh("debootstrap", "--variant=minbase", "bookworm", folder, mirrors[0])
     for path in glob.glob(f"{folder}/var/lib/apt/lists/*_*") + glob.glob(f"{folder}/var/cache/apt/archives/*.deb"):
         os.unlink(path)
     os.unlink(f"{folder}/etc/apt/sources.list")
     with open(f"{folder}/etc/apt/sources.list.d/debian.sources", "w", encoding="ascii") as file:
-        file.write(SOURCES)
+        file.write(SOURCES.format(mirror=mirrors[0]))
 
 
 def instructions(path):
