@@ -2,7 +2,7 @@
  * the data folder.
  *
  * `streamitd --check` must refuse what a start would refuse, but it may run beside the node, or as
- * another user. So it writes nothing, takes no lock, and skips what it may not read.
+ * another user. So it writes nothing, keeps no lock, and skips what it may not read.
  */
 #include <errno.h>
 #include <libgen.h>

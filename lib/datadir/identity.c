@@ -99,6 +99,15 @@ static int lock_file(int fd)
     return flock(fd, LOCK_EX | LOCK_NB) == 0 ? 0 : errno;
 }
 
+static int refuse_lock_file(const char *data_dir, int cause, struct sti_err *err)
+{
+    return sti_err_set(err, STI_E_IO, "data folder %s: cannot open its lock file: %s%s", data_dir,
+                       strerror(cause),
+                       cause == EACCES || cause == EROFS
+                           ? ": make it writable for the node (under systemd, see ReadWritePaths)"
+                           : "");
+}
+
 /* Lock the folder, and the file `lock` in it. On success both descriptors are in `out`. */
 static int take_lock(const char *data_dir, int dir_fd, struct datadir_identity *out,
                      struct sti_err *err)
@@ -106,8 +115,7 @@ static int take_lock(const char *data_dir, int dir_fd, struct datadir_identity *
     char pid[32] = "";
     int fd = openat(dir_fd, "lock", O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0640);
     if (fd < 0) {
-        return sti_err_set(err, STI_E_IO, "data folder %s: cannot open its lock file: %s", data_dir,
-                           strerror(errno));
+        return refuse_lock_file(data_dir, errno, err);
     }
     int cause = lock_file(dir_fd);
     if (cause == 0) {
@@ -356,18 +364,17 @@ static int read_or_make(const char *data_dir, int dir_fd, int32_t node_id, bool 
 }
 
 /* Check that the lock file can be written, or created. Permissions count only for the owner of the
- * folder, because the node may run as another user than the check. */
+ * folder, because the node may run as another user than the check. The folder of a running node
+ * passes: each reload runs this check, and must still work after the disk has become read-only. */
 static int check_writable(const char *data_dir, int dir_fd, struct sti_err *err)
 {
     struct stat st;
     bool is_owner = fstat(dir_fd, &st) == 0 && st.st_uid == geteuid();
     const char *name = faccessat(dir_fd, "lock", F_OK, AT_EACCESS) == 0 ? "lock" : ".";
-    if (faccessat(dir_fd, name, W_OK, AT_EACCESS) == 0 ||
-        !(errno == EROFS || (errno == EACCES && is_owner))) {
-        return STI_OK;
-    }
-    return sti_err_set(err, STI_E_IO, "data folder %s: cannot open its lock file: %s", data_dir,
-                       strerror(errno));
+    int cause = faccessat(dir_fd, name, W_OK, AT_EACCESS) == 0 ? 0 : errno;
+    bool fails = cause == EROFS || (cause == EACCES && is_owner);
+    return fails && lock_file(dir_fd) != EWOULDBLOCK ? refuse_lock_file(data_dir, cause, err)
+                                                     : STI_OK;
 }
 
 int datadir_identity_check(const char *data_dir, int32_t node_id, struct sti_err *err)

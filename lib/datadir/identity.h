@@ -52,7 +52,7 @@ struct datadir_identity {
 int datadir_identity_open(const char *data_dir, int32_t node_id, bool joins,
                           struct datadir_identity *out, struct sti_err *err);
 /* Return the error that datadir_identity_open would find in an existing folder or its file,
- * except STI_E_IN_USE. It takes no lock, and writes nothing. */
+ * except STI_E_IN_USE. It writes nothing, and locks only a folder that it cannot write. */
 int datadir_identity_check(const char *data_dir, int32_t node_id, struct sti_err *err);
 /* Store the cluster id.
  * @return STI_OK, STI_E_PRECONDITION (it belongs to another cluster), STI_E_DISK_FULL, STI_E_IO

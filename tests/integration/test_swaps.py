@@ -104,6 +104,13 @@ class Check(Swaps):
             os.chmod(path, 0o700)
             self.assertEqual(node.start().stop(), 0)
 
+    def test_a_node_reloads_after_its_data_folder_has_become_unwritable(self):
+        node = self.node(config=self.write(STANDALONE))
+        node.prefix = harness.OBEY_MODES
+        node.start()
+        os.chmod(os.path.join(node.data_dir, "lock"), 0o400)
+        self.assertTrue(self.cli(node, "reload", "--json").json["applied"])
+
     def use_kafka(self, node):
         wire = self.enterContext(kafka_wire.Connection(node.kafka))
         topics = [{"name": "t", "num_partitions": 1, "replication_factor": 1}]
