@@ -77,7 +77,7 @@ def bare_debian(folder):
     if made:
         sh("cp", "-a", made, folder)
         return
-    mirrors = subprocess.check_output(["apt-get", "indextargets", "--format", "$(REPO_URI)", "Codename: bookworm"], text=True).split()
+    mirrors = subprocess.check_output(["apt-get", "indextargets", "--format", "$(REPO_URI)", "Codename: bookworm", "Label: Debian"], text=True).split()
     assert mirrors, "apt has no package lists of bookworm: run apt-get update"
     sh("debootstrap", "--variant=minbase", "bookworm", folder, mirrors[0])
     for path in glob.glob(f"{folder}/var/lib/apt/lists/*_*") + glob.glob(f"{folder}/var/cache/apt/archives/*.deb"):
