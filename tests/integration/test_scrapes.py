@@ -44,6 +44,7 @@ class Scrapes(harness.TestCase):
                     self.cli(node, "alter-topic", "t", "--config", "storage=storage_mmap")
                     harness.until("the move is under way", lambda: os.path.isdir(node.partition_dir("t", 1)))
                     self.cli(node, "delete-topic", "--name", "t")
+                    harness.until("the files are gone", lambda: not os.path.isdir(node.partition_dir("t", 1)))
             finally:
                 ended.set()
         self.assertNotEqual(readers[0].result(), {})
