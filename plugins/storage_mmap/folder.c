@@ -32,8 +32,8 @@ struct folders {
     bool linked;     /* the home has LINK_FILE */
 };
 
-/* The instances of this process that have the option `folder`. A new folder has no id before the
- * start, so only this list shows `streamitd --check` that two instances overlap. */
+/* The instances of this plugin file that have the option `folder`. A new folder has no id before
+ * the start, so only this list shows `streamitd --check` that two instances overlap. */
 static struct list claims;
 static pthread_mutex_t claims_mu = PTHREAD_MUTEX_INITIALIZER;
 
