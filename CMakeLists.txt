@@ -6,7 +6,7 @@ include(streamit)
 
 enable_testing()
 
-# The top layer of docs/ARCHITECTURE.md last: an arrow from a folder points to folders above it here.
+# The top layer of docs/internals/ARCHITECTURE.md last: an arrow from a folder points to folders above it here.
 add_subdirectory(sdk)
 add_subdirectory(lib)
 add_subdirectory(kernel)

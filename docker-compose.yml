@@ -78,7 +78,7 @@ services:
       broker2: { condition: service_healthy }
       broker3: { condition: service_healthy }
     ports: [ "9091:9090" ]
-    volumes: [ "./deploy/prometheus:/etc/prometheus:ro", "./docs:/docs:ro", "prometheus:/prometheus" ]
+    volumes: [ "./deploy/prometheus:/etc/prometheus:ro", "./docs/reference:/docs:ro", "prometheus:/prometheus" ]
     command:
       - --config.file=/etc/prometheus/prometheus.yml
       - --storage.tsdb.path=/prometheus

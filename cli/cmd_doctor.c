@@ -146,13 +146,13 @@ static const struct advice advice[] = {
      "docs/guides/tiered-storage.md."},
     {"condition", true, "The node reports that this needs attention.",
      "`streamit doctor --json` shows the name of the finding. Search for it in "
-     "docs/OPERATIONS.md."},
+     "docs/reference/OPERATIONS.md."},
 
     {"old_transaction", false,
      "In its partitions, consumers of committed records wait, and so do retention and compaction.",
      "`streamit describe-transaction` shows its partitions. If its producer will not return, end "
      "it with `streamit abort-transaction`. See StreamItTransactionOpenTooLong in "
-     "docs/OPERATIONS.md."},
+     "docs/reference/OPERATIONS.md."},
     {"limit_nearly_used", false, "Beyond the limit, clients wait or are refused.",
      "Find out whether this client needs so much. Raise the option if the node has room, or lower "
      "the share of each client. SECURITY.md lists the limits."},
@@ -221,7 +221,7 @@ static const struct advice advice[] = {
      "Use a larger disk, or smaller segments (segment.bytes)."},
     {"risk", false, "The node reports this as a risk.",
      "`streamit doctor --json` shows the name of the finding. Search for it in "
-     "docs/OPERATIONS.md."},
+     "docs/reference/OPERATIONS.md."},
 };
 enum { ADVICE_COUNT = sizeof advice / sizeof *advice };
 

@@ -256,7 +256,7 @@ static int run(struct cli *cli, int argc, char **argv)
 }
 
 /* Keep freed memory in the process. gRPC allocates a block for each read, and the page faults of
- * fresh blocks would cost about a tenth of the client's CPU (docs/client.md, Throughput). */
+ * fresh blocks would cost about a tenth of the client's CPU (docs/guides/client.md, Throughput). */
 static void tune_malloc(void)
 {
     enum { MMAP_BYTES = 256 << 20, TRIM_BYTES = 512 << 20 };

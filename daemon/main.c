@@ -43,7 +43,7 @@ static void print_help(FILE *out)
           "\n"
           "Runs a StreamIt node.\n"
           "\n"
-          "  --config FILE          configuration file (see docs/CONFIGURATION.md)\n"
+          "  --config FILE          configuration file (see docs/reference/CONFIGURATION.md)\n"
           "  --set PATH=VALUE       override one option; repeatable, the last one wins\n"
           "  --log-format json|text log format (default: text on a terminal, else json)\n"
           "  --first-steps          when the node is ready, print commands to try on stdout\n"

@@ -1,4 +1,4 @@
-# config_doc writes docs/CONFIGURATION.md and etc/reference.cfg from the option tables; `docs` rewrites both, and two
+# config_doc writes docs/reference/CONFIGURATION.md and etc/reference.cfg from the option tables; `docs` rewrites both, and two
 # tests compare them with the tree.
 if(TARGET config_doc)
   return()
@@ -9,7 +9,7 @@ target_link_libraries(config_doc PRIVATE streamit_flags streamit_kernel streamit
 target_include_directories(config_doc PRIVATE "${PROJECT_SOURCE_DIR}")
 set_target_properties(config_doc PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${CMAKE_BINARY_DIR}/tools")
 
-set(config_md "${PROJECT_SOURCE_DIR}/docs/CONFIGURATION.md")
+set(config_md "${PROJECT_SOURCE_DIR}/docs/reference/CONFIGURATION.md")
 set(reference_cfg "${PROJECT_SOURCE_DIR}/etc/reference.cfg")
 add_custom_target(docs
   COMMAND config_doc markdown "${STREAMIT_PLUGIN_DIR}" > "${config_md}"

@@ -1,7 +1,7 @@
 #!/usr/bin/python3
 """The layer check: who may include whom.
 
-The rule is the table in docs/ARCHITECTURE.md: includes point down only. Each folder has a row in LAYERS that names the folders
+The rule is the table in docs/internals/ARCHITECTURE.md: includes point down only. Each folder has a row in LAYERS that names the folders
 whose headers it may include; everything else is an error that names file, line, both folders and the rule. Tests of a
 folder may use what the folder may, and the stand-in host of tests/lib. FOLDER_ORDER and FILE_ORDER forbid cycles
 inside a layer and inside a folder.

@@ -1,4 +1,4 @@
-/* config_doc.c -- generates docs/CONFIGURATION.md and etc/reference.cfg from the option tables.
+/* config_doc.c -- generates CONFIGURATION.md and etc/reference.cfg from the option tables.
  *
  *     config_doc markdown PLUGIN_DIR             print the document
  *     config_doc reference PLUGIN_DIR            print the configuration
@@ -175,7 +175,7 @@ static void markdown_head(FILE *out)
         "- **Changes**: edit the file, and run `streamit reload` or send SIGHUP. The column "
         "\"changes with\" says what happens. \"reload\": the "
         "option\n  takes effect. \"new instance\": the reload [replaces the "
-        "instance](guides/swapping-plugins.md). \"restart\": it waits for a restart.\n"
+        "instance](../guides/swapping-plugins.md). \"restart\": it waits for a restart.\n"
         "- **Secrets**: any string, also in a list or with `--set`, can be `file:PATH` or "
         "`env:NAME`. The node then uses the content of that file\n"
         "  (at most 64 KiB; one trailing newline is removed) or environment variable. A relative "
@@ -439,8 +439,8 @@ static int generate(struct doc *doc, const char *dir)
     if (doc->reference) {
         fputs("# All options with their defaults, generated from the option tables (ninja -C build "
               "docs).\n"
-              "# Ranges and units: docs/CONFIGURATION.md. A node needs only a few of these "
-              "lines.\n\n",
+              "# Ranges and units: docs/reference/CONFIGURATION.md. A node needs only a few "
+              "of these lines.\n\n",
               doc->out);
     } else {
         markdown_head(doc->out);

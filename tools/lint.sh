@@ -7,7 +7,7 @@
 # of .clang-tidy, so that a second run costs what has changed.
 #
 # The static analyzer takes most of the time, so it reads only the files that differ from the commit of its last complete run, which
-# docs/TEST_FULL.md records. It reads all files with ANALYZE=all, or if that commit is not in the history of this clone.
+# docs/TESTING.md records. It reads all files with ANALYZE=all, or if that commit is not in the history of this clone.
 # ANALYZER_NODES limits the states that it explores in one function; the default is clang's.
 set -u
 cd "$(dirname "$0")/.." || exit 1
@@ -42,7 +42,7 @@ format()
 
 to_analyze()
 {
-    commit=$(sed -n 's/^Last complete run of the static analyzer: commit \([0-9a-f]*\).*/\1/p' docs/TEST_FULL.md)
+    commit=$(sed -n 's/^Last complete run of the static analyzer: commit \([0-9a-f]*\).*/\1/p' docs/TESTING.md)
     if [ "${ANALYZE-}" != all ] && git merge-base --is-ancestor "$commit" HEAD 2> /dev/null; then
         git diff --name-only "$commit" -- '*.c'
         git ls-files -o --exclude-standard -- '*.c'

@@ -20,7 +20,7 @@ jobs:
         run: apt-get update && apt-get install -y --no-install-recommends make git ca-certificates
       - uses: actions/checkout@v4
         with:
-          fetch-depth: 0 # lint compares with the commit in docs/TEST_FULL.md
+          fetch-depth: 0 # lint compares with the commit in docs/TESTING.md
       - name: the checkout belongs to another user than the container's
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run ${{ matrix.step }}

@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""The program of docs/client.md, taken out of the page: it compiles without a warning and does what it says."""
+"""The program of docs/guides/client.md, taken out of the page: it compiles without a warning and does what it says."""
 
 import os
 import re
@@ -15,7 +15,7 @@ STRICT = ["-std=c11", "-Wall", "-Wextra", "-Wshadow", "-Wconversion", "-Werror"]
 
 class ClientGuide(harness.TestCase):
     def build(self):
-        with open(os.path.join(harness.ROOT, "docs", "client.md"), encoding="utf-8") as file:
+        with open(os.path.join(harness.ROOT, "docs", "guides", "client.md"), encoding="utf-8") as file:
             program = re.search(r"^```c\n(.*?)^```", file.read(), re.M | re.S).group(1)
         with open(self.path("orders.c"), "w", encoding="utf-8") as file:
             file.write(program)

@@ -1,6 +1,6 @@
 /* cleaner_checkpoint.c -- stores how far the log of this replica has been compacted.
  *
- * The checkpoint is the blob `compaction-point` (docs/FORMAT.md). It is written after the log has
+ * The checkpoint is the blob `compaction-point` (FORMAT.md). It is written after the log has
  * changed, so a crash only causes a part of the log to be compacted again.
  *
  * Other replicas rely on its field `end`: they remove tombstones below that offset. Code that

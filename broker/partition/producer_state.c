@@ -759,7 +759,7 @@ int producers_note(struct producers *producers, const struct producers_limits *l
 
 /* ---- snapshots ----------------------------------------------------------------------------- */
 
-/* docs/FORMAT.md describes the layout. There is one row for each batch, so a snapshot is loaded by
+/* FORMAT.md describes the layout. There is one row for each batch, so a snapshot is loaded by
  * passing its rows to producers_note. */
 enum { SNAP_VERSION = 1, SNAP_HEAD = 10, SNAP_CRC_FROM = 6, SNAP_ROW = 46, SNAP_TAIL = 16 };
 enum { SNAP_FORGOT = -2 }; /* the last offset of the row that has producers->forgot as its ID */

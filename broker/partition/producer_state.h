@@ -127,7 +127,7 @@ void producers_move(struct producers *to, struct producers *from);
 /* Remove all producers and tombstones, and free their memory. */
 void producers_clear(struct producers *producers);
 
-/* Encode a snapshot (docs/FORMAT.md). The caller frees it. Returns NULL if memory has run out. */
+/* Encode a snapshot (FORMAT.md). The caller frees it. Returns NULL if memory has run out. */
 uint8_t *producers_save(const struct producers *producers, const struct producers_end *end,
                         size_t *len);
 /* Load a snapshot into an empty state. After an error the state is empty again.

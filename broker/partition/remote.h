@@ -81,7 +81,7 @@ static inline int brk_start_unknown_error(const struct brk_partition *part, stru
 
 /* ---- remote_base.c --------------------------------------------------------------------------- */
 
-/* Encode a message with a format version and a checksum (docs/FORMAT.md).
+/* Encode a message with a format version and a checksum (docs/internals/FORMAT.md).
  * @return bytes that the caller frees; NULL if memory has run out */
 uint8_t *brk_frame_pack(const ProtobufCMessage *message, size_t *len);
 /* Decode such a message. Returns NULL if it is corrupted, or has a newer format. */

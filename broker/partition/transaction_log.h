@@ -63,7 +63,7 @@ int64_t txlog_stable(const struct txlog *log, int64_t high_watermark);
 bool txlog_is_pending(const struct txlog *log, int64_t producer_id, int64_t offset,
                       int64_t high_watermark);
 
-/* Put the transactions in front of a snapshot of producers (docs/FORMAT.md), unless there are none.
+/* Put the transactions in front of a snapshot of producers (FORMAT.md), unless there are none.
  * @param producers  given; may be NULL
  * @return the snapshot, which the caller frees; NULL if memory has run out */
 uint8_t *txlog_save(const struct txlog *log, uint8_t *producers, size_t *len);

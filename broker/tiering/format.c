@@ -1,4 +1,4 @@
-/* format.c -- the keys of objects, and the encoding of manifests, pages and indexes (docs/FORMAT.md).
+/* format.c -- the keys of objects, and the encoding of manifests, pages and indexes (FORMAT.md).
  *
  * A key has the version and the leader epoch of the change that wrote it, and a random number. So
  * no key is written twice, and a request that arrives late replaces nothing.

@@ -1,5 +1,5 @@
 /* records.c -- the records of __transaction_state. One holds the whole state of an id;
- * docs/FORMAT.md has the layout. */
+ * docs/internals/FORMAT.md has the layout. */
 #include <stdlib.h>
 #include <string.h>
 

@@ -43,7 +43,7 @@ class Install(harness.TestCase):
         return self.path(name)
 
     def test_the_program_of_the_guide(self):
-        with open(os.path.join(harness.ROOT, "docs", "client.md"), encoding="utf-8") as file:
+        with open(os.path.join(harness.ROOT, "docs", "guides", "client.md"), encoding="utf-8") as file:
             program = re.search(r"^```c\n(.*?)^```", file.read(), re.M | re.S).group(1)
         out = self.path("orders")
         run("cc", "-std=c11", *STRICT, "-o", out, self.write("orders.c", program), *self.flags("--cflags", "--libs"))

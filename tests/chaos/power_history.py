@@ -21,7 +21,7 @@ pb = grpc_client.pb
 RpcError = grpc_client.grpc.RpcError
 PREFIX = struct.Struct(">qi")  # base offset and length: what a batch begins with
 PATCHED = 16  # bytes of a batch that the broker writes
-PADDING = b"\xfd"  # at the end of an active segment (docs/FORMAT.md)
+PADDING = b"\xfd"  # at the end of an active segment (docs/internals/FORMAT.md)
 
 
 def now():

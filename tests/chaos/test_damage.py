@@ -560,7 +560,7 @@ class NodeFiles(Case):
         self.is_whole(node)
 
     def add_command(self, node, command):
-        """Append one more frame to the metadata log, as docs/FORMAT.md draws it. @return the index of the command"""
+        """Append one more frame to the metadata log, as docs/internals/FORMAT.md draws it. @return the index of the command"""
         path = self.metadata(node, "log-")[-1]
         data, pos, index = harness.read(path), 512, 0
         while data[pos + 24 : pos + 28] == b"STIF":

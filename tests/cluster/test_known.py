@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""Histories in which other systems have lost acknowledged records, played with three nodes under load. docs/DURABILITY.md lists them."""
+"""Histories in which other systems have lost acknowledged records, played with three nodes under load. docs/reference/DURABILITY.md lists them."""
 
 import os
 import random

@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""Failures of a cluster, and where each shows: the rows of docs/OPERATIONS.md."""
+"""Failures of a cluster, and where each shows: the rows of docs/reference/OPERATIONS.md."""
 
 import errno
 import glob

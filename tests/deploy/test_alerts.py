@@ -72,7 +72,7 @@ class Rules(unittest.TestCase):
         self.assertEqual(fired, [alert["alert"] for alert in alerts()])
 
     def test_each_has_a_severity_and_a_section(self):
-        with open(os.path.join(harness.ROOT, "docs", "OPERATIONS.md"), encoding="utf-8") as file:
+        with open(os.path.join(harness.ROOT, "docs", "reference", "OPERATIONS.md"), encoding="utf-8") as file:
             headings = re.findall(r"^### (\w+)$", file.read(), re.M)
         self.assertEqual([alert["alert"] for alert in alerts()], headings)
         for alert in alerts():

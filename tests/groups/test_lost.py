@@ -1,6 +1,6 @@
 #!/usr/bin/python3
 """What a consumer group loses, and what the application and the operator are told: committed offsets that a log does not have any more, and the
-rows of docs/OPERATIONS.md."""
+rows of docs/reference/OPERATIONS.md."""
 
 import os
 import sys

@@ -10,7 +10,7 @@ import unittest
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 FOLDERS = ("broker", "client", "conformance", "kernel", "lib", "plugins", "sdk", "tests")
-DOCUMENT = os.path.join(ROOT, "docs", "DURABILITY.md")
+DOCUMENT = os.path.join(ROOT, "docs", "reference", "DURABILITY.md")
 NAMED = re.compile(r"`(test_\w+\.(?:py|c)): ([\w.]+)`")
 NO_TEST = ("the same", "not offered yet")
 
@@ -83,10 +83,10 @@ class Durability(unittest.TestCase):
 
 
 class Operations(unittest.TestCase):
-    """docs/OPERATIONS.md: each failure names the test that checks its row, and the test does."""
+    """docs/reference/OPERATIONS.md: each failure names the test that checks its row, and the test does."""
 
     def test_every_row_is_checked_by_its_test(self):
-        with open(os.path.join(ROOT, "docs", "OPERATIONS.md"), encoding="utf-8") as file:
+        with open(os.path.join(ROOT, "docs", "reference", "OPERATIONS.md"), encoding="utf-8") as file:
             rows = [line.strip().strip("|").split(" | ") for line in file if line.startswith("| ") and "test_" in line]
         self.assertGreater(len(rows), 20)
         known = files()
@@ -106,7 +106,7 @@ def read(name):
 
 def pages():
     """The documents for users."""
-    return ["README.md", "docs/client.md", "docs/OPERATIONS.md", "docs/DURABILITY.md",
+    return ["README.md", "docs/guides/client.md", "docs/reference/OPERATIONS.md", "docs/reference/DURABILITY.md",
             *(f"docs/guides/{name}" for name in sorted(os.listdir(os.path.join(ROOT, "docs", "guides"))))]
 
 
@@ -114,7 +114,7 @@ class Names(unittest.TestCase):
     """Options, topic settings and metrics in the documents for users exist."""
 
     def test_options_settings_and_metrics(self):
-        configuration, metrics = read("docs/CONFIGURATION.md"), read("docs/METRICS.md")
+        configuration, metrics = read("docs/reference/CONFIGURATION.md"), read("docs/reference/METRICS.md")
         sections = {title: text for title, text in re.findall(r"^## `([\w.]+)`$(.*?)(?=^## |\Z)", configuration, re.M | re.S)}
         wrong, count = [], 0
         for page in pages():

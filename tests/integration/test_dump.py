@@ -510,11 +510,11 @@ class Made(Dumping):
 
 
 class Document(Dumping):
-    """The examples of docs/FORMAT.md, taken out of the page, are what it says they are."""
+    """The examples of docs/internals/FORMAT.md, taken out of the page, are what it says they are."""
 
     def setUp(self):
         super().setUp()
-        with open(os.path.join(harness.ROOT, "docs", "FORMAT.md"), encoding="utf-8") as file:
+        with open(os.path.join(harness.ROOT, "docs", "internals", "FORMAT.md"), encoding="utf-8") as file:
             page = file.read()
         self.page = page
         self.examples = {}

@@ -1,7 +1,7 @@
 #!/usr/bin/python3
 """What a node tells of itself: the list of metrics, slow requests, levels of logs, metrics_log, and scrapes under pressure.
 
-    tests/integration/test_metrics.py --write      rewrites the table of docs/METRICS.md
+    tests/integration/test_metrics.py --write      rewrites the table of docs/reference/METRICS.md
 """
 
 import contextlib
@@ -24,7 +24,7 @@ import grpc_client  # noqa: E402
 import harness  # noqa: E402
 from group_member import Caller  # noqa: E402
 
-DOC = os.path.join(harness.ROOT, "docs", "METRICS.md")
+DOC = os.path.join(harness.ROOT, "docs", "reference", "METRICS.md")
 BEGIN, END = "<!-- table of metrics: begin -->\n", "<!-- table of metrics: end -->\n"
 SERIES = re.compile(r"^([a-zA-Z_:][a-zA-Z0-9_:]*)(?:\{(.*)\})? (\S+)$")
 LABEL = re.compile(r'([a-zA-Z_][a-zA-Z0-9_]*)="((?:[^"\\]|\\.)*)"')
@@ -91,7 +91,7 @@ class Doc(Case):
             listed = file.read().partition(BEGIN)[2].partition(END)[0]
         self.maxDiff = None
         self.assertEqual(table(live_families(self)), listed,
-                         "docs/METRICS.md: build, then run tests/integration/test_metrics.py --write")
+                         "docs/reference/METRICS.md: build, then run tests/integration/test_metrics.py --write")
 
     def test_names_follow_the_conventions(self):
         for name, (kind, labels, text) in live_families(self).items():
@@ -106,7 +106,7 @@ class Doc(Case):
         with open(DOC, encoding="utf-8") as file:
             listed = set(re.findall(r"^\| `(\w+)` \|", file.read().partition(BEGIN)[2], re.M))
         listed |= {f"{name}_{part}" for name in listed for part in ("sum", "count", "bucket")}
-        for path in ("METRICS.md", "OPERATIONS.md", "DURABILITY.md", "guides/operators.md"):
+        for path in ("reference/METRICS.md", "reference/OPERATIONS.md", "reference/DURABILITY.md", "guides/operators.md"):
             with open(os.path.join(harness.ROOT, "docs", path), encoding="utf-8") as file:
                 for name in re.findall(r"\bstreamit_[a-z0-9_]+\b", file.read()):
                     if not name.endswith("_"):

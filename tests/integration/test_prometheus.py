@@ -48,7 +48,7 @@ class Prometheus(harness.TestCase):
         harness.until("a scrape without an error", lambda: [t["lastError"] for t in self.prometheus.get("targets")["activeTargets"]] == [""])
 
     def test_every_alert_of_the_document_is_a_query(self):
-        with open(os.path.join(harness.ROOT, "docs", "METRICS.md"), encoding="utf-8") as file:
+        with open(os.path.join(harness.ROOT, "docs", "reference", "METRICS.md"), encoding="utf-8") as file:
             rows = file.read().partition("## What to alert on")[2].partition("\n## ")[0]
         alerts = [line.split("`")[1] for line in rows.splitlines() if line.startswith("| ") and "`" in line]
         self.assertGreater(len(alerts), 8)

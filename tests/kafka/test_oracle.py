@@ -2,7 +2,7 @@
 """Kafka as the oracle: the same requests, right and wrong, go to Kafka and to StreamIt in every version of every API.
 
 Each difference between the answers must be in oracle/accepted.py, and each entry there must name a row of
-docs/KAFKA_DIFFERENCES.md. The requests are in oracle/.
+docs/reference/KAFKA_DIFFERENCES.md. The requests are in oracle/.
 
 To work on a handler, keep one Kafka running with `test_oracle.py --serve`, and set the variable that it prints.
 STREAMIT_ORACLE_APIS=Fetch,no_rights runs only the scenarios with those APIs or names.
@@ -111,7 +111,7 @@ class Oracle(harness.TestCase):
         self.assertEqual({api for api, _, _ in SCENARIOS if api}, set(kafka_wire.APIS))
 
     def test_accepted_differences_are_documented(self):
-        text = harness.read(os.path.join(harness.ROOT, "docs", "KAFKA_DIFFERENCES.md")).decode()
+        text = harness.read(os.path.join(harness.ROOT, "docs", "reference", "KAFKA_DIFFERENCES.md")).decode()
         rows = re.findall(r"^\| (.*?) \| (.*?) \| .+ \|$", text, re.M)
         self.assertEqual([(api, words) for api, _, words in ACCEPTED
                           if not any(re.search(rf"\b({api}|all)\b", apis) and words in difference for apis, difference in rows)], [])

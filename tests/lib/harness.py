@@ -341,8 +341,8 @@ class Node:
 
 
 def failures():
-    """The table of docs/OPERATIONS.md: failure -> its metrics, events, /ready, and the test that it names."""
-    with open(os.path.join(ROOT, "docs", "OPERATIONS.md"), encoding="utf-8") as file:
+    """The table of docs/reference/OPERATIONS.md: failure -> its metrics, events, /ready, and the test that it names."""
+    with open(os.path.join(ROOT, "docs", "reference", "OPERATIONS.md"), encoding="utf-8") as file:
         rows = [line.strip().strip("|").split(" | ") for line in file if line.startswith("| ") and "test_" in line]
     return {cells[0].strip(): [cell.strip() for cell in cells[1:]] for cells in rows}
 
@@ -473,7 +473,7 @@ class TestCase(unittest.TestCase):
         return result
 
     def visible(self, node, failure, unless=lambda: False):
-        """The failure shows in metrics, log and /ready as its row of docs/OPERATIONS.md says. The wait also ends when unless() is true."""
+        """The failure shows in metrics, log and /ready as its row of docs/reference/OPERATIONS.md says. The wait also ends when unless() is true."""
         metrics, events, ready, _ = failures()[failure]
         for event in re.findall(r"`(\w+)`", events):
             until(lambda event=event: f"event {event}:\n{node.log_text()}", lambda event=event: node.events(event) or unless())

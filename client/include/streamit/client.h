@@ -121,7 +121,7 @@ struct sti_client_config {
     const char *tls_key;         /* the private key of tls_certificate, not encrypted */
     const char *user, *password; /* either these or a token (default: NULL, no authentication) */
     const char *token;           /* from sti_admin_login; it is not renewed */
-    void (*on_forwarding)(void *arg, const char *why); /* called once; see docs/client.md */
+    void (*on_forwarding)(void *arg, const char *why); /* called once; see docs/guides/client.md */
 };
 
 /* Fill a client configuration with the defaults. */
@@ -285,7 +285,7 @@ STI_CLIENT_API int32_t sti_producer_topic_partitions(struct sti_producer_topic *
 STI_CLIENT_API uint64_t sti_producer_topic_message_bytes_max(struct sti_producer_topic *topic);
 
 /* Copy one record into the open batch of its partition. Waits while the window is full, and for
- * up to 50 ms if the partition has a backlog of full batches (docs/client.md, Sending).
+ * up to 50 ms if the partition has a backlog of full batches (docs/guides/client.md, Sending).
  * After STI_OK the record gets exactly one delivery report.
  *
  * Order. Records that one thread sends to one partition are stored in the order of the calls, if

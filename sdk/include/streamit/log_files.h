@@ -1,7 +1,7 @@
 /* streamit/log_files.h -- the files of a partition: walk a log, decode an index entry, read the
  * small text files. Implemented by libstreamit-batch.
  *
- * A partition is a folder of segments in the layout that Kafka documents. docs/FORMAT.md describes
+ * A partition is a folder of segments in the layout that Kafka documents. FORMAT.md describes
  * every byte. The storage engine and `streamit dump` both use this definition.
  *
  *     <20 digits>.log          record batches, back to back, nothing else

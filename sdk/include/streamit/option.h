@@ -3,7 +3,7 @@
  * A plugin describes its options in a table. The kernel parses the configuration file, rejects
  * unknown keys and bad values with file and line, applies defaults and `--set`, and passes a filled
  * struct to `create`. The plugin never sees the file, the command line or another plugin's section.
- * docs/CONFIGURATION.md and etc/reference.cfg are generated from the same tables.
+ * docs/reference/CONFIGURATION.md and etc/reference.cfg are generated from the same tables.
  *
  * A table is a NULL-terminated array of pointers to rows, so that a row can grow at its end without
  * breaking an older plugin.

@@ -1,7 +1,7 @@
 """The known differences between Kafka and StreamIt.
 
 An entry has the API, a regular expression for the start of "CASE: PATH: Kafka VALUE, StreamIt VALUE", and words from the row
-of docs/KAFKA_DIFFERENCES.md that gives the reason.
+of docs/reference/KAFKA_DIFFERENCES.md that gives the reason.
 """
 
 SPECIFIC = "gets a specific error"
