@@ -62,3 +62,4 @@ transport_test(transport_http2 grpc)
 transport_test(transport_grpc grpc slow)
 
 streamit_test(conformance_tool LABELS conformance COMMAND tests/test_conform.py)
+add_subdirectory(tests/mutants)

@@ -6,3 +6,6 @@ streamit_test(cluster_tiering_small LABELS integration cluster release slow COMM
 streamit_test(cluster_tiering_radosgw LABELS integration cluster release slow COMMAND test_tiered_load.py Radosgw)
 streamit_scripts(cluster replicas LABELS integration cluster full)
 streamit_scripts(cluster known maintenance repair LABELS integration cluster full TIMEOUT 1200)
+
+# Consumer groups.
+streamit_scripts(groups lost members coordinator LABELS integration cluster groups)

@@ -3,6 +3,7 @@ add_library(streamit_test_host STATIC test_host.c)
 target_link_libraries(streamit_test_host PRIVATE streamit_flags PUBLIC streamit_executor)
 target_include_directories(streamit_test_host PUBLIC "${CMAKE_CURRENT_SOURCE_DIR}")
 add_subdirectory(faultfs)
+add_subdirectory(plugins)
 
 # A client on gRPC's C core.
 add_library(streamit_grpc_client STATIC grpc_client.c)

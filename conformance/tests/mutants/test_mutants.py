@@ -17,7 +17,7 @@ FULL = os.environ.get("STREAMIT_TEST_FULL") == "1"
 TOOL = os.path.join(BUILD, "bin", "streamit-conform")
 MUTANTS = os.path.join(BUILD, "tests", "mutants")
 BUGS_H = os.path.join(os.path.dirname(os.path.abspath(__file__)), "bugs.h")
-WRITE_REQUEST = os.path.join(os.path.dirname(BUGS_H), "..", "..", "conformance", "tests", "write_request.py")
+WRITE_REQUEST = os.path.join(os.path.dirname(BUGS_H), "..", "write_request.py")
 
 # The cases that must catch it, and what the reason must say. A bug that shows as a hang has a short limit.
 CAUGHT_BY = {

@@ -1,2 +1,0 @@
-# Consumer groups on real daemons.
-streamit_scripts(groups lost members coordinator LABELS integration cluster groups)
