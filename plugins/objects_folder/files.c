@@ -5,6 +5,9 @@
  * Each job opens the root folder by its path, and works relative to that descriptor. So a missing
  * root is told apart from a missing key, and the plugin recovers when the root is back.
  *
+ * Others can write the folder, so nothing in it is trusted. A path is opened part by part, and no
+ * symbolic link below the root is followed. Only regular files are objects.
+ *
  * The static functions return 0 or an errno value; ECANCELED if the job is aborted.
  */
 #include "files.h"
@@ -27,10 +30,10 @@ enum {
     PATH_BYTES = STI_OBJECTS_KEY_MAX + NAME_MAX + 3
 };
 
-/* True if the error means that a path does not exist. */
+/* True if the error means that a path does not exist, or leads through a link. */
 static bool is_absent(int error)
 {
-    return error == ENOENT || error == ENOTDIR;
+    return error == ENOENT || error == ENOTDIR || error == ELOOP;
 }
 
 /* The length of the next read or write. */
@@ -47,16 +50,56 @@ static bool cut_to_parent(char *path)
     return slash != NULL;
 }
 
-/* @param path  "" is the root  @return a descriptor, or -1 with errno */
-static int open_folder(int root, const char *path)
+/* The last part of a path. */
+static const char *name_of(const char *path)
 {
-    return openat(root, path[0] == '\0' ? "." : path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    const char *slash = strrchr(path, '/');
+    return slash == NULL ? path : slash + 1;
 }
 
-/* @return NULL with errno */
-static DIR *open_listing(int root, const char *path)
+/* Open the folder `name` in the folder `dir`. @return a descriptor, or -1 with errno */
+static int open_child(int dir, const char *name)
 {
-    int fd = open_folder(root, path);
+    return openat(dir, name, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
+}
+
+/* Open the folder that holds the last part of `path`; that part may be empty.
+ * @param create  create the folders that are missing
+ * @return a descriptor, or -1 with errno */
+static int open_parent(int root, const char *path, bool create)
+{
+    char name[PATH_BYTES];
+    int dir = open_child(root, ".");
+    for (const char *slash; dir >= 0 && (slash = strchr(path, '/')) != NULL; path = slash + 1) {
+        (void)snprintf(name, sizeof name, "%.*s", (int)(slash - path), path);
+        int child = open_child(dir, name);
+        if (child < 0 && errno == ENOENT && create &&
+            (mkdirat(dir, name, 0770) == 0 || errno == EEXIST)) {
+            child = open_child(dir, name);
+        }
+        int error = errno;
+        (void)close(dir);
+        errno = error;
+        dir = child;
+    }
+    return dir;
+}
+
+/* Remove the file or, with AT_REMOVEDIR in `flags`, the empty folder at a path. */
+static int unlink_path(int root, const char *path, int flags)
+{
+    int dir = open_parent(root, path, false);
+    if (dir < 0) {
+        return errno;
+    }
+    int error = unlinkat(dir, name_of(path), flags) == 0 ? 0 : errno;
+    (void)close(dir);
+    return error;
+}
+
+/* @param fd  given; -1 keeps errno  @return NULL with errno */
+static DIR *open_listing(int fd)
+{
     DIR *dir = fd < 0 ? NULL : fdopendir(fd);
     if (dir == NULL && fd >= 0) {
         (void)close(fd);
@@ -73,14 +116,14 @@ static int sync_folders(int root, const char *key)
     int error = 0;
     (void)snprintf(path, sizeof path, "%s", key);
     for (bool more = true; more && error == 0;) {
-        more = cut_to_parent(path);
-        int fd = open_folder(root, path);
+        int fd = open_parent(root, path, false);
         if (fd < 0) {
             error = is_absent(errno) ? 0 : errno;
         } else {
             error = fsync(fd) == 0 ? 0 : errno;
             (void)close(fd);
         }
+        more = cut_to_parent(path);
     }
     return error;
 }
@@ -89,7 +132,7 @@ static int sync_folders(int root, const char *key)
 
 /* Delete the temporary files of crashed processes, at most once in STALE_S. The new file `fd` gives
  * the time of the file server, whose clock may differ from ours. */
-static void remove_stale_files(struct ofo_folder *folder, int root, int fd)
+static void remove_stale_files(struct ofo_folder *folder, int temp_dir, int fd)
 {
     uint64_t now = sti_now_us(folder->host);
     struct stat fresh, st;
@@ -97,7 +140,7 @@ static void remove_stale_files(struct ofo_folder *folder, int root, int fd)
         return;
     }
     folder->cleanup_due_us = now + STALE_S * UINT64_C(1000000);
-    DIR *dir = open_listing(root, TEMP_FOLDER);
+    DIR *dir = open_listing(open_child(temp_dir, "."));
     if (dir == NULL) {
         return;
     }
@@ -136,59 +179,54 @@ static int write_content(int fd, struct obj_job *job)
     return error;
 }
 
-static int make_folders(int root, const char *key)
-{
-    char path[PATH_BYTES];
-    for (const char *slash = strchr(key, '/'); slash != NULL; slash = strchr(slash + 1, '/')) {
-        (void)snprintf(path, sizeof path, "%.*s", (int)(slash - key), key);
-        if (mkdirat(root, path, 0770) != 0 && errno != EEXIST) {
-            return errno;
-        }
-    }
-    return 0;
-}
-
-/* Rename a file to its key. A remove may delete the new folders while they are empty, so this
- * tries again. */
-static int publish(int root, const char *temp, const char *key)
+/* Rename a temporary file to its key. A remove may delete the new folders while they are empty, so
+ * this tries again. */
+static int publish(int root, int temp_dir, const char *temp, const char *key)
 {
     int error = ENOENT;
     for (int i = 0; i < RENAME_TRIES && (error == ENOENT || error == ESTALE); i++) {
-        error = i == 0 ? 0 : make_folders(root, key);
-        if (error == 0 && renameat(root, temp, root, key) != 0) {
-            error = errno;
+        int dir = open_parent(root, key, true);
+        error = dir >= 0 && renameat(temp_dir, temp, dir, name_of(key)) == 0 ? 0 : errno;
+        if (dir >= 0) {
+            (void)close(dir);
         }
+    }
+    return error;
+}
+
+static int write_and_publish(struct ofo_folder *folder, int root, int temp_dir, struct obj_job *job)
+{
+    char temp[33];
+    uint64_t id[2];
+    folder->host->random(folder->host->ctx, id, sizeof id);
+    (void)snprintf(temp, sizeof temp, "%016" PRIx64 "%016" PRIx64, id[0], id[1]);
+    int fd = openat(temp_dir, temp, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0660);
+    if (fd < 0) {
+        return errno;
+    }
+    remove_stale_files(folder, temp_dir, fd);
+    int error = write_content(fd, job);
+    if (close(fd) != 0 && error == 0) {
+        error = errno;
+    }
+    if (error == 0) {
+        error = obj_job_is_aborted(job) ? ECANCELED : publish(root, temp_dir, temp, job->key);
+    }
+    if (error != 0) {
+        (void)unlinkat(temp_dir, temp, 0);
     }
     return error;
 }
 
 static int put_file(struct ofo_folder *folder, int root, struct obj_job *job)
 {
-    char temp[sizeof TEMP_FOLDER + 33];
-    uint64_t id[2];
-    folder->host->random(folder->host->ctx, id, sizeof id);
-    (void)snprintf(temp, sizeof temp, TEMP_FOLDER "/%016" PRIx64 "%016" PRIx64, id[0], id[1]);
-    int error = make_folders(root, temp);
-    if (error != 0) {
-        return error;
-    }
-    int fd = openat(root, temp, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0660);
-    if (fd < 0) {
+    int temp_dir = open_parent(root, TEMP_FOLDER "/", true);
+    if (temp_dir < 0) {
         return errno;
     }
-    remove_stale_files(folder, root, fd);
-    error = write_content(fd, job);
-    if (close(fd) != 0 && error == 0) {
-        error = errno;
-    }
-    if (error == 0) {
-        error = obj_job_is_aborted(job) ? ECANCELED : publish(root, temp, job->key);
-    }
-    if (error != 0) {
-        (void)unlinkat(root, temp, 0);
-        return error;
-    }
-    return sync_folders(root, job->key);
+    int error = write_and_publish(folder, root, temp_dir, job);
+    (void)close(temp_dir);
+    return error != 0 ? error : sync_folders(root, job->key);
 }
 
 /* ---- get, list and remove ------------------------------------------------------------------- */
@@ -214,11 +252,18 @@ static int read_content(int fd, struct obj_job *job, uint64_t len)
 static int get_file(int root, struct obj_job *job)
 {
     struct stat st;
-    int fd = openat(root, job->key, O_RDONLY | O_CLOEXEC);
-    if (fd < 0) {
+    int dir = open_parent(root, job->key, false);
+    if (dir < 0) {
         return is_absent(errno) ? ENOMSG : errno;
     }
-    int error = 0;
+    /* Without O_NONBLOCK, opening a FIFO would wait for a writer. A socket gives ENXIO. */
+    int fd =
+        openat(dir, name_of(job->key), O_RDONLY | O_NOFOLLOW | O_NONBLOCK | O_NOCTTY | O_CLOEXEC);
+    int error = fd < 0 ? errno : 0;
+    (void)close(dir);
+    if (fd < 0) {
+        return is_absent(error) || error == ENXIO ? ENOMSG : error;
+    }
     if (fstat(fd, &st) != 0) {
         error = errno;
     } else if (!S_ISREG(st.st_mode)) {
@@ -235,10 +280,11 @@ static int get_file(int root, struct obj_job *job)
 }
 
 /* Visit the objects below the folder in path[0..len), which is empty or ends with a slash. The
- * length of a key limits the depth. */
-static int list_folder(int root, struct obj_job *job, char path[PATH_BYTES], size_t len)
+ * length of a key limits the depth.
+ * @param fd  given: that folder, or -1 with errno */
+static int list_folder(int fd, struct obj_job *job, char path[PATH_BYTES], size_t len)
 {
-    DIR *dir = open_listing(root, path);
+    DIR *dir = open_listing(fd);
     if (dir == NULL) {
         return is_absent(errno) ? 0 : errno;
     }
@@ -255,11 +301,11 @@ static int list_folder(int root, struct obj_job *job, char path[PATH_BYTES], siz
         if (!sti_objects_key_ok(path, false)) {
             continue;
         }
-        if (fstatat(dirfd(dir), entry->d_name, &st, 0) != 0) {
+        if (fstatat(dirfd(dir), entry->d_name, &st, AT_SYMLINK_NOFOLLOW) != 0) {
             error = is_absent(errno) ? 0 : errno;
         } else if (S_ISDIR(st.st_mode)) {
             memcpy(path + end, "/", 2);
-            error = list_folder(root, job, path, end + 1);
+            error = list_folder(open_child(dirfd(dir), entry->d_name), job, path, end + 1);
         } else if (S_ISREG(st.st_mode) && !obj_job_visit(job, path, (uint64_t)st.st_size)) {
             error = ECANCELED;
         }
@@ -271,12 +317,14 @@ static int list_folder(int root, struct obj_job *job, char path[PATH_BYTES], siz
 static int remove_file(int root, const char *key)
 {
     char path[PATH_BYTES];
-    if (unlinkat(root, key, 0) != 0 && !is_absent(errno) && errno != EISDIR) {
-        return errno;
+    int error = unlink_path(root, key, 0);
+    if (error != 0 && !is_absent(error) && error != EISDIR) {
+        return error;
     }
     /* Only an empty folder can be removed. A put that needs it creates it again. */
     (void)snprintf(path, sizeof path, "%s", key);
-    while (cut_to_parent(path) && (unlinkat(root, path, AT_REMOVEDIR) == 0 || errno == ENOENT)) {
+    for (error = 0; (error == 0 || error == ENOENT) && cut_to_parent(path);) {
+        error = unlink_path(root, path, AT_REMOVEDIR);
     }
     return sync_folders(root, key);
 }
@@ -284,7 +332,7 @@ static int remove_file(int root, const char *key)
 int ofo_run(struct ofo_folder *folder, struct obj_job *job, struct sti_err *err)
 {
     char path[PATH_BYTES];
-    int error = ECANCELED, root = open_folder(AT_FDCWD, folder->path);
+    int error = ECANCELED, root = open(folder->path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (root < 0) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "cannot open the folder: %s%s", strerror(errno),
                            errno == ENOENT ? "; create or mount it, or correct `path`" : "");
@@ -295,7 +343,7 @@ int ofo_run(struct ofo_folder *folder, struct obj_job *job, struct sti_err *err)
         error = put_file(folder, root, job);
     } else if (job->op == OBJ_LIST) {
         memcpy(path, job->key, sizeof job->key);
-        error = list_folder(root, job, path, strlen(path));
+        error = list_folder(open_parent(root, path, false), job, path, strlen(path));
     } else if (!obj_job_is_aborted(job)) {
         error = remove_file(root, job->key);
     }

@@ -6,11 +6,16 @@
  * its content from FILE. A get writes its bytes there, and a list its lines "KEY LEN". Each call is
  * answered with "ID STATUS OBJECT_LEN MESSAGE" when it ends. The verb `cancel` cancels the call ID,
  * and `reload` does what SIGHUP does. The end of the input stops the node.
+ *
+ * While another process holds a lock (flock) on the file that STREAMIT_SYNC_GATE names, fdatasync
+ * hangs, as on a share that does not respond.
  */
 #include <fcntl.h>
 #include <inttypes.h>
 #include <signal.h>
 #include <stdlib.h>
+#include <sys/file.h>
+#include <sys/syscall.h>
 #include <unistd.h>
 
 #include "kernel/node.h"
@@ -29,6 +34,18 @@ static struct call {
 } calls[CALLS_MAX];
 
 static const struct sti_host *host;
+
+/* The plugin calls this in place of the function of the C library. */
+__attribute__((visibility("default"))) int fdatasync(int fd)
+{
+    const char *path = getenv("STREAMIT_SYNC_GATE");
+    int gate = path == NULL ? -1 : open(path, O_RDONLY | O_CLOEXEC);
+    if (gate >= 0) {
+        (void)flock(gate, LOCK_SH);
+        (void)close(gate);
+    }
+    return (int)syscall(SYS_fdatasync, fd);
+}
 
 static void answer(const struct call *call, int status, const struct sti_err *err)
 {

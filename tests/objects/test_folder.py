@@ -1,7 +1,7 @@
 #!/usr/bin/python3
 """objects_folder with a folder that is missing, hangs, or has other files. The conformance suite tests the rest."""
 
-import contextlib
+import fcntl
 import os
 import re
 import time
@@ -16,8 +16,8 @@ class Folder(driver.TestCase):
         self.root = self.path("store")
         os.mkdir(self.root)
 
-    def start(self, **more):
-        return self.store("objects_folder", {"path": self.root, **more})
+    def start(self, env=(), **more):
+        return self.store("objects_folder", {"path": self.root, **more}, env)
 
     def write(self, name, age_s=0):
         path = os.path.join(self.root, name)
@@ -61,20 +61,51 @@ class Folder(driver.TestCase):
         self.fails(store.call("put", "a/good/below", b"1"), "Not a directory")
         self.assertEqual(os.listdir(f"{self.root}/~tmp"), [])
 
+    def test_links_are_not_followed(self):
+        """A writer of the store must not reach the node's other files through it."""
+        outside = self.path("outside")
+        self.write("../outside/secret", age_s=4000)
+        self.write("a/good")
+        os.mkdir(f"{outside}/empty")
+        os.symlink(outside, f"{self.root}/a/folder")
+        os.symlink(f"{outside}/secret", f"{self.root}/a/file")
+        os.symlink("..", f"{self.root}/a/loop")
+        store = self.start()
+        self.assertEqual(self.listed(store), [("a/good", 1)])
+        self.assertEqual(self.listed(store, "a/folder/"), [])
+        for key in ("a/file", "a/folder/secret"):
+            self.fails(store.call("get", key), "no such object", "NOT_FOUND")
+        for key in ("a/folder/secret", "a/folder/new/x"):
+            self.fails(store.call("put", key, b"1"), "Not a directory")
+        for key in ("a/folder/secret", "a/folder/empty/x"):
+            self.ok(store.call("remove", key))
+        self.ok(store.call("put", "a/file", b"new"))  # replaces the link
+        self.assertEqual(self.ok(store.call("get", "a/file")), b"new")
+        os.rmdir(f"{self.root}/~tmp")
+        os.symlink(outside, f"{self.root}/~tmp")
+        self.fails(self.start().call("put", "b", b"1"), "Not a directory")
+        self.assertEqual(sorted(os.listdir(outside)), ["empty", "secret"])
+        self.assertEqual(harness.read(f"{outside}/secret"), b"x")
+
+    def test_a_fifo_is_no_object(self):
+        os.mkfifo(f"{self.root}/fifo")
+        store = self.start()
+        self.assertEqual(self.listed(store), [])
+        for key in ("fifo", "fifo/below"):
+            self.fails(store.call("get", key), "no such object", "NOT_FOUND")
+
     def test_folder_that_hangs(self):
-        """Opening a FIFO blocks, like a file on a share that does not respond."""
-        fifo = f"{self.root}/hangs"
-        os.mkfifo(fifo)
         self.write("a")
-        store = self.start(calls_max=1)
-        with contextlib.ExitStack() as stack:
-            stack.callback(lambda: self.addCleanup(os.close, os.open(fifo, os.O_RDWR)))  # a writer ends the hang
-            hanging, queued = store.begin("get", "hangs"), store.begin("get", "a")
-            self.fails(store.call("get", "a", timeout_ms=50), "timed out after 50 ms", "TIMED_OUT")
-            self.ok(store.call("put", "b", b"1"))
+        with open(self.path("gate"), "wb") as gate:
+            fcntl.flock(gate, fcntl.LOCK_EX)
+            store = self.start({"STREAMIT_SYNC_GATE": gate.name}, calls_max=1)
+            hanging, queued = store.begin("put", "hangs", b"1"), store.begin("put", "b", b"2")
+            self.fails(store.call("put", "c", b"3", timeout_ms=50), "timed out after 50 ms", "TIMED_OUT")
+            self.assertEqual(self.ok(store.call("get", "a")), b"x")
             store.cancel(hanging)
             self.fails(store.wait(hanging), "cancelled", "CANCELLED")
-        self.assertEqual(self.ok(store.wait(queued)), b"x")
+        self.ok(store.wait(queued))
+        self.assertEqual(self.listed(store), [("a", 1), ("b", 1)])
 
     def test_threads_start_on_demand(self):
         store = self.start()
