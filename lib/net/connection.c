@@ -83,6 +83,14 @@ bool net_conn_watch(struct net_conn *conn, int op, uint32_t events)
     return true;
 }
 
+void net_socket_close(struct net_loop *loop, int fd)
+{
+    if (fd >= 0) {
+        (void)epoll_ctl(loop->epoll_fd, EPOLL_CTL_DEL, fd, NULL); /* fails if it was never added */
+        (void)close(fd);
+    }
+}
+
 /* The client that pays for a connection until net_conn_set_client. */
 static uint64_t first_client(const struct net_conn *conn)
 {
@@ -334,9 +342,7 @@ void net_conn_close_now(struct net_conn *conn, const char *error)
     net_dial_free(conn);
     tls_session_free(conn->tls);
     conn->tls = NULL;
-    if (fd >= 0) {
-        (void)close(fd);
-    }
+    net_socket_close(conn->loop, fd);
     net_handshake_dequeue(conn);
     net_stranger_leave(conn, 0);
     net_address_leave(conn);

@@ -50,10 +50,8 @@ void net_dial_free(struct net_conn *conn)
 
 static void close_socket(struct net_conn *conn)
 {
-    if (conn->fd >= 0) {
-        (void)close(conn->fd);
-        conn->fd = -1;
-    }
+    net_socket_close(conn->loop, conn->fd);
+    conn->fd = -1;
 }
 
 /* Try the next address, or close the connection if none is left.

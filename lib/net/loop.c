@@ -217,12 +217,10 @@ static int wait_ms(struct net_loop *loop)
 
 /* ---- stop ------------------------------------------------------------------------------------ */
 
-/* Closing alone would not end the events, because the socket can have other descriptors. */
 static void listener_close(struct net_loop *loop)
 {
-    if (loop->index == 0 && loop->net->listener >= 0) {
-        (void)epoll_ctl(loop->epoll_fd, EPOLL_CTL_DEL, loop->net->listener, NULL);
-        (void)close(loop->net->listener);
+    if (loop->index == 0) {
+        net_socket_close(loop, loop->net->listener);
         loop->net->listener = -1;
     }
 }

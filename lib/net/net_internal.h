@@ -170,6 +170,10 @@ void net_signal(struct net *net, const struct net_loop *except, unsigned signals
 struct net_conn *net_conn_new(struct net *net, int fd);
 /* Call epoll_ctl for the socket. @return false on failure; conn->error is set */
 bool net_conn_watch(struct net_conn *conn, int op, uint32_t events);
+/* Remove a socket from the epoll set of its loop, and close it. A negative `fd` is ignored.
+ * Closing alone does not end the events while the socket has another descriptor: a child process
+ * has one of every socket for a moment, and a listener is shared during a reload. */
+void net_socket_close(struct net_loop *loop, int fd);
 /* Hand an established connection to the protocol, or close it if that fails. */
 void net_conn_open(struct net_conn *conn);
 /* False if the connection is paused, or is refused and has sent all that it may. */

@@ -614,6 +614,21 @@ static void test_unused_sizes_cannot_fill_the_pool(void **state)
     net_buffer_free(buffer);
 }
 
+/* A child process has a copy of every socket from its start until it closes them. */
+static void test_a_closed_connection_has_no_event_although_its_socket_has_a_copy(void **state)
+{
+    struct epoll_event event;
+    int fds[2];
+    (void)state;
+    net_conn_close(admit(fds));
+    int copy = dup(fds[0]);
+    pass();
+    assert_int_equal(atomic_load(&net->connections), 1);
+    (void)close(fds[1]);
+    assert_int_equal(epoll_wait(net->loops->epoll_fd, &event, 1, 0), 0);
+    (void)close(copy);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 enum { PAUSE_UNTIL_US = NOW_US + 50000 };
@@ -681,6 +696,8 @@ int main(void)
             &two_loops),
         TEST(test_waiting_buffers_cost_no_memory_and_little_time),
         TEST(test_a_reset_closes_a_connection_that_is_no_longer_read),
-        TEST(test_unused_sizes_cannot_fill_the_pool)};
+        TEST(test_a_closed_connection_has_no_event_although_its_socket_has_a_copy),
+        TEST(test_unused_sizes_cannot_fill_the_pool)
+    };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
