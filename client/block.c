@@ -4,6 +4,8 @@
 #include <stddef.h>
 #include <sys/mman.h>
 
+#include "lib/base/poison.h"
+
 static const size_t huge_page = 2 * (size_t)BLOCK_BYTES;
 
 /* Map memory at the boundary of a huge page. Only Linux 6.7 and later align it by themselves. */
@@ -21,6 +23,7 @@ static uint8_t *map_huge_page(void)
     }
     (void)munmap(page + huge_page, huge_page - before);
     (void)madvise(page, huge_page, MADV_HUGEPAGE);
+    memory_poison(page, huge_page);
     return page;
 }
 
@@ -37,6 +40,7 @@ uint8_t *block_new(uint8_t **spare)
 void block_free(uint8_t *block)
 {
     if (block != NULL) {
+        memory_unpoison(block, BLOCK_BYTES);
         (void)munmap(block, BLOCK_BYTES);
     }
 }

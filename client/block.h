@@ -10,7 +10,8 @@
 
 enum { BLOCK_BYTES = 1 << 20 };
 
-/* Return a block, or NULL if memory runs out. Free it with block_free.
+/* Return a block, or NULL if memory runs out. It is poisoned (lib/base/poison.h) until its user
+ * says otherwise. Free it with block_free.
  * @param spare  NULL at first; keeps the other half of a huge page for the next call. Pass it to
  * block_free after the last call. */
 uint8_t *block_new(uint8_t **spare);

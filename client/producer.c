@@ -12,6 +12,7 @@
 #include <time.h>
 
 #include "block.h"
+#include "lib/base/poison.h"
 
 /* A batch that is slightly too large is sent, because the server may have a newer limit. A much
  * larger one fails here: it would end the stream, and leave other batches in doubt. */
@@ -119,6 +120,7 @@ static struct batch *batch_get(struct partition *part, struct sti_err *err)
     if (part->fills_blocks && b->block == NULL) {
         batch_add_block(producer, b);
     }
+    memory_unpoison(b->block, b->block != NULL ? BLOCK_BYTES : 0);
     b->next = NULL;
     b->part = part;
     memcpy(b->topic_id, part->topic->id, sizeof b->topic_id);
@@ -149,6 +151,7 @@ static void batch_put(struct sti_producer *producer, struct batch *b)
         batch_unref(b);
         return;
     }
+    memory_poison(b->block, b->block != NULL ? BLOCK_BYTES : 0);
     b->next = producer->spare;
     producer->spare = b;
     producer->spare_bytes += len;

@@ -11,6 +11,7 @@
 #include <string.h>
 
 #include "http2_internal.h"
+#include "lib/base/poison.h"
 
 enum {
     PING_STRIKES_MAX = 2,
@@ -35,6 +36,7 @@ static int on_begin_headers(nghttp2_session *session, const nghttp2_frame *frame
     if (conn->headers == NULL) {
         return NGHTTP2_ERR_CALLBACK_FAILURE;
     }
+    memory_unpoison(conn->headers, sizeof *conn->headers);
     conn->headers->too_large = false;
     conn->headers->used = conn->headers->counted = conn->headers->count = 0;
     return 0;
@@ -55,6 +57,7 @@ static int on_header(nghttp2_session *session, const nghttp2_frame *frame, const
 void h2_headers_release(struct loop *loop, struct headers *headers)
 {
     if (loop->spare_headers == NULL) {
+        memory_poison(headers, sizeof *headers);
         loop->spare_headers = headers;
     } else {
         free(headers);

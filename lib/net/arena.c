@@ -5,6 +5,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "lib/base/poison.h"
+
 enum {
     FIRST_BYTES = 1000, /* an idle stream needs little */
     BLOCK_BYTES = 4000,
@@ -69,10 +71,11 @@ int net_arena_reserve(struct net_arena *arena, uint64_t bytes, struct sti_err *e
 }
 
 /* This is not inlined, so that an allocation that fits needs no stack frame. */
-__attribute__((noinline)) static void *alloc_in_new_block(struct net_arena *arena, size_t len)
+__attribute__((noinline)) static void *alloc_in_new_block(struct net_arena *arena, size_t len,
+                                                          size_t padded)
 {
     size_t least = arena->blocks == NULL ? FIRST_BYTES : BLOCK_BYTES;
-    size_t capacity = len > least ? len : least;
+    size_t capacity = padded > least ? padded : least;
     struct net_arena_block *block = malloc(sizeof *block + capacity);
     if (block == NULL) {
         return NULL;
@@ -80,9 +83,10 @@ __attribute__((noinline)) static void *alloc_in_new_block(struct net_arena *aren
     block->capacity = capacity;
     block->next = arena->blocks;
     arena->blocks = block;
-    arena->used = len;
+    arena->used = padded;
     arena->spent += sizeof *block + capacity + MALLOC_BYTES;
     net_arena_cover(arena, 0);
+    memory_poison((char *)block->bytes + len, capacity - len);
     return block->bytes;
 }
 
@@ -92,13 +96,14 @@ void *net_arena_alloc_raw(struct net_arena *arena, size_t len)
     if (len > SIZE_MAX / 2) {
         return NULL;
     }
-    len = (len + align - 1) / align * align;
+    size_t padded = (len + POISON_GAP + align - 1) / align * align;
     struct net_arena_block *block = arena->blocks;
-    if (block == NULL || block->capacity - arena->used < len) {
-        return alloc_in_new_block(arena, len);
+    if (block == NULL || block->capacity - arena->used < padded) {
+        return alloc_in_new_block(arena, len, padded);
     }
     void *out = (char *)block->bytes + arena->used;
-    arena->used += len;
+    arena->used += padded;
+    memory_unpoison(out, len);
     return out;
 }
 

@@ -17,6 +17,7 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
+#include "lib/base/poison.h"
 #include "net_internal.h"
 
 enum {
@@ -253,7 +254,9 @@ static struct net_buffer *pool_pop(struct net_pool *pool, uint32_t size_class)
     return buffer;
 }
 
-static struct net_buffer *pool_take(struct net_pool *pool, uint32_t size_class)
+/* Return a mapped buffer, of which the caller uses the first `size` bytes.
+ * @return NULL if memory has run out */
+static struct net_buffer *pool_take(struct net_pool *pool, uint32_t size_class, size_t size)
 {
     struct net_buffer *buffer = NULL;
     if (atomic_load(&pool->bytes) > 0) {
@@ -264,8 +267,13 @@ static struct net_buffer *pool_take(struct net_pool *pool, uint32_t size_class)
     if (buffer == NULL) {
         void *at = mmap(NULL, class_size(size_class), PROT_READ | PROT_WRITE,
                         MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
-        buffer = at != MAP_FAILED ? at : NULL;
+        if (at == MAP_FAILED) {
+            return NULL;
+        }
+        buffer = at;
+        memory_poison((char *)at + size, class_size(size_class) - size);
     }
+    memory_unpoison(buffer, size);
     return buffer;
 }
 
@@ -286,7 +294,9 @@ static void unmap_all(struct net_buffer *buffer)
 {
     while (buffer != NULL) {
         struct net_buffer *next = buffer->next;
-        (void)munmap(buffer, class_size(buffer->size_class));
+        size_t size = class_size(buffer->size_class);
+        memory_unpoison(buffer, size);
+        (void)munmap(buffer, size);
         buffer = next;
     }
 }
@@ -300,6 +310,9 @@ static bool pool_give(struct net *net, struct net_buffer *buffer)
     struct net_buffer *unused = NULL;
     uint64_t part = net->conf.memory_bytes_max / POOL_KEPT_PART;
     uint64_t bytes_max = part > 0 ? MIN(part, POOL_KEPT_MAX) : POOL_KEPT_MAX;
+    memory_poison(buffer, class_size(buffer->size_class));
+    memory_unpoison(&buffer->size_class, sizeof buffer->size_class); /* the pool uses these two */
+    memory_unpoison((void *)&buffer->next, sizeof(struct net_buffer *));
     pthread_mutex_lock(&pool->mu);
     bool was_empty = atomic_fetch_add(&pool->bytes, class_size(buffer->size_class)) == 0;
     buffer->next = pooled->first;
@@ -345,7 +358,8 @@ struct net_buffer *net_buffer_new(struct net_conn *conn, struct ledger_account *
         buffer = malloc(sizeof *buffer + len);
     } else {
         size_class = class_of(len + DATA_POS);
-        buffer = size_class < POOL_CLASSES ? pool_take(&conn->net->pool, size_class) : NULL;
+        buffer = size_class < POOL_CLASSES ? pool_take(&conn->net->pool, size_class, len + DATA_POS)
+                                           : NULL;
     }
     if (buffer == NULL) {
         return NULL;

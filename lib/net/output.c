@@ -23,6 +23,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "lib/base/poison.h"
 #include "net_internal.h"
 
 enum {
@@ -271,6 +272,7 @@ static bool output_acquire(struct net_conn *conn)
         net_conn_set_error(conn, "out of memory");
         return false;
     }
+    memory_unpoison(conn->out, sizeof *conn->out);
     conn->out->first = conn->out->end = 0;
     conn->out->copied = 0;
     conn->write_us = loop->now_us;
@@ -280,6 +282,7 @@ static bool output_acquire(struct net_conn *conn)
 static void output_release(struct net_conn *conn)
 {
     free(conn->loop->spare_out);
+    memory_poison(conn->out, sizeof *conn->out);
     conn->loop->spare_out = conn->out;
     conn->out = NULL;
 }

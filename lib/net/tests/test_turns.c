@@ -11,6 +11,8 @@
 #include <unistd.h>
 
 #include "frames.h"
+#include "lib/base/poison.h"
+#include "lib/net/arena.h"
 #include "lib/net/net_internal.h"
 #include "test_host.h"
 
@@ -629,6 +631,48 @@ static void test_a_closed_connection_has_no_event_although_its_socket_has_a_copy
     (void)close(copy);
 }
 
+#if POISON_ENABLED
+/* Exactly the `len` bytes at `at` may be used. */
+static void assert_handed_out(uint8_t *at, size_t len)
+{
+    assert_null(__asan_region_is_poisoned(at, len));
+    assert_true(__asan_address_is_poisoned(at + len));
+}
+
+static void test_the_sanitizer_sees_into_an_arena(void **state)
+{
+    enum { COUNT = 6 };
+    static const size_t lens[COUNT] = {5, 16, 32, 900, 100000, 1};
+    struct net_arena arena = {0};
+    uint8_t *at[COUNT];
+    (void)state;
+    for (size_t i = 0; i < COUNT; i++) {
+        at[i] = net_arena_alloc_raw(&arena, lens[i]);
+    }
+    for (size_t i = 0; i < COUNT; i++) {
+        assert_handed_out(at[i], lens[i]);
+    }
+    net_arena_fini(&arena);
+}
+
+static void test_the_sanitizer_sees_into_the_pool(void **state)
+{
+    uint8_t *data = NULL;
+    (void)state;
+    for (size_t len = 100003; len > 100000; len--) {
+        struct net_buffer *buffer = net_buffer_new(conn, NULL, len, 0);
+        assert_true(data == NULL || data == buffer->data);
+        data = buffer->data;
+        assert_handed_out(data, len);
+        net_buffer_free(buffer);
+        assert_true(__asan_address_is_poisoned(data));
+        assert_true(__asan_address_is_poisoned(&buffer->shared));
+    }
+    net_pool_trim(&net->pool, 0, true);
+    assert_false(__asan_address_is_poisoned(data)); /* the next mapping may get this address */
+}
+#endif
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 enum { PAUSE_UNTIL_US = NOW_US + 50000 };
@@ -697,6 +741,10 @@ int main(void)
         TEST(test_waiting_buffers_cost_no_memory_and_little_time),
         TEST(test_a_reset_closes_a_connection_that_is_no_longer_read),
         TEST(test_a_closed_connection_has_no_event_although_its_socket_has_a_copy),
+#if POISON_ENABLED
+        TEST(test_the_sanitizer_sees_into_an_arena),
+        TEST(test_the_sanitizer_sees_into_the_pool),
+#endif
         TEST(test_unused_sizes_cannot_fill_the_pool)
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
