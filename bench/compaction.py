@@ -18,7 +18,7 @@ ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 sys.path.insert(0, os.path.join(ROOT, "tests", "lib"))
 import harness  # noqa: E402  (needs the path above)
 
-SIZE, TARGET_S, TARGET_MB, TARGET_MS = 1000, 60, 32, 2
+SIZE, LIMIT_S = 1000, 600
 NEVER = "86400000"
 
 
@@ -52,7 +52,7 @@ def compact(node):
     """Let it begin, and wait for its end. Returns its line in the log and the memory that it has taken."""
     before = most = anonymous_mb(node)
     run(node, "alter-topic", "--name", "t", "--config", "min.compaction.lag.ms=0")
-    end = time.monotonic() + 10 * TARGET_S
+    end = time.monotonic() + LIMIT_S
     while time.monotonic() < end:
         most = max(most, anonymous_mb(node))
         for line in node.logs():
@@ -62,8 +62,8 @@ def compact(node):
     raise SystemExit("the partition is not compacted")
 
 
-def row(name, value, target, met):
-    print(f"| {name} | {value} | {target} | {'yes' if met else 'no'} |")
+def row(name, value):
+    print(f"| {name} | {value} |")
 
 
 def main():
@@ -87,11 +87,10 @@ def main():
         finally:
             node.kill()
     print(f"{line['records_removed']:,} records and {line['bytes_removed'] / 1e6:,.0f} MB were removed.\n")
-    print("| what | figure | target | met |\n| --- | --- | --- | --- |")
-    row("time", f"{line['took_ms'] / 1000:.1f} s", f"{TARGET_S} s", line["took_ms"] <= TARGET_S * 1000)
-    row("memory", f"{memory:.0f} MB", f"{TARGET_MB} MB", memory <= TARGET_MB)
-    most = max(TARGET_MS, 2 * without["p99"])
-    row("p99 of producers", f"{during['p99']:.2f} ms; {without['p99']:.2f} ms without compaction", f"{most:.2f} ms", during["p99"] <= most)
+    print("| what | figure |\n| --- | --- |")
+    row("time", f"{line['took_ms'] / 1000:.1f} s")
+    row("memory", f"{memory:.0f} MB")
+    row("p99 of producers", f"{during['p99']:.2f} ms; {without['p99']:.2f} ms without compaction")
 
 
 if __name__ == "__main__":

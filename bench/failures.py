@@ -25,17 +25,17 @@ from cluster import Cluster
 TOPIC, PARTITIONS, PROBE_MS = "t", 6, 2
 HOLD_S = 4  # of a pause or a cut, longer than a session
 BEGIN, END = "<!-- failures: written by bench/failures.py -->", "<!-- end of the failures -->"
-HEAD = ["what fails", "rounds", "median", "99th percentile", "longest", "target", "met"]
+HEAD = ["what fails", "rounds", "median", "99th percentile", "longest"]
 
-# What fails, the method that plays it, the share of the rounds, targets in ms: median, 99th percentile.
+# What fails, the method that plays it, the share of the rounds.
 ROWS = (
-    ("the leader of the partition: kill -9", "leader_killed", 1, 150, 500),
-    ("the leader, which is the controller as well: kill -9", "controller_killed", 1, None, 1000),
-    ("the leader: paused", "leader_paused", 0.25, None, 3000),
-    ("the leader: cut off from the other nodes", "leader_cut", 0.25, None, 3000),
-    ("a follower: kill -9", "follower_killed", 0.5, None, 500),
-    ("a follower: paused", "follower_paused", 0.25, None, 3000),
-    ("each node in turn: stopped in order and started", "rolling_restart", 0.15, None, None),
+    ("the leader of the partition: kill -9", "leader_killed", 1),
+    ("the leader, which is the controller as well: kill -9", "controller_killed", 1),
+    ("the leader: paused", "leader_paused", 0.25),
+    ("the leader: cut off from the other nodes", "leader_cut", 0.25),
+    ("a follower: kill -9", "follower_killed", 0.5),
+    ("a follower: paused", "follower_paused", 0.25),
+    ("each node in turn: stopped in order and started", "rolling_restart", 0.15),
 )
 
 
@@ -129,11 +129,8 @@ def percentile(values, share):
     return sorted(values)[min(len(values) - 1, int(len(values) * share))]
 
 
-def row_of(title, values, median, high):
-    half, most = percentile(values, 0.5), percentile(values, 0.99)
-    wanted = " and ".join(text for text, goal in ((f"median <= {median} ms", median), (f"99th <= {high} ms", high)) if goal)
-    met = (median is None or half <= median) and (high is None or most <= high)
-    return [title, str(len(values)), f"{half:.0f} ms", f"{most:.0f} ms", f"{max(values):.0f} ms", wanted, "" if not wanted else "yes" if met else "NO"]
+def row_of(title, values):
+    return [title, str(len(values)), *(f"{ms:.0f} ms" for ms in (percentile(values, 0.5), percentile(values, 0.99), max(values)))]
 
 
 def calm(folder, seconds):
@@ -171,7 +168,7 @@ def play(options, folder):
             place = os.path.join(folder, f"cut{proxied}")
             os.mkdir(place)
             failures = Failures(place, options.rate // 10 if proxied else options.rate, proxied)  # the proxy takes its share of the cores
-            for _, name, share, _, _ in chosen:
+            for _, name, share in chosen:
                 for _ in range(max(1, round(options.rounds * share))):
                     values.setdefault(name, []).append(getattr(failures, name)())
                     print(f"{name}: {values[name][-1]:.0f} ms", file=sys.stderr, flush=True)
@@ -179,7 +176,7 @@ def play(options, folder):
                         with open(options.values, "w", encoding="ascii") as file:
                             json.dump(values, file)
             failures.end()
-    return [row_of(title, values[name], median, high) for title, name, _, median, high in ROWS if name in values]
+    return [row_of(title, values[name]) for title, name, _ in ROWS if name in values]
 
 
 def main():

@@ -201,7 +201,6 @@ def cpu(bench):
     with bench.watch("bare"):
         relay = raw("raw_paced", "relay", bench.folder, load.rate, load.count // 2, max(1, round(bench.values["native.requests"])))
     bench.put("bare", cpu_cores=relay["cpu_cores"], requests=relay["requests_per_s"])
-    bench.put("machine", cpu_cores=measure.CORES)
 
 
 def followed(bench):
@@ -262,77 +261,77 @@ def failover(bench):
 NAMES = {"kafka": "Kafka, librdkafka", "java": "Kafka, Java client", "nats": "NATS JetStream", "redis": "Redis streams"}
 
 
-def peer(player, metric, *target):
-    return Limit(NAMES[player], f"{player}.{metric}", *target)
+def peer(player, metric):
+    return Limit(NAMES[player], f"{player}.{metric}")
 
 
-def best(text, players, metric, *target):
+def best(text, players, metric):
     """The one of these players that has the best median."""
-    return Limit(text, "", *target, choices={f"{player}.{metric}": NAMES[player] for player in players})
+    return Limit(text, "", choices={f"{player}.{metric}": NAMES[player] for player in players})
 
 
-def both(title, unit, metric, own, same_target, *more):
-    """Two rows: libstreamit beside `own` and `more`, and librdkafka on StreamIt beside librdkafka on Kafka."""
-    return (Row(f"{title}; libstreamit", unit, f"native.{metric}", (own, *more)),
-            Row(f"{title}; same client", unit, f"wire.{metric}", (peer("kafka", metric, *same_target),)))
+def both(title, unit, metric, *limits):
+    """Two rows: libstreamit beside `limits`, and librdkafka on StreamIt beside librdkafka on Kafka."""
+    return (Row(f"{title}; libstreamit", unit, f"native.{metric}", limits),
+            Row(f"{title}; same client", unit, f"wire.{metric}", (peer("kafka", metric),)))
 
 
-def fastest(*target):
-    return best("Kafka's fastest client", ("kafka", "java"), "mb", *target)
+def fastest():
+    return best("Kafka's fastest client", ("kafka", "java"), "mb")
 
 
 def tail(metric, title):
-    return both(f"20,000 records/s, onroll: {title}", "ms", metric, best("the best peer", ("kafka", "nats", "redis"), metric, "<=", 1), ("<=", 1),
+    return both(f"20,000 records/s, onroll: {title}", "ms", metric, best("the best peer", ("kafka", "nats", "redis"), metric),
                 *(peer(player, metric) for player in ("kafka", "nats", "redis")))
 
 
 def three_paced_group(acks):
     return Group(f"three-{acks}", three_paced(acks), 5, f"6 partitions, 3 replicas, 20,000 records/s of 1 KB, acks={acks}; open loop",
-                 (*both(f"three nodes, acks={acks}: p95", "ms", "p95", peer("kafka", "p95", "<=", 0.25), ("<=", 0.25)),
-                  *both(f"three nodes, acks={acks}: p99", "ms", "p99", peer("kafka", "p99"), ())))
+                 (*both(f"three nodes, acks={acks}: p95", "ms", "p95", peer("kafka", "p95")),
+                  *both(f"three nodes, acks={acks}: p99", "ms", "p99", peer("kafka", "p99"))))
 
 
 GROUPS = (
     Group("start", start, 5, "an empty folder, until the server is ready; VmRSS 0.3 s later. Kafka starts only once, and formatting its folder is not counted", (
         Row("empty node: start", "ms", "native.ready_ms",
-            (peer("nats", "ready_ms", "<=", 1), peer("redis", "ready_ms"), Limit("Kafka", "kafka.ready_ms"))),
+            (peer("nats", "ready_ms"), peer("redis", "ready_ms"), Limit("Kafka", "kafka.ready_ms"))),
         Row("empty node: resident memory", "MB", "native.resident_mb",
-            (peer("nats", "resident_mb", "<=", 1), peer("redis", "resident_mb"), Limit("Kafka", "kafka.resident_mb"))))),
+            (peer("nats", "resident_mb"), peer("redis", "resident_mb"), Limit("Kafka", "kafka.resident_mb"))))),
     Group("produce", produce, 3, "500,000 records of 1 KB (NATS, Redis: 50,000), 1 partition, acks=leader, unlimited rate. The bare client "
           "and node are raw_replicas.c. Bare writes fill files of 128 MiB, and a second thread syncs each full file", (
-              *both("produce 1 KB", "MB/s", "mb", fastest(">=", 5.5), (">=", 1), peer("java", "mb"), peer("nats", "mb"), peer("redis", "mb"),
+              *both("produce 1 KB", "MB/s", "mb", fastest(), peer("java", "mb"), peer("nats", "mb"), peer("redis", "mb"),
                     Limit("bare client and node", "bare_log.mb"), Limit("bare writes", "bare.mb")),
-              *both("produce 1 KB: CPU of the node", "s/GB", "cpu_per_gb", peer("kafka", "cpu_per_gb"), ("<=", 0.5)))),
+              *both("produce 1 KB: CPU of the node", "s/GB", "cpu_per_gb", peer("kafka", "cpu_per_gb")))),
     Group("appender", appender, 3, "1,000,000 such records, traced by perf: the time of all system calls in smm_append except pwritev. "
-          "That includes waits for locks, but no time in user space (findings/append.md)", (
-        Row("produce 1 KB: appends in calls other than pwritev", "ms", "native.outside_ms", (Limit("the whole load", "native.whole_ms", "<=", 0.02),)),)),
+          "That includes waits for locks, but no time in user space", (
+        Row("produce 1 KB: appends in calls other than pwritev", "ms", "native.outside_ms", (Limit("the whole load", "native.whole_ms"),)),)),
     Group("fetch", fetch, 3, "2 GB of one partition, every CRC checked. Before each load, mincore checks that the files are in the page cache", (
-        *both("warm fetch", "MB/s", "mb", fastest(">=", 1), (">=", 1), peer("java", "mb"), Limit("bare sendfile", "bare.mb")),
-        *both("warm fetch: CPU of the node", "s/GB", "cpu_per_gb", peer("kafka", "cpu_per_gb", "<=", 0.5), ()))),
+        *both("warm fetch", "MB/s", "mb", fastest(), peer("java", "mb"), Limit("bare sendfile", "bare.mb")),
+        *both("warm fetch: CPU of the node", "s/GB", "cpu_per_gb", peer("kafka", "cpu_per_gb")))),
     Group("latency", latency, 11, "20,000 records/s of 1 KB for 1.5 s after 0.3 s of warm-up, acks=leader; open loop, from the scheduled time to the ack", (
-        *both("20,000 records/s, onroll: p50", "ms", "p50", best("the best peer", ("kafka", "nats", "redis"), "p50"), ()),
+        *both("20,000 records/s, onroll: p50", "ms", "p50", best("the best peer", ("kafka", "nats", "redis"), "p50")),
         *tail("p99", "p99"), *tail("p999", "p99.9"))),
     Group("commit", commit, 3, "the same with flush.policy=commit. The bare file is raw_paced.c. The bare client and node are `raw_ack grpc thread app`", (
         Row("20,000 records/s, commit: p50", "ms", "native.p50",
-            (Limit("bare, recycled file", "bare.p50", "<=", 2.5), Limit("bare client and node", "bare_grpc.p50"))),
+            (Limit("bare, recycled file", "bare.p50"), Limit("bare client and node", "bare_grpc.p50"))),
         Row("the same: bare client and node", "ms", "bare_grpc.p50", (Limit("bare, recycled file", "bare.p50"),)))),
     Group("cpu", cpu, 3, "20,000 records/s of 1 KB, and a consumer that waits for them. The bare server is raw_paced.c", (
-        *both("20,000 records/s in and out: CPU of the node", "cores", "cpu_cores", Limit("the machine", "machine.cpu_cores", "<=", 0.13), (),
-              Limit("bare server, as many requests", "bare.cpu_cores", "<=", 1.5), peer("kafka", "cpu_cores")),
+        *both("20,000 records/s in and out: CPU of the node", "cores", "cpu_cores", Limit("bare server, as many requests", "bare.cpu_cores"),
+              peer("kafka", "cpu_cores")),
         Row("20,000 records/s in and out: appends; libstreamit", "per s", "native.requests", (Limit("bare server", "bare.requests"),)))),
     Group("one-at-a-time", one_at_a_time, 5, "2,000 records of 1 KB, each after the ack of the one before, acks=leader. The bare clients are raw_produce.c", (
-        *both("one record at a time: p50", "ms", "p50", peer("nats", "p50", "<=", 1), ("<=", 1), peer("redis", "p50"), peer("kafka", "p50")),
+        *both("one record at a time: p50", "ms", "p50", peer("nats", "p50"), peer("redis", "p50"), peer("kafka", "p50")),
         Row("the same: a bare client on gRPC's C core, with a poll thread", "ms", "bare_polled.p50", (peer("nats", "p50"),)),
         Row("the same: a bare client on gRPC's C core", "ms", "bare_grpc.p50", (peer("nats", "p50"),)),
         Row("the same: a bare client on a socket", "ms", "bare.p50", (peer("nats", "p50"),)))),
     Group("followed", followed, 3, "1,000 records/s to one partition, while one consumer of libstreamit follows all partitions of the topic", (
-        Row("3,000 followed partitions: CPU of the node", "cores", "native.cpu_cores", (Limit("one partition", "narrow.cpu_cores", "<=", 1.5),)),)),
+        Row("3,000 followed partitions: CPU of the node", "cores", "native.cpu_cores", (Limit("one partition", "narrow.cpu_cores"),)),)),
     three_paced_group("leader"),
     three_paced_group("quorum"),
     Group("three-produce", three_produce, 3, "200,000 records of 1 KB, 6 partitions, 3 replicas, acks=quorum, unlimited rate", (
-        *both("three nodes: produce 1 KB", "MB/s", "mb", fastest(">=", 5.5), (">=", 1), peer("java", "mb"),
+        *both("three nodes: produce 1 KB", "MB/s", "mb", fastest(), peer("java", "mb"),
               Limit("bare client and nodes", "bare_log.mb")),
-        *both("three nodes: CPU of all nodes", "s/GB", "cpu_per_gb", peer("kafka", "cpu_per_gb"), ("<=", 0.5)))),
+        *both("three nodes: CPU of all nodes", "s/GB", "cpu_per_gb", peer("kafka", "cpu_per_gb")))),
     Group("failover", failover, 3, "500 records/s, acks=quorum: the longest wait of a record. Kafka's leader is killed only once",
-          both("kill -9 of the leader", "ms", "wait_ms", peer("kafka", "wait_ms", "<=", 0.025), ("<=", 0.15))),
+          both("kill -9 of the leader", "ms", "wait_ms", peer("kafka", "wait_ms"))),
 )

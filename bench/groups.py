@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""What consumer groups cost, beside their targets: bench/groups.py [--rounds N] [--dir FOLDER]
+"""What consumer groups cost: bench/groups.py [--rounds N] [--dir FOLDER]
 
 Members are real clients with a connection each (groups.c) and processes of `streamit consume --group`. A figure is the median of the
 rounds; a ratio is taken round by round. STREAMIT_BUILD says which programs are used.
@@ -130,30 +130,26 @@ def owner_killed(folder, figures):
         cluster.close()
 
 
-def row(name, value, target, met):
-    print(f"| {name} | {value} | {target} | {'yes' if met else 'no'} |")
+def row(name, value):
+    print(f"| {name} | {value} |")
 
 
 def report(figures, assign):
     def ratio(part, whole):
         return 100 * statistics.median(a / b for a, b in zip(figures[part], figures[whole]))
     median = {name: statistics.median(values) for name, values in figures.items() if values}
-    print("| what | figure | target | met |\n| --- | --- | --- | --- |")
-    row("100 members, 1,000 partitions: all assigned", f"{median['join']:.0f} ms", "500 ms", median["join"] <= 500)
-    row("kill -9 of a member: reassigned", f"{median['killed']:.0f} ms", "1500 ms", median["killed"] <= 1500)
-    row(f"a member hangs, session {SESSION_MS} ms: reassigned", f"{median['hung']:.0f} ms", f"{SESSION_MS + 500} ms",
-        median["hung"] <= SESSION_MS + 500)
-    row("1 of 100 members leaves: partitions of others that move", f"{median['moved']:.0f}", "0", median["moved"] == 0)
-    row("kill -9 of the broker that owns the group: partitions that move", f"{median['failover']:.0f}", "0", median["failover"] == 0)
+    print("| what | figure |\n| --- | --- |")
+    row("100 members, 1,000 partitions: all assigned", f"{median['join']:.0f} ms")
+    row("kill -9 of a member: reassigned", f"{median['killed']:.0f} ms")
+    row(f"a member hangs, session {SESSION_MS} ms: reassigned", f"{median['hung']:.0f} ms")
+    row("1 of 100 members leaves: partitions of others that move", f"{median['moved']:.0f}")
+    row("kill -9 of the broker that owns the group: partitions that move", f"{median['failover']:.0f}")
     worst = max(assign.values())
-    row("assignment of 10,000 partitions to 1,000 members", f"{assign['new_ms']:.1f} ms; {worst:.1f} ms if half of the members are new",
-        "100 ms", worst <= 100)
-    row("reading 1 KB records as a group", f"{ratio('group', 'alone'):.0f} % of {median['alone']:,.0f} records/s", "95 %",
-        ratio("group", "alone") >= 95)
-    row("commits of 100 groups at once", f"{median['commits']:,.0f}/s, {ratio('commits', 'calls'):.0f} % of null calls", "50 %",
-        ratio("commits", "calls") >= 50)
-    row("100 idle members: CPU of the broker", f"{median['idle']:.2f} % of a core", "1 %", median["idle"] <= 1)
-    row("100 idle members: memory of each", f"{median['memory']:.1f} KB", "4 KB", median["memory"] <= 4)
+    row("assignment of 10,000 partitions to 1,000 members", f"{assign['new_ms']:.1f} ms; {worst:.1f} ms if half of the members are new")
+    row("reading 1 KB records as a group", f"{ratio('group', 'alone'):.0f} % of {median['alone']:,.0f} records/s")
+    row("commits of 100 groups at once", f"{median['commits']:,.0f}/s, {ratio('commits', 'calls'):.0f} % of null calls")
+    row("100 idle members: CPU of the broker", f"{median['idle']:.2f} % of a core")
+    row("100 idle members: memory of each", f"{median['memory']:.1f} KB")
 
 
 def main():

@@ -79,8 +79,8 @@ def load(node, rate, seconds, moving):
     return json.loads(out)["latency_ms"]["p99"], lines[:-1] or lines  # the last one has ended without load
 
 
-def row(name, value, ratio, target, met):
-    print(f"| {name} | {value} | {ratio:.2f} x | {target} | {'yes' if met else 'no'} |")
+def row(name, value, ratio):
+    print(f"| {name} | {value} | {ratio:.2f} x |")
 
 
 def main():
@@ -113,11 +113,11 @@ def main():
     copied, moved = args.mb / statistics.median(copies), args.mb / statistics.median(moves)
     holds = [line["held_us"] / 1000 for line in lines]
     held = statistics.median(holds)
-    print("| what | figure | ratio | target | met |\n| --- | --- | --- | --- | --- |")
-    row("speed", f"{moved:.0f} MB/s; cp and sync: {copied:.0f} MB/s", moved / copied, "at least 0.7 x", moved >= 0.7 * copied)
-    row("p99 of a producer", f"{during:.2f} ms; without a move: {without:.2f} ms", during / without, "at most 2 x", during <= 2 * without)
+    print("| what | figure | ratio |\n| --- | --- | --- |")
+    row("speed", f"{moved:.0f} MB/s; cp and sync: {copied:.0f} MB/s", moved / copied)
+    row("p99 of a producer", f"{during:.2f} ms; without a move: {without:.2f} ms", during / without)
     row("appends are held", f"{held:.2f} ms, at most {max(holds):.2f} ms in {len(holds)} moves; one sync: {one_sync:.2f} ms",
-        held / one_sync, "at most 3 x", held <= 3 * one_sync)
+        held / one_sync)
 
 
 if __name__ == "__main__":

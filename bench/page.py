@@ -75,7 +75,7 @@ is acknowledged. The README and the full results compare round by round, so thei
     make bench BENCH_ARGS='--rows figures'
 
 This takes about seven minutes and rewrites this page. [All results](../bench/RESULTS.md) have the spread of the rounds, the disturbed
-rounds and the project's targets, also those that it misses. [The method](../bench/README.md) has the details.
+rounds, bare programs, and the figures of other features. [The method](../bench/README.md) has the details.
 To measure your own cluster, see `streamit bench --help`.
 """
 

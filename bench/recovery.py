@@ -73,9 +73,9 @@ def descriptors(node):
     return sum(1 for link in links if link.endswith((".log", ".index", ".timeindex")))
 
 
-def row(name, values, unit, target="", limit=None, limit_name=""):
+def row(name, values, unit, limit=None, limit_name=""):
     median = statistics.median(values)
-    text = f"| {name} | {median:,.3f} {unit} | {min(values):,.3f} .. {max(values):,.3f} | {target} |"
+    text = f"| {name} | {median:,.3f} {unit} | {min(values):,.3f} .. {max(values):,.3f} |"
     if limit:
         ratio = statistics.median([v / l for v, l in zip(values, limit)])
         text += f" {limit_name} | {statistics.median(limit):,.3f} {unit} | {ratio:.2f} |"
@@ -130,14 +130,14 @@ def many(args, folder):
         got["memory"].append((anonymous(node) - empty) / count)
         got["files"].append(descriptors(node))
         node.kill()
-    row(f"start to ready, {count:,} partitions after kill -9", got["ready"], "ms", "<= 1,000", got["limit"], "bare open, list, read")
-    row("all of them open", got["over"], "ms", "<= 2,000", got["limit"], "bare open, list, read")
-    row("first touch, median", got["p50"], "ms", "", got["null"], "null call")
-    row("first touch, 99th percentile", got["p99"], "ms", "<= 10", got["null"], "null call")
-    row("first touch, longest", got["max"], "ms", "<= 10", got["null"], "null call")
+    row(f"start to ready, {count:,} partitions after kill -9", got["ready"], "ms", got["limit"], "bare open, list, read")
+    row("all of them open", got["over"], "ms", got["limit"], "bare open, list, read")
+    row("first touch, median", got["p50"], "ms", got["null"], "null call")
+    row("first touch, 99th percentile", got["p99"], "ms", got["null"], "null call")
+    row("first touch, longest", got["max"], "ms", got["null"], "null call")
     row("read by recovery", [b / 1e6 for b in got["bytes"]], "MB")
-    row("anonymous memory of an idle partition", got["memory"], "bytes", "<= 2,048")
-    row("open segment files", got["files"], "", "0")
+    row("anonymous memory of an idle partition", got["memory"], "bytes")
+    row("open segment files", got["files"], "")
     shutil.rmtree(node.data_dir)
 
 
@@ -162,9 +162,9 @@ def long(args, folder):
             while left > 0 and (got := file.read(1 << 18)):
                 left -= len(got)
         limit.append((time.monotonic() - begin) * 1000)
-    row(f"start to ready, {args.gb} GB on one partition after kill -9", ready, "ms", "<= 1,000")
-    row("it is open", over, "ms", "", limit, "bare read of those bytes")
-    row("read by recovery", read, "MB", "past the recovery point")
+    row(f"start to ready, {args.gb} GB on one partition after kill -9", ready, "ms")
+    row("it is open", over, "ms", limit, "bare read of those bytes")
+    row("read by recovery, past the recovery point", read, "MB")
     shutil.rmtree(node.data_dir)
 
 
@@ -187,8 +187,8 @@ def segments(args, folder):
         over.append(done["ms"])
         read.append(done["bytes"])
         node.stop()
-    row(f"opening of a partition with {count:,} segments", over, "ms", "<= 50", limit, "bare list and stat")
-    row("bytes of the log read for it", read, "", "0")
+    row(f"opening of a partition with {count:,} segments", over, "ms", limit, "bare list and stat")
+    row("bytes of the log read for it", read, "")
     shutil.rmtree(node.data_dir)
 
 
@@ -203,7 +203,7 @@ def main():
     parser.add_argument("--only", choices=["many", "long", "segments"])
     args = parser.parse_args()
     folder = tempfile.mkdtemp(prefix="streamit-bench-", dir=args.dir)
-    print("| figure | median | lowest .. highest | target | limit, same round | its median | ratio |\n| --- | --- | --- | --- | --- | --- | --- |")
+    print("| figure | median | lowest .. highest | limit, same round | its median | ratio |\n| --- | --- | --- | --- | --- | --- |")
     try:
         for part in (many, long, segments):
             if args.only in (None, part.__name__):

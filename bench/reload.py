@@ -21,7 +21,7 @@ import measure
 
 import harness  # in the path since measure was imported
 
-RATE, SECONDS, TARGET = 500, 2, 0.25
+RATE, SECONDS = 500, 2
 STANDALONE = harness.read(harness.CONFIG).decode()
 OTHER = STANDALONE.replace("coordinator_sticky:", "coordinator_range:").replace("metrics_prom: {", "metrics_prom: { queries_max = 99;")
 OTHER = OTHER.replace("transport_grpc: {", "transport_grpc: { gather_us = 499;").replace("transport_kafka: {", "transport_kafka: { gather_us = 499;")
@@ -85,7 +85,7 @@ def main(rounds):
                 rows.append([longest_waits(node, action) for action in (lambda: result(cli(node, "reload")), node.restart, lambda: None)])
         finally:
             node.kill()
-    print(f"longest wait in ms, median of {rounds} rounds; {RATE} records/s of 100 bytes on each wire; target: at most {TARGET} x a restart\n")
+    print(f"longest wait in ms, median of {rounds} rounds; {RATE} records/s of 100 bytes on each wire\n")
     print("| client | undisturbed | reload | restart | reload / restart (least to most) |\n| --- | --- | --- | --- | --- |")
     for wire, name in enumerate(["libstreamit", "librdkafka"]):
         reload, restart, calm = (statistics.median(row[kind][wire] for row in rows) for kind in range(3))

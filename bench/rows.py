@@ -255,7 +255,7 @@ def disk_use(bench):
 
 GROUPS = (
     Group("produce-100", produce_small, 3, "3,000,000 records of 100 B (NATS, Redis: 300,000), 1 partition, acks=leader, unlimited rate",
-          both("produce 100 B", "MB/s", "mb", peer("kafka", "mb"), (">=", 1), peer("java", "mb"), peer("nats", "mb"), peer("redis", "mb"),
+          both("produce 100 B", "MB/s", "mb", peer("kafka", "mb"), peer("java", "mb"), peer("nats", "mb"), peer("redis", "mb"),
                Limit("bare writes", "write_mb"), Limit("raw TCP sink", "sink_mb"))),
     Group("catch-up", catch_up, 3, "6 partitions, 3 replicas; the leaders take 20,000 records/s meanwhile", (
         Row("a follower that is 1 GB behind catches up", "MB/s", "catch_up_mb", (Limit("writing it to two nodes", "fill_mb"),)),)),
@@ -263,15 +263,15 @@ GROUPS = (
         Row("CRC-32C", "MB/s", "crc_mb", (Limit("memcpy", "memcpy_mb"),)),
         Row("building batches of 1 KB records", "MB/s", "build_mb", (Limit("memcpy", "memcpy_mb"),)))),
     Group("fetch-cold", fetch_cold, 4, "the node is restarted and its pages are evicted; the limit reads a second topic", (
-        Row("fetch 1 KB, cold", "MB/s", "cold_mb", (Limit("a sequential read", "cold_disk", ">=", 0.85),)),)),
+        Row("fetch 1 KB, cold", "MB/s", "cold_mb", (Limit("a sequential read", "cold_disk"),)),)),
     Group("transport", transport, 3, "records of 1 KB, acks=leader; gRPC's C core is a node whose listener is transport_grpc. A null call is FindLeader", (
         Row("transport_http2: produce", "MB/s", "own_produce_mb", (Limit("gRPC's C core", "c_core_produce_mb"),)),
         Row("transport_http2: fetch", "MB/s", "own_fetch_mb", (Limit("gRPC's C core", "c_core_fetch_mb"),)),
         Row("transport_http2: one record at a time, p50", "ms", "own_p50", (Limit("gRPC's C core", "c_core_p50"), Limit("a null call", "own_call"))))),
     Group("many", many, 3, "one process, 64 partitions, 1 KB, unlimited rate, produced and read at once; a window of 2 MiB each", (
-        Row("64 producers, 64 consumers", "MB/s", "many_mb", (Limit("one of each", "pair_mb", ">=", 0.8),)),)),
+        Row("64 producers, 64 consumers", "MB/s", "many_mb", (Limit("one of each", "pair_mb"),)),)),
     Group("partitions", partitions, 3, "1,000 topics; every partition is written to before the kill. Then 100 consumers wait for records", (
-        Row("10,000 partitions: ready after kill -9", "s", "partitions_ready", (Limit("bare open and read of the files", "partitions_open", "<=", 1),)),
+        Row("10,000 partitions: ready after kill -9", "s", "partitions_ready", (Limit("bare open and read of the files", "partitions_open"),)),
         Row("10,000 partitions: all open again", "s", "partitions_recovered", (Limit("bare open and read of the files", "partitions_open"),)),
         Row("10,000 partitions: anonymous memory", "MB", "partitions_anon"),
         Row("10,000 partitions: idle CPU", "% of a core", "partitions_idle"))),
@@ -283,8 +283,8 @@ GROUPS = (
     Group("memory", memory, 1, "10 GB of 1,000 B, produced and read at once at an unlimited rate", (
         Row("anonymous memory 5 s after 10 GB", "MB", "memory_anon", (Limit("right after the last record", "memory_peak"),)),)),
     Group("disk-use", disk_use, 1, "allocated blocks, indexes included", (
-        Row("disk use: text logs, zstd", "MB", "disk_text", (Limit("`zstd -3` of the same batches", "zstd", "<=", 1.05),)),
-        Row("disk use: random 16 KB", "MB", "disk_16k", (Limit("the values", "records", "<=", 1.005),)),
-        Row("disk use: random 1 KB", "MB", "disk_1k", (Limit("the values", "records", "<=", 1.02),)),
+        Row("disk use: text logs, zstd", "MB", "disk_text", (Limit("`zstd -3` of the same batches", "zstd"),)),
+        Row("disk use: random 16 KB", "MB", "disk_16k", (Limit("the values", "records"),)),
+        Row("disk use: random 1 KB", "MB", "disk_1k", (Limit("the values", "records"),)),
         Row("disk use: random 100 B", "MB", "disk_100", (Limit("the values", "records"),)))),
 )

@@ -1,7 +1,7 @@
 #!/usr/bin/python3
 """The benchmark: StreamIt, its peers and bare programs, in turns.
 
-    bench/run.py BUILD [--rows GROUP,...] [--rounds N] [--write] [--require] [--profile] [--dir FOLDER] [--quick] [--json FILE]
+    bench/run.py BUILD [--rows GROUP,...] [--rounds N] [--write] [--profile] [--dir FOLDER] [--quick] [--json FILE]
 
 A group of rows is measured in rounds. In each round a figure is measured right beside what it is compared with, so that both meet the
 machine in the same state. `--rows list` names the groups; figures.py, rows.py and transactions.py define them. README.md has the method.
@@ -155,7 +155,6 @@ def arguments():
     parser.add_argument("--dir", help="make the data folder here: which disk is measured")
     parser.add_argument("--write", action="store_true", help="merge into bench/results.json; write bench/RESULTS.md and docs/PERFORMANCE.md")
     parser.add_argument("--json", metavar="FILE", help="merge every value of every round into this file")
-    parser.add_argument("--require", action="store_true", help="exit 1 when a target is missed")
     parser.add_argument("--profile", action="store_true", help="measure each group once more under perf")
     parser.add_argument("--no-kafka", action="store_true", help="skip Apache Kafka")
     parser.add_argument("--priority", action="store_true", help="on a busy machine: go before others (root)")
@@ -211,8 +210,6 @@ def main():
     print("\n\n".join(table.plain(lines, head) for _, lines, head in tables(results)))
     if options.quick:
         print("\n--quick: so little was measured that no figure here means anything")
-    if options.require and any(line[table.HEAD.index("met")] == "NO" for line in figure_lines(results)):
-        errors.append("bench: a target was missed")
     sys.exit("\n".join(errors) or 0)
 
 

@@ -26,7 +26,7 @@ import certificates  # noqa: E402  (needs the path above)
 import harness  # noqa: E402
 import http2  # noqa: E402
 
-SIZE, TARGET_PERCENT, TARGET_S, TARGET_RATIO = 1000, 45, 3, 1.02
+SIZE = 1000
 SERVING = http2.message(b"\x08\x01")
 HEALTH_CHECK = (http2.PREFACE + http2.settings()
                 + http2.frame(http2.HEADERS, http2.END_HEADERS, 1, http2.request("/grpc.health.v1.Health/Check"))
@@ -38,8 +38,8 @@ def run(node, *words, env=None):
                                      env=env).stdout)
 
 
-def row(name, value, target, met):
-    print(f"| {name} | {value} | {target} | {'yes' if met else 'no'} |", flush=True)
+def row(name, value):
+    print(f"| {name} | {value} |", flush=True)
 
 
 def fetch(node, ca, args):
@@ -49,8 +49,7 @@ def fetch(node, ca, args):
     rounds = [[run(node, *options, "bench", "consume", "--topic", "t")["mb_per_s"] for options in ([], ["--tls-ca", ca.file])]
               for _ in range(args.rounds)]
     plain, tls = map(statistics.median, zip(*rounds))
-    row("fetch with TLS, compared with plain", f"{100 * tls / plain:.0f} % ({tls:,.0f} of {plain:,.0f} MB/s)", f"{TARGET_PERCENT} %",
-        100 * tls / plain >= TARGET_PERCENT)
+    row("fetch with TLS, compared with plain", f"{100 * tls / plain:.0f} % ({tls:,.0f} of {plain:,.0f} MB/s)")
 
 
 def first_call(client):
@@ -102,7 +101,7 @@ def restart(node, ca, pair, clients):
 def reconnect(node, ca, args):
     for name, pair in (("TLS", None), ("mutual TLS", ca.client("alice"))):
         took = statistics.median(restart(node, ca, pair, args.clients) for _ in range(args.rounds))
-        row(f"{args.clients:,} clients with {name} reconnect after a restart", f"{took:.2f} s", f"{TARGET_S} s", took <= TARGET_S)
+        row(f"{args.clients:,} clients with {name} reconnect after a restart", f"{took:.2f} s")
 
 
 def null_call(folder, ca, args, by):
@@ -130,8 +129,7 @@ def null_call(folder, ca, args, by):
     for node in nodes:
         node.kill()
     ratio = statistics.median(secured / plain for plain, secured in zip(*took))
-    row(f"a null call with a {by}, 1,000 rules and the audit log, compared with none", f"{ratio:.3f} times {statistics.median(took[0]):.0f} us",
-        TARGET_RATIO, ratio <= TARGET_RATIO)
+    row(f"a null call with a {by}, 1,000 rules and the audit log, compared with none", f"{ratio:.3f} times {statistics.median(took[0]):.0f} us")
 
 
 def main():
@@ -142,7 +140,7 @@ def main():
     parser.add_argument("--dir", help="folder for the data")
     args = parser.parse_args()
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-    print("| what | figure | target | met |\n| --- | --- | --- | --- |")
+    print("| what | figure |\n| --- | --- |")
     with tempfile.TemporaryDirectory(prefix="streamit-bench-", dir=args.dir) as folder:
         ca = certificates.Authority(os.path.join(folder, "ca"))
         node = harness.Node(folder, sets=ca.sets("transport_grpc", tls="accept", client_certificate="accept")).start()

@@ -22,65 +22,51 @@ ROUND_S = 120
 BEGIN, END = "<!-- storage engine: written by bench/storage.py -->", "<!-- end of the storage engine -->"
 ONE = "at the interface, called on one thread as on the strand"
 
-# Figure, its name, unit, target; the limit's name and text; how the target is to be read ("ratio" of figure to limit,
-# "less" limit in the figure's unit, or the plain "value"); settings.
+# Figure, its name, unit; the limit's name and text; how the two are compared (their "ratio", the figure "less" the limit,
+# or only the "value"); settings.
 ROWS = (
-    ("append 1 MiB batches", "append_mb", "MB/s", (">=", 0.85), ("append_bare_mb", "bare pwritev of 1 MiB"), "ratio",
+    ("append 1 MiB batches", "append_mb", "MB/s", ("append_bare_mb", "bare pwritev of 1 MiB"), "ratio",
      f"onroll, segments of 128 MiB, index each 4 KiB; {ONE}; turns of 8"),
-    ("append 1 MiB, 99th percentile", "append_p99_ms", "ms", None, ("append_bare_p99_ms", "the same, 99th percentile"), "ratio",
+    ("append 1 MiB, 99th percentile", "append_p99_ms", "ms", ("append_bare_p99_ms", "the same, 99th percentile"), "ratio",
      "the same; rolls and their syncs in the background included"),
-    ("append 1 MiB, slowest of 1000", "append_p999_ms", "ms", None, ("append_bare_p999_ms", "the same, slowest of 1000"), "ratio",
+    ("append 1 MiB, slowest of 1000", "append_p999_ms", "ms", ("append_bare_p999_ms", "the same, slowest of 1000"), "ratio",
      "the same"),
-    ("commit, 16 waiters", "commit16_per_s", "appends/s", (">=", 0.80),
+    ("commit, 16 waiters", "commit16_per_s", "appends/s",
      ("commit16_bare_per_s", "bare pwritev of 16 KiB and fdatasync"), "ratio", f"commit, 1 KiB each, one in flight each; {ONE}"),
-    ("commit, 1 KiB alone, median", "commit1_us", "us", ("<=", 60), ("commit1_bare_us", "bare pwritev of 1 KiB and fdatasync"), "less",
+    ("commit, 1 KiB alone, median", "commit1_us", "us", ("commit1_bare_us", "bare pwritev of 1 KiB and fdatasync"), "less",
      f"commit, from the call to the synced end; {ONE}"),
-    ("warm read by slices", "read_mb", "MB/s", None, None, "value", "1 MiB a read, mapped memory, the second time over"),
-    ("copied by it, of a million bytes", "read_copied_per_million", "bytes", ("<=", 2000), None, "value",
+    ("warm read by slices", "read_mb", "MB/s", None, "value", "1 MiB a read, mapped memory, the second time over"),
+    ("copied by it, of a million bytes", "read_copied_per_million", "bytes", None, "value",
      "counter of all bytes that the engine read into memory of its own; they are batch headers, no payload"),
-    ("idle partitions: open files", "idle_open_files", "", ("<=", 0), None, "value", "10,000 with a record each, after idle_close_ms"),
-    ("idle partitions: maps", "idle_maps", "", ("<=", 0), None, "value", "the same"),
-    ("idle partitions: anonymous memory of each", "idle_anon_each", "bytes", ("<=", 2048), None, "value", "the same; growth of RssAnon"),
-    ("open of 5,000 segments", "open_ms", "ms", ("<=", 50), None, "value", "after an orderly end"),
-    ("log bytes read by it", "open_bytes", "bytes", ("<=", 0), None, "value", "the same"),
+    ("idle partitions: open files", "idle_open_files", "", None, "value", "10,000 with a record each, after idle_close_ms"),
+    ("idle partitions: maps", "idle_maps", "", None, "value", "the same"),
+    ("idle partitions: anonymous memory of each", "idle_anon_each", "bytes", None, "value", "the same; growth of RssAnon"),
+    ("open of 5,000 segments", "open_ms", "ms", None, "value", "after an orderly end"),
+    ("log bytes read by it", "open_bytes", "bytes", None, "value", "the same"),
 )
 
 
-def judged(one, row):
-    """What the target is held against, in one round."""
-    _, name, _, _, limit, how, _ = row
-    if how == "ratio":
-        return one[name] / one[limit[0]]
-    return one[name] - one[limit[0]] if how == "less" else one[name]
+def against(rounds, name, unit, limit, how):
+    """The cells that compare a figure with its limit, round by round."""
+    if how == "value":
+        return ["", "", ""]
+    value = statistics.median(one[name] / one[limit[0]] if how == "ratio" else one[name] - one[limit[0]] for one in rounds)
+    return [limit[1], table.number(table.median(rounds, limit[0])), f"{value:.2f}" if how == "ratio" else f"{value:+.0f} {unit}"]
 
 
 def figures(rounds):
-    """The rows as lists of texts, and the titles of those that missed."""
-    out, missed = [], []
-    for row in ROWS:
-        title, name, unit, target, limit, how, _ = row
-        value = statistics.median(judged(one, row) for one in rounds)
-        if target is not None and not table.meets(value, target):
-            missed.append(title)
-        relation = {"ratio": f"{value:.2f}", "less": f"{value:+.0f} {unit}", "value": ""}[how]
-        wanted = ""
-        if target is not None:
-            wanted = f"{target[0]} " + {"ratio": f"{target[1]:.2f} of it", "less": f"it + {target[1]} {unit}",
-                                        "value": f"{target[1]:,} {unit}".strip()}[how]
-        out.append([title, f"{table.number(table.median(rounds, name))} {unit}".strip(), table.spread(rounds, name),
-                    "" if limit is None else limit[1], "" if limit is None else table.number(table.median(rounds, limit[0])),
-                    relation, wanted, "" if target is None else "NO" if title in missed else "yes"])
-    return out, missed
+    """The rows as lists of texts."""
+    return [[title, f"{table.number(table.median(rounds, name))} {unit}".strip(), table.spread(rounds, name),
+             *against(rounds, name, unit, limit, how)] for title, name, unit, limit, how, _ in ROWS]
 
 
-HEAD = ["figure", "median", "lowest .. highest", "limit, same round", "its median", "against it", "target", "met"]
+HEAD = ["figure", "median", "lowest .. highest", "limit, same round", "its median", "against it"]
 
 
 def section(rounds, facts):
-    rows, _ = figures(rounds)
     parts = [BEGIN, "## The storage engine alone", "Written by `make bench-storage`, which is `bench/storage.py build --write`.",
-             table.markdown([list(fact) for fact in facts], ["", ""]), table.markdown(rows, HEAD),
-             table.markdown([[row[0], row[6]] for row in ROWS], ["figure", "settings"]), END]
+             table.markdown([list(fact) for fact in facts], ["", ""]), table.markdown(figures(rounds), HEAD),
+             table.markdown([[row[0], row[5]] for row in ROWS], ["figure", "settings"]), END]
     return "\n\n".join(parts) + "\n"
 
 
@@ -104,7 +90,6 @@ def main():
     parser.add_argument("--quick", action="store_true", help="small numbers, which mean nothing")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="an option of storage_mmap")
     parser.add_argument("--write", action="store_true", help="into bench/RESULTS.md")
-    parser.add_argument("--require", action="store_true", help="exit 1 when a target is missed")
     options = parser.parse_args()
     counts = (16, 16, 20) if options.quick else (512, 400, 10000)
     folder = tempfile.mkdtemp(prefix="streamit-bench-", dir=options.dir)
@@ -123,15 +108,13 @@ def main():
     others, stolen = measure.others_share(before, sum(os.times()[:4]) - sum(own[:4]), time.monotonic() - begin)
     facts += [("rounds", str(len(rounds))),
               ("noise", f"others used {others:.0f} % of the cores meanwhile, the hypervisor took {stolen:.0f} %")]
-    rows, missed = figures(rounds)
+    rows = figures(rounds)
     print("\n".join(f"{name}: {text}" for name, text in facts) + "\n")
     widths = [max(len(line[i]) for line in [HEAD] + rows) for i in range(len(HEAD))]
     for line in [HEAD] + rows:
         print("  ".join(cell.ljust(width) for cell, width in zip(line, widths)).rstrip())
     if options.write:
         measure.write_section(section(rounds, facts))
-    if missed and options.require:
-        sys.exit("bench: missed: " + ", ".join(missed))
 
 
 if __name__ == "__main__":

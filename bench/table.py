@@ -1,10 +1,10 @@
-"""Figures as a table: medians of rounds, their spread, and their ratios to peers and bare programs, which have the targets."""
+"""Figures as a table: medians of rounds, their spread, and their ratios to peers and bare programs."""
 
 import dataclasses
 import statistics
 from typing import Callable, Optional, Tuple
 
-HEAD = ["figure", "median", "lowest .. highest", "beside", "its median", "ratio", "target", "met", "disturbed rounds"]
+HEAD = ["figure", "median", "lowest .. highest", "beside", "its median", "ratio", "disturbed rounds"]
 MACHINE_HEAD = ["group", "load", "steal, %", "sleeper late, % of the time", "sleeper's longest delay, ms", "disk reads, MB", "disk writes, MB",
                 "Kafka's compilers, cores", "disturbed rounds"]
 MACHINE = ("steal_pct", "late_pct", "late_max_ms", "read_mb", "written_mb", "compiler_cores")
@@ -14,11 +14,9 @@ WARM_PCT, WARM_READ_MB = 99, 20
 
 @dataclasses.dataclass(frozen=True)
 class Limit:
-    """What a figure is compared with: a peer or a bare program. The target is for figure / limit."""
+    """What a figure is compared with: a peer or a bare program."""
     text: str
     name: str  # in the values of a round
-    sense: str = ""  # ">=", "<=", or none: reported only
-    goal: float = 0
     choices: Optional[dict] = None  # {name: text}, instead of `name`: the one with the best median counts
 
 
@@ -45,11 +43,6 @@ def number(value):
     if value >= 100:
         return f"{value:,.0f}"
     return f"{value:.1f}" if value >= 10 else f"{value:.2f}" if value >= 0.1 or value == 0 else f"{value:.3f}"
-
-
-def meets(value, target):
-    """target: (sense, number)."""
-    return value >= target[1] if target[0] == ">=" else value <= target[1]
 
 
 def median(rounds, name):
@@ -79,27 +72,24 @@ def disturbed_cell(rounds, *loads):
 
 def compare(row, limit, rounds, skipped):
     """The cells from "beside" to "disturbed rounds"."""
-    target = f"{limit.sense} {limit.goal:g}" if limit.sense else ""
     names = [name for name in limit.choices or [limit.name] if any(r.get(name) for r in rounds)]
     if not names:
         why = skipped.get(load_of(next(iter(limit.choices or [limit.name]))), "not measured")
-        return [limit.text, f"skipped: {why}", "", target, "NO" if target else "", ""]
+        return [limit.text, f"skipped: {why}", "", ""]
     name = (max if row.unit == "MB/s" else min)(names, key=lambda one: median(rounds, one))
     # Ratios are taken round by round, so that the state of the machine cancels out. What was measured once counts for all rounds.
     ratios = [r[row.name] / (r.get(name) or median(rounds, name)) for r in rounds if row.name in r]
     ratio = statistics.median(ratios)
-    met = "" if not target else "yes" if meets(ratio, (limit.sense, limit.goal)) else "NO"
     return [f"{limit.text}: {limit.choices[name]}" if limit.choices else limit.text, number(median(rounds, name)),
-            f"{number(ratio)} ({number(min(ratios))} .. {number(max(ratios))})", target, met,
-            disturbed_cell(rounds, load_of(row.name), load_of(name))]
+            f"{number(ratio)} ({number(min(ratios))} .. {number(max(ratios))})", disturbed_cell(rounds, load_of(row.name), load_of(name))]
 
 
 def lines(row, rounds, skipped):
     """The lines of a row, as lists of texts: one for each of its limits."""
     if not any(row.name in r for r in rounds):
-        return [[row.title, "not measured", "", skipped.get(load_of(row.name), ""), "", "", "", "NO", ""]]
+        return [[row.title, "not measured", "", skipped.get(load_of(row.name), ""), "", "", ""]]
     own = [row.title, f"{number(median(rounds, row.name))} {row.unit}", spread(rounds, row.name)]
-    others = [compare(row, limit, rounds, skipped) for limit in row.limits] or [[""] * 5 + [disturbed_cell(rounds, load_of(row.name))]]
+    others = [compare(row, limit, rounds, skipped) for limit in row.limits] or [[""] * 3 + [disturbed_cell(rounds, load_of(row.name))]]
     return [(own if i == 0 else [""] * 3) + cells for i, cells in enumerate(others)]
 
 

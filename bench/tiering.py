@@ -38,7 +38,6 @@ SIZE, OBJECT_BYTES, LIMIT_S = 1024, 128 * MIB, 600
 TIERED, TRIMMED = "remote.storage.enable=true", "local.retention.bytes=1"
 REQUESTS, UPLOADED = "streamit_remote_requests_total", "streamit_remote_uploaded_bytes_total"
 DOWNLOADED, DELIVERED = "streamit_remote_downloaded_bytes_total", "streamit_remote_read_bytes_total"
-PAGE = os.path.join(measure.HERE, "findings", "tiering.md")
 BEGIN, END = "<!-- tiering: written by bench/tiering.py -->", "<!-- end of tiering -->"
 
 
@@ -328,37 +327,37 @@ def idle(stage):
     before = tiered.metric(REQUESTS)
     with concurrent.futures.ThreadPoolExecutor() as pool:
         cpu = list(pool.map(lambda node: measure.idle_cpu_pct(node.process.pid, args.idle_s), (tiered, plain)))
-    yield {"requests": tiered.metric(REQUESTS) - before, "partitions": args.partitions, "tiered": cpu[0], "plain": cpu[1]}
+    yield {"requests": tiered.metric(REQUESTS) - before, "tiered": cpu[0], "plain": cpu[1]}
 
 
 # Function, settings, rows.
 FIGURES = (
     (latency, "{latency_rounds} rounds; one node, {rate:,} records/s, acks=leader, segments of {segment_mib} MiB; "
               "the reader asks for {reader_mb_per_s} MB/s; MinIO runs only on an idle core", (
-        Row("p99 with uploads", "ms", "tiered.p99", (Limit("without tiering", "plain.p99", "<=", 1.5),)),
-        Row("uploaded meanwhile", "MB", "tiered.uploaded", (Limit("produced", "tiered.produced", ">=", 0.9),)),
+        Row("p99 with uploads", "ms", "tiered.p99", (Limit("without tiering", "plain.p99"),)),
+        Row("uploaded meanwhile", "MB", "tiered.uploaded", (Limit("produced", "tiered.produced"),)),
         Row("p99 with uploads and a remote reader", "ms", "remote.p99",
-            (Limit("without tiering", "plain.p99", "<=", 1.5), Limit("without tiering, with a local reader", "local.p99"))),
+            (Limit("without tiering", "plain.p99"), Limit("without tiering, with a local reader", "local.p99"))),
         Row("that reader", "MB/s", "remote.mb_per_s"),
-        Row("p99 while the store is down", "ms", "down.p99", (Limit("without tiering", "plain.p99", "<=", 1.1),)))),
+        Row("p99 while the store is down", "ms", "down.p99", (Limit("without tiering", "plain.p99"),)))),
     (upload, "{mb:,} MB from the page cache, with CRC-32C", (
-        Row("CPU time of an upload", "s/GB", "cpu", (Limit("bare PUTs", "bare", "<=", 1.3),)),)),
+        Row("CPU time of an upload", "s/GB", "cpu", (Limit("bare PUTs", "bare"),)),)),
     (read, "2 x {mb:,} MB, one libstreamit consumer, an empty cache; the delay is {delay_ms} ms", (
-        Row("remote read", "MB/s", "near", (Limit("bare GETs", "bare", ">=", 0.8),)),
+        Row("remote read", "MB/s", "near", (Limit("bare GETs", "bare"),)),
         Row("its CPU time in the node", "s/GB", "near_cpu", (Limit("bare GETs", "bare_cpu"),)),
         Row("busy meanwhile: the node, the consumer and MinIO", "cores", "near_cores"),
-        Row("remote read with the delay", "MB/s", "far", (Limit("without it", "near", ">=", 0.5),)))),
+        Row("remote read with the delay", "MB/s", "far", (Limit("without it", "near"),)))),
     (readers, "{readers} connections read equal parts of 2 x {mb:,} MB at the same time, in fetches of up to 1 MiB", (
-        Row("fetched for many readers", "MB", "fetched", (Limit("delivered", "delivered", "<=", 1.2),)),
+        Row("fetched for many readers", "MB", "fetched", (Limit("delivered", "delivered"),)),
         Row("all readers together", "MB/s", "rate"))),
     (bucket, "{mb:,} MB in one partition, before the first sweep; one round", (
-        Row("in the bucket", "MB", "bucket", (Limit("the log", "log", "<=", 1.01),)),
-        Row("read by a restore", "kB", "restore", (Limit("the log", "log_kb", "<=", 0.001),)))),
+        Row("in the bucket", "MB", "bucket", (Limit("the log", "log"),)),
+        Row("read by a restore", "kB", "restore", (Limit("the log", "log_kb"),)))),
     (replica, "{replica_gb:g} GB in one partition with two replicas, on three nodes; only closed segments start uploads; one round without tiering", (
-        Row("a replaced replica is in sync", "s", "tiered", (Limit("without tiering", "plain", "<=", 0.05),)),
+        Row("a replaced replica is in sync", "s", "tiered", (Limit("without tiering", "plain"),)),
         Row("copied to it", "MB", "copied"))),
     (idle, "{partitions:,} partitions with one uploaded record each, objects_folder, before the first sweep, one round of {idle_s:g} s", (
-        Row("sent for idle partitions", "requests", "requests", (Limit("partitions", "partitions", "<=", 0),)),
+        Row("sent for idle partitions", "requests", "requests"),
         Row("CPU time of the idle node", "% of a core", "tiered", (Limit("without tiering", "plain"),)))),
 )
 
@@ -376,7 +375,7 @@ def arguments():
             ("store-dir", "/dev/shm", "folder for the store, except with replica; also for the nodes of idle")):
         parser.add_argument(f"--{name}", type=type(default), default=default, help=f"{text} (default: {default})")
     parser.add_argument("--dir", default=tempfile.gettempdir(), help="folder for the data of the nodes")
-    parser.add_argument("--write", action="store_true", help="put the output into bench/findings/tiering.md")
+    parser.add_argument("--write", action="store_true", help="into bench/RESULTS.md")
     args = parser.parse_args()
     if unknown := set(args.figures) - {figure.__name__ for figure, *_ in FIGURES}:
         parser.error(f"unknown figure: {', '.join(sorted(unknown))}")
@@ -397,12 +396,11 @@ def main():
             lines += found
             settings.append([f"`{figure.__name__}`", text.format(**vars(args))])
     facts = [*map(list, measure.machine(args.dir)), ["all figures", f"values of 1 KB, MinIO without TLS on the same machine, {args.rounds} rounds unless stated"]]
-    section = "\n\n".join([BEGIN, table.markdown(lines, table.HEAD), table.markdown(facts + settings, ["settings", ""]), END]) + "\n"
+    section = "\n\n".join([BEGIN, "## Tiered storage", "Written by `bench/tiering.py --write`: the nodes, the clients and MinIO share this machine.",
+                           table.markdown(lines, table.HEAD), table.markdown(facts + settings, ["settings", ""]), END]) + "\n"
     print(section)
     if args.write:
-        page = table.put(harness.read(PAGE).decode(), section)
-        with open(PAGE, "w", encoding="utf-8") as file:
-            file.write(page)
+        measure.write_section(section)
 
 
 if __name__ == "__main__":

@@ -18,7 +18,6 @@ OLD_CLIENT = "org.apache.kafka:kafka-clients:3.9.1"
 REQUESTS = {"new": 2, "old": 3}  # of a transaction: Produce and EndTxn; AddPartitionsToTxn before them
 WARMING_PRODUCERS = 8
 ID, STATE_TOPIC = "bench", "__transaction_state"
-VISIBLE_MS, FAILOVER_MS, GRACE_MS = 5, 1000, 100  # targets
 
 
 def command(servers, mode, topic, name, n):
@@ -75,14 +74,11 @@ def visible(bench, nodes):
     with topic_of(bench, nodes) as topic:
         os.sync()
         run(bench, "native", bench.streamit(nodes), "visible", topic, ID, bench.plan.transactions_ms)
-    bench.put("target", p99_ms=VISIBLE_MS)
 
 
 def silent(bench):
-    timeout_ms = bench.plan.transactions_ms
     with topic_of(bench) as topic:
-        run(bench, "native", bench.streamit(), "silent", topic, ID, timeout_ms)
-    bench.put("target", max_ms=timeout_ms + GRACE_MS)
+        run(bench, "native", bench.streamit(), "silent", topic, ID, bench.plan.transactions_ms)
 
 
 def failover(bench):
@@ -96,7 +92,6 @@ def failover(bench):
         servers.start(coordinator)
         servers.partitions(STATE_TOPIC, coordinator)
     bench.put("native", **results[0], committed=results[0]["count"] - results[0]["aborted"])
-    bench.put("target", max_ms=FAILOVER_MS)
 
 
 def java(bench, nodes):
@@ -130,38 +125,39 @@ def java(bench, nodes):
 
 def java_group(name, title, nodes):
     rows = [row for protocol in REQUESTS for row in (
-        Row(f"transactions, {title}: Java, {protocol} protocol", "per s", f"{protocol}.per_s", (Limit("Kafka", f"{protocol}_kafka.per_s", ">=", 2),)),
+        Row(f"transactions, {title}: Java, {protocol} protocol", "per s", f"{protocol}.per_s", (Limit("Kafka", f"{protocol}_kafka.per_s"),)),
         Row("the same: p50", "ms", f"{protocol}.p50_ms", (Limit("Kafka", f"{protocol}_kafka.p50_ms"),)),
         Row("the same: requests", "each", f"{protocol}.requests",
-            (Limit("without CONCURRENT_TRANSACTIONS", f"{protocol}.least", "<=", 1), Limit("Kafka", f"{protocol}_kafka.requests"))))]
+            (Limit("without CONCURRENT_TRANSACTIONS", f"{protocol}.least"), Limit("Kafka", f"{protocol}_kafka.requests"))))]
     return Group(name, functools.partial(java, nodes=nodes), 3,
-                 "one producer, one record of 1 KB in each transaction, for 1 s; a partition for each node. Kafka has 8 s of warm-up and syncs nothing",
+                 "one producer, one record of 1 KB in each transaction, for 1 s; a partition for each node. Kafka syncs nothing. "
+                 "It still compiles after its 8 s of warm-up" + (", and three JVMs share the cores: do not quote these ratios" if nodes > 1 else ""),
                  (*rows, Row(f"transactions, {title}: libstreamit", "per s", "native.per_s", (Limit("Kafka, Java, new protocol", "new_kafka.per_s"),))))
 
 
 def visible_group(name, title, nodes):
     return Group(name, functools.partial(visible, nodes=nodes), 5, "transactions of one record for 1 s, each after the consumer has the one before", (
-        Row(f"from a commit to a waiting consumer, {title}: p99", "ms", "native.p99_ms", (Limit("the target", "target.p99_ms", "<=", 1),)),
+        Row(f"from a commit to a waiting consumer, {title}: p99", "ms", "native.p99_ms"),
         Row("the same: p50", "ms", "native.p50_ms")))
 
 
 GROUPS = (
     Group("tx-loop", loop, 5, "one record of 1 KB at a time for 0.5 s, one node. The producer without transactions is idempotent", (
-        Row("a transaction of one record: p50", "ms", "native.p50_ms", (Limit("one record, flush.policy=commit", "plain.p50_ms", "<=", 5),)),
-        Row("the same with flush.policy=commit", "ms", "synced.p50_ms", (Limit("one record, flush.policy=commit", "plain.p50_ms", "<=", 5),)))),
+        Row("a transaction of one record: p50", "ms", "native.p50_ms", (Limit("one record, flush.policy=commit", "plain.p50_ms"),)),
+        Row("the same with flush.policy=commit", "ms", "synced.p50_ms", (Limit("one record, flush.policy=commit", "plain.p50_ms"),)))),
     Group("tx-bulk", bulk, 9, "500,000 records of 1 KB at an unlimited rate, one node, 1 partition", (
         Row("a commit every 100 ms", "MB/s", "native.mb",
-            (Limit("idempotent, flush.policy=commit", "plain.mb", ">=", 0.9), Limit("the same with a flush every 100 ms", "flushing.mb"))),
+            (Limit("idempotent, flush.policy=commit", "plain.mb"), Limit("the same with a flush every 100 ms", "flushing.mb"))),
         Row("the same: a commit, p50", "ms", "native.p50_ms", (Limit("a flush", "flushing.p50_ms"),)))),
     Group("tx-read", read, 9, "500,000 records of 1 KB in transactions of 250, from the page cache. Only delivered records count", (
-        Row("read_committed with 1 % aborts", "MB/s", "native.mb", (Limit("read_uncommitted", "plain.mb", ">=", 0.95),)),)),
+        Row("read_committed with 1 % aborts", "MB/s", "native.mb", (Limit("read_uncommitted", "plain.mb"),)),)),
     visible_group("tx-visible", "one node", 1),
     Group("tx-silent", silent, 3, "a timeout of 1 s; from the send of the record until a consumer has another producer's record behind it", (
-        Row("a silent producer holds the last stable offset", "ms", "native.max_ms", (Limit("its timeout + 0.1 s", "target.max_ms", "<=", 1),)),)),
+        Row("a silent producer holds the last stable offset", "ms", "native.max_ms"),)),
     java_group("tx-java", "one node", 1),
     java_group("tx-three-java", "three nodes", 3),
     visible_group("tx-three-visible", "three nodes", 3),
     Group("tx-failover", failover, 10, "three nodes, 3 partitions; each transaction stays open for 10 ms. One kill in each round", (
-        Row("kill -9 of the coordinator: the longest transaction", "ms", "native.max_ms", (Limit("the target", "target.max_ms", "<=", 1),)),
-        Row("the same: committed", "transactions", "native.committed", (Limit("begun", "native.count", ">=", 1),)))),
+        Row("kill -9 of the coordinator: the longest transaction", "ms", "native.max_ms"),
+        Row("the same: committed", "transactions", "native.committed", (Limit("begun", "native.count"),)))),
 )

@@ -40,17 +40,11 @@ class Arithmetic(unittest.TestCase):
         self.assertEqual([table.number(n) for n in (0.0125, 0.125, 12.34, 123.4, 1234567)],
                          ["0.013", "0.12", "12.3", "123", "1,234,567"])
 
-    def test_a_target_is_met_on_its_own_side(self):
-        self.assertTrue(table.meets(5, (">=", 5)))
-        self.assertFalse(table.meets(4.9, (">=", 5)))
-        self.assertTrue(table.meets(5, ("<=", 5)))
-        self.assertFalse(table.meets(5.1, ("<=", 5)))
-
     def test_ratios_are_taken_round_by_round(self):
-        row = table.Row("rate", "MB/s", "native.mb", (figures.peer("kafka", "mb", ">=", 2),))
+        row = table.Row("rate", "MB/s", "native.mb", (figures.peer("kafka", "mb"),))
         rounds = [{"native.mb": ours, "kafka.mb": theirs} for ours, theirs in ((2, 1), (10, 5), (3, 6))]
         self.assertEqual(table.lines(row, rounds, {}),
-                         [["rate", "3.00 MB/s", "2.00 .. 10.0", "Kafka, librdkafka", "5.00", "2.00 (0.50 .. 2.00)", ">= 2", "yes", ""]])
+                         [["rate", "3.00 MB/s", "2.00 .. 10.0", "Kafka, librdkafka", "5.00", "2.00 (0.50 .. 2.00)", ""]])
 
     def test_the_best_peer_is_the_fastest_or_has_the_shortest_time(self):
         rounds = [{"native.x": 4, "nats.x": 2, "redis.x": 8}]
@@ -58,16 +52,20 @@ class Arithmetic(unittest.TestCase):
             (line,) = table.lines(table.Row("", unit, "native.x", (figures.best("best", ("kafka", "nats", "redis"), "x"),)), rounds, {})
             self.assertEqual((line[3], line[5].split()[0]), (f"best: {name}", ratio))
 
-    def test_what_was_not_measured_meets_no_target(self):
-        row = table.Row("", "ms", "native.p99", (figures.peer("nats", "p99", "<=", 1),))
-        self.assertEqual(table.lines(row, [{"native.p99": 1}], {"nats": "none here"})[0][4:8], ["skipped: none here", "", "<= 1", "NO"])
-        self.assertEqual(table.lines(row, [{}], {})[0][7], "NO")
+    def test_what_was_not_measured_has_no_ratio(self):
+        row = table.Row("", "ms", "native.p99", (figures.peer("nats", "p99"),))
+        self.assertEqual(table.lines(row, [{"native.p99": 1}], {"nats": "none here"})[0][4:], ["skipped: none here", "", ""])
+        self.assertEqual(table.lines(row, [{}], {}), [["", "not measured", "", "", "", "", ""]])
+
+    def test_a_figure_without_a_limit_has_all_columns(self):
+        (line,) = table.lines(table.Row("", "ms", "native.p99"), [{"native.p99": 1, "native.steal_pct": 9}], {})
+        self.assertEqual((len(line), line[-1]), (len(table.HEAD), "1"))
 
     def test_disturbed_rounds_are_marked(self):
         row = table.Row("", "MB/s", "native.mb", (figures.peer("kafka", "mb"),))
         seen = ({"native.steal_pct": 1, "native.read_mb": 500, "nats.steal_pct": 9}, {"native.steal_pct": 9}, {"kafka.late_pct": 9},
                 {"native.cached_pct": 75}, {"native.cached_pct": 100, "native.read_mb": 500}, {"native.cached_pct": 100})
-        self.assertEqual(table.lines(row, [{"native.mb": 1, "kafka.mb": 1, **one} for one in seen], {})[0][8], "2, 3, 4, 5")
+        self.assertEqual(table.lines(row, [{"native.mb": 1, "kafka.mb": 1, **one} for one in seen], {})[0][6], "2, 3, 4, 5")
 
     def test_only_appends_count_for_the_time_outside_of_writes(self):
         enter, leave, write = "raw_syscalls:sys_enter:", "raw_syscalls:sys_exit:", "syscalls:sys_enter_pwritev:"
@@ -104,21 +102,19 @@ class Arithmetic(unittest.TestCase):
 
 class Storage(unittest.TestCase):
     def rounds(self):
-        names = {row[1] for row in storage.ROWS} | {row[4][0] for row in storage.ROWS if row[4] is not None}
+        names = {row[1] for row in storage.ROWS} | {row[3][0] for row in storage.ROWS if row[3] is not None}
         return [dict.fromkeys(names, float(n)) for n in (1, 5, 3)]
 
-    def test_targets_are_held_against_the_limit_of_the_same_round(self):
+    def test_a_figure_is_compared_with_the_limit_of_the_same_round(self):
         rounds = self.rounds()
         for one, bare in zip(rounds, (2.0, 10.0, 6.0)):
             one["append_bare_mb"] = bare
             one["commit1_bare_us"] = one["commit1_us"] - 61
-        found, missed = storage.figures(rounds)
-        by_title = {row[0]: row for row in found}
-        self.assertEqual(by_title["append 1 MiB batches"][4:], ["6.00", "0.50", ">= 0.85 of it", "NO"])
-        self.assertEqual(by_title["commit, 1 KiB alone, median"][5:], ["+61 us", "<= it + 60 us", "NO"])
-        self.assertEqual(by_title["commit, 16 waiters"][5:], ["1.00", ">= 0.80 of it", "yes"])
-        self.assertIn("idle partitions: maps", missed)
-        self.assertNotIn("open of 5,000 segments", missed)
+        by_title = {row[0]: row for row in storage.figures(rounds)}
+        self.assertEqual(by_title["append 1 MiB batches"][4:], ["6.00", "0.50"])
+        self.assertEqual(by_title["commit, 1 KiB alone, median"][5:], ["+61 us"])
+        self.assertEqual(by_title["commit, 16 waiters"][5:], ["1.00"])
+        self.assertEqual(by_title["open of 5,000 segments"][1:], ["3.00 ms", "1.00 .. 5.00", "", "", ""])
 
     def test_a_section_replaces_its_own_and_nothing_else(self):
         first = storage.section(self.rounds(), FACTS)
