@@ -220,8 +220,8 @@ static void markdown_settings(FILE *out)
     fputs(
         "## Settings of a topic\n\n"
         "Set them with `streamit create-topic` or `alter-topic --config KEY=VALUE`, or in `topics` "
-        "of the configuration file. They can be\nchanged at any time, except `storage`. The "
-        "names are Kafka's where Kafka has them.\n\n"
+        "of the configuration file. They can be\nchanged at any time; a change of `storage` "
+        "moves the topic. The names are Kafka's where Kafka has them.\n\n"
         "If a topic does not set a value, the default for all topics applies (`alter-topic "
         "--defaults`), then the option in `broker` with\nthe same name and underscores, then "
         "this table. `streamit describe-topic` shows where a value comes from.\n\n"

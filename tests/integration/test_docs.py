@@ -110,6 +110,15 @@ def pages():
             *(f"docs/guides/{name}" for name in sorted(os.listdir(os.path.join(ROOT, "docs", "guides"))))]
 
 
+def sources(*suffixes):
+    """The files of the project with these suffixes, also outside of a clone. Frozen copies of headers are left out."""
+    tops = (*FOLDERS, ".github", "bench", "cli", "cmake", "daemon", "deploy", "docs", "etc", "proto", "tools")
+    paths = [os.path.join(ROOT, name) for name in os.listdir(ROOT)]
+    paths += [os.path.join(folder, name) for top in tops for folder, _, names in os.walk(os.path.join(ROOT, top)) for name in names]
+    names = (os.path.relpath(path, ROOT) for path in paths if path.endswith(suffixes))
+    return sorted(name for name in names if not re.match(r"sdk/abi/\d", name))
+
+
 class Names(unittest.TestCase):
     """Options, topic settings and metrics in the documents for users exist."""
 
@@ -150,16 +159,10 @@ class Links(unittest.TestCase):
         return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
     def test_each_target_exists(self):
-        listed = subprocess.run(["git", "-C", ROOT, "ls-files", "*.md"], capture_output=True, text=True, check=False).stdout.split()
-        if not listed:
-            self.skipTest("not a clone")
         wrong, count = [], 0
-        for name in listed:
+        for name in sources(".md"):
             path = os.path.join(ROOT, name)
-            if not os.path.exists(path):
-                continue
-            with open(path, encoding="utf-8") as file:
-                text = re.sub(r"^```.*?^```", "", file.read(), flags=re.M | re.S)
+            text = re.sub(r"^```.*?^```", "", read(name), flags=re.M | re.S)
             for link in re.findall(r"\]\(([^)\s]+)\)", text):
                 if re.match(r"\w+:", link):
                     continue
@@ -170,6 +173,19 @@ class Links(unittest.TestCase):
                     wrong.append(f"{name}: {link}")
         self.assertGreater(count, 100)
         self.assertEqual(wrong, [])
+
+    def test_each_page_that_a_text_names_exists(self):
+        """Comments, error messages and configuration files name pages by their path."""
+        named = {(name, page) for name in sources(".md", ".c", ".h", ".py", ".sh", ".txt", ".cmake", ".cfg", ".proto", ".yml", ".json")
+                 for page in re.findall(r"(?<![\w/.-])docs/[\w/.-]+\.md", read(name))}
+        self.assertGreater(len(named), 50)
+        self.assertEqual(sorted(row for row in named if not os.path.exists(os.path.join(ROOT, row[1]))), [])
+
+    def test_each_page_is_in_an_index(self):
+        indexes = ("docs/README.md", "docs/internals/decisions/README.md")
+        listed = {os.path.normpath(os.path.join(os.path.dirname(index), link)) for index in indexes
+                  for link in re.findall(r"\]\(([^)#\s]+)", read(index))}
+        self.assertEqual({name for name in sources(".md") if name.startswith("docs/")} - listed, {"docs/README.md"})
 
 
 class Commands(unittest.TestCase):
