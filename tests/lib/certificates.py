@@ -5,11 +5,14 @@
     client = grpc_client.Client(node, credentials=ca.grpc(ca.client("alice")))
 """
 
+import atexit
 import collections
 import glob
 import os
+import shutil
 import ssl
 import subprocess
+import tempfile
 
 import harness
 
@@ -18,14 +21,23 @@ HOSTS = "localhost"
 DAY_S = 86400
 
 Pair = collections.namedtuple("Pair", "certificate key")  # paths
+_templates = tempfile.mkdtemp(prefix="streamit-ca-")
+atexit.register(shutil.rmtree, _templates, True)
 
 
 class Authority:
-    """A CA in a folder of its own; `file` is the path of its certificate. expires_in_s may be negative."""
+    """A CA in a folder of its own; `file` is the path of its certificate. expires_in_s may be negative.
+
+    openssl is slow to start. So within one program, authorities whose folders have the same last name begin as copies of each other."""
 
     def __init__(self, folder):
-        self.folder = folder
-        self.file = self._make("ca", ["ca"], None).certificate
+        self.folder, self.file = folder, os.path.join(folder, "ca.pem")
+        template = os.path.join(_templates, os.path.basename(folder))
+        if os.path.exists(template):
+            shutil.copytree(template, folder, dirs_exist_ok=True)
+        else:
+            self._make("ca", ["ca"], None)
+            shutil.copytree(folder, template)
 
     def _pair(self, name):
         return Pair(os.path.join(self.folder, f"{name}.pem"), os.path.join(self.folder, f"{name}.key"))

@@ -5,6 +5,7 @@
     wrong = load.finish()                  stops, reads everything again, and checks the history
 """
 
+import bisect
 import sys
 import threading
 import time
@@ -77,7 +78,7 @@ class Load:
         for partition in range(self.partitions):
             request.partitions.add(topic=self.topic, partition=partition, timestamp_ms=-1)
         describe = grpc_client.pb.DescribeTopicRequest(name=self.topic)
-        while not self.stopping.wait(0.02):
+        while not self.stopping.wait(0.02 if harness.FULL else 0.1):
             for client in clients.values():
                 asked = time.monotonic()
                 try:
@@ -102,23 +103,26 @@ class Load:
                 self.stalls.append((last, now))
             last = now
 
-    def acked(self):
-        """(time, partition) of every acknowledged record so far, in the order of time."""
-        return sorted((at, int(line[2])) for driver in self.producers.values()
-                      for line, at in zip(list(driver.lines), list(driver.times)) if line[0] == "report" and line[4] == "OK")
+    def acked(self, since=0):
+        """(time, partition) of every record that was acknowledged after `since`, in the order of time."""
+        rows = []
+        for driver in self.producers.values():
+            first = bisect.bisect(driver.times, since)
+            rows += [(at, int(line[2])) for at, line in zip(driver.times[first:], driver.lines[first:]) if line[0] == "report" and line[4] == "OK"]
+        return sorted(rows)
 
     def wait_acked(self, count=300):
         """Wait until each partition has acknowledged this many more records."""
         since = time.monotonic()
 
         def fewest():
-            partitions = [partition for at, partition in self.acked() if at > since]
+            partitions = [partition for _, partition in self.acked(since)]
             return min(partitions.count(partition) for partition in range(self.partitions))
         harness.until(lambda: f"{count} more records are acknowledged; {self.errors}", lambda: fewest() >= count)
 
     def longest_gap(self, since, partition=None):
         """Seconds without an acknowledgement after `since`, at the longest, and up to now. Times when nobody looked do not count."""
-        times = [at for at, p in self.acked() if at >= since and (partition is None or p == partition)]
+        times = [at for at, p in self.acked(since) if partition is None or p == partition]
         return max(b - a - sum(max(0, min(b, end) - max(a, begin)) for begin, end in self.stalls)
                    for a, b in zip([since, *times], [*times, time.monotonic()]))
 

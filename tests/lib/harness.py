@@ -39,7 +39,7 @@ ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__)
 BUILD = os.path.abspath(os.environ.get("STREAMIT_BUILD") or os.path.join(ROOT, "build"))
 DAEMON = os.path.join(BUILD, "bin", "streamitd")
 CLI = os.path.join(BUILD, "bin", "streamit")
-# The build with fault points: this one if it was configured so, else the folder beside it that `make test` builds.
+# The build with fault points: this one if it was configured so, else the folder beside it that `make build-faults` builds.
 FAULT_BUILD = os.path.abspath(os.environ.get("STREAMIT_FAULT_BUILD") or BUILD + "-faults")
 FAULT_DAEMON = os.path.join(FAULT_BUILD, "bin", "streamitd")
 CONFIG = os.path.join(ROOT, "etc", "standalone.cfg")
@@ -84,13 +84,16 @@ def seed():
 
 
 def until(what, condition, timeout=WAIT_S):
-    """Poll until condition() is true, and return its value. `what` is the text for a failure, or a function that returns the text."""
-    begin = time.monotonic()
+    """Poll until condition() is true, and return its value. `what` is the text for a failure, or a function that returns the text.
+
+    A poll may start a program. So the pause grows up to twice the time of a poll, and a test that waits leaves the cores to others."""
+    begin = polled = time.monotonic()
     while not (value := condition()):
-        waited = time.monotonic() - begin
-        if waited > timeout:
+        now = time.monotonic()
+        if now - begin > timeout:
             raise AssertionError(f"not within {timeout} s: {what() if callable(what) else what}")
-        time.sleep(min(0.005 + waited / 10, 0.2))
+        time.sleep(max(min(0.005 + (now - begin) / 10, 0.2), min(2 * (now - polled), (now - begin) / 2, 1)))
+        polled = time.monotonic()
     return value
 
 

@@ -1,7 +1,7 @@
 """Kafka record batches v2, written from the protocol's documentation alone: the oracle of the tests.
 
-It shares no line with the C code. It builds and reads batches, has its own CRC-32C, and knows the four codecs through
-Python's own bindings. Speed is no aim; strictness is: everything that the format fixes is checked while decoding.
+It shares no line with the C code. It builds and reads batches, and takes CRC-32C and the four codecs from
+Python's own packages. Speed is no aim; strictness is: everything that the format fixes is checked while decoding.
 """
 
 import gzip
@@ -9,6 +9,8 @@ import os
 import struct
 from dataclasses import dataclass, field
 from typing import List, Optional, Tuple
+
+from crc32c import crc32c
 
 NONE, GZIP, SNAPPY, LZ4, ZSTD = range(5)
 CODEC_NAMES = ["none", "gzip", "snappy", "lz4", "zstd"]
@@ -19,28 +21,6 @@ assert HEADER.size == HEADER_LEN
 
 class BatchError(Exception):
     """The bytes are not a valid record batch; the text says where and why."""
-
-
-def _crc_table():
-    table = []
-    for byte in range(256):
-        crc = byte
-        for _ in range(8):
-            crc = (crc >> 1) ^ (0x82F63B78 if crc & 1 else 0)
-        table.append(crc)
-    return table
-
-
-_CRC = _crc_table()
-
-
-def crc32c(data: bytes, crc: int = 0) -> int:
-    """CRC-32C (Castagnoli), bit by bit of the definition; crc32c(b"123456789") is 0xE3069283."""
-    crc ^= 0xFFFFFFFF
-    table = _CRC
-    for byte in data:
-        crc = table[(crc ^ byte) & 0xFF] ^ (crc >> 8)
-    return crc ^ 0xFFFFFFFF
 
 
 def put_varint(value: int) -> bytes:
