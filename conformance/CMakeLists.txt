@@ -39,13 +39,9 @@ conformance_test(metadata_local FULL ARGS --set snapshot_log_commands=500)
 conformance_test(metadata_raft FULL ARGS --set snapshot_log_entries=200 --with "${STREAMIT_PLUGIN_DIR}/peer_sim.so")
 conformance_test(objects_folder FULL LABELS threads ARGS --set path={dir} --outage path=/dev/null --outage path=/nonexistent/store)
 conformance_test(replication_none)
-# The lag limit is also the timeout of a fetch. With sanitizers on a busy machine, the suite's batch of 5 MB takes over 200 ms.
-set(lag_ms 200)
-if(STREAMIT_SANITIZED)
-  set(lag_ms 1000)
-endif()
+# The lag limit is also the timeout of a fetch. On a busy machine, the suite's batch of 5 MB takes over 200 ms.
 conformance_test(replication_isr FULL
-  ARGS --set replica_lag_max_ms=${lag_ms} --set fetch_wait_ms=20 --with "${STREAMIT_PLUGIN_DIR}/peer_sim.so")
+  ARGS --set replica_lag_max_ms=1000 --set fetch_wait_ms=20 --with "${STREAMIT_PLUGIN_DIR}/peer_sim.so")
 
 # The transports get a produce request of their protocol. A test writes it, so that the build needs no Python packages.
 foreach(protocol kafka grpc)

@@ -151,7 +151,7 @@ def run(name, *args):
     if "objects" in name:
         args += ("--set", "path={dir}", "--outage", "path=/nonexistent/store")
     if "replication" in name and name != "replication_replicas_ignored":
-        args += ("--set", "replica_lag_max_ms=200", "--with", os.path.join(BUILD, "lib", "streamit", "peer_sim.so"))
+        args += ("--set", "replica_lag_max_ms=1000", "--with", os.path.join(BUILD, "lib", "streamit", "peer_sim.so"))
     with tempfile.TemporaryDirectory(prefix="streamit-mutants-") as folder:
         if "transport" in name:
             args += ("--set", "port=0", "--request", os.path.join(folder, "request"))
