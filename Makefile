@@ -1,7 +1,6 @@
 # Every target first installs the Debian packages that it needs, if any are missing. CMake and Ninja do the building.
 
 BUILD     ?= build
-FAULTS    ?= $(BUILD)-faults
 CONFIG    ?= etc/standalone.cfg
 PREFIX    ?= /usr/local
 DESTDIR   ?=
@@ -26,9 +25,16 @@ CTEST_ARGS ?=
 LISTS := $(shell find CMakeLists.txt cmake sdk lib kernel conformance proto broker plugins daemon client cli bench tests \
            \( -name CMakeLists.txt -o -name '*.cmake' \) 2>/dev/null)
 
+# Without this, ctest would first build what any of the tests needs.
+export STREAMIT_TESTS_BUILT := 1
+
 .DEFAULT_GOAL := help
-.PHONY: help build build-all build-faults run test test-slow test-full test-extra fuzz demo chaos bench bench-storage lint format install deb clean \
-        deps-build deps-deb deps-python deps-test deps-slow deps-bench deps-lint
+.PHONY: help build build-all build-asan build-faults run test test-slow test-tsan test-full test-extra fuzz demo chaos bench bench-storage \
+        lint analyze format install deb clean deps-build deps-deb deps-python deps-test deps-slow deps-bench deps-lint
+
+# $(call variant,NAME,OPTIONS,TARGET): configure the folder build-NAME with these options of CMake, and build the target in it.
+variant = { test -e $(BUILD)-$(1)/build.ninja || cmake -S . -B $(BUILD)-$(1) -G Ninja $(2) > /dev/null; } && \
+          ninja -C $(BUILD)-$(1) -j $(JOBS) $(3)
 
 help: ## this list
 	@echo "StreamIt: make TARGET"
@@ -42,43 +48,52 @@ build-all: deps-test build ## also build the tests and benchmarks (part of `make
 	@cmake $(BUILD) > /dev/null
 	@ninja -C $(BUILD) -j $(JOBS)
 
+build-asan: deps-test ## build everything with AddressSanitizer, UBSan and fault points (part of `make test-slow`)
+	@$(call variant,asan,-DSTREAMIT_ASAN=ON -DSTREAMIT_UBSAN=ON -DSTREAMIT_FAULTS=ON,all)
+
 # With fault points, at which tests kill the daemon. Never install this build.
-build-faults: deps-build ## build a daemon with fault points (part of `make test`)
-	@test -e $(FAULTS)/build.ninja || cmake -S . -B $(FAULTS) -G Ninja -DSTREAMIT_FAULTS=ON > /dev/null
-	@ninja -C $(FAULTS) -j $(JOBS) node
+build-faults: deps-build ## build a daemon with fault points (part of `make test-full`)
+	@$(call variant,faults,-DSTREAMIT_FAULTS=ON,node)
 
 run: deps-build $(BUILD)/build.ninja ## build and run a node (CONFIG=etc/standalone.cfg)
 	@ninja -C $(BUILD) -j $(JOBS) node streamit
 	@exec $(BUILD)/bin/streamitd --config $(CONFIG) --first-steps
 
-test: build-all build-faults ## build everything, and run the quick tests (9 min)
+test: build-all ## build everything, and run the quick tests (2 min)
 	@ctest --test-dir $(BUILD) -LE '^slow$$' -j $(TEST_JOBS) --output-on-failure $(CTEST_ARGS)
 
-test-slow: deps-slow build-all build-faults ## run the tests that `make test` leaves to .ci/run
-	@ctest --test-dir $(BUILD) -L '^slow$$' -j $(TEST_JOBS) --output-on-failure $(CTEST_ARGS)
+# A test with the label `release` does not exist in the build with sanitizers.
+test-slow: deps-slow build-all build-asan ## run the other tests of .ci/run, most of them with sanitizers (20 min)
+	@ctest --test-dir $(BUILD) -L '^slow$$' -L '^release$$' -j $(TEST_JOBS) --output-on-failure $(CTEST_ARGS)
+	@ctest --test-dir $(BUILD)-asan -j $(TEST_JOBS) --output-on-failure $(CTEST_ARGS)
+
+# The memory map of ThreadSanitizer needs addresses that are not random.
+test-tsan: deps-test deps-slow ## run the tests that have threads with ThreadSanitizer
+	@$(call variant,tsan,-DSTREAMIT_TSAN=ON,all)
+	@$$(setarch -R true 2> /dev/null && echo setarch -R) \
+	    ctest --test-dir $(BUILD)-tsan -L '^(unit|threads)$$' -LE '^one_thread$$' -j $$((2 * $(JOBS))) --output-on-failure $(CTEST_ARGS)
 
 # The long versions compute and write much more, so only one runs on each core. With CTEST_ARGS, only ctest runs.
 test-full: deps-slow build-all build-faults ## run all tests at length with new seeds, the static analyzer, the fuzzers
 	@STREAMIT_TEST_FULL=1 ctest --test-dir $(BUILD) -C full -j $(JOBS) --output-on-failure $(CTEST_ARGS)
 ifeq ($(CTEST_ARGS),)
-	@ANALYZE=all $(MAKE) --no-print-directory lint
+	@LINT=all $(MAKE) --no-print-directory lint analyze
 	@$(MAKE) --no-print-directory fuzz
 endif
 
-test-extra: build-all deps-deb ## run the tests of images, packages, Go, Kafka's tools, S3 servers
+test-extra: build-all deps-slow deps-deb ## run the tests of images, packages, Go, Kafka's tools, S3 servers
 	@tools/install-deps.sh extra
 	@ctest --test-dir $(BUILD) -C extra -L '^extra$$' --output-on-failure -V $(CTEST_ARGS)
 
 # Built with clang, libFuzzer, AddressSanitizer and UBSan.
 fuzz: deps-build deps-lint ## run the fuzzers, FUZZ_S=60 seconds each
-	@test -e build-fuzz/build.ninja || CC=clang cmake -S . -B build-fuzz -G Ninja -DSTREAMIT_FUZZ=ON > /dev/null
-	@ninja -C build-fuzz -j $(JOBS) fuzzers
-	@tests/fuzz/run.sh build-fuzz $(FUZZ_S)
+	@$(call variant,fuzz,-DCMAKE_C_COMPILER=clang -DSTREAMIT_FUZZ=ON,fuzzers)
+	@tests/fuzz/run.sh $(BUILD)-fuzz $(FUZZ_S)
 
 demo: build deps-python ## kill nodes of a cluster under load: no record is lost (1 min)
 	@STREAMIT_BUILD=$(BUILD) tools/demo.py
 
-chaos: build-all ## random faults on three nodes (SEEDS=20, FIRST_SEED=1, CLIENTS='grpc kafka')
+chaos: build-all deps-slow ## random faults on three nodes (SEEDS=20, FIRST_SEED=1, CLIENTS='grpc kafka')
 	@for clients in $(CLIENTS); do \
 	    STREAMIT_BUILD=$(BUILD) STREAMIT_CLIENTS=$$clients STREAMIT_SEEDS=$(SEEDS) STREAMIT_FIRST_SEED=$(FIRST_SEED) \
 	    tests/chaos/test_cluster.py || exit; done
@@ -90,8 +105,11 @@ bench: build-all deps-bench ## measure speed (15 min; BENCH_QUICK=1: 2 min)
 bench-storage: build-all ## measure the storage engine alone
 	@bench/storage.py $(BUILD) --write
 
-lint: build-all deps-lint ## check format, clang-tidy, layers, scripts, spelling
+lint: build-all deps-lint ## check format, layers, scripts, spelling; clang-tidy on changed files (LINT=all: on all)
 	@tools/lint.sh $(BUILD)
+
+analyze: build-all deps-lint ## run the static analyzer on changed files (LINT=all: on all)
+	@tools/lint.sh $(BUILD) --analyze
 
 format: deps-lint ## format the C files
 	@git ls-files -z '*.c' '*.h' | xargs -0 clang-format -i
@@ -102,8 +120,8 @@ install: build ## install to PREFIX (/usr/local), below DESTDIR
 deb: deps-deb build ## build Debian packages into build/deb/
 	@tools/deb.sh $(BUILD)
 
-clean: ## remove build/, build-faults/ and build-fuzz/
-	rm -rf $(BUILD) $(FAULTS) build-fuzz
+clean: ## remove the build folders
+	rm -rf $(BUILD) $(addprefix $(BUILD)-,asan faults fuzz tsan)
 
 deps-build:
 	@tools/install-deps.sh build

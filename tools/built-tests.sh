@@ -6,4 +6,4 @@ set -eu
 build=$1
 test -x "$build/tests/sim_cluster" && test -x "$build-faults/bin/streamitd" && exit 0
 cd "$(dirname "$0")/.."
-exec make build-all build-faults BUILD="$build"
+exec make deps-slow build-all build-faults BUILD="$build"

@@ -1,19 +1,18 @@
 #!/bin/sh
-# All checks of the source, each named, all of them run; exit 1 if one found something.
+# Checks of the source. All of them run, and the status is 1 if one found something.
 #
-#   tools/lint.sh BUILD      BUILD: a configured and built folder (compile_commands.json, plugins)
+#   tools/lint.sh BUILD              format, layers, house rules, headers, scripts, spelling and clang-tidy
+#   tools/lint.sh BUILD --analyze    only clang-tidy, with its static analyzer
 #
-# clang-tidy remembers under BUILD/lint which files were clean, by the content of the file, of every header and
-# of .clang-tidy, so that a second run costs what has changed.
+# BUILD is a folder in which everything is built.
 #
-# The static analyzer takes most of the time, so it reads only the files that differ from the commit of its last complete run, which
-# docs/TESTING.md records. It reads all files with ANALYZE=all, or if that commit is not in the history of this clone.
-# ANALYZER_NODES limits the states that it explores in one function; the default is clang's.
+# clang-tidy is slow, so it reads only the C files that differ from the commit in tools/lint-baseline.txt, or include a header that
+# does. It reads all files with LINT=all, if .clang-tidy differs, or if that commit is not in the history of this clone. It remembers
+# under BUILD/lint which files were clean, so a second run costs only what has changed since the first.
 set -u
 cd "$(dirname "$0")/.." || exit 1
 build=${1:-build}
 jobs=${JOBS:-$(nproc)}
-nodes=${ANALYZER_NODES:-225000}
 failed=
 
 check()
@@ -40,42 +39,46 @@ format()
     files '*.c' '*.h' | xargs clang-format --dry-run -Werror
 }
 
-to_analyze()
+# The C files of the build that clang-tidy must read.
+to_tidy()
 {
-    commit=$(sed -n 's/^Last complete run of the static analyzer: commit \([0-9a-f]*\).*/\1/p' docs/TESTING.md)
-    if [ "${ANALYZE-}" != all ] && git merge-base --is-ancestor "$commit" HEAD 2> /dev/null; then
-        git diff --name-only "$commit" -- '*.c'
-        git ls-files -o --exclude-standard -- '*.c'
+    commit=$(grep -v '^#' tools/lint-baseline.txt)
+    if [ "${LINT-}" != all ] && git merge-base --is-ancestor "$commit" HEAD 2> /dev/null &&
+        git diff --quiet "$commit" -- .clang-tidy; then
+        git diff --name-only "$commit" -- '*.c' '*.h'
+        git ls-files -o --exclude-standard -- '*.c' '*.h'
     else
         files '*.c'
-    fi
+    fi > "$build/lint/changed"
+    files '*.c' > "$build/lint/sources"
+    # For each object, ninja lists its source and then its headers, indented.
+    ninja -C "$build" -t deps | awk -v root="$(sed -n 's/^streamit_SOURCE_DIR:STATIC=//p' "$build/CMakeCache.txt")/" '
+        FILENAME != "-" { changed[$0] = 1; next }
+        !/^ / { source = ""; next }
+        { path = substr($0, 5); if (index(path, root) == 1) path = substr(path, length(root) + 1) }
+        source == "" { source = path }
+        path in changed { print source }' "$build/lint/changed" - | sort -u | grep -xFf "$build/lint/sources"
 }
 
+# tidy CHECKS EXCLUDED: CHECKS changes the list in .clang-tidy, and EXCLUDED is a pattern of paths.
 # _FORTIFY_SOURCE turns calls of the C library into builtins, which the checks do not recognize.
 tidy()
 {
     mkdir -p "$build/lint"
-    to_analyze | grep -vE '(^|/)tests/|^(bench|conformance)/' > "$build/lint/analyzed" # the sanitizers watch these
-    echo "lint: the static analyzer reads $(wc -l < "$build/lint/analyzed") files"
-    headers=$( (cat .clang-tidy; files '*.h' | xargs cat) | sha256sum | cut -c1-16)
-    export build headers nodes
+    to_tidy | grep -vE "$2" > "$build/lint/selected"
+    echo "lint: clang-tidy reads $(wc -l < "$build/lint/selected") files"
+    checks=$1
+    key=$( (echo "$checks"; cat .clang-tidy; files '*.h' | xargs cat) | sha256sum | cut -c1-16)
+    export build checks key
     # shellcheck disable=SC2016 # the inner shell expands them
-    files '*.c' | grep -E '^(sdk|lib|kernel|conformance|broker|plugins|daemon|client|cli|bench|tests|tools)/' |
-        while read -r path; do
-            if grep -qF "/$path\"" "$build/compile_commands.json"; then
-                echo "$path"
-            fi
-        done | xargs -P "$jobs" -I{} sh -c '
-            checks=-clang-analyzer-* stamp=$build/lint/$(cat "$1" | sha256sum | cut -c1-24)-$headers
-            if grep -qxF "$1" "$build/lint/analyzed"; then checks= stamp=$stamp-$nodes; fi
-            for known in "$stamp" "$stamp"-*[0-9]; do if [ -e "$known" ]; then exit 0; fi; done
-            clang-tidy --quiet -p "$build" --checks="$checks" --extra-arg=-U_FORTIFY_SOURCE \
-                --extra-arg=-Xclang --extra-arg=-analyzer-config --extra-arg=-Xclang --extra-arg="max-nodes=$nodes" \
-                "$1" 2> "$stamp.err" && : > "$stamp"
-            status=$?
-            if [ $status -ne 0 ]; then grep -v "warnings\? generated\|^Suppressed\|^Use -header" "$stamp.err"; fi
-            rm -f "$stamp.err"
-            exit $status' tidy {}
+    xargs -P "$jobs" -I{} sh -c '
+        stamp=$build/lint/$(sha256sum < "$1" | cut -c1-24)-$key
+        if [ -e "$stamp" ]; then exit 0; fi
+        clang-tidy --quiet -p "$build" --checks="$checks" --extra-arg=-U_FORTIFY_SOURCE "$1" 2> "$stamp.err" && : > "$stamp"
+        status=$?
+        if [ $status -ne 0 ]; then grep -v "warnings\? generated\|^Suppressed\|^Use -header" "$stamp.err"; fi
+        rm -f "$stamp.err"
+        exit $status' tidy {} < "$build/lint/selected"
 }
 
 shell()
@@ -102,15 +105,19 @@ self_contained()
     return $bad
 }
 
-check "clang-format" format
-check "layers, self test" /usr/bin/python3 tools/check_layers.py --self-test
-check "layers" /usr/bin/python3 tools/check_layers.py
-check "house rules, self test" /usr/bin/python3 tools/check_tidy.py --self-test
-check "house rules" /usr/bin/python3 tools/check_tidy.py "$build"
-check "headers stand alone" self_contained
-check "shellcheck" shell
-check "codespell" spelling
-check "clang-tidy" tidy
+if [ "${2-}" = --analyze ]; then
+    check "static analyzer" tidy '' '(^|/)tests/|^(bench|conformance)/' # the sanitizers watch these
+else
+    check "clang-format" format
+    check "layers, self test" /usr/bin/python3 tools/check_layers.py --self-test
+    check "layers" /usr/bin/python3 tools/check_layers.py
+    check "house rules, self test" /usr/bin/python3 tools/check_tidy.py --self-test
+    check "house rules" /usr/bin/python3 tools/check_tidy.py "$build"
+    check "headers stand alone" self_contained
+    check "shellcheck" shell
+    check "codespell" spelling
+    check "clang-tidy" tidy '-clang-analyzer-*' '^$'
+fi
 
 if [ -n "$failed" ]; then
     printf 'lint: FAILED:%s\n' "$failed"

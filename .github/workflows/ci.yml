@@ -1,4 +1,4 @@
-# The same checks as .ci/run, one job a step.
+# The steps of .ci/run, and ThreadSanitizer, the static analyzer and the fuzzers. Each is a job.
 name: ci
 on:
   push:
@@ -10,17 +10,17 @@ jobs:
   check:
     runs-on: ubuntu-latest
     container: debian:12
-    timeout-minutes: 45
+    timeout-minutes: 60
     strategy:
       fail-fast: false
       matrix:
-        step: [test, slow, lint, sanitizers, tsan, fuzz]
+        target: [test, lint, test-slow, test-tsan, analyze, fuzz FUZZ_S=10 FUZZ_SEED=1]
     steps:
       - name: make and git, all that a bare machine is expected to have
         run: apt-get update && apt-get install -y --no-install-recommends make git ca-certificates
       - uses: actions/checkout@v4
         with:
-          fetch-depth: 0 # lint compares with the commit in docs/TESTING.md
+          fetch-depth: 0 # lint compares with the commit in tools/lint-baseline.txt
       - name: the checkout belongs to another user than the container's
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: .ci/run ${{ matrix.step }}
+      - run: make ${{ matrix.target }}

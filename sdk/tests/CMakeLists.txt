@@ -43,7 +43,7 @@ endforeach()
 
 # The installed SDK, used as outsiders do. With a sanitizer each program would need its library loaded first.
 streamit_test(sdk_template LABELS integration release COMMAND test_install.py Author.test_transport_takes_datagrams)
-streamit_test(sdk_install LABELS integration release slow TIMEOUT 1800 COMMAND test_install.py)
+streamit_test(sdk_install LABELS integration release TIMEOUT 1800 COMMAND test_install.py)
 
 # The promise of ABI 1.0; see ../abi/README.md.
 streamit_test(sdk_abi LABELS integration release COMMAND test_abi.py Gate)

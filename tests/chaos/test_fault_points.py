@@ -6,7 +6,6 @@ import os
 import re
 import subprocess
 import sys
-import unittest
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 sys.path.insert(0, os.path.join(ROOT, "tests", "lib"))
@@ -47,9 +46,18 @@ class FaultPoints(harness.TestCase):
         self.assertEqual([p for p in built if not NAME.fullmatch(p)], [])
         self.assertEqual({p: places for p, places in source.items() if len(places) > 1}, {}, "a name stands once")
 
-    @unittest.skipIf(harness.FAULT_BUILD == harness.BUILD, "this build has fault points by intention")
-    def test_a_release_has_none_of_it(self):
-        names = [p.encode() for points in fault_points.points(harness.FAULT_BUILD).values() for p in points]
+    def test_a_rule_that_is_no_rule_ends_the_daemon(self):
+        done = subprocess.run([harness.FAULT_DAEMON, "--config", harness.CONFIG, "--set", f"node.data_dir={self.path('data')}"],
+                              capture_output=True, text=True, env=dict(os.environ, STREAMIT_FAULT="nonsense"), check=False,
+                              timeout=60)
+        self.assertEqual(done.returncode, 2)
+        self.assertIn('STREAMIT_FAULT: "nonsense"', done.stderr)
+
+
+class Release(harness.TestCase):
+    def test_it_has_no_fault_points(self):
+        names = [name.encode() for name in in_source()[0]]
+        self.assertGreater(len(names), 10)
         paths = fault_points.files(harness.BUILD) + [harness.CLI]
         paths += [os.path.join(harness.BUILD, "lib", n) for n in os.listdir(os.path.join(harness.BUILD, "lib")) if ".so" in n]
         self.assertEqual(fault_points.points(harness.BUILD), {})
@@ -59,13 +67,6 @@ class FaultPoints(harness.TestCase):
             self.assertNotIn(b"STREAMIT_FAULT", data, path)
             symbols = subprocess.run(["nm", "-a", path], capture_output=True, text=True, check=True).stdout
             self.assertNotIn("sti_fault", symbols, path)
-
-    def test_a_rule_that_is_no_rule_ends_the_daemon(self):
-        done = subprocess.run([harness.FAULT_DAEMON, "--config", harness.CONFIG, "--set", f"node.data_dir={self.path('data')}"],
-                              capture_output=True, text=True, env=dict(os.environ, STREAMIT_FAULT="nonsense"), check=False,
-                              timeout=60)
-        self.assertEqual(done.returncode, 2)
-        self.assertIn('STREAMIT_FAULT: "nonsense"', done.stderr)
 
 
 if __name__ == "__main__":

@@ -47,7 +47,7 @@ class Visible(ClusterCase):
     @unittest.skipIf(harness.SANITIZED, "a sanitizer wants to be the first library")
     def test_the_clock_differs(self):
         library = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")
-        self.assertTrue(library, "no libfaketime: tools/install-deps.sh test")
+        self.assertTrue(library, "no libfaketime: tools/install-deps.sh slow")
         cluster = self.cluster()
         cluster[3].prefix = ["env", f"LD_PRELOAD={library[0]}", "FAKETIME=+1h", "FAKETIME_DONT_FAKE_MONOTONIC=1"]
         cluster.start()

@@ -49,7 +49,7 @@ def metrics(port):
 
 
 class File(unittest.TestCase):
-    @unittest.skipUnless(shutil.which("docker-compose"), "no docker-compose: tools/install-deps.sh test")
+    @unittest.skipUnless(shutil.which("docker-compose"), "no docker-compose: tools/install-deps.sh slow")
     def test_compose_accepts_it(self):
         done = subprocess.run(["docker-compose", "-f", FILE, "config", "--quiet"], capture_output=True, text=True, check=False)
         self.assertEqual((done.returncode, done.stderr), (0, ""))

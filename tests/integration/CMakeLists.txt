@@ -2,9 +2,18 @@
 streamit_scripts(integration cli cli_edges cli_groups cli_produce cli_remote cli_transactions client_groups client_waits daemon dump epochs grpc http idempotence
   leaders metrics prometheus records recover retention scrub storage tiering topics LABELS integration)
 streamit_scripts(integration storage_move swaps LABELS integration)
-streamit_scripts(integration client_recovery compaction console recovery LABELS integration)
+streamit_scripts(integration client_recovery compaction recovery LABELS integration)
+streamit_test(integration_console LABELS integration COMMAND test_console.py Data)
+streamit_test(integration_console_browser LABELS integration COMMAND test_console.py Page OfACluster)
 streamit_scripts(integration client client_transactions flow forwarding grpc_streams hostile limits reload roundtrip scrapes LABELS integration threads)
 streamit_scripts(integration large LABELS integration full TIMEOUT 3600 SERIAL)
+
+streamit_release_cases(integration cli_transactions LABELS integration)
+streamit_release_cases(integration flow LABELS integration CASES Memory)
+streamit_release_cases(integration hostile LABELS integration)
+streamit_release_cases(integration records LABELS integration CASES Refusals.test_others_do_not_wait_for_what_is_decompressed)
+streamit_release_cases(integration reload LABELS integration CASES Listeners.test_applications_do_not_notice_replacements)
+streamit_release_cases(integration retention LABELS integration CASES Retention.test_a_jump_of_the_clock)
 
 # The documents. The README uses the default ports, so its test runs alone.
 streamit_scripts(integration docs guides LABELS integration release)

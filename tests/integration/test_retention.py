@@ -107,7 +107,7 @@ class Retention(harness.TestCase):
     @unittest.skipIf(harness.SANITIZED, "a sanitizer wants to be the first library")
     def test_a_jump_of_the_clock(self):
         library = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")
-        self.assertTrue(library, "no libfaketime: tools/install-deps.sh test")
+        self.assertTrue(library, "no libfaketime: tools/install-deps.sh slow")
         clock = self.path("clock")
 
         def jump(to):

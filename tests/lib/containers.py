@@ -48,7 +48,7 @@ def missing():
         return "root"
     tools = [tool for tool in ("ip", "nft", "unshare", "nsenter") if not shutil.which(tool)]
     if tools:
-        return f"{', '.join(tools)} (tools/install-deps.sh test)"
+        return f"{', '.join(tools)} (tools/install-deps.sh slow)"
     probe = ["unshare", "--net", "--mount", "--pid", "--fork", "sh", "-c", "mount -t tmpfs tmpfs /mnt && ip link add test type bridge"]
     return None if subprocess.run(probe, capture_output=True, check=False).returncode == 0 else "the right to make namespaces and mounts"
 

@@ -72,6 +72,7 @@ class Layer:
     def prefix(self):
         """What stands before the daemon's own command line."""
         sets = [f"LD_PRELOAD={LIBRARY}", f"FAULTFS_ROOT={self.root}", f"FAULTFS_CONTROL={self.control}"]
+        sets += [f"ASAN_OPTIONS={os.environ.get('ASAN_OPTIONS', '')}:verify_asan_link_order=0"] if harness.SANITIZED else []
         sets += [f"FAULTFS_JOURNAL={self.journal}"] if self.journal else []
         sets += [f"FAULTFS_BOOT_ID={self.boot_id}"] if self.boot_id else []
         sets += [] if self.real_sync else ["FAULTFS_NOSYNC=1"]
@@ -101,5 +102,5 @@ class Layer:
 
 
 def available():
-    """Is there a layer in this build? Sanitizer builds have none."""
+    """Is there a layer in this build? A build with ThreadSanitizer has none."""
     return os.access(LIBRARY, os.R_OK)

@@ -15,7 +15,7 @@ import urllib.request
 import harness
 
 INSTALLED = shutil.which("prometheus") and shutil.which("promtool")
-MISSING = "no Prometheus here: tools/install-deps.sh test"
+MISSING = "no Prometheus here: tools/install-deps.sh slow"
 
 
 def dashboard():

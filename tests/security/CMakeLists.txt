@@ -7,3 +7,7 @@ streamit_test(security_flood_backlog LABELS integration security full COMMAND te
 streamit_test(security_flood_grpc_core LABELS integration security release full TIMEOUT 3600 COMMAND test_flood.py CompleteOnGrpcCore)
 streamit_test(security_flood_kafka LABELS integration security kafka COMMAND test_flood_kafka.py Quick)
 streamit_test(security_flood_kafka_complete LABELS integration security kafka release full TIMEOUT 3600 COMMAND test_flood_kafka.py Complete)
+
+streamit_release_cases(security flood LABELS integration security CASES Quick)
+streamit_release_cases(security flood_kafka LABELS integration security kafka CASES Quick)
+streamit_release_cases(security tls LABELS integration security CASES Http2.test_half_open_handshakes Http.test_half_open_handshakes)

@@ -35,7 +35,7 @@ class Selection(unittest.TestCase):
             file.write(text)
 
     def ctest(self, *args, **env):
-        inherited = {name: value for name, value in os.environ.items() if name not in ("STREAMIT_SEED", "STREAMIT_TEST_FULL")}
+        inherited = {name: value for name, value in os.environ.items() if name not in ("STREAMIT_SEED", "STREAMIT_TEST_FULL", "STREAMIT_TESTS_BUILT")}
         return subprocess.run(["ctest", *args], cwd=self.folder, env={**inherited, **env}, check=True, capture_output=True,
                               text=True).stdout
 
@@ -67,6 +67,25 @@ class Selection(unittest.TestCase):
                 if re.fullmatch(r"test_\w+\.py", name):
                     self.assertTrue(os.path.join(parent, name) in commands, f"no test runs {parent}/{name}")
 
+    def test_the_quick_suite_has_the_listed_scripts(self):
+        listed = set(re.findall(r"^  (\w+) ", read(ROOT, "cmake", "quick_tests.cmake"), re.M))
+        quick = self.select("-LE", "^(slow|unit|conformance)$")
+        self.assertEqual({name for name, command in quick.items() if ".py" in command}, listed)
+
+    def test_checks_that_exclude_sanitizers_run_in_a_gate(self):
+        """The gates run a slow script only with sanitizers, unless it has the label `release`."""
+        commands = " ".join([*self.select("-L", "^release$").values(), *self.select("-LE", "^slow$").values()])
+        for command in self.select().values():
+            for script in re.findall(r"\S+\.py\b", command):
+                if re.search(r"(not |skipIf\()harness\.SANITIZED", read(script)):
+                    self.assertIn(script, commands, "add it with streamit_release_cases")
+
+    def test_each_class_of_the_console_is_in_a_test(self):
+        commands = [command.split() for kind in ("full", "extra") for command in self.select("-C", kind).values()]
+        script = f"{ROOT}/tests/integration/test_console.py"
+        named = {word for words in commands if script in words for word in words[words.index(script) + 1:]}
+        self.assertEqual(named, set(re.findall(r"^class (\w+)\(.*Case\):", read(script), re.M)))
+
     def test_the_table_of_times_names_only_tests(self):
         names = set(re.findall(r'^  "(\w+) ', read(ROOT, "cmake", "test_times.cmake"), re.M))
         self.assertTrue(names)
@@ -76,6 +95,7 @@ class Selection(unittest.TestCase):
         self.write("CTestTestfile.cmake", "add_test(nothing true)\n")
         for option in ("-N", "--show-only", "--print-labels"):
             self.ctest(option)
+        self.ctest(STREAMIT_TESTS_BUILT="1")
         self.assertNotIn("built", os.listdir(self.folder))
         self.ctest()
         self.assertIn("built", os.listdir(self.folder))

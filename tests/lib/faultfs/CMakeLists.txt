@@ -1,7 +1,9 @@
-# The fault layer: file calls of an unmodified daemon, noted and failed. See README.md. Sanitizers bring interposers of
-# their own, so it is not built with them.
-if(NOT STREAMIT_SANITIZED)
+# The fault layer: file calls of an unmodified daemon, noted and failed. See README.md. It is loaded before AddressSanitizer, so it is
+# built without it. ThreadSanitizer must see these calls itself.
+if(NOT STREAMIT_TSAN)
   add_library(faultfs MODULE faultfs.c journal.c rules.c)
   target_link_libraries(faultfs PRIVATE streamit_flags)
+  target_compile_options(faultfs PRIVATE -fno-sanitize=all)
+  target_link_options(faultfs PRIVATE -fno-sanitize=all)
   set_target_properties(faultfs PROPERTIES LIBRARY_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}")
 endif()

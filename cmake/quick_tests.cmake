@@ -1,0 +1,19 @@
+# The tests with real nodes that `make test` runs: one for each capability that the README names. They may use only the packages
+# with the purposes `build` and `test` in tools/packages.txt. Every other script with real nodes gets the label `slow`.
+set(STREAMIT_QUICK_TESTS
+  integration_readme          # the README as written: kcat, Python, a swapped plugin, kill -9, and the first steps
+  integration_docs            # links and names in the documents
+  integration_daemon          # a small node: start, configuration and stop
+  integration_roundtrip       # the command line
+  integration_grpc            # generated gRPC stubs
+  client_guide                # the C library
+  kafka_classic               # Kafka's clients in a consumer group
+  kafka_transactions          # exactly once
+  cluster_failover            # replication, and kill -9 of a leader
+  chaos_lost_acks             # no loss and no duplicate under random faults
+  cluster_tiering             # tiered storage, and a restore from the store alone
+  integration_console         # the web console
+  security_client_login       # TLS and users
+  sdk_template                # streamit plugin new
+  sdk_frozen_headers          # the stable plugin ABI
+)
