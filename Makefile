@@ -63,12 +63,12 @@ test: build-all ## build everything, and run the quick tests (2 min)
 	@ctest --test-dir $(BUILD) -LE '^slow$$' -j $(TEST_JOBS) --output-on-failure $(CTEST_ARGS)
 
 # A test with the label `release` does not exist in the build with sanitizers.
-test-slow: deps-slow build-all build-asan ## run the other tests of .ci/run, most of them with sanitizers (20 min)
+test-slow: deps-slow build-all build-asan ## run the slow tests, and all tests with sanitizers (20 min)
 	@ctest --test-dir $(BUILD) -L '^slow$$' -L '^release$$' -j $(TEST_JOBS) --output-on-failure $(CTEST_ARGS)
 	@ctest --test-dir $(BUILD)-asan -j $(TEST_JOBS) --output-on-failure $(CTEST_ARGS)
 
 # The memory map of ThreadSanitizer needs addresses that are not random.
-test-tsan: deps-test deps-slow ## run the tests that have threads with ThreadSanitizer
+test-tsan: deps-test ## run the tests that have threads with ThreadSanitizer
 	@$(call variant,tsan,-DSTREAMIT_TSAN=ON,all)
 	@$$(setarch -R true 2> /dev/null && echo setarch -R) \
 	    ctest --test-dir $(BUILD)-tsan -L '^(unit|threads)$$' -LE '^one_thread$$' -j $$((2 * $(JOBS))) --output-on-failure $(CTEST_ARGS)
@@ -93,7 +93,7 @@ fuzz: deps-build deps-lint ## run the fuzzers, FUZZ_S=60 seconds each
 demo: build deps-python ## kill nodes of a cluster under load: no record is lost (1 min)
 	@STREAMIT_BUILD=$(BUILD) tools/demo.py
 
-chaos: build-all deps-slow ## random faults on three nodes (SEEDS=20, FIRST_SEED=1, CLIENTS='grpc kafka')
+chaos: build-all ## random faults on three nodes (SEEDS=20, FIRST_SEED=1, CLIENTS='grpc kafka')
 	@for clients in $(CLIENTS); do \
 	    STREAMIT_BUILD=$(BUILD) STREAMIT_CLIENTS=$$clients STREAMIT_SEEDS=$(SEEDS) STREAMIT_FIRST_SEED=$(FIRST_SEED) \
 	    tests/chaos/test_cluster.py || exit; done
@@ -109,7 +109,7 @@ lint: build-all deps-lint ## check format, layers, scripts, spelling; clang-tidy
 	@tools/lint.sh $(BUILD)
 
 analyze: build-all deps-lint ## run the static analyzer on changed files (LINT=all: on all)
-	@tools/lint.sh $(BUILD) --analyze
+	@tools/lint.sh $(BUILD) analyze
 
 format: deps-lint ## format the C files
 	@git ls-files -z '*.c' '*.h' | xargs -0 clang-format -i

@@ -13,7 +13,7 @@ set(STREAMIT_QUICK_TESTS
   chaos_lost_acks             # no loss and no duplicate under random faults
   cluster_tiering             # tiered storage, and a restore from the store alone
   integration_console         # the web console
-  security_client_login       # TLS and users
+  security_users              # TLS and users
   sdk_template                # streamit plugin new
   sdk_frozen_headers          # the stable plugin ABI
 )

@@ -2,7 +2,7 @@
 # Checks of the source. All of them run, and the status is 1 if one found something.
 #
 #   tools/lint.sh BUILD              format, layers, house rules, headers, scripts, spelling and clang-tidy
-#   tools/lint.sh BUILD --analyze    only clang-tidy, with its static analyzer
+#   tools/lint.sh BUILD analyze      only clang-tidy, with its static analyzer
 #
 # BUILD is a folder in which everything is built.
 #
@@ -12,6 +12,7 @@
 set -u
 cd "$(dirname "$0")/.." || exit 1
 build=${1:-build}
+target=${2:-lint}
 jobs=${JOBS:-$(nproc)}
 failed=
 
@@ -39,10 +40,21 @@ format()
     files '*.c' '*.h' | xargs clang-format --dry-run -Werror
 }
 
+# A line "SOURCE FILE" for each file of the project that a source of the build reads, including itself.
+dependencies()
+{
+    # For each object, ninja lists its source and then its headers, indented.
+    ninja -C "$build" -t deps | awk -v root="$(sed -n 's/^streamit_SOURCE_DIR:STATIC=//p' "$build/CMakeCache.txt")/" '
+        !/^ / { source = ""; next }
+        { path = substr($0, 5); ours = index(path, root) == 1; if (ours) path = substr(path, length(root) + 1) }
+        source == "" { source = path }
+        ours { print source, path }'
+}
+
 # The C files of the build that clang-tidy must read.
 to_tidy()
 {
-    commit=$(grep -v '^#' tools/lint-baseline.txt)
+    commit=$(sed -n "s/^$target //p" tools/lint-baseline.txt)
     if [ "${LINT-}" != all ] && git merge-base --is-ancestor "$commit" HEAD 2> /dev/null &&
         git diff --quiet "$commit" -- .clang-tidy; then
         git diff --name-only "$commit" -- '*.c' '*.h'
@@ -51,13 +63,8 @@ to_tidy()
         files '*.c'
     fi > "$build/lint/changed"
     files '*.c' > "$build/lint/sources"
-    # For each object, ninja lists its source and then its headers, indented.
-    ninja -C "$build" -t deps | awk -v root="$(sed -n 's/^streamit_SOURCE_DIR:STATIC=//p' "$build/CMakeCache.txt")/" '
-        FILENAME != "-" { changed[$0] = 1; next }
-        !/^ / { source = ""; next }
-        { path = substr($0, 5); if (index(path, root) == 1) path = substr(path, length(root) + 1) }
-        source == "" { source = path }
-        path in changed { print source }' "$build/lint/changed" - | sort -u | grep -xFf "$build/lint/sources"
+    dependencies | awk 'FILENAME != "-" { changed[$0] = 1; next } $2 in changed { print $1 }' "$build/lint/changed" - |
+        sort -u | grep -xFf "$build/lint/sources"
 }
 
 # tidy CHECKS EXCLUDED: CHECKS changes the list in .clang-tidy, and EXCLUDED is a pattern of paths.
@@ -65,6 +72,10 @@ to_tidy()
 tidy()
 {
     mkdir -p "$build/lint"
+    if ! dependencies | grep -q '^broker/plugin.c '; then
+        echo "lint: ninja does not list the sources of $build; run make build-all"
+        return 1
+    fi
     to_tidy | grep -vE "$2" > "$build/lint/selected"
     echo "lint: clang-tidy reads $(wc -l < "$build/lint/selected") files"
     checks=$1
@@ -105,7 +116,7 @@ self_contained()
     return $bad
 }
 
-if [ "${2-}" = --analyze ]; then
+if [ "$target" = analyze ]; then
     check "static analyzer" tidy '' '(^|/)tests/|^(bench|conformance)/' # the sanitizers watch these
 else
     check "clang-format" format

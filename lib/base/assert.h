@@ -46,7 +46,9 @@ __attribute__((cold, noreturn)) static inline bool assert_failed(const char *con
 static inline bool mutex_is_held(const pthread_mutex_t *mu)
 {
 #ifdef __GLIBC__
-    static _Thread_local pid_t self; /* gettid is a system call; a fork changes its result */
+    /* gettid is a system call, so its result is cached. A fork changes it, so a mismatch reads it
+     * again. */
+    static _Thread_local pid_t self;
     pid_t owner = __atomic_load_n(&mu->__data.__owner, __ATOMIC_RELAXED);
     if (self == 0 || self != owner) {
         self = gettid();

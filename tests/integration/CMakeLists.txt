@@ -12,6 +12,7 @@ streamit_release_cases(integration cli_transactions LABELS integration)
 streamit_release_cases(integration flow LABELS integration CASES Memory)
 streamit_release_cases(integration hostile LABELS integration)
 streamit_release_cases(integration records LABELS integration CASES Refusals.test_others_do_not_wait_for_what_is_decompressed)
+streamit_release_cases(integration recovery LABELS integration)
 streamit_release_cases(integration reload LABELS integration CASES Listeners.test_applications_do_not_notice_replacements)
 streamit_release_cases(integration retention LABELS integration CASES Retention.test_a_jump_of_the_clock)
 

@@ -106,7 +106,7 @@ def read(name):
 
 def pages():
     """The documents for users."""
-    return ["README.md", "docs/guides/client.md", "docs/reference/OPERATIONS.md", "docs/reference/DURABILITY.md",
+    return ["README.md", "docs/reference/OPERATIONS.md", "docs/reference/DURABILITY.md",
             *(f"docs/guides/{name}" for name in sorted(os.listdir(os.path.join(ROOT, "docs", "guides"))))]
 
 

@@ -77,14 +77,15 @@ class Selection(unittest.TestCase):
         commands = " ".join([*self.select("-L", "^release$").values(), *self.select("-LE", "^slow$").values()])
         for command in self.select().values():
             for script in re.findall(r"\S+\.py\b", command):
-                if re.search(r"(not |skipIf\()harness\.SANITIZED", read(script)):
+                if re.search(r"(not |skipIf\()harness\.SANITIZED|if harness\.SANITIZED:", read(script)):
                     self.assertIn(script, commands, "add it with streamit_release_cases")
 
-    def test_each_class_of_the_console_is_in_a_test(self):
-        commands = [command.split() for kind in ("full", "extra") for command in self.select("-C", kind).values()]
-        script = f"{ROOT}/tests/integration/test_console.py"
-        named = {word for words in commands if script in words for word in words[words.index(script) + 1:]}
-        self.assertEqual(named, set(re.findall(r"^class (\w+)\(.*Case\):", read(script), re.M)))
+    def test_each_class_of_a_divided_script_is_in_a_test(self):
+        commands = [command.split() for command in self.select().values()]
+        for name in ("integration/test_console.py", "security/test_client.py", "security/test_tls.py", "chaos/test_fault_points.py"):
+            script = f"{ROOT}/tests/{name}"
+            named = {word.partition(".")[0] for words in commands if script in words for word in words[words.index(script) + 1:]}
+            self.assertEqual(named, set(re.findall(r"^class (\w+)\(.*Case\):", read(script), re.M)) - {"Case"}, name)
 
     def test_the_table_of_times_names_only_tests(self):
         names = set(re.findall(r'^  "(\w+) ', read(ROOT, "cmake", "test_times.cmake"), re.M))
