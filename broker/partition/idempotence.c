@@ -586,18 +586,39 @@ static int reserve_producer(struct brk_partition *part, struct brk_batch *batch,
     return rc == STI_OK ? rc : sti_err_wrap(err, rc, "%.80s-%d", part->topic, part->index);
 }
 
+/* True if a transactional batch has a sequence number that was used before the open transaction.
+ * `rc` and `first` are the results of producers_check. In the old protocol such a batch need not be a
+ * retry: librdkafka uses the numbers of batches again that it has abandoned in an abort. */
+static bool reuses_sequence(const struct brk_partition *part, const struct sti_batch_header *header,
+                            int rc, int64_t first)
+{
+    if (rc == STI_E_IDEMPOTENT_REPLAY) {
+        const struct txlog_span *open = txlog_open(&part->transactions.log, header->producer_id);
+        return open == NULL || first < open->first;
+    }
+    return rc == STI_E_OUT_OF_ORDER_SEQUENCE &&
+           !producers_skips(&part->producers.known, header, rc);
+}
+
 /* Check the sequence of a client's batch, and charge the client for a new producer. */
 static int check_client(struct brk_partition *part, struct brk_batch *batch, struct sti_err *err)
 {
     const struct producers *producers = &part->producers.known;
     const struct sti_batch_header *header = &batch->header;
     const struct sti_transaction *transaction = batch->transaction;
-    int64_t first;
+    int64_t first = -1;
     int rc = producer_id_tag(header->producer_id) != 0 ? check_owner(part, batch, err) : STI_OK;
     if (rc != STI_OK) {
         return rc;
     }
     rc = producers_check(producers, header, &first);
+    if (transaction != NULL && reuses_sequence(part, header, rc, first)) {
+        return sti_err_set(err, STI_E_MUST_ABORT,
+                           "%.80s-%d: producer %lld has used sequence %d before, and this is no "
+                           "retry within its open transaction: abort, and initialize it again",
+                           part->topic, part->index, (long long)header->producer_id,
+                           header->base_sequence);
+    }
     if (rc != STI_OK && batch->row != NULL && (batch->row->flags & STI_PRODUCE_GAPS) != 0 &&
         producers_skips(producers, header, rc)) {
         rc = STI_OK;

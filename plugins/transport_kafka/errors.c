@@ -61,6 +61,8 @@ static const struct {
     {STI_E_FENCED, ANY, KFK_INVALID_PRODUCER_EPOCH},
     {STI_E_UNKNOWN_PRODUCER, COORDINATOR, KFK_INVALID_PRODUCER_ID_MAPPING},
     {STI_E_UNKNOWN_PRODUCER, ANY, KFK_UNKNOWN_PRODUCER_ID},
+    /* A reused sequence number. Only after this code does librdkafka abort and take a new epoch. */
+    {STI_E_MUST_ABORT, PRODUCE, KFK_UNKNOWN_PRODUCER_ID},
     {STI_E_MUST_ABORT, ANY, KFK_TRANSACTION_ABORTABLE},
     {STI_E_NO_TRANSACTION, TRANSACTION | MARKER, KFK_INVALID_TXN_STATE},
     {STI_E_NO_TRANSACTION, ANY, KFK_TRANSACTION_ABORTABLE},
@@ -137,7 +139,8 @@ static const struct {
     {&kfk_schema_end_txn, KFK_PRODUCER_FENCED, 2, KFK_INVALID_PRODUCER_EPOCH},
     /* After this code old clients abort and continue. INVALID_TXN_STATE would be fatal. */
     {&kfk_schema_add_offsets_to_txn, KFK_TRANSACTION_ABORTABLE, 4, KFK_UNKNOWN_PRODUCER_ID},
-    {&kfk_schema_end_txn, KFK_TRANSACTION_ABORTABLE, 4, KFK_UNKNOWN_PRODUCER_ID},
+    /* In every version: Flink repeats a commit at each restore until it gets a code that it knows. */
+    {&kfk_schema_end_txn, KFK_TRANSACTION_ABORTABLE, INT16_MAX, KFK_UNKNOWN_PRODUCER_ID},
     {&kfk_schema_txn_offset_commit, KFK_TRANSACTION_ABORTABLE, 4, KFK_INVALID_TXN_STATE},
     {&kfk_schema_txn_offset_commit, KFK_COORDINATOR_LOAD_IN_PROGRESS, 2,
      KFK_COORDINATOR_NOT_AVAILABLE},

@@ -109,7 +109,7 @@ class Wire(Case):
         self.host.wait_log("transaction_refused")
         self.assertEqual(producer.add_group("g") + producer.commit_offsets("g", ("t", 0, 1), ("t", 2, 1)), [0, 3, 3])
         self.assertEqual(producer.commit_offsets("missing", ("t", 0, 1), member_id="m", generation_id_or_member_epoch=1), [22])
-        self.assertEqual(producer.end(False) + producer.end(True, version=3) + producer.end(True, version=4), [0, 59, 120])
+        self.assertEqual(producer.end(False) + [producer.end(True, version=version)[0] for version in (3, 4, 5)], [0, 59, 59, 59])
         plain = [{"name": "t", "partition_data": [{"index": 1, "records": kafka_wire.batch([b"plain"])}]}]
         self.assertEqual(codes(self.wire.call("Produce", 9, transactional_id="", acks=1, topic_data=plain)), [0])
 
@@ -222,6 +222,37 @@ class Proxy:
 
 
 class Librdkafka(Case):
+    def test_a_reused_sequence_fails_one_transaction(self):
+        self.start(t=1)
+        config = {"bootstrap.servers": self.host.kafka, "log_level": 0}
+        producer = confluent_kafka.Producer({**config, "transactional.id": "id", "transaction.timeout.ms": 600000, "retry.backoff.ms": 1})
+        producer.list_topics("t", harness.WAIT_S)
+        producer.init_transactions(harness.WAIT_S)
+
+        def write(value):
+            producer.begin_transaction()
+            producer.produce("t", value, partition=0)
+            self.assertEqual(producer.flush(harness.WAIT_S), 0)
+
+        write(b"aborted")
+        abandoned = Producer(self.wire, "id", False)  # a batch that was stored without the client's knowledge
+        state = abandoned.state()
+        abandoned.producer_id, abandoned.epoch, abandoned.sequences["t", 0] = state["producer_id"], state["producer_epoch"], 1
+        self.assertEqual(abandoned.produce("t", 0, b"abandoned"), [0])
+        producer.abort_transaction(harness.WAIT_S)
+        write(b"refused")
+        with self.assertRaises(confluent_kafka.KafkaException) as caught:
+            producer.commit_transaction(harness.WAIT_S)
+        self.assertTrue(caught.exception.args[0].txn_requires_abort())
+        producer.abort_transaction(harness.WAIT_S)
+        write(b"committed")
+        producer.commit_transaction(harness.WAIT_S)
+        self.assertGreater(abandoned.state()["producer_epoch"], abandoned.epoch)
+        consumer = confluent_kafka.Consumer({**config, "group.id": "g", "enable.auto.commit": False, "fetch.wait.max.ms": 10})
+        self.addCleanup(consumer.close)
+        consumer.assign([confluent_kafka.TopicPartition("t", 0, 0)])
+        self.assertEqual(consumer.poll(harness.WAIT_S).value(), b"committed")
+
     def test_a_delayed_commit_does_not_end_the_next_transaction(self):
         proxy = Proxy()
         self.addCleanup(proxy.close)

@@ -49,7 +49,7 @@ ACCEPTED = [
     ("AddOffsetsToTxn", r"empty group name: .* Kafka 0, StreamIt 24", "INVALID_GROUP_ID"),
     ("Produce", r"transaction, acks 1: .* Kafka 0, StreamIt 21", "INVALID_REQUIRED_ACKS"),
     ("EndTxn", r"abort without a transaction: .* Kafka 48, StreamIt 0", "An abort without a transaction"),
-    ("EndTxn", r"the opposite of abort: .* Kafka 48, StreamIt (59|120)", "A commit of an aborted transaction"),
+    ("EndTxn", r"the opposite of abort: .* Kafka 48, StreamIt 59", "A commit of an aborted transaction"),
     ("EndTxn", r"new protocol, after the timeout, commit: .* Kafka 48, StreamIt 90", "A commit after a timeout"),
     ("TxnOffsetCommit", r"one unknown topic: .* Kafka 0, StreamIt 3", "the others get the same error"),
     ("TxnOffsetCommit", r"unknown id: .* Kafka 0, StreamIt 49", "must belong to the producer id"),
