@@ -351,10 +351,11 @@ const struct sti_option *const brk_options[] = {
     OPTION_INT(CONF, "transactional_id_expiration_ms", transactions.expiration_ms, "604800000",
                1000, INT64_MAX, "ms",
                "A transactional id is forgotten when it has had no transaction for this long."),
-    OPTION_INT(CONF, "transactional_ids_per_partition_max", transactions.ids_max, "100000", 1,
-               100000000, NULL,
-               "Limit on the transactional ids in each partition of __transaction_state. A new one "
-               "replaces one that was idle for an hour, or is refused."),
+    OPTION_INT(
+        CONF, "transactional_ids_per_partition_max", transactions.ids_max, "100000", 1, 100000000,
+        NULL,
+        "Limit on the transactional ids in each partition of __transaction_state. Beyond it, "
+        "new ones are refused until others expire."),
     OPTION_INT(CONF, "transactions_aborted_cached_max", partitions.transactions_aborted_max,
                "10000", 2, 1000000, NULL,
                "Aborted transactions that each partition keeps in memory. Beyond it, some fetches "

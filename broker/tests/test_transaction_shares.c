@@ -135,10 +135,11 @@ static void a_user_neither_uses_up_nor_replaces_the_ids_of_others(void **state)
     assert_int_equal(call(fix, &eve, STI_TRANSACTION_INIT, 0), STI_E_RESOURCE_EXHAUSTED);
     (void)start_as(fix, "User:bob", id_of(fix, 20));
     virtual_host_run(vh, UINT64_C(3601000000));
-    assert_int_equal(call(fix, &eve, STI_TRANSACTION_INIT, 0), STI_OK);
-    eve.t.id = id_of(fix, 1);
-    assert_int_equal(call(fix, &eve, STI_TRANSACTION_DESCRIBE, 0), STI_E_NOT_FOUND);
+    assert_int_equal(call(fix, &eve, STI_TRANSACTION_INIT, 0), STI_E_RESOURCE_EXHAUSTED);
     SEND(&bob, 0);
+    fix->conf.transactions.expiration_ms = 3600000;
+    virtual_host_run(vh, 2 * TICK_US);
+    assert_int_equal(call(fix, &eve, STI_TRANSACTION_INIT, 0), STI_OK);
 }
 
 static void ids_and_questions_have_shares(void **state)

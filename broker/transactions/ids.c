@@ -11,8 +11,8 @@ enum {
     ID_BYTES = 512,   /* plus the name */
     ROW_BYTES = 1024, /* with the leader's join, and the marker while it is written */
     BUCKETS_MIN = 16,
-    REPLACE_AFTER_MS = 3600000, /* an id that was idle for so long makes room for a new one */
-    VISITS_MAX = 1000           /* idle ids that one tick drops */
+    SPARE_PART = 8,   /* a new id must leave room for this fraction of what its client holds */
+    VISITS_MAX = 1000 /* idle ids that one tick drops */
 };
 
 void txn_schedule(struct txn_shard *shard, uint64_t due_us)
@@ -181,7 +181,6 @@ static void relink(struct txn_shard *shard, struct txn *txn)
     list_remove(&txn->by_writer);
     if (txn->state == STI_TRANSACTION_IDLE) {
         list_push_back(&shard->idle, &txn->node);
-        list_push_back(&txn->owner->idle, &txn->by_owner);
     } else {
         list_push_back(&shard->active, &txn->node);
         list_push_back(txn_writers(shard, txn->writer.id), &txn->by_writer);
@@ -238,17 +237,10 @@ void txn_changed(struct txn_shard *shard, struct txn *txn)
     }
 }
 
-/* Return the id that is idle for longest, of one owner or with NULL of any. NULL if there is none. */
-static struct txn *oldest_of(const struct txn_shard *shard, const struct txn_owner *owner)
+/* Drop the id that is idle for longest, if it was idle for `idle_ms`. */
+static bool drop_oldest(struct txn_shard *shard, int64_t idle_ms)
 {
-    return owner == NULL ? LIST_OBJECT(list_first(&shard->idle), struct txn, node)
-                         : LIST_OBJECT(list_first(&owner->idle), struct txn, by_owner);
-}
-
-/* Drop that id if it was idle for `idle_ms`. */
-static bool drop_oldest(struct txn_shard *shard, const struct txn_owner *owner, int64_t idle_ms)
-{
-    struct txn *txn = oldest_of(shard, owner);
+    struct txn *txn = LIST_OBJECT(list_first(&shard->idle), struct txn, node);
     if (txn == NULL || sti_now_ms(shard->broker->host) - txn->used_ms < idle_ms ||
         atomic_load(&shard->broker->clock_differs)) {
         return false;
@@ -263,42 +255,39 @@ static bool drop_oldest(struct txn_shard *shard, const struct txn_owner *owner, 
 void txn_expire(struct txn_shard *shard)
 {
     int64_t idle_ms = shard->broker->transactions->conf->expiration_ms;
-    for (int i = 0; i < VISITS_MAX && drop_oldest(shard, NULL, idle_ms); i++) {
+    for (int i = 0; i < VISITS_MAX && drop_oldest(shard, idle_ms); i++) {
     }
 }
 
 /* Check the number of ids; the count of `owner` includes the new one. A client may have half of
- * them, and the last eighth is for those that have few. Only these replace the ids of any client. */
-static int check_count(struct txn_shard *shard, const struct txn_owner *owner, struct sti_err *err)
+ * them, and the last eighth is for those that have few. No id is dropped to make room: its producer
+ * may still repeat a commit, and must get the outcome. */
+static int check_count(const struct txn_shard *shard, const struct txn_owner *owner,
+                       struct sti_err *err)
 {
     int64_t max = shard->broker->transactions->conf->ids_max;
     bool small = owner->count <= MAX(max / LEDGER_SMALL_PART, 1);
     bool within = owner->count <= max - max / 2;
-    const struct txn *oldest = oldest_of(shard, NULL);
-    bool any = oldest != NULL && (small || (within && oldest->owner->count > owner->count));
-    if ((within && shard->count < (small ? max : max - max / LEDGER_RESERVE_PART)) ||
-        drop_oldest(shard, any ? NULL : owner, REPLACE_AFTER_MS)) {
+    if (within && shard->count < (small ? max : max - max / LEDGER_RESERVE_PART)) {
         return STI_OK;
     }
     return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
                        "too many transactional ids are in use; %.60s may have half of "
-                       "broker.transactional_ids_per_partition_max = %lld",
+                       "broker.transactional_ids_per_partition_max = %lld, and an id stays for "
+                       "broker.transactional_id_expiration_ms",
                        owner->account->owner, (long long)max);
 }
 
-/* Charge an owner. With a `shard`, an old id of the owner may make room. */
-static int charge(struct txn_shard *shard, const struct txn_owner *owner, uint64_t bytes,
+/* Charge an owner, if it has room for `spare` more bytes. */
+static int charge(const struct txn_owner *owner, uint64_t bytes, uint64_t spare,
                   struct sti_err *err)
 {
-    struct ledger_account *account = owner->account;
-    enum ledger_verdict verdict = brk_journal_charge(account, bytes);
-    /* A client with many ids keeps half of its share free for the partitions of its transactions. */
-    if (shard != NULL && (verdict != LEDGER_OK || ledger_is_tight(account)) &&
-        drop_oldest(shard, owner, REPLACE_AFTER_MS) && verdict != LEDGER_OK) {
-        verdict = brk_journal_charge(account, bytes);
+    enum ledger_verdict verdict = brk_journal_charge(owner->account, bytes + spare);
+    if (verdict != LEDGER_OK) {
+        return ledger_refusal(owner->account, verdict, STI_E_RESOURCE_EXHAUSTED, err);
     }
-    return verdict == LEDGER_OK ? STI_OK
-                                : ledger_refusal(account, verdict, STI_E_RESOURCE_EXHAUSTED, err);
+    ledger_give(owner->account, spare);
+    return STI_OK;
 }
 
 int txn_admit(struct txn_shard *shard, const char *id, const struct sti_request *request,
@@ -317,8 +306,10 @@ int txn_admit(struct txn_shard *shard, const char *id, const struct sti_request 
     }
     int rc = fresh != NULL ? check_count(shard, owner, err) : STI_OK;
     bool pays = rc == STI_OK && (txn == NULL || txn->owner != owner);
-    if (pays && (rc = charge(fresh != NULL ? shard : NULL, owner, bytes, err)) == STI_OK &&
-        fresh != NULL && !table_add(shard, fresh)) {
+    /* Ids must not take the room for the partitions of their transactions. */
+    uint64_t spare = fresh != NULL ? ledger_held(owner->account) / SPARE_PART : 0;
+    if (pays && (rc = charge(owner, bytes, spare, err)) == STI_OK && fresh != NULL &&
+        !table_add(shard, fresh)) {
         ledger_give(owner->account, bytes);
         rc = sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
@@ -347,7 +338,7 @@ int txn_resize(struct txn *txn, uint32_t count, struct sti_err *err)
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "a transaction has at most %u partitions",
                            STI_TRANSACTION_PARTITIONS_MAX);
     }
-    int rc = charge(NULL, txn->owner, bytes - txn->charged, err);
+    int rc = charge(txn->owner, bytes - txn->charged, 0, err);
     struct txn_row *rows = rc == STI_OK ? realloc(txn->rows, count * sizeof *rows) : NULL;
     if (rows != NULL) {
         txn->rows = rows;
