@@ -372,6 +372,9 @@ void brk_joins_run(struct sti_task *task);
 void brk_joins_unpark(struct brk_partition *part);
 /* Forget all joins, and cancel their questions. @thread strand, with the log held */
 void brk_joins_clear(struct brk_partition *part);
+/* Tell the coordinators of the open transactions that the running move ends in storage that is not
+ * durable. @return true if all have stored that @thread strand, with the log held */
+bool brk_joins_report_volatile(struct brk_partition *part);
 
 /* ---- open_queue.c: takes only its own lock --------------------------------------------------- */
 

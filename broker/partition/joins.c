@@ -7,7 +7,8 @@
  *   - before the first batch of a transaction; the producer's batches are parked meanwhile;
  *   - if a marker does not name the number of the open transaction;
  *   - about each open transaction that it finds in the log, and again when its time is over
- *     or it blocks compaction.
+ *     or it blocks compaction;
+ *   - before the only replica switches to storage that is not durable.
  *
  * A join has at most one question. The answer to a cancelled question is ignored.
  *
@@ -52,6 +53,7 @@ struct join {
     uint64_t urgent_us;            /* after a failed question, it is not urgent before this time */
     bool is_check;                 /* its kind; a close can free the question on any thread */
     struct brk_parked parked;
+    bool reported;  /* the coordinator has is_volatile, or gets it before the first batch */
     bool confirmed; /* batches with this epoch and transactional id may be appended */
     int32_t epoch;
     char id[STI_TRANSACTIONAL_ID_MAX + 1];
@@ -301,6 +303,7 @@ static void apply_answer(struct brk_partition *part, struct join *join,
     } else if (is_open) {
         join->number = q->number;
         join->owner = q->owner;
+        join->reported = q->joined.is_volatile;
         join_schedule(part, join, q->left_ms * UINT64_C(1000) + GRACE_US);
         if (q->kind == BRK_ASK_JOIN) {
             join->confirmed = true;
@@ -371,6 +374,17 @@ static void answered(struct brk_question *q)
     }
 }
 
+/* True if this is the only replica, and is in storage that is not durable or is moving there.
+ * @locks part->mu held */
+static bool is_volatile(struct brk_partition *part)
+{
+    const struct brk_disk *target =
+        part->move.target == NULL ? NULL : brk_disk_find(part->broker, part->move.target);
+    return part->role->replica_count == 1 &&
+           (!brk_is_durable(&part->storage) ||
+            (target != NULL && !brk_is_durable(&target->storage)));
+}
+
 /* Ask for the first parked batch of the producer, or else about its transaction. An open transaction
  * without a number goes first: its marker needs the number, and the batch may wait for that marker.
  * @param urgent  the question counts towards URGENT_MAX */
@@ -386,16 +400,14 @@ static void ask(struct brk_partition *part, struct join *join, bool urgent)
         .kind = BRK_ASK_CHECK,
         .producer_id = join->producer_id,
         .epoch = open != NULL ? (int32_t)open->epoch : join->epoch,
-        .joined = {.partition = part->index,
-                   .leader_epoch = part->role->leader_epoch,
-                   .is_volatile = part->role->replica_count == 1 &&
-                                  (part->storage.vtable->caps & STI_STORAGE_DURABLE) == 0},
+        .joined = {.partition = part->index, .leader_epoch = part->role->leader_epoch},
         .urgent = urgent,
         .done = answered,
         .part = part,
         .task.run = answer_run};
     memcpy(q->joined.topic_id, part->topic_id, sizeof part->topic_id);
     pthread_mutex_lock(&part->mu);
+    q->joined.is_volatile = is_volatile(part);
     const struct brk_batch *batch =
         open != NULL && join->number == 0 ? NULL : join->parked.queue.head;
     if (batch != NULL) {
@@ -411,6 +423,8 @@ static void ask(struct brk_partition *part, struct join *join, bool urgent)
     }
     pthread_mutex_unlock(&part->mu);
     join->is_check = q->kind == BRK_ASK_CHECK;
+    join->reported =
+        q->joined.is_volatile && (join->reported || (open == NULL && !join->confirmed));
     atomic_fetch_add(&part->broker->partitions->urgent_checks, urgent);
     brk_partition_ref(part);
     part->broker->partitions->callbacks->ask(part->broker, q);
@@ -507,6 +521,29 @@ void brk_joins_run(struct sti_task *task)
         brk_joins_schedule(part, part->transactions.retry_us);
     }
     brk_log_release(part);
+}
+
+bool brk_joins_report_volatile(struct brk_partition *part)
+{
+    if (part->role->replica_count > 1 || !brk_has_transactions(part->broker)) {
+        return true;
+    }
+    const struct txlog_spans *open = &part->transactions.log.open;
+    uint64_t now = sti_now_us(part->broker->host);
+    bool all = part->producers.complete;
+    for (uint32_t i = 0; i < open->count; i++) {
+        all = all && join_find(part, open->rows[i].producer_id) != NULL;
+    }
+    LIST_FOR_EACH (join, &part->transactions.joins, struct join, node) {
+        if (!join->reported) {
+            join->due_us = now;
+            all = false;
+        }
+    }
+    if (!all) {
+        brk_joins_schedule(part, now);
+    }
+    return all;
 }
 
 void brk_joins_clear(struct brk_partition *part)

@@ -13,6 +13,9 @@
  * goes on, and the copy follows the log start. A truncation below the end of the copy empties it.
  * Compaction does not run: the copy could get an old value, and then miss its removed tombstone.
  *
+ * A restart empties storage that is not durable, and open transactions must then fail. So a move to
+ * such storage repeats steps 2 to 4 until their coordinators have stored that (joins.c).
+ *
  * If the write of step 5 fails, a restart may find either row. Both copies are equal then, so the
  * log stays held until the old row is durable again.
  *
@@ -31,7 +34,8 @@ enum {
     ROUNDS_MAX = 8,         /* or after this many rounds */
     WAIT_US = 10000,        /* between two checks of something that the job waits for */
     NOTE_RETRY_US = 200000,
-    FAILURES_MAX = 20 /* the retry delay doubles at most this often */
+    REPORT_WAIT_US = 100000, /* for the answers of transaction coordinators */
+    FAILURES_MAX = 20        /* the retry delay doubles at most this often */
 };
 
 struct job {
@@ -365,6 +369,12 @@ static void switch_run(struct job *job)
         job->next != state_of(&job->from, job->source).written_end) {
         (void)hold_change(part, BRK_MOVE_SWITCHING, BRK_MOVE_HELD);
         step_after(job, copy_next, 0);
+        return;
+    }
+    if (!brk_is_durable(&job->to) && !brk_joins_report_volatile(part)) {
+        hold_end(job); /* the answers need the log */
+        job->rounds = 0;
+        step_after(job, copy_next, REPORT_WAIT_US);
         return;
     }
     topic_config_for_storage(&part->config.values, &settings);

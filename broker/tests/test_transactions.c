@@ -5,6 +5,7 @@
 #include "broker/catalog/catalog.h"
 #include "broker/partition/internal.h"
 #include "broker/transactions/shard.h"
+#include "cluster_fixture.h"
 #include "transaction_fixture.h"
 
 static void test_commit_and_abort(void **state)
@@ -374,6 +375,105 @@ static void test_a_volatile_replica_restarts(void **state)
     assert_int_equal(visible(fix, 0)[0], '<');
 }
 
+/* librdkafka numbers its next batch like one that it has abandoned in an abort. */
+static void test_a_sequence_of_an_ended_transaction_is_no_retry(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", STI_TRANSACTION_EXPLICIT);
+    assert_int_equal(call(fix, &p, STI_TRANSACTION_ADD, 0), STI_OK);
+    for (int i = 0; i <= PRODUCERS_BATCHES; i++) {
+        SEND(&p, 0);
+    }
+    struct producer again = p;
+    assert_int_equal(end(fix, &p, false), STI_OK);
+    assert_int_equal(call(fix, &p, STI_TRANSACTION_ADD, 0), STI_OK);
+    for (int sent = 0; sent < 2; sent++) { /* before the first batch, and after it */
+        again.sequences[0] = PRODUCERS_BATCHES;
+        assert_int_equal(send_one(fix, &again, 0), STI_E_MUST_ABORT);
+        again.sequences[0] = 0; /* no remembered batch matches */
+        assert_int_equal(send_one(fix, &again, 0), STI_E_MUST_ABORT);
+        SEND(&p, 0);
+    }
+    again.sequences[0] = PRODUCERS_BATCHES + 1;
+    assert_int_equal(send_one(fix, &again, 0), STI_E_IDEMPOTENT_REPLAY);
+    again.sequences[0] = p.sequences[0] + 1;
+    assert_int_equal(send_one(fix, &again, 0), STI_E_OUT_OF_ORDER_SEQUENCE);
+}
+
+/* Open a transaction, and restart the node after 2 s with its clock moved.
+ * @return the whole seconds from there until the abort */
+static int seconds_left(struct fixture *fix, int64_t jump_s)
+{
+    enum { SECOND_US = 1000000 };
+    struct producer p = start(fix, "a", 0);
+    int seconds = -1;
+    SEND(&p, 0);
+    virtual_host_run(vh, 2 * SECOND_US);
+    fix_stop(fix);
+    virtual_node_clock_jump(vnode, jump_s * SECOND_US);
+    fix_start(fix);
+    virtual_host_run(vh, SECOND_US / 2);
+    do {
+        assert_int_equal(call(fix, &p, STI_TRANSACTION_DESCRIBE, 0), STI_OK);
+        virtual_host_run(vh, SECOND_US);
+    } while (++seconds < 20 && p.state == STI_TRANSACTION_OPEN);
+    return seconds;
+}
+
+static void test_a_timeout_continues_after_a_load(void **state)
+{
+    assert_int_equal(seconds_left(*state, 0), TIMEOUT_MS / 1000 - 2);
+    assert_int_equal(seconds_left(*state, 86400), 5);
+    assert_int_equal(seconds_left(*state, -86400), TIMEOUT_MS / 1000);
+}
+
+static void apply_command(struct fixture *fix, uint8_t *command, const size_t *len)
+{
+    uint64_t index;
+    struct sti_err err;
+    assert_int_equal(fm_commit(fix->fm, command, *len, &index, &err), STI_OK);
+    free(command);
+    virtual_host_run(vh, MOMENT_US);
+}
+
+static void test_a_loss_counts_after_a_reassignment_to_one_replica(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", STI_TRANSACTION_EXPLICIT);
+    uint8_t id[16];
+    size_t len = 0;
+    cl_join(fix, SELF);
+    cl_join(fix, SECOND);
+    cl_move(fix, cl_self_second, 2);
+    cl_in_sync(fix, cl_self_second, 2);
+    assert_int_equal(call(fix, &p, STI_TRANSACTION_ADD, 0), STI_OK);
+    cl_elect(fix, SECOND);
+    cl_in_sync(fix, cl_second, 1);
+    cl_fence(fix, SECOND);
+    const struct cat_elect unclean = {
+        .id = id, .partition_epoch = cl_agreed(fix, id).epoch, .leader = SELF, .accept_loss = true};
+    apply_command(fix, cat_encode_elect(&unclean, 1, 0, &len), &len);
+    cl_move(fix, cl_self, 1);
+    assert_int_equal(cl_agreed(fix, id).replica_count, 1);
+    fix_restart(fix);
+    assert_int_equal(end(fix, &p, true), STI_E_MUST_ABORT);
+}
+
+static void test_old_ids_stay_and_keep_room_for_their_transactions(void **state)
+{
+    struct fixture *fix = *state;
+    fix->conf.transactions.bytes_per_client_max = 16000;
+    fix_restart(fix);
+    struct producer first = start(fix, "first", 0), more;
+    char id[] = "A";
+    do {
+        more = (struct producer){.t = {.id = id, .producer_id = -1}, .request = first.request};
+        id[0]++;
+    } while (call(fix, &more, STI_TRANSACTION_INIT, 0) == STI_OK);
+    assert_int_equal(more.err.code, STI_E_RESOURCE_EXHAUSTED);
+    SEND(&first, 0);
+}
+
 static void test_feature_level(void **state)
 {
     struct producer p = {.t = {.id = "a", .producer_id = -1}, .request = brk_internal_request};
@@ -401,6 +501,10 @@ int main(void)
         TEST(test_a_topic_id_is_used_again),
         TEST(test_a_transaction_writes_to_both_topics_of_an_id),
         TEST(test_a_volatile_replica_restarts),
+        TEST(test_a_sequence_of_an_ended_transaction_is_no_retry),
+        TEST(test_a_timeout_continues_after_a_load),
+        TEST(test_a_loss_counts_after_a_reassignment_to_one_replica),
+        TEST(test_old_ids_stay_and_keep_room_for_their_transactions),
         TEST_FIRST_LEVEL(test_feature_level),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -12,6 +12,8 @@ enum {
     FIXED_LEN = 160 /* with a batch header */
 };
 
+#define REPLICATED_BIT UINT32_C(0x80000000) /* in a partition's number; 0.2.0 ignores it */
+
 struct txn *txn_new(const char *id)
 {
     size_t size = strlen(id) + 1;
@@ -54,7 +56,8 @@ static void put_value(struct buffer *out, const struct txn *txn)
     for (uint32_t i = 0; i < txn->row_count; i++) {
         const struct brk_joined *row = &txn->rows[i].joined;
         buffer_put(out, row->topic_id, sizeof row->topic_id);
-        buffer_put32(out, (uint32_t)row->partition);
+        buffer_put32(out,
+                     (uint32_t)row->partition | (txn->rows[i].replicated ? REPLICATED_BIT : 0));
         buffer_put32(out, (uint32_t)row->leader_epoch);
         buffer_put64(out, row->added);
         buffer_put8(out, row->is_volatile);
@@ -113,7 +116,9 @@ static int get_value(struct cursor *in, struct txn *txn, char owner[LEDGER_OWNER
     for (; txn->row_count < count; txn->row_count++) {
         struct brk_joined *row = &txn->rows[txn->row_count].joined;
         (void)cursor_copy(in, row->topic_id, sizeof row->topic_id);
-        row->partition = (int32_t)(cursor_get32(in) & INT32_MAX);
+        uint32_t partition = cursor_get32(in);
+        row->partition = (int32_t)(partition & ~REPLICATED_BIT);
+        txn->rows[txn->row_count].replicated = (partition & REPLICATED_BIT) != 0;
         row->leader_epoch = (int32_t)cursor_get32(in);
         row->added = cursor_get64(in);
         row->is_volatile = cursor_get8(in) != 0;

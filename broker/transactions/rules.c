@@ -17,6 +17,8 @@ enum {
     SHOW_STEPS = 256
 };
 
+enum { LOAD_GRACE_MS = 5000 /* after a load, for a producer to reconnect and commit */ };
+
 static bool is_same(struct txn_producer a, struct txn_producer b)
 {
     return a.id >= 0 && a.id == b.id && a.epoch == b.epoch;
@@ -99,10 +101,22 @@ void txn_abort(struct txn_shard *shard, struct txn *txn, const char *reason)
     raise_epoch(shard, txn, STI_OUTCOME_NONE);
 }
 
+/* Return what remains of the timeout of a transaction that was just loaded. Only the wall clock can
+ * tell, and it may be wrong. So this is at most the whole timeout, and at least a short time. */
+static uint64_t time_left_us(const struct txn_shard *shard, const struct txn *txn)
+{
+    int64_t timeout_ms = txn->timeout_ms;
+    int64_t age_ms = atomic_load(&shard->broker->clock_differs)
+                         ? 0
+                         : MAX(sti_now_ms(shard->broker->host) - txn->started_ms, 0);
+    int64_t left_ms = MAX(timeout_ms - age_ms, (int64_t)LOAD_GRACE_MS);
+    return (uint64_t)MIN(left_ms, timeout_ms) * 1000;
+}
+
 void txn_adopt(struct txn_shard *shard, struct txn *txn)
 {
     if (txn->state == STI_TRANSACTION_OPEN) {
-        txn->due_us = sti_now_us(shard->broker->host) + txn->timeout_ms * UINT64_C(1000);
+        txn->due_us = sti_now_us(shard->broker->host) + time_left_us(shard, txn);
     }
     if (txn->loss_epoch >= shard->loss_epoch) {
         return;
@@ -159,17 +173,34 @@ static struct txn_row *row_find(const struct txn *txn, const struct brk_joined *
                : bsearch(joined, txn->rows, txn->row_count, sizeof *txn->rows, txn_joined_compare);
 }
 
-/* Merge sorted and distinct partitions into the rows, which have room for the resulting `total`. */
-static void merge_rows(struct txn *txn, const struct brk_joined *rows, uint32_t count,
-                       uint32_t total)
+/* Return a partition as the image has it, or NULL. */
+static const struct cat_partition *partition_in(const struct cat_image *image,
+                                                const struct brk_joined *joined)
 {
+    const struct cat_topic *topic = cat_find_id(image, joined->topic_id);
+    return topic != NULL && joined->partition < topic->partition_count
+               ? &topic->partitions[joined->partition]
+               : NULL;
+}
+
+static struct txn_row row_of(const struct cat_image *image, const struct brk_joined *joined)
+{
+    const struct cat_partition *p = partition_in(image, joined);
+    return (struct txn_row){.joined = *joined, .replicated = p != NULL && p->replica_count > 1};
+}
+
+/* Merge sorted and distinct partitions into the rows, which have room for the resulting `total`. */
+static void merge_rows(struct txn_shard *shard, struct txn *txn, const struct brk_joined *rows,
+                       uint32_t count, uint32_t total)
+{
+    const struct cat_image *image = cat_get(shard->broker->catalog);
     for (uint32_t old = txn->row_count, at = total; at > old;) {
         int order = old == 0 ? -1 : txn_joined_compare(&txn->rows[old - 1], &rows[count - 1]);
-        txn->rows[--at] =
-            order >= 0 ? txn->rows[--old] : (struct txn_row){.joined = rows[count - 1]};
+        txn->rows[--at] = order >= 0 ? txn->rows[--old] : row_of(image, &rows[count - 1]);
         count -= order <= 0;
     }
     txn->row_count = total;
+    cat_unref(image);
 }
 
 /* Add sorted and distinct partitions to the transaction. A new one begins only after all markers of
@@ -201,7 +232,7 @@ static int add(struct txn_shard *shard, struct txn_request *request, struct txn 
         return rc;
     }
     request->marker_bytes += (size_t)(total - txn->row_count) * (STI_MARKER_LEN + TXN_ROW_LEN);
-    merge_rows(txn, rows, count, total);
+    merge_rows(shard, txn, rows, count, total);
     if (txn->state == STI_TRANSACTION_IDLE) {
         txn->state = STI_TRANSACTION_OPEN;
         txn->writer = txn->current;
@@ -214,19 +245,18 @@ static int add(struct txn_shard *shard, struct txn_request *request, struct txn 
     return STI_OK;
 }
 
-/* True if a partition may have lost records since it joined. */
+/* True if a partition may have lost records since it joined. A single replica on a disk syncs the
+ * batches of transactions, and loses none. */
 static bool has_loss(struct txn_shard *shard, const struct txn *txn)
 {
     const struct cat_image *image = cat_get(shard->broker->catalog);
     bool loss = false;
     for (uint32_t i = 0; i < txn->row_count && !loss; i++) {
-        const struct brk_joined *row = &txn->rows[i].joined;
-        const struct cat_topic *topic = cat_find_id(image, row->topic_id);
-        if (topic != NULL && row->partition < topic->partition_count) {
-            const struct cat_partition *p = &topic->partitions[row->partition];
-            loss = (p->replica_count > 1 && p->loss_epoch > row->leader_epoch) ||
-                   (row->is_volatile && p->leader_epoch > row->leader_epoch);
-        }
+        const struct txn_row *row = &txn->rows[i];
+        const struct cat_partition *p = partition_in(image, &row->joined);
+        int32_t epoch = row->joined.leader_epoch;
+        loss = p != NULL && (((row->replicated || p->replica_count > 1) && p->loss_epoch > epoch) ||
+                             (row->joined.is_volatile && p->leader_epoch > epoch));
     }
     cat_unref(image);
     return loss;
@@ -523,13 +553,22 @@ static int join(struct txn_shard *shard, struct txn_request *request, struct txn
                                  txn->id)
                    : add(shard, request, txn, &q->joined, 1);
     }
-    /* Only the leader knows its storage. A newer partition has taken the ID of a deleted topic. */
-    if ((q->joined.is_volatile && !row->joined.is_volatile) ||
-        q->joined.added > row->joined.added) {
+    if (q->joined.added > row->joined.added) { /* it has taken the ID of a deleted topic */
         row->joined = q->joined;
         txn_changed(shard, txn);
     }
     return STI_OK;
+}
+
+/* Store that a partition loses its records at a restart. Only its leader knows its storage. */
+static void set_volatile(struct txn_shard *shard, struct txn *txn, struct txn_row *row,
+                         int32_t leader_epoch)
+{
+    row->joined.is_volatile = true;
+    if (!row->replicated) { /* it has lost nothing in earlier epochs */
+        row->joined.leader_epoch = leader_epoch;
+    }
+    txn_changed(shard, txn);
 }
 
 /* Return the id whose unfinished transaction has the batches of this producer, or NULL. */
@@ -556,7 +595,12 @@ static int apply_question(struct txn_shard *shard, struct txn_request *request,
              : q->kind == BRK_ASK_ABORT || q->kind == BRK_ASK_EVICT
                  ? abort_open(shard, txn, q->kind, &request->err)
                  : STI_OK;
-    if (rc == STI_OK && txn != NULL && row_find(txn, &q->joined) != NULL) {
+    struct txn_row *row = rc == STI_OK && txn != NULL ? row_find(txn, &q->joined) : NULL;
+    if (row != NULL) {
+        if (txn->state == STI_TRANSACTION_OPEN && q->joined.is_volatile &&
+            !row->joined.is_volatile) {
+            set_volatile(shard, txn, row, q->joined.leader_epoch);
+        }
         q->number = txn->number;
         q->owner = txn_owner_key(txn);
         q->outcome = txn_is_ending(txn) ? (int)txn->outcome : STI_OUTCOME_NONE;

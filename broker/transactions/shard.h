@@ -39,6 +39,7 @@ enum txn_marker { TXN_MARKER_DUE = 0, TXN_MARKER_SENT = 1, TXN_MARKER_WRITTEN = 
 struct txn_row {
     struct brk_joined joined; /* must be first */
     enum txn_marker marker;
+    bool replicated; /* it had several replicas when it joined, so its batches may not be synced */
 };
 
 /* A client that has ids in a shard. */
@@ -46,7 +47,6 @@ struct txn_owner {
     struct list_node node;
     struct ledger_account *account; /* holds a reference */
     uint32_t count;
-    struct list idle; /* the longest unused first */
     /* markers.c */
     struct list ending; /* ids whose markers wait for room in the window */
     uint64_t round;
@@ -82,7 +82,7 @@ struct txn {
     struct list answers;        /* requests that wait for its next record */
     struct list_node node;      /* in `active` or `idle` */
     struct txn_owner *owner;    /* ids.c; NULL once it is dropped */
-    struct list_node by_owner;  /* in a list of `owner`; txn_changed takes it out of `ending` */
+    struct list_node by_owner;  /* in owner->ending; txn_changed takes it out */
     struct list_node by_writer; /* in shard->writers, while it has a transaction */
     struct list_node unstored;  /* in `backlog`, `dropped` or `writing` */
     bool dirty;                 /* it is in one of the first two */

@@ -208,6 +208,23 @@ class Moves(Case):
         self.assertEqual(self.client.produce("t", 0, [b"first"]).base_offset, 0)
         self.assertGreater(self.row()["leader_epoch"], epoch, "consumers notice the loss")
 
+    def test_a_restart_after_a_move_to_memory_fails_the_open_transactions(self):
+        self.start()
+        self.create()
+        wire = self.enterContext(kafka_wire.Connection(self.server.kafka))
+        early, late = (kafka_transactions.Producer(wire, name, name == "early").start() for name in ("early", "late"))
+        for producer in (early, late):
+            producer.write("t", 0, b"v")
+        self.restart()  # this loses nothing
+        self.move("storage_memory", "--allow-data-loss")
+        self.wait_moved("storage_memory")
+        early.wire = self.enterContext(kafka_wire.Connection(self.server.kafka))
+        self.assertEqual(early.end(True), [0])
+        self.restart()
+        late.wire = self.enterContext(kafka_wire.Connection(self.server.kafka))
+        late.write("t", 0, b"v")
+        self.assertEqual(late.end(True), [59])
+
     def test_kafka_moves_a_topic_only_to_durable_storage(self):
         self.start()
         self.create()
