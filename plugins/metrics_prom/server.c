@@ -163,6 +163,8 @@ static enum MHD_Result send_response(struct mpr_server *server, struct MHD_Conne
     (void)MHD_add_response_header(response, "Content-Security-Policy", policy);
     (void)MHD_add_response_header(response, "X-Content-Type-Options", "nosniff");
     (void)MHD_add_response_header(response, "Cross-Origin-Resource-Policy", "same-origin");
+    /* A page that has opened the console must not steer it to further searches. */
+    (void)MHD_add_response_header(response, "Cross-Origin-Opener-Policy", "same-origin");
     (void)MHD_add_response_header(response, "Referrer-Policy", "no-referrer");
     enum MHD_Result result = MHD_queue_response(connection, status, response);
     MHD_destroy_response(response);
@@ -259,13 +261,17 @@ static bool is_read(const char *method)
     return strcmp(method, "GET") == 0 || strcmp(method, "HEAD") == 0;
 }
 
+/* True if the path belongs to the data of the console. */
+static bool is_query(const char *url)
+{
+    static const char prefix[] = "/console/";
+    return strncmp(url, prefix, sizeof prefix - 1) == 0;
+}
+
 /* True if the request needs the broker: for data of the console, or to authorize a private page. */
 static bool needs_broker(const struct mpr_server *server, const char *method, const char *url)
 {
-    static const char prefix[] = "/console/";
-    unsigned needs = strncmp(url, prefix, sizeof prefix - 1) == 0 ? MPR_CONSOLE
-                     : mpr_page_is_private(url)                   ? MPR_UNAUTHORIZED
-                                                                  : 0;
+    unsigned needs = is_query(url) ? MPR_CONSOLE : mpr_page_is_private(url) ? MPR_UNAUTHORIZED : 0;
     return (server->flags & needs) != 0 && is_read(method);
 }
 
@@ -305,6 +311,18 @@ static bool is_foreign(const struct mpr_server *server, struct MHD_Connection *c
                              !sender.browser && !mpr_is_loopback(from));
 }
 
+/* True if a page of another origin makes the browser ask for data. That page cannot read the
+ * response, but it can measure its time. Another port of this host ("same-site") is another origin
+ * too. A link may lead to everything but a query. */
+static bool is_cross_site(struct MHD_Connection *connection, const char *url)
+{
+    const char *site = MHD_lookup_connection_value(connection, MHD_HEADER_KIND, "Sec-Fetch-Site");
+    const char *mode = MHD_lookup_connection_value(connection, MHD_HEADER_KIND, "Sec-Fetch-Mode");
+    bool link = mode != NULL && strcmp(mode, "navigate") == 0;
+    return site != NULL && strcmp(site, "same-origin") != 0 && strcmp(site, "none") != 0 &&
+           (is_query(url) || (mpr_page_is_private(url) && !link));
+}
+
 static bool has_body(struct MHD_Connection *connection)
 {
     const char *len =
@@ -339,6 +357,12 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
     if (request != NULL &&
         mpr_pacer_postpones(&server->pacer, &request->paced, connection, hasty)) {
         return MHD_YES;
+    }
+    if (is_cross_site(connection, url)) {
+        char text[] = "Requests from other sites are refused. Open the console of this node.\n";
+        const struct mpr_page refusal = {
+            .status = 403, .content_type = "text/plain", .body = text, .len = sizeof text - 1};
+        return send_page(server, connection, &refusal, MHD_RESPMEM_MUST_COPY);
     }
     bool foreign = is_foreign(server, connection);
     unsigned flags = server->flags | (foreign ? MPR_FOREIGN : 0);

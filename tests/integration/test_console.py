@@ -124,6 +124,22 @@ class Data(harness.TestCase):
             self.assertIn("host_names", answer["error"])
         self.assertEqual(self.get(node, "topics", {"Host": "ops.example:9090"})[0], 200)
 
+    def test_other_sites_can_only_link_to_the_console(self):
+        def status(path, site, mode):
+            request = urllib.request.Request(f"http://{node.http}{path}", headers={"Sec-Fetch-Site": site, "Sec-Fetch-Mode": mode})
+            try:
+                with urllib.request.urlopen(request, timeout=harness.WAIT_S) as answer:
+                    return answer.status
+            except urllib.error.HTTPError as error:
+                with error:
+                    return error.code
+
+        node = self.node().start()
+        for site, mode, expected in (("same-origin", "cors", [200, 200, 200]), ("none", "navigate", [200, 200, 200]),
+                                     ("cross-site", "navigate", [200, 200, 403]), ("cross-site", "no-cors", [200, 403, 403]),
+                                     ("same-site", "no-cors", [200, 403, 403])):
+            self.assertEqual([status(path, site, mode) for path in ("/", "/metrics", "/console/topics")], expected, (site, mode))
+
     def search(self, node, **args):
         """The steps of a search in the topic t, from its start to its end."""
         steps = [self.get(node, "records", **{"topic": "t", "from": 0, **args})[1]]
