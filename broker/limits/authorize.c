@@ -86,6 +86,8 @@ int brk_authenticate(void *self, const struct sti_credentials *credentials, char
     if (rc == STI_E_UNSUPPORTED && strcmp(from.mechanism, "x509") == 0) {
         from.mechanism = "none"; /* the plugin ignores certificates: try without credentials */
         from.identity = "";
+        from.secret = NULL;
+        from.secret_len = 0;
         rc = sti_auth_of(auth)->authenticate(auth->self, &from, principal, principal_max, err);
     }
     if (rc == STI_OK && principal[0] != '\0') {

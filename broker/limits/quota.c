@@ -16,6 +16,7 @@
 
 #include "lib/base/hash.h"
 #include "lib/base/option_row.h"
+#include "lib/base/principal.h"
 #include "lib/base/siphash.h"
 #include "streamit/status.h"
 
@@ -285,16 +286,18 @@ static bool bucket_lock(struct quota *q, const struct sti_request *request, enum
     if ((atomic_load_explicit(&q->active[kind], memory_order_relaxed) & (1u << by)) == 0) {
         return false;
     }
-    const char *name = request == NULL         ? NULL
-                       : by == QUOTA_CLIENT_ID ? request->client_id
-                                               : request->principal;
+    char buffer[STI_PRINCIPAL_MAX + 1];
+    const char *principal = request == NULL || request->principal == NULL
+                                ? NULL
+                                : principal_without_subject(request->principal, buffer);
+    const char *name = by == QUOTA_CLIENT_ID && request != NULL ? request->client_id : principal;
     if (name == NULL) {
         name = "";
     }
     size_t len = strlen(name);
     uint64_t owner = HASH64_INIT;
-    if (by == QUOTA_CLIENT_ID && request != NULL && request->principal != NULL) {
-        owner = hash64_text(owner, request->principal); /* nobody can use up another's bucket */
+    if (by == QUOTA_CLIENT_ID && principal != NULL) {
+        owner = hash64_text(owner, principal); /* nobody can use up another's bucket */
     }
     /* The shard decides which client is evicted, so it is the same in every run. */
     uint64_t shard = hash64_bytes(owner, name, len), hash = siphash_slot(owner, name, len);

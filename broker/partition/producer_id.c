@@ -2,6 +2,7 @@
 #include "broker/partition/producer_id.h"
 
 #include "lib/base/encoding.h"
+#include "lib/base/principal.h"
 #include "lib/base/siphash.h"
 #include "streamit/auth.h"
 
@@ -10,11 +11,13 @@ enum { ANONYMOUS_BIT = 51, ANONYMOUS_SERIAL_BITS = 50, ROUNDS = 6 };
 uint32_t producer_id_tag_of(const uint64_t key[2], const char *principal)
 {
     const uint32_t owned = UINT32_C(1) << (PRODUCER_ID_OWNED_BIT - PRODUCER_ID_TAG_SHIFT);
+    char buffer[STI_PRINCIPAL_MAX + 1];
     uint64_t hash[2];
     if (principal == NULL || principal[0] == '\0' ||
         strcmp(principal, STI_PRINCIPAL_ANONYMOUS) == 0) {
         return 0;
     }
+    principal = principal_without_subject(principal, buffer);
     siphash128(key, principal, strlen(principal), hash);
     return owned | ((uint32_t)hash[0] & (owned - 1));
 }

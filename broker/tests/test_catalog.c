@@ -713,7 +713,7 @@ static void test_levels(void **state)
     assert_int_equal(join(m, 2, CAT_LEVEL, &err), STI_OK);
     assert_int_equal(join(m, 3, CAT_LEVEL, &err), STI_OK);
     assert_int_equal(finalize(m, NEXT, &err), STI_E_PRECONDITION);
-    assert_string_equal(err.msg, "not every node supports feature level 5: upgrade or remove "
+    assert_string_equal(err.msg, "not every node supports feature level 6: upgrade or remove "
                                  "node 2, node 3 first");
     assert_int_equal(finalize(m, CAT_LEVEL, &err), STI_OK);
     assert_int_equal(finalize(m, CAT_LEVEL, &err), STI_OK); /* as it is */
@@ -725,8 +725,8 @@ static void test_levels(void **state)
     uint64_t index = m->index;
     assert_int_equal(finalize(m, NEXT, &err), STI_E_UNSUPPORTED); /* fatal: see the index */
     assert_int_equal(m->index, index);
-    assert_string_equal(err.msg, "the cluster uses feature level 5, but this version supports only "
-                                 "levels up to 4: upgrade StreamIt");
+    assert_string_equal(err.msg, "the cluster uses feature level 6, but this version supports only "
+                                 "levels up to 5: upgrade StreamIt");
     struct cat_image *next = cat_image_copy(m->image, 0);
     next->level = NEXT; /* as newer nodes go on */
     take(m, next);

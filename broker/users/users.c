@@ -245,9 +245,12 @@ static int current_check(struct broker *broker, struct sti_access *call,
     *command = (struct sti_access_command){0}; /* an older transport passes a shorter struct */
     memcpy(command, call->command, MIN(call->command->struct_size, sizeof *command));
     command->struct_size = sizeof *command;
-    command->flags &= ~STI_ACCESS_NEW_ENTRIES;
+    command->flags &= ~(STI_ACCESS_NEW_ENTRIES | STI_ACCESS_KAFKA_RULES);
     if (cat_level_finalized(image, CAT_LEVEL_KAFKA_ACCESS)) {
         command->flags |= STI_ACCESS_NEW_ENTRIES;
+    }
+    if (cat_level_finalized(image, CAT_LEVEL_KAFKA_RULES)) {
+        command->flags |= STI_ACCESS_KAFKA_RULES;
     }
     int rc = is_about_quotas(command->operation)
                  ? brk_quotas_run(image->access, command, change, &call->err)

@@ -375,16 +375,17 @@ void h2_call_begin(struct conn *conn, int32_t stream, bool ended)
     (void)nghttp2_session_set_stream_user_data(conn->session, stream, call);
     net_conn_set_busy(&conn->base);
     list_push_back(&conn->calls, &call->conn_node);
-    struct h2_request request = {.path = h2_headers_find(headers, ":path"),
-                                 .authority = authority != NULL ? authority : "",
-                                 .peer = conn->base.peer,
-                                 .connection = conn->base.id,
-                                 .address = conn->base.address_hash,
-                                 .deadline_us = call->deadline_us,
-                                 .headers = headers->rows,
-                                 .encrypted = conn->base.tls != NULL,
-                                 .certificate_name =
-                                     conn->base.tls != NULL ? tls_name(conn->base.tls) : NULL};
+    struct h2_request request = {
+        .path = h2_headers_find(headers, ":path"),
+        .authority = authority != NULL ? authority : "",
+        .peer = conn->base.peer,
+        .connection = conn->base.id,
+        .address = conn->base.address_hash,
+        .deadline_us = call->deadline_us,
+        .headers = headers->rows,
+        .encrypted = conn->base.tls != NULL,
+        .certificate_name = conn->base.tls != NULL ? tls_name(conn->base.tls) : NULL,
+        .certificate_subject = conn->base.tls != NULL ? tls_subject(conn->base.tls) : NULL};
     h2_headers_keep_metadata(headers);
     request.header_count = headers->count;
     conn->h2->events->begin(conn->h2->ctx, call, &request);

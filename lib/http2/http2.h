@@ -72,6 +72,7 @@ struct h2_request {
     /* The common name of the client's verified certificate, or else its first DNS name: 1 to 255
      * characters of printable ASCII. NULL if the client has no certificate. */
     const char *certificate_name;
+    const char *certificate_subject; /* with certificate_name: see tls_subject */
 };
 
 /* The user's callbacks. @thread the loop of the call */

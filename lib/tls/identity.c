@@ -166,6 +166,7 @@ const char *tls_identify(const struct tls_files *files, enum tls_port port,
         return TLS_BAD_NAME;
     }
     if (port != TLS_PORT_PEER) {
+        tls_subject_read(chain[0], out->subject);
         return NULL;
     }
     if (verify(files, chain, count, GNUTLS_KP_TLS_WWW_SERVER) != 0) {

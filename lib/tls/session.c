@@ -324,6 +324,11 @@ const char *tls_name(const struct tls_session *session)
     return session->identity.name[0] != '\0' ? session->identity.name : NULL;
 }
 
+const char *tls_subject(const struct tls_session *session)
+{
+    return session->identity.subject;
+}
+
 int32_t tls_node(const struct tls_session *session)
 {
     return session->identity.node;

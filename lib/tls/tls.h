@@ -28,6 +28,13 @@ struct tls_conf {
     struct sti_option_strings node_names;
 };
 
+/* What a verified certificate says about its holder. Both are "" without a certificate. */
+struct tls_names {
+    char name[TLS_NAME_MAX + 1]; /* its common name, or else its first DNS name */
+    /* As in Kafka: "CN=app,O=Shop". It is "" if it is too long, or is not printable ASCII. */
+    char subject[TLS_NAME_MAX + 1];
+};
+
 static inline bool tls_has_crl(const struct tls_conf *conf)
 {
     return conf->crl != NULL && conf->crl[0] != '\0';
@@ -69,6 +76,9 @@ void tls_texts(struct tls *tls, uint64_t *version,
                void (*take)(void *arg, char *const texts[TLS_FILES]), void *arg);
 /* True if a certificate may have this name: 1 to TLS_NAME_MAX characters of printable ASCII. */
 bool tls_name_valid(const char *name, size_t len);
+/* For a library that does TLS itself: the subject of a certificate, as in struct tls_names.
+ * @return false if the certificate cannot be parsed */
+bool tls_subject_of_pem(const char *pem, size_t len, char out[TLS_NAME_MAX + 1]);
 #define TLS_BAD_NAME "has no name of 1 to 255 printable ASCII characters"
 
 /* ---- a connection: a non-blocking socket, used by one thread at a time ----------------------- */
@@ -97,6 +107,8 @@ const char *tls_error(const struct tls_session *session);
 /* After TLS_DONE: the common name of the peer's verified certificate, or else its first DNS name;
  * NULL if the peer has no certificate. Valid until tls_session_free. */
 const char *tls_name(const struct tls_session *session);
+/* After TLS_DONE: its subject, as in struct tls_names. Valid until tls_session_free. */
+const char *tls_subject(const struct tls_session *session);
 /* After TLS_DONE on TLS_PORT_PEER: the node ID in the peer's certificate. Otherwise -1. */
 int32_t tls_node(const struct tls_session *session);
 

@@ -111,7 +111,8 @@ struct tls_files *tls_files_ref(struct tls *tls);
 /* ---- identity.c ---- */
 struct tls_identity {
     char name[TLS_NAME_MAX + 1]; /* "" if there is no verified certificate */
-    int32_t node;                /* the node ID on TLS_PORT_PEER; else -1 */
+    char subject[TLS_NAME_MAX + 1];
+    int32_t node; /* the node ID on TLS_PORT_PEER; else -1 */
 };
 
 /* Check the option tls_node_names. @return STI_OK, STI_E_CONFIG */
@@ -120,5 +121,9 @@ int tls_node_names_check(const struct tls_conf *conf, struct sti_err *err);
  * @return NULL, or why it is refused: a constant text that continues "the certificate " */
 const char *tls_identify(const struct tls_files *files, enum tls_port port,
                          gnutls_x509_crt_t *chain, unsigned count, struct tls_identity *out);
+
+/* ---- subject.c ---- */
+/* Write the subject of a certificate, as in struct tls_names. */
+void tls_subject_read(gnutls_x509_crt_t certificate, char out[TLS_NAME_MAX + 1]);
 
 #endif /* STREAMIT_LIB_TLS_TLS_INTERNAL_H */

@@ -66,6 +66,7 @@ struct acl_rule {
     const struct acl_rule *next_deny; /* in state->denies */
     uint32_t len;                     /* length of the name without a trailing * */
     bool prefix;
+    bool own, kafka; /* it has an entry without the mark of Kafka's meaning, and one with it */
 };
 
 /* One version of the users and rules, parsed. It is immutable and reference counted. */
@@ -74,7 +75,7 @@ struct acl_state {
     uint64_t version;
     char *text;             /* the memory of all strings in this state */
     struct acl_user *users; /* sorted by name */
-    struct acl_rule *rules;
+    struct acl_rule *rules; /* sorted by principal */
     uint32_t user_count, rule_count;
     const struct acl_rule **buckets; /* the rules, hashed by principal and name */
     uint32_t bucket_mask;
@@ -187,12 +188,18 @@ int acl_principal_check(const char *principal, struct sti_err *err);
 int acl_rule_check(const struct sti_acl *rule, struct sti_err *err);
 /* True if older versions cannot load this rule, so that it needs STI_ACCESS_NEW_ENTRIES. */
 bool acl_rule_is_new(const struct sti_acl *rule);
-/* Format the entry of a rule. */
-void acl_rule_entry(const struct sti_acl *rule, char entry[ACL_ENTRY_SIZE]);
-/* Parse the five fields after "rule" into a new state. @return false if they are malformed */
-bool acl_rule_parse(char *const *fields, struct acl_state *state);
-/* True if the state has exactly this rule. */
-bool acl_rule_exists(const struct acl_state *state, const struct sti_acl *rule);
+/* True if a valid rule would allow more than it does in Kafka, unless its entry is marked. */
+bool acl_rule_needs_mark(const struct sti_acl *rule);
+/* True if the principal of a rule is the subject of a certificate: "User:CN=app,O=Shop". */
+bool acl_is_subject(const char *principal);
+/* Format the entry of a rule. The entry without the mark is a prefix of the one with it. */
+void acl_rule_entry(const struct sti_acl *rule, bool marked, char entry[ACL_ENTRY_SIZE]);
+/* Parse the fields after "rule" into a new state. @return false if they are malformed */
+bool acl_rule_parse(char *const *fields, int count, struct acl_state *state);
+/* Find exactly this rule. @return NULL if there is none */
+const struct acl_rule *acl_rule_find(const struct acl_state *state, const struct sti_acl *rule);
+/* True if a rule has this principal. */
+bool acl_has_rules(const struct acl_state *state, const char *principal);
 /* The `authorize` function of struct sti_auth. @return STI_OK, STI_E_PERMISSION_DENIED */
 int acl_authorize(void *self, const struct sti_request *request, int operation, int resource,
                   const char *name, struct sti_err *err);

@@ -6,9 +6,10 @@
 /* The iterations that Kafka accepts in a verifier. They also bound the cost of a login. */
 enum { ITERATIONS_MIN = 4096, ITERATIONS_MAX = 16384 };
 
-static int check_new_entries(const struct acl_job *job, struct sti_err *err)
+/* @param flag  STI_ACCESS_NEW_ENTRIES or STI_ACCESS_KAFKA_RULES */
+static int check_level(const struct acl_job *job, uint32_t flag, struct sti_err *err)
 {
-    return (job->command->flags & STI_ACCESS_NEW_ENTRIES) != 0
+    return (job->command->flags & flag) != 0
                ? STI_OK
                : sti_err_set(err, STI_E_UNSUPPORTED,
                              "older versions cannot read this: upgrade all nodes, then run "
@@ -136,7 +137,7 @@ static int verifier_change(const struct acl_job *job, bool set, struct sti_err *
     }
     int rc = acl_user_check(job->command->user, err);
     if (rc == STI_OK) {
-        rc = check_new_entries(job, err);
+        rc = check_level(job, STI_ACCESS_NEW_ENTRIES, err);
     }
     return rc != STI_OK ? rc : (set ? verifier_set : verifier_delete)(job, mechanism, err);
 }
@@ -154,6 +155,15 @@ static void verifiers_list(const struct acl_job *job)
     }
 }
 
+/* True if a valid rule is added with the mark of Kafka's meaning. An allow rule that is stored
+ * without the mark already allows all that it would with it. */
+static bool gets_mark(const struct acl_job *job, const struct sti_acl *rule)
+{
+    const struct acl_rule *stored = acl_rule_find(job->state, rule);
+    return (job->command->flags & STI_ACCESS_FROM_KAFKA) != 0 && acl_rule_needs_mark(rule) &&
+           (rule->deny || stored == NULL || !stored->own);
+}
+
 static int rules_change(const struct acl_job *job, bool add, struct sti_err *err)
 {
     bool needs_user = add && (job->command->flags & STI_ACCESS_ANY_USER) == 0;
@@ -163,13 +173,17 @@ static int rules_change(const struct acl_job *job, bool add, struct sti_err *err
         char entry[ACL_ENTRY_SIZE];
         int rc = acl_rule_check(rule, err);
         if (rc == STI_OK && add && acl_rule_is_new(rule)) {
-            rc = check_new_entries(job, err);
+            rc = check_level(job, STI_ACCESS_NEW_ENTRIES, err);
+        }
+        bool marked = rc == STI_OK && add && gets_mark(job, rule);
+        if (rc == STI_OK && add && (marked || acl_is_subject(rule->principal))) {
+            rc = check_level(job, STI_ACCESS_KAFKA_RULES, err);
         }
         if (rc != STI_OK) {
             return rc;
         }
         const char *user = rule->principal + ACL_KIND_LEN;
-        bool exists = acl_rule_exists(job->state, rule);
+        bool exists = acl_rule_find(job->state, rule) != NULL;
         if (!add && !exists) {
             return sti_err_set(err, STI_E_NOT_FOUND, "no rule %s %.60s to %s %s %.100s",
                                rule->deny ? "forbids" : "allows", rule->principal,
@@ -184,7 +198,7 @@ static int rules_change(const struct acl_job *job, bool add, struct sti_err *err
                                user);
         }
         more += !exists;
-        acl_rule_entry(rule, entry);
+        acl_rule_entry(rule, marked, entry);
         (add ? job->change->add : job->change->remove)(job->change, entry);
     }
     return check_entry_limit(job, more, err);

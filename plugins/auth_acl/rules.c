@@ -3,16 +3,27 @@
  * The rules are hashed by principal and name. A decision looks up the name, and those of its
  * prefixes whose length occurs in a rule. So it takes the same time with 10 rules as with
  * 10,000. It reads a name only as far as the longest rule, because a listing checks all names.
+ *
+ * A rule from Kafka's API has a mark in its entry if it would otherwise allow more than in Kafka.
  */
+#include <stdlib.h>
+
 #include "auth_acl.h"
 #include "lib/base/hash.h"
+#include "lib/base/principal.h"
+
+#define MARK            "kafka"
+#define KAFKA_ANONYMOUS "User:ANONYMOUS"
 
 #define BIT(operation) (1u << STI_OP_##operation)
 #define CONFIGS        (BIT(DESCRIBE_CONFIGS) | BIT(ALTER_CONFIGS))
 
+enum { RULE_FIELDS = 5 }; /* after "rule", without the mark */
+
 /* The operations that the matching rules allow and deny, one bit for each. */
 struct verdict {
     uint32_t allowed, denied;
+    uint32_t denied_by_marked; /* the part of `denied` that comes from rules with the mark */
 };
 
 static bool is_internal(int resource, const char *name)
@@ -20,19 +31,72 @@ static bool is_internal(int resource, const char *name)
     return resource == STI_RESOURCE_TOPIC && sti_topic_is_internal(name);
 }
 
+/* ---- what a rule means --------------------------------------------------------------------- */
+
+/* The operations that a rule without the mark allows or denies. */
+static uint32_t own_operations(const struct sti_acl *rule)
+{
+    bool cluster = rule->resource == STI_RESOURCE_CLUSTER;
+    uint32_t bits = 1u << rule->operation;
+    if (bits == BIT(ALL)) { /* only a rule that says so lets a client create every topic */
+        return cluster && !rule->deny ? ~BIT(CREATE) : ~0u;
+    }
+    if (!rule->deny) {
+        /* DESCRIBE of the cluster shows rules and metrics, which a producer should not see. */
+        bits |= !cluster || bits == BIT(ALTER) ? BIT(DESCRIBE) : 0;
+        bits |= (bits & BIT(ALTER_CONFIGS)) != 0 ? BIT(DESCRIBE_CONFIGS) : 0;
+    }
+    bits |= (bits & BIT(DESCRIBE)) != 0 ? BIT(DESCRIBE_CONFIGS) : 0;
+    return bits | ((bits & BIT(ALTER)) != 0 ? BIT(ALTER_CONFIGS) : 0);
+}
+
+/* The operations that an allow rule gives in Kafka. */
+static uint32_t kafka_operations(const struct sti_acl *rule)
+{
+    uint32_t bits = 1u << rule->operation;
+    if (bits == BIT(ALL)) {
+        return ~0u;
+    }
+    bits |= (bits & (BIT(READ) | BIT(WRITE) | BIT(DELETE) | BIT(ALTER))) != 0 ? BIT(DESCRIBE) : 0;
+    bits |= (bits & BIT(ALTER_CONFIGS)) != 0 ? BIT(DESCRIBE_CONFIGS) : 0;
+    /* Here DELETE aborts the transaction of an id. Kafka has no request that needs it. */
+    return rule->resource == STI_RESOURCE_TRANSACTIONAL_ID ? bits & ~BIT(DELETE) : bits;
+}
+
+bool acl_rule_needs_mark(const struct sti_acl *rule)
+{
+    if (rule->deny) { /* in Kafka these two also name clients that have no password */
+        return strcmp(rule->principal, ACL_USER "*") == 0 ||
+               strcmp(rule->principal, KAFKA_ANONYMOUS) == 0;
+    }
+    bool has_settings =
+        rule->resource == STI_RESOURCE_TOPIC || rule->resource == STI_RESOURCE_CLUSTER;
+    return (own_operations(rule) & ~kafka_operations(rule) & (has_settings ? ~0u : ~CONFIGS)) != 0;
+}
+
 /* ---- checks and entries -------------------------------------------------------------------- */
 
-int acl_principal_check(const char *principal, struct sti_err *err)
+/* True if a principal has a valid length, and only printable characters other than a *. */
+static bool is_printable(const char *principal)
 {
     size_t len = 0;
-    if (acl_is(principal, ACL_USER)) {
-        return acl_user_check(principal + ACL_KIND_LEN, err);
-    }
     while (principal[len] >= ' ' && principal[len] <= '~' && principal[len] != '*') {
         len++;
     }
-    return acl_is(principal, ACL_CERT) && principal[len] == '\0' && len > ACL_KIND_LEN &&
-                   len <= STI_PRINCIPAL_MAX
+    return principal[len] == '\0' && len > ACL_KIND_LEN && len <= STI_PRINCIPAL_MAX;
+}
+
+bool acl_is_subject(const char *principal)
+{
+    return acl_is(principal, ACL_USER) && strchr(principal, '=') != NULL;
+}
+
+int acl_principal_check(const char *principal, struct sti_err *err)
+{
+    if (acl_is(principal, ACL_USER)) {
+        return acl_user_check(principal + ACL_KIND_LEN, err);
+    }
+    return acl_is(principal, ACL_CERT) && is_printable(principal)
                ? STI_OK
                : sti_err_set(err, STI_E_INVALID_ARGUMENT,
                              "a principal must be User:NAME or Cert:NAME, with at most %u "
@@ -84,6 +148,14 @@ int acl_rule_check(const struct sti_acl *rule, struct sti_err *err)
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a %s has no operation \"%s\"",
                            sti_resource_name(rule->resource), sti_operation_word(rule->operation));
     }
+    if (acl_is_subject(rule->principal)) {
+        return is_printable(rule->principal)
+                   ? name_check(rule, err)
+                   : sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                                 "the subject of a certificate must have at most %u printable "
+                                 "ASCII characters, and no *: use Cert:NAME instead",
+                                 STI_PRINCIPAL_MAX - ACL_KIND_LEN);
+    }
     bool wildcard = strcmp(rule->principal, ACL_USER "*") == 0 ||
                     strcmp(rule->principal, ACL_CERT "*") == 0 ||
                     strcmp(rule->principal, STI_PRINCIPAL_ANONYMOUS) == 0;
@@ -101,11 +173,12 @@ bool acl_rule_is_new(const struct sti_acl *rule)
            (rule->operation == STI_OP_CREATE && rule->resource == STI_RESOURCE_CLUSTER);
 }
 
-void acl_rule_entry(const struct sti_acl *rule, char entry[ACL_ENTRY_SIZE])
+void acl_rule_entry(const struct sti_acl *rule, bool marked, char entry[ACL_ENTRY_SIZE])
 {
-    (void)snprintf(entry, ACL_ENTRY_SIZE, "rule\t%s\t%s\t%s\t%s\t%s", rule->principal,
+    (void)snprintf(entry, ACL_ENTRY_SIZE, "rule\t%s\t%s\t%s\t%s\t%s%s", rule->principal,
                    sti_resource_name(rule->resource), rule->name,
-                   sti_operation_word(rule->operation), rule->deny ? "deny" : "allow");
+                   sti_operation_word(rule->operation), rule->deny ? "deny" : "allow",
+                   marked ? "\t" MARK : "");
 }
 
 /* ---- the table ----------------------------------------------------------------------------- */
@@ -126,20 +199,12 @@ static int32_t number_of(const char *(*word_of)(int number), int32_t last, const
     return last;
 }
 
-bool acl_rule_parse(char *const *fields, struct acl_state *state)
+/* Add a rule that is not in the table yet. */
+static struct acl_rule *rule_insert(struct acl_state *state, const struct sti_acl *acl)
 {
     struct acl_rule *rule = &state->rules[state->rule_count++];
-    rule->acl = (struct sti_acl){
-        .struct_size = sizeof rule->acl,
-        .principal = fields[0],
-        .resource = number_of(sti_resource_name, STI_RESOURCE_TRANSACTIONAL_ID, fields[1]),
-        .name = fields[2],
-        .operation = number_of(sti_operation_word, STI_OP_IDEMPOTENT_WRITE, fields[3]),
-        .deny = strcmp(fields[4], "allow") != 0};
-    if (acl_rule_check(&rule->acl, NULL) != STI_OK) {
-        return false;
-    }
-    const struct acl_rule **bucket = bucket_of(state, &rule->acl);
+    const struct acl_rule **bucket = bucket_of(state, acl);
+    rule->acl = *acl;
     rule->len = (uint32_t)strcspn(rule->acl.name, "*");
     rule->prefix = rule->acl.name[rule->len] == '*';
     rule->next = *bucket;
@@ -150,19 +215,54 @@ bool acl_rule_parse(char *const *fields, struct acl_state *state)
         rule->next_deny = state->denies;
         state->denies = rule;
     }
+    return rule;
+}
+
+bool acl_rule_parse(char *const *fields, int count, struct acl_state *state)
+{
+    bool marked = count == RULE_FIELDS + 1 && strcmp(fields[RULE_FIELDS], MARK) == 0;
+    if (count != RULE_FIELDS && !marked) {
+        return false;
+    }
+    const struct sti_acl acl = {
+        .struct_size = sizeof acl,
+        .principal = fields[0],
+        .resource = number_of(sti_resource_name, STI_RESOURCE_TRANSACTIONAL_ID, fields[1]),
+        .name = fields[2],
+        .operation = number_of(sti_operation_word, STI_OP_IDEMPOTENT_WRITE, fields[3]),
+        .deny = strcmp(fields[4], "allow") != 0};
+    if (acl_rule_check(&acl, NULL) != STI_OK) {
+        return false;
+    }
+    const struct acl_rule *found = acl_rule_find(state, &acl);
+    struct acl_rule *rule =
+        found != NULL ? &state->rules[found - state->rules] : rule_insert(state, &acl);
+    rule->kafka |= marked;
+    rule->own |= !marked;
     return true;
 }
 
-bool acl_rule_exists(const struct acl_state *state, const struct sti_acl *rule)
+const struct acl_rule *acl_rule_find(const struct acl_state *state, const struct sti_acl *rule)
 {
     for (const struct acl_rule *at = *bucket_of(state, rule); at != NULL; at = at->next) {
         if (at->acl.resource == rule->resource && at->acl.operation == rule->operation &&
             at->acl.deny == rule->deny && strcmp(at->acl.principal, rule->principal) == 0 &&
             strcmp(at->acl.name, rule->name) == 0) {
-            return true;
+            return at;
         }
     }
-    return false;
+    return NULL;
+}
+
+static int by_principal(const void *principal, const void *rule)
+{
+    return strcmp(principal, ((const struct acl_rule *)rule)->acl.principal);
+}
+
+bool acl_has_rules(const struct acl_state *state, const char *principal)
+{
+    return bsearch(principal, state->rules, state->rule_count, sizeof *state->rules,
+                   by_principal) != NULL;
 }
 
 /* ---- decisions ----------------------------------------------------------------------------- */
@@ -176,18 +276,12 @@ static bool rule_matches(const struct acl_rule *rule, const char *principal, int
 
 static void apply_rule(const struct acl_rule *rule, struct verdict *verdict)
 {
-    bool cluster = rule->acl.resource == STI_RESOURCE_CLUSTER;
-    uint32_t bits = 1u << rule->acl.operation;
-    if (bits == BIT(ALL)) { /* only a rule that says so lets a client create every topic */
-        bits = cluster && !rule->acl.deny ? ~BIT(CREATE) : ~0u;
-    }
-    /* DESCRIBE of the cluster shows rules and metrics, which a producer should not see. */
-    bool describes = !cluster || (bits & BIT(ALTER)) != 0;
+    uint32_t bits = own_operations(&rule->acl);
     if (rule->acl.deny) {
         verdict->denied |= bits;
+        verdict->denied_by_marked |= rule->kafka ? bits : 0;
     } else {
-        bits |= bits == BIT(ALTER_CONFIGS) ? BIT(DESCRIBE_CONFIGS) : 0;
-        verdict->allowed |= bits | (describes ? BIT(DESCRIBE) : 0);
+        verdict->allowed |= rule->own ? bits : bits & kafka_operations(&rule->acl);
     }
 }
 
@@ -223,25 +317,43 @@ static void collect(const struct acl_state *state, const char *principal, int re
     }
 }
 
-/* Apply the rules of a principal and, unless it is NULL, those of the wildcard `all`. */
-static struct verdict verdict_of(const struct acl_state *state, const char *principal,
-                                 const char *all, int resource, const char *name)
+/* The principals under which rules can name one client. */
+struct client {
+    const char *principal;
+    const char *all;     /* its wildcard, or NULL */
+    const char *subject; /* of its certificate, or NULL */
+    bool anonymous, has_password;
+};
+
+static struct verdict verdict_of(const struct acl_state *state, const struct client *client,
+                                 int resource, const char *name)
 {
-    struct verdict verdict = {0};
-    collect(state, principal, resource, name, &verdict);
-    if (all != NULL) {
-        collect(state, all, resource, name, &verdict);
+    struct verdict verdict = {0}, as_in_kafka = {0};
+    collect(state, client->principal, resource, name, &verdict);
+    if (client->all != NULL) {
+        collect(state, client->all, resource, name, &verdict);
     }
+    if (client->subject != NULL) {
+        collect(state, client->subject, resource, name, &verdict);
+    }
+    /* In Kafka every client is a user, so a deny rule from there must also reach the others. */
+    if (!client->has_password && state->denies != NULL) {
+        collect(state, ACL_USER "*", resource, name, &as_in_kafka);
+        if (client->anonymous) {
+            collect(state, KAFKA_ANONYMOUS, resource, name, &as_in_kafka);
+        }
+    }
+    verdict.denied |= as_in_kafka.denied_by_marked;
     return verdict;
 }
 
-/* The operations whose rules decide a request. 0: no rule can allow it. */
-static uint32_t deciding(int operation)
+/* The bit of an operation. 0: no rule can allow it. */
+static uint32_t bit_of(int operation)
 {
-    return operation == STI_OP_DESCRIBE_CONFIGS ? BIT(DESCRIBE_CONFIGS) | BIT(DESCRIBE)
-           : operation == STI_OP_ALTER_CONFIGS  ? BIT(ALTER_CONFIGS) | BIT(ALTER)
-           : operation >= STI_OP_READ && operation <= STI_OP_DESCRIBE ? 1u << operation
-                                                                      : 0;
+    return (operation >= STI_OP_READ && operation <= STI_OP_DESCRIBE) ||
+                   operation == STI_OP_DESCRIBE_CONFIGS || operation == STI_OP_ALTER_CONFIGS
+               ? 1u << operation
+               : 0;
 }
 
 int acl_authorize(void *self, const struct sti_request *request, int operation, int resource,
@@ -249,7 +361,9 @@ int acl_authorize(void *self, const struct sti_request *request, int operation, 
 {
     struct acl *acl = self;
     const struct acl_conf *conf = atomic_load(&acl->conf);
-    const char *principal = request->principal;
+    char buffer[STI_PRINCIPAL_MAX + 1], named[ACL_KIND_LEN + STI_PRINCIPAL_MAX + 1];
+    const char *principal = principal_without_subject(request->principal, buffer);
+    const char *subject = principal_subject(request->principal);
     bool anonymous = strcmp(principal, STI_PRINCIPAL_ANONYMOUS) == 0;
     bool is_user = acl_is(principal, ACL_USER), is_cert = acl_is(principal, ACL_CERT);
     struct verdict verdict = {0};
@@ -258,29 +372,38 @@ int acl_authorize(void *self, const struct sti_request *request, int operation, 
     }
     if (resource < STI_RESOURCE_CLUSTER ||
         (resource > STI_RESOURCE_TOPIC_PREFIX && resource != STI_RESOURCE_TRANSACTIONAL_ID) ||
-        deciding(operation) == 0) {
+        bit_of(operation) == 0) {
         return sti_err_set(err, STI_E_PERMISSION_DENIED, "only superusers may do this");
     }
     if (anonymous && conf->anonymous == ACL_ANONYMOUS_ALLOW) {
         return STI_OK;
     }
+    if (subject != NULL) {
+        (void)snprintf(named, sizeof named, ACL_USER "%.255s", subject);
+    }
+    const struct client client = {.principal = principal,
+                                  .all = anonymous ? NULL
+                                         : is_cert ? ACL_CERT "*"
+                                                   : ACL_USER "*",
+                                  .subject =
+                                      subject != NULL && acl_is_subject(named) ? named : NULL,
+                                  .anonymous = anonymous,
+                                  .has_password = is_user && !anonymous};
     struct acl_shard *shard = acl_lock(acl);
     if (is_cert || (anonymous && conf->anonymous == ACL_ANONYMOUS_RULES) ||
         (is_user && acl_user_find(shard->state, principal + ACL_KIND_LEN) != NULL)) {
-        const char *all = anonymous ? NULL : is_cert ? ACL_CERT "*" : ACL_USER "*";
-        verdict = verdict_of(shard->state, principal, all, resource, name);
+        verdict = verdict_of(shard->state, &client, resource, name);
         if (operation == STI_OP_CREATE && resource == STI_RESOURCE_TOPIC &&
             !is_internal(resource, name)) {
-            struct verdict cluster =
-                verdict_of(shard->state, principal, all, STI_RESOURCE_CLUSTER, "");
+            struct verdict cluster = verdict_of(shard->state, &client, STI_RESOURCE_CLUSTER, "");
             verdict.allowed |= cluster.allowed & ~cluster.denied & BIT(CREATE);
         }
     }
     pthread_mutex_unlock(&shard->mu);
-    if ((verdict.denied & deciding(operation)) != 0) {
+    if ((verdict.denied & bit_of(operation)) != 0) {
         return sti_err_set(err, STI_E_PERMISSION_DENIED, "a rule denies it");
     }
-    return (verdict.allowed & deciding(operation)) != 0
+    return (verdict.allowed & bit_of(operation)) != 0
                ? STI_OK
                : sti_err_set(err, STI_E_PERMISSION_DENIED, "no rule allows it");
 }

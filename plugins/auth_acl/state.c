@@ -4,7 +4,7 @@
 
 #include "auth_acl.h"
 
-enum { FIELDS_MAX = 7, RULE_FIELDS = 6, SALT_FIELDS = 2 };
+enum { FIELDS_MAX = 7, SALT_FIELDS = 2 };
 
 static void state_free(struct sti_shared *shared)
 {
@@ -58,8 +58,8 @@ static bool entry_parse(struct acl_state *state, char *entry)
         state->has_salt_key = true;
         return acl_key_parse(fields[1], &state->salt_key);
     }
-    return count == RULE_FIELDS && strcmp(fields[0], "rule") == 0 &&
-           acl_rule_parse(fields + 1, state);
+    return count > 1 && strcmp(fields[0], "rule") == 0 &&
+           acl_rule_parse(fields + 1, count - 1, state);
 }
 
 int acl_load(void *self, uint64_t version, const char *const *entries, uint32_t count,

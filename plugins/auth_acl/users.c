@@ -223,6 +223,35 @@ static int principal_set(char *out, size_t max, const char *kind, const char *na
     return STI_OK;
 }
 
+/* Append the subject of a certificate to its principal if a rule names it: see principal.h. The
+ * principal is all that other nodes and later checks know of a client. */
+static int subject_add(struct acl *acl, const struct sti_credentials *from, char *principal,
+                       size_t principal_max, struct sti_err *err)
+{
+    char named[STI_PRINCIPAL_MAX + 1];
+    if (from->secret_len == 0 || from->secret_len > STI_PRINCIPAL_MAX - ACL_KIND_LEN) {
+        return STI_OK; /* no rule can name it */
+    }
+    char *subject = stpcpy(named, ACL_USER);
+    *(char *)mempcpy(subject, from->secret, from->secret_len) = '\0';
+    struct acl_shard *shard = acl_lock(acl);
+    bool is_named = acl_has_rules(shard->state, named) && acl_is_subject(named);
+    pthread_mutex_unlock(&shard->mu);
+    if (!is_named) {
+        return STI_OK;
+    }
+    size_t len = strlen(principal), size = len + 1 + strlen(subject) + 1;
+    if (size > principal_max || size > STI_PRINCIPAL_MAX + 1) {
+        return sti_err_set(err, STI_E_UNAUTHENTICATED,
+                           "a rule names the subject of the client certificate, but its name and "
+                           "subject together are too long: use rules for %.80s instead",
+                           principal);
+    }
+    principal[len] = '*';
+    memcpy(principal + len + 1, subject, size - len - 1);
+    return STI_OK;
+}
+
 int acl_authenticate(void *self, const struct sti_credentials *from, char *principal,
                      size_t principal_max, struct sti_err *err)
 {
@@ -242,7 +271,7 @@ int acl_authenticate(void *self, const struct sti_credentials *from, char *princ
         bool ok =
             principal_set(principal, principal_max, ACL_CERT, from->identity, NULL) == STI_OK &&
             acl_principal_check(principal, NULL) == STI_OK;
-        return ok ? STI_OK
+        return ok ? subject_add(acl, from, principal, principal_max, err)
                   : sti_err_set(err, STI_E_UNAUTHENTICATED,
                                 "the name in the client certificate is too long or has a *");
     }

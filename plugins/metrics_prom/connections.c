@@ -22,7 +22,7 @@ struct mpr_connection {
     bool known;  /* a user has authenticated from its address */
     bool served; /* it has got a response */
     bool encrypted;
-    char name[TLS_NAME_MAX + 1];
+    struct tls_names names;
 };
 
 /* ---- the list. @locks mu held -------------------------------------------------------------- */
@@ -144,7 +144,7 @@ struct mpr_connection *mpr_connection_open(struct mpr_connections *all, int fd,
         return NULL;
     }
     connection->fd = fd;
-    connection->encrypted = mpr_proxy_identify(fd, connection->name);
+    connection->encrypted = mpr_proxy_identify(fd, &connection->names);
     connection->origin = origin_of(peer);
     pthread_mutex_lock(&all->mu);
     connection->known = known_has_address(&all->known, connection->origin.address);
@@ -157,9 +157,10 @@ struct mpr_connection *mpr_connection_open(struct mpr_connections *all, int fd,
     return connection;
 }
 
-bool mpr_connection_encrypted(const struct mpr_connection *connection, const char **name)
+bool mpr_connection_encrypted(const struct mpr_connection *connection,
+                              const struct tls_names **names)
 {
-    *name = connection != NULL && connection->name[0] != '\0' ? connection->name : NULL;
+    *names = connection != NULL && connection->names.name[0] != '\0' ? &connection->names : NULL;
     return connection != NULL && connection->encrypted;
 }
 

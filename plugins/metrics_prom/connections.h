@@ -57,7 +57,8 @@ void mpr_peer_format(const struct sockaddr *from, char out[MPR_PEER_SIZE]);
 struct mpr_connection *mpr_connection_open(struct mpr_connections *all, int fd,
                                            const struct sockaddr *from);
 /* Like mpr_server_encrypted. `connection` may be NULL. */
-bool mpr_connection_encrypted(const struct mpr_connection *connection, const char **name);
+bool mpr_connection_encrypted(const struct mpr_connection *connection,
+                              const struct tls_names **names);
 /* The client's address as the owner in a ledger. `connection` may be NULL. */
 const char *mpr_connection_address(const struct mpr_connection *connection);
 /* True if a user has authenticated from its address. On the thread that serves the connection. */

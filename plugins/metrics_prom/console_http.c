@@ -20,7 +20,7 @@ struct mpr_query {
     const struct mpr_connection *client;
     char *user, *password; /* allocated by libmicrohttpd */
     char peer[MPR_PEER_SIZE];
-    char certificate_name[TLS_NAME_MAX + 1];
+    struct tls_names certificate;
 };
 
 /* ---- who asks ------------------------------------------------------------------------------ */
@@ -55,8 +55,8 @@ static void credentials_fill(struct mpr_query *q, const char *url)
                                      .identity = "",
                                      .peer = q->peer,
                                      .target = url};
-    const char *name;
-    from->encrypted = mpr_server_encrypted(q->connection, &name);
+    const struct tls_names *names;
+    from->encrypted = mpr_server_encrypted(q->connection, &names);
     q->user = MHD_basic_auth_get_username_password(q->connection, &q->password);
     if (q->user != NULL && q->password != NULL) {
         from->mechanism = "plain";
@@ -67,10 +67,12 @@ static void credentials_fill(struct mpr_query *q, const char *url)
         from->mechanism = "bearer";
         from->secret = header + sizeof scheme - 1;
         from->secret_len = (uint32_t)strlen(header + sizeof scheme - 1);
-    } else if (header == NULL && name != NULL) {
-        (void)snprintf(q->certificate_name, sizeof q->certificate_name, "%s", name);
+    } else if (header == NULL && names != NULL) {
+        q->certificate = *names;
         from->mechanism = "x509";
-        from->identity = q->certificate_name;
+        from->identity = q->certificate.name;
+        from->secret = q->certificate.subject;
+        from->secret_len = (uint32_t)strlen(q->certificate.subject);
     }
 }
 

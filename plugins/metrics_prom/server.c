@@ -112,9 +112,9 @@ static struct mpr_connection *client_of(struct MHD_Connection *connection)
     return MHD_get_connection_info(connection, MHD_CONNECTION_INFO_SOCKET_CONTEXT)->socket_context;
 }
 
-bool mpr_server_encrypted(struct MHD_Connection *connection, const char **certificate_name)
+bool mpr_server_encrypted(struct MHD_Connection *connection, const struct tls_names **names)
 {
-    return mpr_connection_encrypted(client_of(connection), certificate_name);
+    return mpr_connection_encrypted(client_of(connection), names);
 }
 
 static void on_completed(void *arg, struct MHD_Connection *connection, void **context,
@@ -302,11 +302,11 @@ static enum MHD_Result on_header(void *arg, enum MHD_ValueKind kind, const char 
 static bool is_foreign(const struct mpr_server *server, struct MHD_Connection *connection)
 {
     struct sender sender = {0};
-    const char *certificate_name;
+    const struct tls_names *certificate;
     const struct sockaddr *from =
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CLIENT_ADDRESS)->client_addr;
     (void)MHD_get_connection_values(connection, MHD_HEADER_KIND, on_header, &sender);
-    return !mpr_server_encrypted(connection, &certificate_name) &&
+    return !mpr_server_encrypted(connection, &certificate) &&
            !mpr_names_accept(&server->names, sender.host,
                              !sender.browser && !mpr_is_loopback(from));
 }

@@ -40,10 +40,10 @@ int mpr_server_start(struct mpr_server **out, const struct sti_host *host,
 /* The port that it listens on. */
 uint16_t mpr_server_port(const struct mpr_server *server);
 /* True if the client uses TLS.
- * @param certificate_name  out: the name in the client's certificate, or NULL. It is valid while
+ * @param names  out: the names in the client's certificate, or NULL. They are valid while
  * the connection is open.
  * @thread the server's, during a request */
-bool mpr_server_encrypted(struct MHD_Connection *connection, const char **certificate_name);
+bool mpr_server_encrypted(struct MHD_Connection *connection, const struct tls_names **names);
 /* Leave new connections to another instance, and wait until the requests in progress are answered. */
 void mpr_server_hand_over(struct mpr_server *server, uint32_t deadline_ms);
 /* Close listener and connections, end the thread, free. NULL is ignored. */

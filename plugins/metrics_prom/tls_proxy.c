@@ -94,29 +94,31 @@ static bool hand_over(struct mpr_proxy *proxy, struct client *client, int fd)
 
 static bool pair_open(struct mpr_proxy *proxy, struct client *client)
 {
-    char name[TLS_NAME_MAX + 1] = "";
+    struct tls_names names = {0};
     int pair[2];
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0, pair) != 0) {
         return false;
     }
     client->inner = pair[0];
     if (tls_name(client->session) != NULL) {
-        (void)snprintf(name, sizeof name, "%s", tls_name(client->session));
+        (void)snprintf(names.name, sizeof names.name, "%s", tls_name(client->session));
+        (void)snprintf(names.subject, sizeof names.subject, "%s", tls_subject(client->session));
     }
-    if (send(pair[0], name, sizeof name, MSG_NOSIGNAL) != (ssize_t)sizeof name) {
+    if (send(pair[0], &names, sizeof names, MSG_NOSIGNAL) != (ssize_t)sizeof names) {
         (void)close(pair[1]);
         return false;
     }
     return hand_over(proxy, client, pair[1]);
 }
 
-bool mpr_proxy_identify(int fd, char name[TLS_NAME_MAX + 1])
+bool mpr_proxy_identify(int fd, struct tls_names *names)
 {
     int domain = AF_UNSPEC;
     socklen_t len = sizeof domain;
     bool relayed = getsockopt(fd, SOL_SOCKET, SO_DOMAIN, &domain, &len) == 0 && domain == AF_UNIX &&
-                   recv(fd, name, TLS_NAME_MAX + 1, 0) == TLS_NAME_MAX + 1;
-    name[relayed ? TLS_NAME_MAX : 0] = '\0';
+                   recv(fd, names, sizeof *names, 0) == (ssize_t)sizeof *names;
+    names->name[relayed ? TLS_NAME_MAX : 0] = '\0';
+    names->subject[relayed ? TLS_NAME_MAX : 0] = '\0';
     return relayed;
 }
 

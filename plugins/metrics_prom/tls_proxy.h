@@ -3,7 +3,7 @@
  * libmicrohttpd cannot serve TLS and plain connections on one port. So a proxy thread accepts the
  * connections. It hands a plain connection over as it is. For a TLS connection it hands over one
  * end of a socket pair, and copies between the other end and the client. The first bytes in the
- * pair are the name of the client's certificate, so the two threads share no memory about a
+ * pair are the names in the client's certificate, so the two threads share no memory about a
  * connection.
  *
  * The limits and timeouts of connections.h always apply: to the client's socket during the
@@ -25,9 +25,9 @@ struct mpr_proxy *mpr_proxy_start(int listener, struct tls *tls, struct MHD_Daem
 /* Close listener and connections, end the thread, free. NULL is ignored. */
 void mpr_proxy_stop(struct mpr_proxy *proxy);
 /* Find out whether a socket comes from the proxy. Call it once, before anything is read from it.
- * @param name  out: the name in the client's certificate, or ""
+ * @param names  out: the names in the client's certificate
  * @return true if the client uses TLS */
-bool mpr_proxy_identify(int fd, char name[TLS_NAME_MAX + 1]);
+bool mpr_proxy_identify(int fd, struct tls_names *names);
 /* Accept no more connections. Any thread. */
 void mpr_proxy_hand_over(struct mpr_proxy *proxy);
 

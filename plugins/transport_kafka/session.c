@@ -36,6 +36,7 @@ bool kfk_session_init(struct kfk_session *session, struct kfk_listener *listener
                       const struct net_conn *conn)
 {
     const char *certificate = conn->tls != NULL ? tls_name(conn->tls) : NULL;
+    const char *subject = conn->tls != NULL ? tls_subject(conn->tls) : "";
     session->listener = listener;
     session->credentials =
         (struct sti_credentials){.struct_size = sizeof session->credentials,
@@ -46,7 +47,8 @@ bool kfk_session_init(struct kfk_session *session, struct kfk_listener *listener
                                  .connection = listener->connection_base + conn->id,
                                  .encrypted = conn->tls != NULL};
     if (certificate != NULL &&
-        (session->login = login_new(&session->credentials, certificate, NULL, 0)) == NULL) {
+        (session->login = login_new(&session->credentials, certificate, subject,
+                                    (uint32_t)strlen(subject))) == NULL) {
         return false;
     }
     /* Without credentials the check waits for a request that needs it. Otherwise each client that
@@ -71,6 +73,13 @@ void kfk_session_fini(struct kfk_session *session)
     ledger_close(session->account);
 }
 
+static int other_principal(const struct kfk_session *session, struct sti_err *err)
+{
+    return sti_err_set(err, STI_E_UNAUTHENTICATED,
+                       "the connection belongs to %.150s and cannot change its principal",
+                       session->principal);
+}
+
 /* Check credentials, and make their principal that of the session. */
 static int authenticate(struct kfk_session *session, const struct sti_credentials *credentials,
                         bool may_change, struct sti_err *err)
@@ -84,9 +93,7 @@ static int authenticate(struct kfk_session *session, const struct sti_credential
         return rc;
     }
     if (!may_change) {
-        return sti_err_set(err, STI_E_UNAUTHENTICATED,
-                           "the connection belongs to %.150s and cannot change its principal",
-                           session->principal);
+        return other_principal(session, err);
     }
     ledger_owner_of(&(struct sti_request){.principal = principal, .peer = credentials->peer},
                     owner);
@@ -124,8 +131,11 @@ int kfk_session_recheck(const struct kfk_session *session, struct sti_err *err)
     }
     struct sti_credentials credentials = session->credentials;
     credentials.target = "connection";
-    return sti_broker_of(broker)->authenticate(broker->self, &credentials, principal,
-                                               sizeof principal, err);
+    int rc = sti_broker_of(broker)->authenticate(broker->self, &credentials, principal,
+                                                 sizeof principal, err);
+    return rc != STI_OK || strcmp(principal, session->principal) == 0
+               ? rc
+               : other_principal(session, err);
 }
 
 int kfk_session_login(struct kfk_session *session, const char *mechanism, const char *identity,

@@ -8,6 +8,7 @@
 #include "auth_acl.h"
 #include "broker/catalog/catalog.h"
 #include "fuzz.h"
+#include "lib/base/principal.h"
 
 extern const struct sti_plugin sti_plugin;
 
@@ -37,7 +38,7 @@ static void on_user(void *arg, const char *name, bool superuser)
 
 static void on_acl(void *arg, const struct sti_acl *rule)
 {
-    FUZZ_EXPECT(arg == NULL && acl_rule_exists(acl->shards[0].state, rule));
+    FUZZ_EXPECT(arg == NULL && acl_rule_find(acl->shards[0].state, rule) != NULL);
 }
 
 static void manage(int what, const struct sti_acl *rule, const struct sti_verifier *verifier,
@@ -65,12 +66,12 @@ static void manage(int what, const struct sti_acl *rule, const struct sti_verifi
         cat_publish(&catalog, next);
         FUZZ_EXPECT(acl_load(acl, next->access->version, next->access->entries, next->access->count,
                              NULL) == STI_OK);
-        FUZZ_EXPECT(
-            what == STI_ACCESS_DELETE_VERIFIER ||
-            (what < STI_ACCESS_ADD_ACLS || what == STI_ACCESS_SET_VERIFIER
-                 ? (acl_user_find(acl->shards[0].state, command.user) == NULL) ==
-                       (what == STI_ACCESS_DELETE_USER)
-                 : acl_rule_exists(acl->shards[0].state, rule) == (what == STI_ACCESS_ADD_ACLS)));
+        FUZZ_EXPECT(what == STI_ACCESS_DELETE_VERIFIER ||
+                    (what < STI_ACCESS_ADD_ACLS || what == STI_ACCESS_SET_VERIFIER
+                         ? (acl_user_find(acl->shards[0].state, command.user) == NULL) ==
+                               (what == STI_ACCESS_DELETE_USER)
+                         : (acl_rule_find(acl->shards[0].state, rule) != NULL) ==
+                               (what == STI_ACCESS_ADD_ACLS)));
         free(bytes);
     }
     for (size_t i = 0; i < 4; i++) {
@@ -107,23 +108,50 @@ static bool grants(const struct sti_acl *rule, int operation)
             (!cluster || rule->operation == STI_OP_ALTER));
 }
 
+/* The same for a rule that has only Kafka's meaning. */
+static bool grants_in_kafka(const struct sti_acl *rule, int operation)
+{
+    if (operation == STI_OP_DESCRIBE && rule->operation != STI_OP_CREATE &&
+        rule->operation <= STI_OP_ALTER) {
+        return true;
+    }
+    return rule->operation == STI_OP_ALL ||
+           (operation == STI_OP_DESCRIBE_CONFIGS && rule->operation == STI_OP_ALTER_CONFIGS) ||
+           (rule->operation == operation &&
+            (operation != STI_OP_DELETE || rule->resource != STI_RESOURCE_TRANSACTIONAL_ID));
+}
+
+/* True if a rule is about this client, which is not anonymous. */
+static bool is_about(const struct acl_rule *rule, const char *principal)
+{
+    char buffer[STI_PRINCIPAL_MAX + 1];
+    const char *named = rule->acl.principal, *subject = principal_subject(principal);
+    if (acl_is_subject(named)) {
+        return subject != NULL && strcmp(named + ACL_KIND_LEN, subject) == 0;
+    }
+    return matches(named, principal_without_subject(principal, buffer)) ||
+           (rule->kafka && rule->acl.deny && strcmp(named, "User:*") == 0);
+}
+
 static void authorize(const struct sti_acl *ask)
 {
     const struct acl_state *state = acl->shards[0].state;
     const struct sti_request request = {.principal = ask->principal};
+    char buffer[STI_PRINCIPAL_MAX + 1];
     bool allowed = false, denied = false, creates_all = false, creates_none = false;
     bool got =
         acl_authorize(acl, &request, ask->operation, ask->resource, ask->name, NULL) == STI_OK;
     for (uint32_t i = 0; i < state->rule_count; i++) {
         const struct sti_acl *rule = &state->rules[i].acl;
-        if (rule->resource == ask->resource && matches(rule->principal, ask->principal) &&
+        if (rule->resource == ask->resource && is_about(&state->rules[i], ask->principal) &&
             matches(rule->name, ask->name)) {
             bool hidden = rule->resource == STI_RESOURCE_TOPIC &&
                           sti_topic_is_internal(ask->name) && strchr(rule->name, '*') != NULL;
             denied |= rule->deny && names(rule, ask->operation);
-            allowed |= !rule->deny && !hidden && grants(rule, ask->operation);
+            allowed |= !rule->deny && !hidden && grants(rule, ask->operation) &&
+                       (state->rules[i].own || grants_in_kafka(rule, ask->operation));
         }
-        if (rule->resource == STI_RESOURCE_CLUSTER && matches(rule->principal, ask->principal)) {
+        if (rule->resource == STI_RESOURCE_CLUSTER && is_about(&state->rules[i], ask->principal)) {
             creates_all |= !rule->deny && grants(rule, STI_OP_CREATE);
             creates_none |= rule->deny && names(rule, STI_OP_CREATE);
         }
@@ -135,7 +163,7 @@ static void authorize(const struct sti_acl *ask)
               (acl_is(ask->principal, ACL_USER) &&
                acl_user_find(state, ask->principal + ACL_KIND_LEN) == NULL);
     FUZZ_EXPECT(got == (allowed && !denied) || ask->resource == STI_RESOURCE_TOPIC_PREFIX ||
-                strcmp(ask->principal, "Cert:root") == 0);
+                strcmp(principal_without_subject(ask->principal, buffer), "Cert:root") == 0);
 }
 
 static bool accepts(const char *mechanism, const char *text, size_t len)
@@ -147,7 +175,9 @@ static bool accepts(const char *mechanism, const char *text, size_t len)
                                          .secret_len = (uint32_t)len,
                                          .encrypted = true};
     bool ok = acl_authenticate(acl, &from, principal, sizeof principal, NULL) == STI_OK;
-    FUZZ_EXPECT(!ok || acl_principal_check(principal, NULL) == STI_OK);
+    char buffer[STI_PRINCIPAL_MAX + 1];
+    FUZZ_EXPECT(!ok ||
+                acl_principal_check(principal_without_subject(principal, buffer), NULL) == STI_OK);
     free(exact);
     return ok;
 }
@@ -257,7 +287,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
             (void)acl_load(acl, 0, &rule.principal, 1, NULL);
             len = 0;
         } else {
-            manage(what, &rule, NULL, resource % 128u / 8u);
+            uint32_t flags = resource % 128u / 8u;
+            manage(what, &rule, NULL,
+                   flags | ((flags & STI_ACCESS_NEW_ENTRIES) != 0 ? STI_ACCESS_KAFKA_RULES : 0));
         }
         free(first);
         free(second);

@@ -10,6 +10,8 @@ import json
 import os
 import subprocess
 import sys
+import urllib.error
+import urllib.request
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
@@ -26,7 +28,7 @@ MECHANISMS = ["PLAIN", SHA_256, SHA_512]
 HASHES = {SHA_256: "sha256", SHA_512: "sha512", 1: "sha256", 2: "sha512"}
 ANY, TOPIC, GROUP, CLUSTER, TRANSACTIONAL_ID = 1, 2, 3, 4, 5
 MATCH, LITERAL, PREFIXED = 2, 3, 4
-ALL, READ, WRITE, CREATE, DESCRIBE, CLUSTER_ACTION, DESCRIBE_CONFIGS, ALTER_CONFIGS, IDEMPOTENT_WRITE = 2, 3, 4, 5, 8, 9, 10, 11, 12
+ALL, READ, WRITE, CREATE, DELETE, ALTER, DESCRIBE, CLUSTER_ACTION, DESCRIBE_CONFIGS, ALTER_CONFIGS, IDEMPOTENT_WRITE = range(2, 13)
 DENY, ALLOW = 2, 3
 PRODUCE_RATE, FETCH_RATE = "producer_byte_rate", "consumer_byte_rate"
 
@@ -147,7 +149,8 @@ class Case(harness.TestCase):
 
     def start(self, *sets, plaintext="true", level=None):
         self.host = self.node(config=self.config(plaintext=plaintext), sets=sets)
-        self.host.prefix = ["env", f"STREAMIT_FEATURE_LEVEL={level}"] if level else []
+        if level:
+            self.host.daemon, self.host.prefix = harness.FAULT_DAEMON, ["env", f"STREAMIT_FEATURE_LEVEL={level}"]
         self.host.start()
 
     def connect(self, **options):
@@ -299,8 +302,8 @@ class Credentials(Case):
         admin = self.connect().login("admin", mechanism=SHA_256)
         if admin.users() != {"admin": [(1, 4096)]}:
             self.skipTest("only a build with fault points can run at an older level")
-        self.assertEqual(admin.create(rule(TOPIC, "t", READ)) + admin.create(rule(TOPIC, "t", ALTER_CONFIGS)), [0, 35])
-        self.assertEqual(admin.create(rule(TOPIC, "__t", READ)) + admin.create(rule(TOPIC, "__t", READ, PREFIXED)), [0, 35])
+        self.assertEqual(admin.create(rule(TOPIC, "t", ALL)) + admin.create(rule(TOPIC, "t", ALTER_CONFIGS)), [0, 35])
+        self.assertEqual(admin.create(rule(TOPIC, "__t", ALL)) + admin.create(rule(TOPIC, "__t", ALL, PREFIXED)), [0, 35])
         self.assertEqual((admin.set_user("eve"), admin.set_quota({"user": "eve"}, producer_byte_rate=1)), (35, 35))
         self.host.stop()
         self.host.prefix = []
@@ -392,6 +395,122 @@ class Acls(Case):
         self.assertIn("retention.ms", str(self.cli(self.host, "describe-topic", "t", options=options).json))
         self.assertEqual(admin.create(rule(TOPIC, "t", DESCRIBE_CONFIGS, permission=DENY)), [0])
         self.assertNotIn("retention.ms", str(self.cli(self.host, "describe-topic", "t", options=options).json))
+
+
+class KafkasMeaning(Case):
+    """A rule from CreateAcls allows no more than in Kafka."""
+
+    def own(self, *args, **options):
+        return self.cli(self.host, *args, options=["--allow-plaintext", "--user", "admin", "--password-file", self.path("password")], **options)
+
+    @staticmethod
+    def operations(wire, topic):
+        row, = wire.call("Metadata", 9, topics=[{"name": topic}], allow_auto_topic_creation=False, include_topic_authorized_operations=True)["topics"]
+        return {bit for bit in range(13) if row["topic_authorized_operations"] >> bit & 1} if row["error_code"] != 29 else set()
+
+    @staticmethod
+    def settings(wire, kind, name):
+        """The errors of reading and of changing the settings of a topic (2), or those of the cluster (4)."""
+        resource = {"resource_type": kind, "resource_name": name}
+        change = {**resource, "configs": [{"name": "retention.ms" if name else "log.retention.ms", "config_operation": 0, "value": "86400000"}]}
+        return [wire.call("DescribeConfigs", 4, resources=[resource])["results"][0]["error_code"],
+                wire.call("IncrementalAlterConfigs", 1, resources=[change])["responses"][0]["error_code"]]
+
+    def test_each_operation(self):
+        self.start()
+        admin = self.admin()
+        admin.call("CreateTopics", 5, topics=[{"name": "t", "num_partitions": 1, "replication_factor": 1}], timeout_ms=600000)
+        self.assertEqual(admin.set_user("eve"), 0)
+        eve = self.connect().login("eve")
+
+        def only(*fields):
+            admin.delete(acl_filter())
+            self.assertEqual(admin.create(rule(*fields)), [0])
+
+        for operation, settings in [(READ, [29, 29]), (WRITE, [29, 29]), (CREATE, [29, 29]), (DELETE, [29, 29]), (DESCRIBE, [29, 29]),
+                                    (DESCRIBE_CONFIGS, [0, 29]), (ALTER_CONFIGS, [0, 0]), (ALTER, [29, 29])]:
+            only(TOPIC, "t", operation)
+            visible = set() if operation in (CREATE, DESCRIBE_CONFIGS, ALTER_CONFIGS) else {operation, DESCRIBE}
+            self.assertEqual((self.operations(eve, "t"), self.settings(eve, 2, "t")), (visible, settings), operation)
+        grown = eve.call("CreatePartitions", 3, topics=[{"name": "t", "count": 2, "assignments": None}], timeout_ms=600000)
+        self.assertEqual(grown["results"][0]["error_code"], 0)
+        only(TOPIC, "new", CREATE)
+        created, = eve.call("CreateTopics", 5, topics=[{"name": "new", "num_partitions": 1, "replication_factor": 1}], timeout_ms=600000)["topics"]
+        self.assertEqual((created["error_code"], created["topic_config_error_code"]), (0, 29))
+        for operation, settings in [(DESCRIBE, [31, 31]), (ALTER, [31, 31]), (DESCRIBE_CONFIGS, [0, 31]), (ALTER_CONFIGS, [0, 0])]:
+            only(CLUSTER, "kafka-cluster", operation)
+            self.assertEqual(self.settings(eve, 4, ""), settings, operation)
+        for operation in (DESCRIBE_CONFIGS, ALTER_CONFIGS):
+            only(GROUP, "g", operation)
+            self.assertEqual(eve.call("DescribeGroups", 5, groups=["g"])["groups"][0]["error_code"], 30)
+            only(TRANSACTIONAL_ID, "pay", operation)
+            self.assertEqual(Producer(eve, "pay", False).find(), [53])
+
+    def test_other_rules_keep_their_meaning_and_new_ones_wait_for_the_level(self):
+        self.start(level=4)
+        admin, stored, new = self.admin(), rule(TOPIC, "stored", ALTER), rule(TOPIC, "new", ALTER)
+        self.assertEqual(admin.set_user("eve"), 0)
+        self.own("acl", "add", "--principal", "eve", "--allow", "alter", "--topic", "stored")
+        rules = [stored, rule(GROUP, "g", READ), rule(TOPIC, "x", READ, permission=DENY), new, rule(GROUP, "g", READ, principal="User:CN=app"),
+                 rule(TOPIC, "x", READ, principal="User:*", permission=DENY)]
+        self.assertEqual([admin.create(each)[0] for each in rules], [0, 0, 0, 35, 35, 35])
+        self.host.stop()
+        self.host.prefix = []
+        self.host.start()
+        self.own("cluster", "finalize-upgrade")
+        admin, eve = self.admin(), self.connect().login("eve")
+        self.assertEqual(admin.create(stored, new), [0, 0])
+        wide = {ALTER, DESCRIBE, ALTER_CONFIGS, DESCRIBE_CONFIGS}
+        self.assertEqual([self.operations(eve, name) for name in ("stored", "new")], [wide, {ALTER, DESCRIBE}])
+        self.own("acl", "add", "--principal", "eve", "--allow", "alter", "--topic", "new")
+        self.assertEqual((self.operations(eve, "new"), admin.rules(name="new")), (wide, [new]))
+        self.own("acl", "remove", "--principal", "eve", "--allow", "alter", "--topic", "new")
+        self.assertEqual((self.operations(eve, "new"), admin.rules(name="new")), (set(), []))
+
+    def test_a_denial_for_all_users_covers_every_client(self):
+        ca = certificates.Authority(self.path("ca"))
+        self.start(*ca.sets("transport_kafka", tls="accept", client_certificate="accept"), "plugins.auth_acl.anonymous=rules")
+        admin, clients = self.admin(), [self.connect(tls=ca.context(ca.client("app"))), self.connect()]
+        self.assertEqual(admin.create(*(rule(TOPIC, "*", DESCRIBE, principal=name) for name in ("Cert:app", "User:anonymous")),
+                                      rule(TOPIC, "all", ALL, principal="User:*", permission=DENY),
+                                      rule(TOPIC, "anonymous", ALL, principal="User:ANONYMOUS", permission=DENY)), [0] * 4)
+        self.own("acl", "add", "--principal", "User:*", "--deny", "all", "--topic", "own")
+        self.assertEqual([[name for name in ("all", "anonymous", "own") if self.operations(wire, name)] for wire in clients], [["anonymous", "own"], ["own"]])
+
+    def test_a_rule_names_the_subject_of_a_certificate(self):
+        self.check_subjects()
+
+    def test_the_subject_with_grpcs_core(self):
+        self.check_subjects("plugins.transport_grpc.file=transport_grpc.so", "plugins.transport_grpc.tls=require")
+
+    def check_subjects(self, *sets):
+        def statuses(pair):
+            """Whether the Kafka, gRPC and HTTP ports let it describe the cluster."""
+            options = ["--tls-ca", ca.file, "--tls-certificate", pair.certificate, "--tls-key", pair.key]
+            try:
+                with urllib.request.urlopen(f"https://localhost:{self.host.http.rsplit(':', 1)[1]}/version", context=ca.context(pair)):
+                    http = True
+            except urllib.error.HTTPError as error:
+                http = error.close()
+            return [self.connect(tls=ca.context(pair)).rules() != 31, self.cli(self.host, "cluster", options=options, status=None).status == 0, bool(http)]
+
+        ca = certificates.Authority(self.path("ca"))
+        self.start(*ca.sets("transport_kafka", "transport_grpc", "metrics_prom", tls="accept", client_certificate="accept"), *sets)
+        ours, theirs = (ca.custom(file, subject) for file, subject in [("ours", "/C=DE/O=Shop, Inc./CN=app/emailAddress=a@b"), ("theirs", "/O=Other/CN=app")])
+        subject = r"User:1.2.840.113549.1.9.1=#1603614062,CN=app,O=Shop\, Inc.,C=DE"
+        admin, before = self.admin(), self.connect(tls=ca.context(ours))
+        admin.call("CreateTopics", 5, topics=[{"name": "t", "num_partitions": 1, "replication_factor": 1}], timeout_ms=600000)
+        self.assertEqual(admin.create(rule(TOPIC, "t", WRITE, principal="Cert:app")) + [admin.set_quota({"user": "Cert:app"}, producer_byte_rate=1000)], [0, 0])
+        producer_id = harness.until("an ID", lambda: max(before.call("InitProducerId", 4, transactional_id=None)["producer_id"], 0))
+        self.assertEqual(admin.create(*(rule(CLUSTER, "kafka-cluster", DESCRIBE, principal=name) for name in (subject, "User:CN=app", "User:CN=*", "User:O=\u00e4"))),
+                         [0, 0, 42, 42])
+        self.assertEqual((statuses(ours), statuses(theirs), before.is_served()), ([True] * 3, [False] * 3, False))
+        partition = {"index": 0, "records": kafka_wire.batch([bytes(100000)], producer_id=producer_id, producer_epoch=0, base_sequence=0)}
+        answer = self.connect(tls=ca.context(ours)).call("Produce", 9, acks=-1, timeout_ms=600000, topic_data=[{"name": "t", "partition_data": [partition]}])
+        self.assertEqual((answer["responses"][0]["partition_responses"][0]["error_code"], answer["throttle_time_ms"] > 0), (0, True),
+                         "it keeps the rules, producer IDs and quota of Cert:app")
+        self.assertEqual(admin.create(rule(TOPIC, "t", ALL, principal=subject, permission=DENY)), [0])
+        self.assertEqual([self.operations(self.connect(tls=ca.context(pair)), "t") for pair in (ours, theirs)], [set(), {WRITE, DESCRIBE}])
 
 
 class Cluster(Case, cluster.ClusterCase):

@@ -103,6 +103,9 @@ static void credentials_fill(struct gsv_rpc *rpc, const struct h2_request *from,
     } else if (header == NULL && from->certificate_name != NULL) {
         out->mechanism = "x509";
         out->identity = keep(rpc, from->certificate_name, complete);
+        const char *subject = keep(rpc, from->certificate_subject, complete);
+        out->secret = subject;
+        out->secret_len = (uint32_t)strlen(subject);
     }
 }
 
@@ -207,7 +210,8 @@ int gsv_context_recheck(struct gsv_rpc *rpc, struct sti_err *err)
     if (!gsv->auth || gsv_is_public(rpc) || rpc->nested ||
         (!atomic_load(&rpc->revoked) &&
          gsv_broker(gsv)->authenticate(gsv->broker.self, &rpc->credentials, principal,
-                                       sizeof principal, NULL) == STI_OK)) {
+                                       sizeof principal, NULL) == STI_OK &&
+         strcmp(principal, rpc->request.principal) == 0)) {
         return STI_OK;
     }
     atomic_store(&rpc->revoked, true);

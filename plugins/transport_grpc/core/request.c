@@ -84,8 +84,9 @@ static void copy_text(char out[TEXT_MAX], grpc_slice from)
 bool tgr_call_begin(struct tgr_call *call, const char *peer, uint64_t connection)
 {
     struct h2_header headers[HEADERS_MAX];
-    char path[TEXT_MAX], authority[TEXT_MAX], name[TLS_NAME_MAX + 1];
-    if (!tgr_certificate_name(call, peer, name)) {
+    char path[TEXT_MAX], authority[TEXT_MAX];
+    struct tls_names names;
+    if (!tgr_certificate_names(call, peer, &names)) {
         return false;
     }
     copy_text(path, call->details.method);
@@ -99,7 +100,8 @@ bool tgr_call_begin(struct tgr_call *call, const char *peer, uint64_t connection
                                  .headers = headers,
                                  .header_count = headers_of(call, headers),
                                  .encrypted = call->t->tls != NULL,
-                                 .certificate_name = name[0] != '\0' ? name : NULL};
+                                 .certificate_name = names.name[0] != '\0' ? names.name : NULL,
+                                 .certificate_subject = names.subject};
     call->pending = 1; /* until tgr_call_arrived is done with it */
     gsv_begin(call->t->gsv, &call->rpc, &request);
     return true;

@@ -42,10 +42,10 @@ static const grpc_auth_property *property(const grpc_auth_context *context, cons
     return grpc_auth_property_iterator_next(&all);
 }
 
-bool tgr_certificate_name(const struct tgr_call *call, const char *peer, char out[TLS_NAME_MAX + 1])
+bool tgr_certificate_names(const struct tgr_call *call, const char *peer, struct tls_names *out)
 {
     static const char why[] = "the certificate " TLS_BAD_NAME;
-    out[0] = '\0';
+    out->name[0] = out->subject[0] = '\0';
     if (call->t->tls == NULL) {
         return true;
     }
@@ -55,10 +55,12 @@ bool tgr_certificate_name(const struct tgr_call *call, const char *peer, char ou
         name = property(context, GRPC_PEER_DNS_PROPERTY_NAME);
     }
     if (name != NULL && tls_name_valid(name->value, name->value_length)) {
-        memcpy(out, name->value, name->value_length);
-        out[name->value_length] = '\0';
+        memcpy(out->name, name->value, name->value_length);
+        out->name[name->value_length] = '\0';
     }
-    bool ok = out[0] != '\0' || property(context, GRPC_X509_PEM_CERT_PROPERTY_NAME) == NULL;
+    const grpc_auth_property *pem = property(context, GRPC_X509_PEM_CERT_PROPERTY_NAME);
+    bool ok = pem == NULL || (out->name[0] != '\0' &&
+                              tls_subject_of_pem(pem->value, pem->value_length, out->subject));
     grpc_auth_context_release(context);
     if (!ok) {
         tls_refused(call->t->tls, peer, NULL, why);

@@ -107,10 +107,9 @@ bool tgr_call_begin(struct tgr_call *call, const char *peer, uint64_t connection
 /* ---- secure.c ---- */
 /* Create the credentials of the port. The caller releases them. */
 grpc_server_credentials *tgr_credentials(struct tgr_transport *t);
-/* The name in the client's certificate; "": it has no certificate.
+/* Read the names in the client's certificate.
  * @return false: the name is invalid, and the call has been cancelled */
-bool tgr_certificate_name(const struct tgr_call *call, const char *peer,
-                          char out[TLS_NAME_MAX + 1]);
+bool tgr_certificate_names(const struct tgr_call *call, const char *peer, struct tls_names *out);
 
 /* ---- core_log.c: the log of gRPC goes to the node's, while an instance is attached ---- */
 void tgr_log_attach(const struct tgr_transport *t);

@@ -126,7 +126,7 @@ static void create_next(struct kfk_request *request)
         kfk_access_respond(request);
         return;
     }
-    command->flags = STI_ACCESS_ANY_USER;
+    command->flags = STI_ACCESS_ANY_USER | STI_ACCESS_FROM_KAFKA;
     command->acls = state->valid + state->next;
     command->acl_count =
         state->next < state->single_end ? 1 : MIN(state->valid_count - state->next, STI_ACLS_MAX);

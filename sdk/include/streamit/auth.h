@@ -122,7 +122,9 @@ struct sti_credentials {
     uint32_t secret_len;
     const char *mechanism; /* "none", "bearer", "plain", "x509", "session", STI_SCRAM_* */
     const char *identity;  /* user or certificate name; "" when the mechanism has none */
-    const void *secret;    /* secret_len bytes, never logged; NULL: none */
+    /* secret_len bytes, never logged; NULL: none. With "x509" it is the subject of the certificate
+     * as Kafka writes it ("CN=app,O=Shop"), if that has at most 255 printable ASCII characters. */
+    const void *secret;
     /* The origin of the credentials, as in struct sti_request. */
     const char *peer;
     const char *listener;
@@ -159,11 +161,12 @@ struct sti_exchange {
 /* An operation is allowed if a rule allows it and none denies it. A rule that allows any operation
  * on a topic or group, or ALTER of the cluster, also allows DESCRIBE. A rule that allows CREATE on
  * the cluster allows it for all topics. A name with * allows nothing on internal topics
- * (sti_topic_is_internal). */
+ * (sti_topic_is_internal). A rule that was added with STI_ACCESS_FROM_KAFKA implies only what it
+ * does in Kafka. */
 struct sti_acl {
     uint32_t struct_size;
     int32_t resource;      /* STI_RESOURCE_CLUSTER, _TOPIC, _GROUP or _TRANSACTIONAL_ID */
-    const char *principal; /* "User:alice", "Cert:app", "User:*", "Cert:*" */
+    const char *principal; /* "User:alice", "Cert:app", "User:*", "Cert:*", "User:CN=app" */
     const char *name;      /* "orders", the prefix "orders.*", or "*"; "" for the cluster */
     int32_t operation;     /* enum sti_operation */
     bool deny;
@@ -235,6 +238,11 @@ enum sti_access_operation {
  * verifiers, quotas and more kinds of rules. Without it, a command that needs such an entry fails
  * with STI_E_UNSUPPORTED. */
 #define STI_ACCESS_NEW_ENTRIES 0x4u
+/* ADD_ACLS: the rules come from Kafka's API, and must allow no more than they do in Kafka. */
+#define STI_ACCESS_FROM_KAFKA 0x8u
+/* Set by the broker, like STI_ACCESS_NEW_ENTRIES: entries may have such rules, and rules that name
+ * the subject of a certificate. */
+#define STI_ACCESS_KAFKA_RULES 0x10u
 
 /* A command about users or rules. Its values come from a client and have not been checked. */
 struct sti_access_command {

@@ -66,11 +66,6 @@ ACCEPTED = [
     ("DescribeAcls", r"unknown type: connection: Kafka closed", SPECIFIC),
     ("DescribeAcls", r"unknown operation: error_code: Kafka 0, StreamIt 42", "A filter with an unknown operation"),
     ("DeleteAcls", r"unknown type: connection: Kafka closed", SPECIFIC),
-    *((api, r"create topic: .*error_code: Kafka 29, StreamIt [03]$", "CREATE of a topic includes DESCRIBE")
-      for api in ("Metadata", "ListOffsets", "OffsetForLeaderEpoch", "CreateTopics")),
-    ("DescribeConfigs", r"\w+ topic( group)?: .*error_code: Kafka 29, StreamIt 0", "DESCRIBE includes DESCRIBE_CONFIGS"),
-    ("Metadata", r".*operations: Kafka (256, StreamIt 1280|264, StreamIt 1288|272, StreamIt 1296|320, StreamIt 1344)$",
-     "DESCRIBE includes DESCRIBE_CONFIGS"),
     ("DescribeUserScramCredentials", r"no rights.*results\[\]: Kafka an item", "not repeated for each user"),
     ("AlterClientQuotas", r"(pair|request percentage): .*error_code: Kafka 0, StreamIt 42", "the rest gets INVALID_REQUEST"),
 ]
