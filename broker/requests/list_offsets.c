@@ -9,8 +9,9 @@
  * header, or because the batch is a marker. Then the following batches are decoded one by one. As in
  * Kafka, the answer may be an aborted record, and the largest timestamp may be that of a marker.
  *
- * In a tiered partition the search begins in the remote log, and waits for each load. A deletion or
- * an upload is started in all rows, and then the rows are repeated until they are committed.
+ * In a tiered partition the search begins in the remote log. A row that needs a load keeps its
+ * position, and the request goes on with the next row, so the partitions load side by side. Such rows
+ * are repeated after a pause. So are deletions and uploads, until they are committed.
  *
  * Fairness. A request that may read a log, or has many rows, takes turns with those of other clients
  * (lib/base/turns.h). So they use at most BRK_SEARCHES_MAX threads of the executor, one client uses
@@ -31,6 +32,7 @@
 
 enum {
     GOAL_PAUSE_US = 20000, /* between two looks at the uploads and deletions of tiered partitions */
+    LOADING_ROWS_MAX = 64, /* the searches of one request that wait for the object store */
     FOUND_LARGE = 1,       /* a result of batch_find: repeat it with `large` set */
     DELETION_BYTES = 8 << 10 /* about what a new log start writes to disk */
 };
@@ -46,8 +48,12 @@ struct brk_list_offsets {
     struct sti_list_offsets *call;
     uint32_t next;       /* the index of the current row */
     uint32_t authorized; /* rows below this index have been checked for authorization */
+    uint32_t visited;    /* rows below this index have their results, or are unfinished */
+    uint32_t loading;    /* the rows of this pass that wait for the object store */
+    bool is_last_pass;   /* the time for loads is over */
     /* The search of row `next`. */
-    struct brk_partition *part;          /* holds a reference; NULL without a search */
+    int64_t resume_offset, resume_ms; /* its state from the pass before; the offset is -1 if none */
+    struct brk_partition *part;       /* holds a reference; NULL without a search */
     struct sti_storage_partition *store; /* its log, while a batch is read; else NULL */
     int64_t timestamp_ms;
     struct sti_storage_read read; /* reads one batch at a time */
@@ -60,9 +66,8 @@ struct brk_list_offsets {
     _Atomic int read_step; /* decides whether search_read or its callback continues */
     bool deletes, deleted; /* the request is a deletion or an upload; the current row's has ended */
     bool uploads;
-    bool in_row; /* row `next` has begun, so its status is that of this pass */
-    bool unfinished,
-        repeats;          /* a row of this pass waits for its commit; it is not the first pass */
+    bool in_row;          /* row `next` has begun, so its status is that of this pass */
+    bool unfinished;      /* a row of this pass waits for its commit */
     uint64_t goal_due_us; /* the end of that wait */
     struct brk_deletion deletion;
 };
@@ -197,9 +202,10 @@ static void search_begin(struct brk_list_offsets *o, struct brk_partition *part,
     o->part = part;
     o->searched = true;
     o->located = false;
-    o->timestamp_ms = row->timestamp_ms;
-    int rc = row->timestamp_ms < 0 ? find_max_timestamp(o, store, end, &row->err) : STI_OK;
-    if (row->timestamp_ms < 0) {
+    o->timestamp_ms = o->resume_offset >= 0 ? o->resume_ms : row->timestamp_ms;
+    int rc = STI_OK;
+    if (o->timestamp_ms < 0) {
+        rc = find_max_timestamp(o, store, end, &row->err);
         o->timestamp_ms = MAX(o->timestamp_ms, brk_remote_max_timestamp(part));
     }
     brk_partition_read_end(part);
@@ -209,6 +215,7 @@ static void search_begin(struct brk_list_offsets *o, struct brk_partition *part,
     }
     o->read = (struct sti_storage_read){.struct_size = sizeof o->read,
                                         .flags = STI_READ_MEMORY,
+                                        .offset = MAX(o->resume_offset, 0),
                                         .end_offset = end,
                                         .max_bytes = 1, /* storage always returns one whole batch */
                                         .slices = o->slices,
@@ -234,7 +241,8 @@ static void search_read_done(struct sti_storage_read *op, int status, const stru
  * @return as brk_remote_read; STI_E_END if the search must continue in the local log */
 static int search_remote(struct brk_list_offsets *o, int64_t local_start, struct sti_err *err)
 {
-    struct brk_remote_read remote = {.owner = o->turn.owner};
+    struct brk_remote_read remote = {
+        .owner = o->turn.owner, .searches = true, .timestamp_ms = o->timestamp_ms};
     o->located = false;
     int rc = brk_remote_find_time(o->part, o->turn.owner, o->timestamp_ms, &o->read.offset, err);
     return rc != STI_OK                    ? rc
@@ -301,20 +309,17 @@ static bool search_read(struct brk_list_offsets *o)
     return atomic_exchange(&o->read_step, 1) == 1;
 }
 
-/* Wait for a load from the object store. Returns true if the search waits; `o` must then not be
- * used. Otherwise it has ended. */
-static bool search_wait(struct brk_list_offsets *o, struct sti_list_offsets_row *row)
+/* Leave a search that needs a load from the object store. Its row keeps the state for the next pass. */
+static void search_defer(struct brk_list_offsets *o, struct sti_list_offsets_row *row)
 {
-    struct turns *turns = o->turns;
-    uint64_t owner = o->turn.owner;
-    if (brk_await_pause(&o->await)) {
-        turn_leave(turns, owner);
-        return true;
+    if (o->is_last_pass) {
+        sti_err_set(&row->err, STI_E_UNAVAILABLE, "%s-%d is still being read from the object store",
+                    o->part->topic, o->part->index);
+        search_end(o, STI_E_UNAVAILABLE, -1, -1);
+    } else {
+        o->loading++;
+        search_end(o, STI_E_WOULD_BLOCK, o->read.offset, o->timestamp_ms);
     }
-    sti_err_set(&row->err, STI_E_UNAVAILABLE, "%s-%d is still being read from the object store",
-                o->part->topic, o->part->index);
-    search_end(o, STI_E_UNAVAILABLE, -1, -1);
-    return false;
 }
 
 /* Find the first record in the batch with that timestamp or a later one.
@@ -550,7 +555,7 @@ static void row_answer(struct brk_list_offsets *o, struct brk_partition *part,
                         part->topic, part->index);
     } else if (o->deletes) {
         bool deleted = row->offset >= 0 && row->offset <= snapshot.log_start;
-        if (deleted || o->repeats || (row->status = deletion_charge(o, row)) == STI_OK) {
+        if (deleted || o->next < o->visited || (row->status = deletion_charge(o, row)) == STI_OK) {
             brk_partition_ref(part);
             o->part = part;
         }
@@ -622,10 +627,10 @@ static bool row_begin(struct brk_list_offsets *o, struct sti_list_offsets_row *r
     return !waits;
 }
 
-/* True if a row has started an upload or a deletion that is not committed yet. */
+/* True if a row waits for a load, or for the commit of its upload or deletion. */
 static bool is_unfinished(const struct brk_list_offsets *o, const struct sti_list_offsets_row *row)
 {
-    return o->deletes && row->status == STI_E_TIMED_OUT;
+    return row->status == (o->deletes ? STI_E_TIMED_OUT : STI_E_WOULD_BLOCK);
 }
 
 /* Continue the current row. Returns false if it has to wait; a callback then continues it. */
@@ -649,8 +654,8 @@ static bool row_continue(struct brk_list_offsets *o)
             return false;
         }
         search_batch(o);
-        if (o->part != NULL && o->read_status == STI_E_WOULD_BLOCK && search_wait(o, row)) {
-            return false;
+        if (o->part != NULL && o->read_status == STI_E_WOULD_BLOCK) {
+            search_defer(o, row);
         }
         if (o->read_status == STI_OK &&
             brk_await_has_paused(&o->await)) { /* each load has the full time */
@@ -658,7 +663,7 @@ static bool row_continue(struct brk_list_offsets *o)
         }
     }
     if (is_unfinished(o, row)) {
-        o->unfinished = true;
+        o->unfinished = o->deletes;
     } else if (row->status != STI_OK) {
         row->offset = -1;
     }
@@ -675,7 +680,7 @@ static void fail_remaining_rows(struct brk_list_offsets *o, int status)
 {
     for (; o->next < o->call->row_count; o->next++) {
         struct sti_list_offsets_row *row = o->call->rows[o->next];
-        if (o->repeats && !o->in_row) {
+        if (o->next < o->visited && !o->in_row && (o->deletes || !is_unfinished(o, row))) {
             continue; /* the row has its result, or says how far it has come */
         }
         o->in_row = false;
@@ -693,7 +698,6 @@ static bool repeat_unfinished(struct brk_list_offsets *o)
     uint64_t owner = o->turn.owner;
     bool unfinished = o->unfinished;
     o->unfinished = false;
-    o->repeats = true;
     o->next = 0;
     o->await.due_us = o->goal_due_us;
     o->await.pause_us = GOAL_PAUSE_US;
@@ -708,27 +712,54 @@ static bool repeat_unfinished(struct brk_list_offsets *o)
     return false;
 }
 
+/* Repeat the searches that wait for loads, and go on with the other rows. When the time is over, a
+ * last pass fails them. Returns true if the request continues; `o` must then not be used. */
+static bool repeat_loading(struct brk_list_offsets *o)
+{
+    struct turns *turns = o->turns;
+    uint64_t owner = o->turn.owner;
+    if (o->loading == 0) {
+        return false;
+    }
+    o->loading = o->next = 0;
+    bool waits = brk_await_pause(&o->await);
+    turn_leave(turns, owner);
+    if (!waits) {
+        o->is_last_pass = true;
+        turn_enter(o);
+    }
+    return true;
+}
+
 static void offsets_run(struct sti_task *task)
 {
     struct brk_list_offsets *o = STI_CONTAINER_OF(task, struct brk_list_offsets, turn.task);
     struct sti_list_offsets *call = o->call;
     o->turn_ends_us = sti_now_us(o->broker->host) + TURN_US;
-    while (o->next < call->row_count) {
+    for (; o->next < call->row_count && o->loading < LOADING_ROWS_MAX; o->next++) {
+        const struct sti_list_offsets_row *row = call->rows[o->next];
+        bool repeats = o->next < o->visited;
+        if (repeats && !o->in_row && !is_unfinished(o, row)) {
+            continue;
+        }
         int rc = o->part == NULL && !o->deleted ? brk_request_check_alive(o->broker, call->request)
                                                 : STI_OK;
         if (rc != STI_OK) {
             fail_remaining_rows(o, rc);
             break;
         }
-        bool skips = o->repeats && !o->in_row && !is_unfinished(o, call->rows[o->next]);
-        o->in_row = !skips;
-        if (!skips && ((o->part == NULL && turn_yield(o)) || !row_continue(o))) {
+        if (!o->in_row) {
+            o->resume_offset = repeats ? row->offset : -1;
+            o->resume_ms = repeats ? row->found_ms : -1;
+        }
+        o->in_row = true;
+        if ((o->part == NULL && turn_yield(o)) || !row_continue(o)) {
             return;
         }
         o->in_row = false;
-        o->next++;
+        o->visited = MAX(o->visited, o->next + 1);
     }
-    if (o->deletes && repeat_unfinished(o)) {
+    if (o->deletes ? repeat_unfinished(o) : repeat_loading(o)) {
         return;
     }
     turn_leave(o->turns, o->turn.owner);

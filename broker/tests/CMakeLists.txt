@@ -17,6 +17,7 @@ streamit_unit_test(test_broker_transaction_offsets test_transaction_offsets.c LI
 streamit_unit_test(test_broker_transaction_shares test_transaction_shares.c LINK broker_fixture)
 streamit_unit_test(test_broker_pauses test_pauses.c LINK broker_fixture)
 streamit_unit_test(test_broker_debts test_debts.c LINK broker_fixture)
+streamit_unit_test(test_broker_tiered_reads test_tiered_reads.c LINK broker_fixture streamit_virtual_host)
 foreach(area pauses debts transactions transaction_shares transaction_cleanup transaction_offsets)
   target_sources(test_broker_${area} PRIVATE transaction_fixture.c)
 endforeach()

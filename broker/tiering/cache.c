@@ -8,24 +8,124 @@
  * entries are evicted. A load that finds no room waits, so readers cannot evict each other's
  * blocks before they are used. A client may pin three quarters of what the others have left.
  *
- * A failed load stays for FAILURE_US, so that the fetches which it wakes find its error.
+ * A fetch may end before its load, and come back much later. So the end of a load starts the next
+ * one for each reader that has waited, down to the blocks. What a client has waited for is
+ * *awaited* until it is read: it does not expire, and is evicted last.
+ *
+ * A failed load stays for FAILURE_US and while it is awaited, so that its fetches find the error.
  */
+#include <search.h>
 #include <stdlib.h>
 
 #include "broker/tiering/internal.h"
+#include "lib/base/owner_key.h"
 
 enum {
-    ENTRY_COST = 16 << 10, /* added to each entry; it keeps their list short */
+    ENTRY_COST = 16 << 10, /* added to each entry; it bounds their number */
+    READERS_MAX = 4096,
     PIN_US = 5000000,
-    IDLE_US = 10000000, /* entries and readers are freed when they were not used for this long */
+    IDLE_US = 10000000, /* frees blocks that were read, and ends the share of a reader */
+    KEEP_US =
+        600000000, /* frees the other entries and readers; twice Kafka's max.poll.interval.ms */
     FAILURE_US = 500000,
     TICK_US = 250000
 };
 
-struct starved {
-    struct list_node node;
-    struct brk_partition *part; /* holds a reference */
-};
+/* ---- partitions ------------------------------------------------------------------------------ */
+
+static int partition_compare(const void *a, const void *b)
+{
+    const struct brk_partition *const *one = a, *const *other = b;
+    return ((uintptr_t)*one > (uintptr_t)*other) - ((uintptr_t)*one < (uintptr_t)*other);
+}
+
+static struct tier_partition *partition_find(struct tier_cache *cache, struct brk_partition *part)
+{
+    struct tier_partition **node =
+        (struct tier_partition **)tfind((const void *)&part, &cache->tree, partition_compare);
+    return node == NULL ? NULL : *node;
+}
+
+bool tier_cache_lock(struct tier_lookup *lookup)
+{
+    struct tier_cache *cache = &lookup->tiering->cache;
+    pthread_mutex_lock(&cache->mu);
+    if ((lookup->cached = partition_find(cache, lookup->part)) != NULL) {
+        return true;
+    }
+    struct tier_partition *cached = malloc(sizeof *cached);
+    if (cached != NULL) {
+        *cached = (struct tier_partition){.part = lookup->part};
+    }
+    if (cached == NULL || tsearch(cached, &cache->tree, partition_compare) == NULL) {
+        free(cached);
+        return false;
+    }
+    brk_partition_ref(cached->part);
+    list_push_back(&cache->partitions, &cached->node);
+    brk_ticker_schedule(&cache->ticker, lookup->now_us + IDLE_US);
+    lookup->cached = cached;
+    return true;
+}
+
+static void partition_free_if_empty(struct tier_cache *cache, struct tier_partition *cached)
+{
+    if (list_is_empty(&cached->entries) && list_is_empty(&cached->readers) &&
+        !list_is_linked(&cached->starved_node)) {
+        (void)tdelete(cached, &cache->tree, partition_compare);
+        list_remove(&cached->node);
+        brk_partition_unref(cached->part);
+        free(cached);
+    }
+}
+
+/* ---- readers --------------------------------------------------------------------------------- */
+
+static void reader_set_active(struct tier_cache *cache, struct tier_reader *reader, bool active)
+{
+    cache->active_count += (uint32_t)active - (uint32_t)reader->active;
+    reader->active = active;
+    list_remove(&reader->node);
+    list_push_back(active ? &cache->active_readers : &cache->idle_readers, &reader->node);
+}
+
+static void reader_free(struct tier_cache *cache, struct tier_reader *reader)
+{
+    cache->active_count -= reader->active;
+    cache->reader_count--;
+    list_remove(&reader->node);
+    list_remove(&reader->partition_node);
+    free(reader);
+}
+
+struct tier_reader *tier_reader_get(const struct tier_lookup *lookup, int64_t offset)
+{
+    struct tier_cache *cache = &lookup->tiering->cache;
+    struct tier_reader *found = NULL;
+    LIST_FOR_EACH (reader, &lookup->cached->readers, struct tier_reader, partition_node) {
+        if (reader->from <= offset && offset <= reader->next &&
+            (found == NULL || found->next != offset)) {
+            found = reader;
+        }
+    }
+    if (found == NULL && cache->reader_count == READERS_MAX) {
+        struct list *list =
+            list_is_empty(&cache->idle_readers) ? &cache->active_readers : &cache->idle_readers;
+        reader_free(cache, STI_CONTAINER_OF(list_first(list), struct tier_reader, node));
+    }
+    if (found == NULL && (found = malloc(sizeof *found)) != NULL) {
+        *found = (struct tier_reader){.from = offset, .next = offset};
+        cache->reader_count++;
+        list_push_back(&lookup->cached->readers, &found->partition_node);
+    }
+    if (found != NULL) {
+        found->wanted = -1;
+        found->owner = lookup->owner;
+        found->used_us = lookup->now_us;
+        reader_set_active(cache, found, true);
+    }
+    return found;
+}
 
 /* ---- entries --------------------------------------------------------------------------------- */
 
@@ -40,25 +140,59 @@ static void entry_free(struct sti_shared *shared)
     free(entry);
 }
 
-static void entry_set_cost(struct tier_entry *entry, uint64_t cost)
+static void entry_account(struct tier_entry *entry, uint64_t cost, bool pinned)
 {
     struct brk_tiering *tiering = entry->io.tiering;
-    STI_ASSERT_LOCKED(&tiering->cache.mu);
-    tiering->cache.bytes += cost - entry->cost;
+    struct tier_cache *cache = &tiering->cache;
+    uint64_t bytes = pinned ? MIN(cost, (uint64_t)tiering->conf->cache_bytes / 2) : 0;
+    STI_ASSERT_LOCKED(&cache->mu);
+    cache->bytes += cost - entry->cost;
+    cache->pinned += bytes - entry->pinned;
+    cache->owner_pinned[entry->owner_slot] += bytes - entry->pinned;
     entry->cost = cost;
-    sti_metric_set(tiering->metrics.cache_bytes, tiering->cache.bytes);
+    entry->pinned = bytes;
+    sti_metric_set(tiering->metrics.cache_bytes, cache->bytes);
+}
+
+/* Set the cost of an entry, and move it to the end of the list for its present state. */
+static void entry_place(struct tier_entry *entry, uint64_t cost, uint64_t now_us)
+{
+    bool pinned = !entry->consumed && now_us < entry->used_us + PIN_US;
+    enum tier_rank rank = entry->state == TIER_LOADING ? TIER_RANK_LOADING
+                          : pinned                     ? TIER_RANK_PINNED
+                          : entry->awaited             ? TIER_RANK_AWAITED
+                          : entry->kind == TIER_BLOCKS ? TIER_RANK_BLOCKS
+                                                       : TIER_RANK_METADATA;
+    entry_account(entry, cost, rank >= TIER_RANK_PINNED);
+    list_remove(&entry->node);
+    list_push_back(&entry->io.tiering->cache.entries[rank], &entry->node);
 }
 
 static void entry_evict(struct tier_entry *entry)
 {
-    entry_set_cost(entry, 0);
+    entry_account(entry, 0, false);
     list_remove(&entry->node);
+    list_remove(&entry->partition_node);
     sti_shared_unref(&entry->shared);
 }
 
-static bool is_pinned(const struct tier_entry *entry, uint64_t now_us)
+static bool entry_is_expired(const struct tier_entry *entry, uint64_t now_us)
 {
-    return entry->state != TIER_READY || (!entry->consumed && now_us < entry->used_us + PIN_US);
+    uint64_t keep_us = entry->state == TIER_FAILED                     ? FAILURE_US
+                       : entry->kind == TIER_BLOCKS && entry->consumed ? IDLE_US
+                                                                       : KEEP_US;
+    return entry->state != TIER_LOADING && !entry->awaited && now_us > entry->used_us + keep_us;
+}
+
+void tier_cache_use(const struct tier_lookup *lookup, struct tier_entry *entry, bool consumed)
+{
+    entry->awaited = false;
+    entry->consumed |= consumed;
+    if (entry->state == TIER_FAILED && entry_is_expired(entry, lookup->now_us)) {
+        entry_evict(entry); /* the client's retry must not get an old error again */
+    } else if (list_is_linked(&entry->node)) {
+        entry_place(entry, entry->cost, lookup->now_us);
+    }
 }
 
 size_t tier_entry_search(const struct tier_entry *entry, int64_t offset)
@@ -80,12 +214,11 @@ size_t tier_entry_search(const struct tier_entry *entry, int64_t offset)
 struct tier_entry *tier_cache_find(struct tier_lookup *lookup, int64_t offset,
                                    enum tier_kind kind_max)
 {
-    struct tier_cache *cache = &lookup->tiering->cache;
     struct tier_entry *best = NULL;
-    STI_ASSERT_LOCKED(&cache->mu);
+    STI_ASSERT_LOCKED(&lookup->tiering->cache.mu);
     lookup->blocks_at = INT64_MAX;
-    LIST_FOR_EACH (entry, &cache->entries, struct tier_entry, node) {
-        if (entry->part != lookup->part || entry->generation != lookup->view.generation) {
+    LIST_FOR_EACH (entry, &lookup->cached->entries, struct tier_entry, partition_node) {
+        if (entry->generation != lookup->view.generation) {
             continue;
         }
         if (entry->first > offset && entry->kind == TIER_BLOCKS) {
@@ -98,70 +231,59 @@ struct tier_entry *tier_cache_find(struct tier_lookup *lookup, int64_t offset,
     }
     if (best != NULL && best->state == TIER_READY) {
         best->used_us = lookup->now_us;
-        list_remove(&best->node);
-        list_push_back(&cache->entries, &best->node);
+        entry_place(best, best->cost, lookup->now_us);
+    } else if (best != NULL && best->state == TIER_LOADING) {
+        best->awaited |= !lookup->ahead;
     }
     return best;
 }
 
 /* ---- room ------------------------------------------------------------------------------------ */
 
-/* Evict entries until `cost` more bytes fit. Returns false if the load must wait. */
-static bool make_room(const struct tier_lookup *lookup, uint64_t cost)
+static struct tier_entry *oldest_of(struct tier_cache *cache, enum tier_rank rank)
+{
+    return LIST_OBJECT(list_first(&cache->entries[rank]), struct tier_entry, node);
+}
+
+/* Evict entries until `cost` more bytes of a client fit. Returns false if the load must wait. */
+static bool make_room(const struct tier_lookup *lookup, size_t slot, uint64_t cost)
 {
     struct tier_cache *cache = &lookup->tiering->cache;
-    uint64_t capacity = (uint64_t)lookup->tiering->conf->cache_bytes, own = 0, others = 0;
+    struct tier_entry *entry;
+    uint64_t capacity = (uint64_t)lookup->tiering->conf->cache_bytes;
     cost = MIN(cost, capacity / 2); /* a batch may be larger than the cache */
-    LIST_FOR_EACH (entry, &cache->entries, struct tier_entry, node) {
-        *(entry->owner == lookup->owner ? &own : &others) +=
-            is_pinned(entry, lookup->now_us) ? MIN(entry->cost, capacity / 2) : 0;
+    while ((entry = oldest_of(cache, TIER_RANK_PINNED)) != NULL &&
+           lookup->now_us >= entry->used_us + PIN_US) {
+        entry_place(entry, entry->cost, lookup->now_us);
     }
-    uint64_t left = capacity - MIN(capacity, others);
+    uint64_t own = cache->owner_pinned[slot];
+    uint64_t left = capacity - MIN(capacity, cache->pinned - own);
     if (own + cost > (own == 0 ? left : left / 4 * 3) ||
-        (lookup->ahead && own + others + cost > capacity / 8 * 5)) {
+        (lookup->ahead && cache->pinned + cost > capacity / 8 * 5)) {
         return false;
     }
-    for (int pass = 0; pass < 2; pass++) { /* the small entries go last */
-        LIST_FOR_EACH_SAFE (entry, &cache->entries, struct tier_entry, node) {
-            if (cache->bytes + cost > capacity && !is_pinned(entry, lookup->now_us) &&
-                (pass > 0 || entry->kind == TIER_BLOCKS)) {
-                entry_evict(entry);
-            }
+    for (enum tier_rank rank = TIER_RANK_BLOCKS; rank < TIER_RANK_PINNED; rank++) {
+        while (cache->bytes + cost > capacity && (entry = oldest_of(cache, rank)) != NULL) {
+            entry_evict(entry);
         }
     }
     return true;
 }
 
-/* Without memory, the fetches of the partition are woken by their timeouts. */
-static void starved_add(struct tier_cache *cache, struct brk_partition *part)
-{
-    LIST_FOR_EACH (other, &cache->starved, struct starved, node) {
-        if (other->part == part) {
-            return;
-        }
-    }
-    struct starved *starved = calloc(1, sizeof *starved);
-    if (starved != NULL) {
-        brk_partition_ref(part);
-        starved->part = part;
-        list_push_back(&cache->starved, &starved->node);
-    }
-}
-
-static void starved_wake(struct starved *starved)
-{
-    brk_remote_loaded(starved->part);
-    brk_partition_unref(starved->part);
-    free(starved);
-}
-
 void tier_cache_wake_one(struct tier_cache *cache)
 {
     pthread_mutex_lock(&cache->mu);
-    struct starved *first = LIST_OBJECT(list_pop_front(&cache->starved), struct starved, node);
+    struct tier_partition *first =
+        LIST_OBJECT(list_pop_front(&cache->starved), struct tier_partition, starved_node);
+    struct brk_partition *part = first == NULL ? NULL : first->part;
+    if (part != NULL) {
+        cache->starved_count--;
+        brk_partition_ref(part);
+    }
     pthread_mutex_unlock(&cache->mu);
-    if (first != NULL) {
-        starved_wake(first);
+    if (part != NULL) {
+        brk_remote_loaded(part);
+        brk_partition_unref(part);
     }
 }
 
@@ -205,23 +327,50 @@ static bool load_failed(struct tier_entry *entry)
     return outdated;
 }
 
+/* Start the next load for each reader that has waited for `entry`. This may evict the entry. */
+static void readers_continue(struct tier_lookup *lookup, const struct tier_entry *entry)
+{
+    LIST_FOR_EACH (reader, &lookup->cached->readers, struct tier_reader, partition_node) {
+        if (reader->wanted < MAX(entry->first, lookup->view.row.start) ||
+            reader->wanted >= MIN(entry->end, lookup->view.row.end)) {
+            continue;
+        }
+        lookup->owner = reader->owner;
+        const struct tier_entry *next = entry->state == TIER_READY && entry->kind != TIER_BLOCKS
+                                            ? tier_cache_blocks(lookup, reader->wanted, reader)
+                                            : NULL;
+        if (next == NULL || next->state != TIER_LOADING) {
+            reader->wanted = -1;
+        }
+    }
+}
+
 static void load_done(struct tier_io *io)
 {
     struct tier_entry *entry = STI_CONTAINER_OF(io, struct tier_entry, io);
     struct brk_tiering *tiering = io->tiering;
     bool outdated = io->status != STI_OK && load_failed(entry);
+    struct tier_lookup lookup = {.tiering = tiering, .part = entry->part};
+    bool tiered = brk_remote_view(entry->part, false, &lookup.view);
     pthread_mutex_lock(&tiering->cache.mu);
+    lookup.cached = partition_find(&tiering->cache, entry->part);
     entry->state = io->status == STI_OK ? TIER_READY : TIER_FAILED;
-    entry->used_us = sti_now_us(tiering->broker->host);
+    entry->used_us = lookup.now_us = sti_now_us(tiering->broker->host);
     if (entry->kind == TIER_BLOCKS) { /* the blocks behind a corrupted one are loaded again */
         entry->block_count = io->status == STI_OK ? io->intact : 1;
         entry->end = entry->parent->io.index->ends[entry->block + entry->block_count - 1];
     }
-    if (entry->kind != TIER_BLOCKS || io->status != STI_OK) { /* decoding about doubles it */
-        entry_set_cost(entry, ENTRY_COST + (io->status == STI_OK ? 2 * io->len : 0));
-    }
+    uint64_t cost = io->status != STI_OK         ? ENTRY_COST
+                    : entry->kind == TIER_BLOCKS ? entry->cost
+                                                 : ENTRY_COST + 2 * io->len; /* it is decoded */
+    entry_place(entry, cost, lookup.now_us);
     if (outdated && entry->parent != NULL && list_is_linked(&entry->parent->node)) {
         entry_evict(entry->parent);
+    }
+    if (tiered && lookup.view.generation == entry->generation) {
+        readers_continue(&lookup, entry);
+    } else {
+        entry_evict(entry);
     }
     pthread_mutex_unlock(&tiering->cache.mu);
     brk_remote_loaded(entry->part);
@@ -291,17 +440,18 @@ struct tier_entry *tier_cache_load(struct tier_lookup *lookup, struct tier_entry
         brk_partition_ref(lookup->part);
         entry->part = lookup->part;
         entry->generation = lookup->view.generation;
-        entry->owner = lookup->owner;
+        entry->owner_slot = owner_slot(cache->owners, TIER_OWNER_SLOTS, lookup->owner);
+        entry->awaited = !lookup->ahead;
         entry->io.tiering = tiering;
         entry->parent = parent;
         if (parent != NULL) {
             sti_shared_ref(&parent->shared);
-            parent->consumed = true;
+            tier_cache_use(lookup, parent, true);
         }
         uint64_t cost = ENTRY_COST + entry_plan(entry, lookup, offset, bytes);
-        if (make_room(lookup, cost)) {
-            list_push_back(&cache->entries, &entry->node);
-            entry_set_cost(entry, cost);
+        if (make_room(lookup, entry->owner_slot, cost)) {
+            list_push_back(&lookup->cached->entries, &entry->partition_node);
+            entry_place(entry, cost, lookup->now_us);
             sti_shared_ref(&entry->shared); /* for the load */
             sti_work_begin(tiering->work);
             entry_start(entry);
@@ -309,38 +459,77 @@ struct tier_entry *tier_cache_load(struct tier_lookup *lookup, struct tier_entry
         }
         sti_shared_unref(&entry->shared);
     }
-    if (!lookup->ahead) {
-        starved_add(cache, lookup->part);
+    if (!lookup->ahead && !list_is_linked(&lookup->cached->starved_node)) {
+        list_push_back(&cache->starved, &lookup->cached->starved_node);
+        cache->starved_count++;
     }
     return NULL;
+}
+
+struct tier_entry *tier_cache_blocks(struct tier_lookup *lookup, int64_t offset,
+                                     const struct tier_reader *reader)
+{
+    struct tier_entry *entry = tier_cache_find(lookup, offset, TIER_BLOCKS);
+    bool is_last = entry != NULL && (entry->state != TIER_READY || entry->kind == TIER_BLOCKS);
+    return is_last ? entry : tier_cache_load(lookup, entry, offset, tier_reader_piece(reader));
+}
+
+/* ---- expiry ---------------------------------------------------------------------------------- */
+
+/* Free the entries and readers of a partition that have expired, or `all` that are not loading.
+ * Returns true if a load has not ended, or has just failed. */
+static bool partition_expire(struct tier_cache *cache, struct tier_partition *cached,
+                             uint64_t now_us, bool all)
+{
+    bool busy = false;
+    LIST_FOR_EACH_SAFE (entry, &cached->entries, struct tier_entry, partition_node) {
+        busy = busy || entry->state == TIER_LOADING ||
+               (entry->state == TIER_FAILED && now_us <= entry->used_us + FAILURE_US);
+        if (all ? entry->state != TIER_LOADING : entry_is_expired(entry, now_us)) {
+            entry_evict(entry);
+        }
+    }
+    LIST_FOR_EACH_SAFE (reader, &cached->readers, struct tier_reader, partition_node) {
+        if (all || now_us > reader->used_us + KEEP_US) {
+            reader_free(cache, reader);
+        } else if (reader->active && now_us > reader->used_us + IDLE_US) {
+            reader_set_active(cache, reader, false);
+        }
+    }
+    if (all && list_is_linked(&cached->starved_node)) {
+        list_remove(&cached->starved_node);
+        cache->starved_count--;
+    }
+    partition_free_if_empty(cache, cached);
+    return busy;
+}
+
+void tier_cache_drop(struct tier_cache *cache, struct brk_partition *part)
+{
+    pthread_mutex_lock(&cache->mu);
+    struct tier_partition *cached = partition_find(cache, part);
+    if (cached != NULL) {
+        (void)partition_expire(cache, cached, 0, true);
+    }
+    pthread_mutex_unlock(&cache->mu);
+    brk_remote_loaded(part); /* its fetches may have waited for room */
 }
 
 uint64_t tier_cache_tick(void *ctx)
 {
     struct brk_tiering *tiering = ctx;
     struct tier_cache *cache = &tiering->cache;
-    struct list starved = {0};
-    bool stopped = atomic_load(&tiering->broker->state) == BRK_STOPPED;
+    bool stopped = atomic_load(&tiering->broker->state) == BRK_STOPPED, busy = false;
     pthread_mutex_lock(&cache->mu);
-    uint64_t now_us = stopped ? UINT64_MAX : sti_now_us(tiering->broker->host);
-    LIST_FOR_EACH_SAFE (entry, &cache->entries, struct tier_entry, node) {
-        if (entry->state != TIER_LOADING &&
-            now_us > entry->used_us + (entry->state == TIER_FAILED ? FAILURE_US : IDLE_US)) {
-            entry_evict(entry);
-        }
+    uint64_t now_us = sti_now_us(tiering->broker->host);
+    LIST_FOR_EACH_SAFE (cached, &cache->partitions, struct tier_partition, node) {
+        busy = partition_expire(cache, cached, now_us, stopped) || busy;
     }
-    LIST_FOR_EACH_SAFE (reader, &cache->readers, struct tier_reader, node) {
-        if (now_us > reader->used_us + IDLE_US) {
-            list_remove(&reader->node);
-            free(reader);
-            cache->reader_count--;
-        }
-    }
-    list_move_all(&starved, &cache->starved);
-    bool idle = list_is_empty(&cache->entries) && cache->reader_count == 0;
+    bool empty = list_is_empty(&cache->partitions);
+    uint32_t starved = cache->starved_count;
     pthread_mutex_unlock(&cache->mu);
-    LIST_FOR_EACH_SAFE (waiting, &starved, struct starved, node) {
-        starved_wake(waiting);
+    for (; starved > 0; starved--) {
+        tier_cache_wake_one(cache);
     }
-    return idle || stopped ? BRK_NEVER : now_us + TICK_US;
+    return empty || stopped ? BRK_NEVER : now_us + (busy ? TICK_US : IDLE_US / 2);
 }

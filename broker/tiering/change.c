@@ -16,7 +16,8 @@
 #include "broker/tiering/internal.h"
 #include "streamit/fault.h"
 
-enum { OBJECTS_MAX = 4 /* of one change, so that replicas can trim while a backlog is uploaded */ };
+/* The limits of one change, so that replicas can trim while a backlog is uploaded. */
+enum { OBJECTS_MAX = 64, BYTES_MAX = 3 * TIER_OBJECT_BYTES, TIGHT_BYTES_MAX = 64 << 20 };
 
 static struct tier_change *change_of(struct tier_io *io)
 {
@@ -288,6 +289,15 @@ static void page_write(struct tier_change *change)
 
 /* ---- uploading and dropping ------------------------------------------------------------------ */
 
+/* True if the change may upload one more object. A failure loses all of them, so each further
+ * attempt takes fewer. */
+static bool has_room(const struct tier_change *change)
+{
+    uint32_t objects_max = (uint32_t)OBJECTS_MAX >> 2 * MIN(change->attempt, 3);
+    uint64_t bytes_max = brk_disk_is_tight(change->part->disk) ? TIGHT_BYTES_MAX : BYTES_MAX;
+    return change->object_count < objects_max && change->object_bytes < bytes_max;
+}
+
 static void upload_next(struct tier_io *io)
 {
     struct tier_change *change = change_of(io);
@@ -297,8 +307,7 @@ static void upload_next(struct tier_io *io)
     }
     if (row->end < row->start) { /* a deletion has split this batch */
         tier_upload(change, row->start, upload_next);
-    } else if (row->end < change->upload_end &&
-               change->object_count < (brk_disk_is_tight(change->part->disk) ? 1 : OBJECTS_MAX) &&
+    } else if (row->end < change->upload_end && has_room(change) &&
                (change->uploads_all ||
                 tier_segment_is_closed(change->part, row->end, change->upload_end))) {
         tier_upload(change, change->upload_end, upload_next);

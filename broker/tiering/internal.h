@@ -15,6 +15,7 @@ enum {
     TIER_OBJECT_BYTES = 128 << 20, /* the most bytes of an object, unless one batch has more */
     TIER_BLOCK_BYTES = 256 << 10,  /* a block ends with the batch that reaches this size */
     TIER_PIECE_BYTES = 8 << 20,    /* the most bytes of one get, unless one block has more */
+    TIER_PIECES = 4,               /* the gets that fill the window of a reader */
     TIER_PAGE_OBJECTS = 1024,
     TIER_KEY_SIZE = STI_OBJECTS_KEY_MAX + 1,
     TIER_SECOND_US = 1000000
@@ -194,17 +195,31 @@ void tier_wake(struct brk_tiering *tiering);
 
 enum tier_state { TIER_LOADING, TIER_READY, TIER_FAILED };
 
-/* Something from the store that serves the offsets `first` to `end` of a partition. Only `used_us`
- * and `consumed` change once it is ready. @locks cache.mu */
+/* The lists of entries, in the order of eviction. Those from TIER_RANK_PINNED on are not evicted. */
+enum tier_rank {
+    TIER_RANK_BLOCKS,
+    TIER_RANK_METADATA, /* manifests, pages and indexes */
+    TIER_RANK_AWAITED,
+    TIER_RANK_PINNED,
+    TIER_RANK_LOADING,
+    TIER_RANKS
+};
+
+enum { TIER_OWNER_SLOTS = 1024 };
+
+/* Something from the store that serves the offsets `first` to `end` of a partition. Its range and
+ * its content are constant once it is ready. @locks cache.mu */
 struct tier_entry {
     struct sti_shared shared; /* must be first */
-    struct list_node node;
+    struct list_node node, partition_node;
     struct brk_partition *part; /* holds a reference */
     uint32_t generation;
     enum tier_kind kind;
     enum tier_state state;
     int64_t first, end;
-    uint64_t cost, owner, used_us;
+    uint64_t cost, pinned, used_us; /* `pinned`: the bytes that count for its client */
+    size_t owner_slot;
+    bool awaited;              /* a client has asked for it, and has not come back for it yet */
     bool consumed;             /* it was used; blocks: up to their end */
     struct tier_entry *parent; /* that led to it, with a reference; NULL for a manifest */
     struct tier_object object;
@@ -213,36 +228,52 @@ struct tier_entry {
     struct tier_io io; /* has the content, or the error */
 };
 
+/* What the cache has of one partition. The ticker frees it when it is empty. @locks cache.mu */
+struct tier_partition {
+    struct brk_partition *part; /* holds a reference; must be first, as the key of the tree */
+    struct list_node node, starved_node;
+    struct list entries, readers;
+};
+
+/* All lists of entries and readers have the least recently used one first. */
 struct tier_cache {
     pthread_mutex_t mu;
-    struct list entries; /* the least recently used first */
-    struct list readers; /* of struct tier_reader */
+    void *tree; /* of struct tier_partition, for tsearch */
+    struct list partitions;
     struct list starved; /* the partitions that wait for room, in their order */
-    uint64_t bytes;
-    uint32_t reader_count;
+    struct list entries[TIER_RANKS];
+    struct list active_readers, idle_readers;
+    uint32_t starved_count, reader_count, active_count;
+    uint64_t bytes, pinned;
+    uint64_t owner_pinned[TIER_OWNER_SLOTS];
+    _Atomic uint64_t owners[TIER_OWNER_SLOTS]; /* for owner_slot */
     struct brk_ticker ticker;
 };
 
 /* A client that reads a partition in order. @locks cache.mu */
 struct tier_reader {
-    struct list_node node;
-    const struct brk_partition *part; /* only compared */
-    int64_t from, next;               /* the offsets of its last read */
-    uint64_t window, used_us;
+    struct list_node node, partition_node;
+    int64_t from, next; /* the offsets of its last read */
+    int64_t wanted;     /* the offset of that read if it had to wait; else -1 */
+    uint64_t owner, window, used_us;
+    bool active; /* it has read recently, and has a share of the cache */
 };
 
 /* One use of the cache. */
 struct tier_lookup {
     struct brk_tiering *tiering;
     struct brk_partition *part;
+    struct tier_partition *cached; /* set by tier_cache_lock */
     struct brk_remote_view view;
     uint64_t owner, now_us;
     bool ahead;        /* nobody waits for it yet */
     int64_t blocks_at; /* set by tier_cache_find: the next cached blocks begin here */
 };
 
+/* Take cache.mu, and set lookup->cached. Returns false if memory has run out; it is held then too. */
+bool tier_cache_lock(struct tier_lookup *lookup);
 /* Return the entry that serves `offset` and has the highest kind up to `kind_max`, or NULL.
- * @locks cache.mu held, also for the next one */
+ * @locks cache.mu held, also for the next four */
 struct tier_entry *tier_cache_find(struct tier_lookup *lookup, int64_t offset,
                                    enum tier_kind kind_max);
 /* Start to load what follows `parent` at `offset`; the manifest if `parent` is NULL.
@@ -250,6 +281,22 @@ struct tier_entry *tier_cache_find(struct tier_lookup *lookup, int64_t offset,
  * @return the new entry; NULL if there is no room: the partition's fetches are woken later */
 struct tier_entry *tier_cache_load(struct tier_lookup *lookup, struct tier_entry *parent,
                                    int64_t offset, uint64_t bytes);
+/* Return the blocks that have `offset`, or the entry that must be loaded first; NULL: no room.
+ * @param reader  decides how many blocks are loaded; NULL: one */
+struct tier_entry *tier_cache_blocks(struct tier_lookup *lookup, int64_t offset,
+                                     const struct tier_reader *reader);
+/* Note that a client has got the content or the error of an entry. A failed entry may be freed.
+ * @param consumed  the client does not need it again */
+void tier_cache_use(const struct tier_lookup *lookup, struct tier_entry *entry, bool consumed);
+/* Return the reader that continues at `offset`, or repeats its last read; else a new one or NULL. */
+struct tier_reader *tier_reader_get(const struct tier_lookup *lookup, int64_t offset);
+/* The bytes of one request of a reader, which may be NULL. */
+static inline uint64_t tier_reader_piece(const struct tier_reader *reader)
+{
+    return MAX(reader == NULL ? 0 : reader->window / TIER_PIECES, (uint64_t)TIER_BLOCK_BYTES);
+}
+/* Free what the cache has of a partition that is closed or no longer tiered. @locks none */
+void tier_cache_drop(struct tier_cache *cache, struct brk_partition *part);
 /* The index of the first object or block of a ready entry that ends above `offset`. */
 size_t tier_entry_search(const struct tier_entry *entry, int64_t offset);
 /* Wake the partition that has waited for room the longest. @locks none */
@@ -347,12 +394,14 @@ struct tier_change {
     struct producers_limits limits;
     Streamit__Internal__RemoteState state;
     uint32_t object_count; /* uploaded so far */
+    uint64_t object_bytes; /* of those */
     struct tier_upload upload;
     struct brk_base_offer offer;
 };
 
 /* Upload one object with the batches from the new row's end on that begin below `limit`, and add it
- * to the manifest. Statuses: those of a request and of storage's `read`. */
+ * to the manifest. It ends with their local segment at the latest.
+ * Statuses: those of a request and of storage's `read`. */
 void tier_upload(struct tier_change *change, int64_t limit, tier_step *done);
 /* Advance the new row over the batches that end at or below `offset`, without an upload. Blocks.
  * @return STI_OK, or an error of storage's `headers` */

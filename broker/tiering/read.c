@@ -8,11 +8,7 @@
 
 #include "broker/tiering/internal.h"
 
-enum {
-    PIECES = 4,
-    READERS_MAX = 4096,
-    AHEAD_STEPS_MAX = 32 /* entries that one read looks at, if the objects are small */
-};
+enum { AHEAD_STEPS_MAX = 32 /* entries that one read looks at, if the objects are small */ };
 
 static bool lookup_init(struct tier_lookup *lookup, struct brk_partition *part, uint64_t owner)
 {
@@ -23,53 +19,25 @@ static bool lookup_init(struct tier_lookup *lookup, struct brk_partition *part, 
     return brk_has_remote(part) && brk_remote_view(part, false, &lookup->view);
 }
 
-/* Return the blocks that have `offset`, or the entry that must be loaded first; NULL: no room. */
-static struct tier_entry *blocks_get(struct tier_lookup *lookup, int64_t offset, uint64_t bytes)
-{
-    struct tier_entry *entry = tier_cache_find(lookup, offset, TIER_BLOCKS);
-    bool is_last = entry != NULL && (entry->state != TIER_READY || entry->kind == TIER_BLOCKS);
-    return is_last ? entry : tier_cache_load(lookup, entry, offset, bytes);
-}
-
-static int entry_status(const struct tier_entry *entry, struct sti_err *err)
+/* The result of a client's lookup. After an error, `entry` must not be used. */
+static int entry_status(const struct tier_lookup *lookup, struct tier_entry *entry,
+                        struct sti_err *err)
 {
     if (entry != NULL && entry->state == TIER_FAILED) {
         *err = entry->io.err;
+        tier_cache_use(lookup, entry, true);
         return err->code;
     }
     return entry != NULL && entry->state == TIER_READY ? STI_OK : STI_E_WOULD_BLOCK;
 }
 
+/* Take cache.mu, also if this fails. @return STI_OK, STI_E_NO_MEMORY */
+static int cache_lock(struct tier_lookup *lookup, struct sti_err *err)
+{
+    return tier_cache_lock(lookup) ? STI_OK : sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+}
+
 /* ---- reading ahead --------------------------------------------------------------------------- */
-
-/* Return the reader that continues at `offset`, or repeats its last read; else a new one or NULL. */
-static struct tier_reader *reader_get(const struct tier_lookup *lookup, int64_t offset)
-{
-    struct tier_cache *cache = &lookup->tiering->cache;
-    struct tier_reader *found = NULL;
-    LIST_FOR_EACH (reader, &cache->readers, struct tier_reader, node) {
-        if (reader->part == lookup->part && reader->from <= offset && offset <= reader->next &&
-            (found == NULL || found->next != offset)) {
-            found = reader;
-        }
-    }
-    if (found == NULL && cache->reader_count < READERS_MAX &&
-        (found = malloc(sizeof *found)) != NULL) {
-        *found = (struct tier_reader){.part = lookup->part, .from = offset, .next = offset};
-        cache->reader_count++;
-        list_push_back(&cache->readers, &found->node);
-    }
-    if (found != NULL) {
-        found->used_us = lookup->now_us;
-    }
-    return found;
-}
-
-/* The bytes of one request of a reader, which may be NULL. */
-static uint64_t piece_of(const struct tier_reader *reader)
-{
-    return MAX(reader == NULL ? 0 : reader->window / PIECES, (uint64_t)TIER_BLOCK_BYTES);
-}
 
 /* The bytes of records that an entry of blocks has, or that an index describes. */
 static uint64_t bytes_of(const struct tier_entry *entry)
@@ -86,11 +54,12 @@ static void read_ahead(struct tier_lookup *lookup, const struct tier_reader *rea
                        const struct tier_entry *entry)
 {
     int64_t end = MIN(lookup->view.row.end, lookup->view.local_start);
-    uint64_t bytes = entry->kind == TIER_BLOCKS ? 0 : bytes_of(entry), piece = piece_of(reader);
+    uint64_t bytes = entry->kind == TIER_BLOCKS ? 0 : bytes_of(entry);
+    uint64_t piece = tier_reader_piece(reader);
     lookup->ahead = true;
     for (int i = 0; i < AHEAD_STEPS_MAX && entry->end < end && bytes + piece <= reader->window;
          i++) {
-        entry = blocks_get(lookup, entry->end, piece);
+        entry = tier_cache_blocks(lookup, entry->end, reader);
         if (entry == NULL || entry->state == TIER_FAILED || entry->kind < TIER_INDEX) {
             return;
         }
@@ -109,9 +78,10 @@ static void reader_advance(const struct tier_lookup *lookup, struct tier_reader 
                            const struct sti_storage_read *op)
 {
     const struct brk_tiering *tiering = lookup->tiering;
-    uint64_t share = (uint64_t)tiering->conf->cache_bytes / 2 / tiering->cache.reader_count;
+    uint64_t share = (uint64_t)tiering->conf->cache_bytes / 2 / tiering->cache.active_count;
     if (op->next_offset > reader->next) {
-        reader->window = MIN(reader->window + 2 * op->bytes, (uint64_t)PIECES * TIER_PIECE_BYTES);
+        reader->window =
+            MIN(reader->window + 2 * op->bytes, (uint64_t)TIER_PIECES * TIER_PIECE_BYTES);
         reader->window = MIN(reader->window, share);
     }
     reader->from = op->offset;
@@ -121,7 +91,8 @@ static void reader_advance(const struct tier_lookup *lookup, struct tier_reader 
 /* ---- reading --------------------------------------------------------------------------------- */
 
 /* Fill `op` from blocks, whose batches were checked when they were loaded. */
-static void blocks_read(struct tier_entry *entry, struct sti_storage_read *op)
+static void blocks_read(struct tier_entry *entry, struct sti_storage_read *op,
+                        const struct brk_remote_read *more)
 {
     const tier_index *index = entry->parent->io.index;
     uint64_t base = tier_block_pos(index, entry->block);
@@ -132,7 +103,9 @@ static void blocks_read(struct tier_entry *entry, struct sti_storage_read *op)
     op->last_epoch = -1;
     for (struct sti_batch_header header; pos < len; pos += header.total_len) {
         (void)sti_batch_header_decode(entry->io.data + pos, len - pos, &header, NULL);
-        if (sti_batch_last_offset(&header) < op->offset) {
+        bool is_older = more->searches && header.max_timestamp < more->timestamp_ms &&
+                        pos == first && pos + header.total_len < len; /* the last one is returned */
+        if (is_older || sti_batch_last_offset(&header) < op->offset) {
             first = pos + header.total_len;
         } else if (header.base_offset >= op->end_offset ||
                    (pos > first && pos + header.total_len - first > op->max_bytes)) {
@@ -178,41 +151,55 @@ static int range_check(const struct tier_lookup *lookup, bool tiered, int64_t of
                              part->topic, part->index, (long long)offset);
 }
 
+/* Find the blocks that have `offset`, or start to load them. *out has a reference with STI_OK. */
+static int blocks_acquire(struct tier_lookup *lookup, int64_t offset, bool searches,
+                          struct tier_entry **out, struct sti_err *err)
+{
+    int rc = cache_lock(lookup, err);
+    if (rc == STI_OK) {
+        struct tier_reader *reader = searches ? NULL : tier_reader_get(lookup, offset);
+        struct tier_entry *entry = tier_cache_blocks(lookup, offset, reader);
+        rc = entry_status(lookup, entry, err);
+        if (rc == STI_OK) {
+            sti_shared_ref(&entry->shared);
+            *out = entry;
+        } else if (rc == STI_E_WOULD_BLOCK && reader != NULL && entry != NULL) {
+            reader->wanted = offset;
+            if (entry->kind >= TIER_INDEX) {
+                read_ahead(lookup, reader, entry);
+            }
+        }
+    }
+    pthread_mutex_unlock(&lookup->tiering->cache.mu);
+    return rc;
+}
+
 int brk_remote_read(struct brk_partition *part, struct sti_storage_read *op,
                     struct brk_remote_read *more, struct sti_err *err)
 {
     struct tier_lookup lookup;
     bool tiered = lookup_init(&lookup, part, more->owner);
     struct tier_cache *cache = &lookup.tiering->cache;
+    struct tier_entry *entry = NULL;
     int rc = range_check(&lookup, tiered, op->offset, err);
-    if (rc != STI_OK) {
-        return rc;
-    }
-    pthread_mutex_lock(&cache->mu);
-    struct tier_reader *reader = reader_get(&lookup, op->offset);
-    struct tier_entry *entry = blocks_get(&lookup, op->offset, piece_of(reader));
-    rc = entry_status(entry, err);
     if (rc == STI_OK) {
-        sti_shared_ref(&entry->shared);
-    } else if (rc == STI_E_WOULD_BLOCK && reader != NULL && entry != NULL &&
-               entry->kind >= TIER_INDEX) {
-        read_ahead(&lookup, reader, entry);
+        rc = blocks_acquire(&lookup, op->offset, more->searches, &entry, err);
     }
-    pthread_mutex_unlock(&cache->mu);
-    if (rc != STI_OK) {
+    if (entry == NULL) {
         return rc;
     }
-    blocks_read(entry, op);
+    blocks_read(entry, op, more);
     if (more->committed && op->bytes > 0) {
         aborted_collect(entry->parent->io.index, op, &more->aborted);
     }
     more->held = entry->io.len;
     more->has_empty = entry->parent->io.index->has_empty;
     sti_metric_add(lookup.tiering->metrics.served, op->bytes);
-    bool finished = op->next_offset >= entry->end;
-    pthread_mutex_lock(&cache->mu);
-    entry->consumed |= finished;
-    if ((reader = reader_get(&lookup, op->offset)) != NULL) {
+    bool finished = more->searches || op->next_offset >= entry->end;
+    bool has_reader = tier_cache_lock(&lookup) && !more->searches;
+    tier_cache_use(&lookup, entry, finished);
+    struct tier_reader *reader = has_reader ? tier_reader_get(&lookup, op->offset) : NULL;
+    if (reader != NULL) {
         reader_advance(&lookup, reader, op);
         read_ahead(&lookup, reader, entry);
     }
@@ -253,23 +240,22 @@ int brk_remote_find_time(struct brk_partition *part, uint64_t owner, int64_t tim
         *offset = MAX(*offset, lookup.view.row.end);
         return STI_OK;
     }
-    int rc = STI_OK;
-    pthread_mutex_lock(&lookup.tiering->cache.mu);
+    int rc = cache_lock(&lookup, err);
     while (rc == STI_OK && *offset < end) {
         struct tier_entry *entry = tier_cache_find(&lookup, *offset, TIER_INDEX);
         int64_t before = *offset;
-        if (entry != NULL && (rc = entry_status(entry, err)) != STI_OK) {
+        if (entry != NULL && (rc = entry_status(&lookup, entry, err)) != STI_OK) {
             break;
         }
         if (entry != NULL) {
-            entry->consumed = true;
+            tier_cache_use(&lookup, entry, true);
             *offset = skip_older(entry, *offset, timestamp_ms);
         }
         if (*offset == before && entry != NULL && entry->kind == TIER_INDEX) {
             break;
         }
         if (*offset == before) {
-            rc = entry_status(tier_cache_load(&lookup, entry, *offset, 0), err);
+            rc = entry_status(&lookup, tier_cache_load(&lookup, entry, *offset, 0), err);
         }
     }
     pthread_mutex_unlock(&lookup.tiering->cache.mu);

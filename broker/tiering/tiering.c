@@ -421,6 +421,7 @@ static void log_visit(struct round *round, struct tier_log *log)
     bool idle = log->change == NULL && log->sweep == NULL;
     if (!brk_remote_view(log->part, idle, &view)) {
         if (idle) {
+            tier_cache_drop(&round->tiering->cache, log->part);
             log_free(round->tiering, log);
         }
         return;

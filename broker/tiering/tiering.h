@@ -14,6 +14,9 @@ struct brk_tiering_conf {
 struct brk_remote_read {
     uint64_t owner; /* the client, as ledger_owner_key */
     bool committed; /* fill `aborted` */
+    /* A search reads nothing ahead, and may skip batches that are older than `timestamp_ms`. */
+    bool searches;
+    int64_t timestamp_ms;
     /* Results. `aborted` is as for brk_aborted_find, and is filled only with STI_OK. */
     struct buffer aborted;
     size_t held;    /* bytes of memory that the slice keeps from being freed */
@@ -44,7 +47,7 @@ void brk_tiering_changed(struct brk_partition *part, bool attach);
 void brk_tiering_on_removals(struct broker *broker);
 
 /* Read whole batches from the cache of the remote log, into one slice. This never blocks, and does
- * not run op->done. Any thread, without part->mu.
+ * not run op->done. A load that it starts goes on without the caller. Any thread, without part->mu.
  * @return STI_OK; STI_E_WOULD_BLOCK (read again when part->fetch.loads has changed);
  * STI_E_OFFSET_OUT_OF_RANGE (below the log start); STI_E_DATA_LOSS (`err` has the range);
  * STI_E_UNAVAILABLE; STI_E_NO_MEMORY */

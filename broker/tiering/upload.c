@@ -2,9 +2,11 @@
  *
  *     read and check, a few MB in each step -> put the batches -> put the index
  *
- * The range begins at the remote end, wherever the local segments begin. The object is sent from
- * the slices of storage, without a copy. Every batch is checked first, because the replicas delete
- * their copies afterwards.
+ * The range begins at the remote end, wherever the local segments begin. It ends with its segment
+ * at the latest: retention drops whole objects, and must be as exact as it is with segments.
+ *
+ * The object is sent from the slices of storage, without a copy. Every batch is checked first,
+ * because the replicas delete their copies afterwards.
  */
 #include <stdlib.h>
 
@@ -23,17 +25,23 @@ static struct tier_change *change_of(struct tier_io *io)
     return STI_CONTAINER_OF(io, struct tier_change, io);
 }
 
-bool tier_segment_is_closed(struct brk_partition *part, int64_t offset, int64_t limit)
+/* The end of the local segment that has `offset`; INT64_MAX unless that segment is closed. */
+static int64_t segment_end(struct brk_partition *part, int64_t offset)
 {
     struct sti_storage_partition *store = brk_partition_read_begin(part);
     int64_t end = INT64_MAX, newest_ms;
     uint64_t bytes;
     if (store == NULL) {
-        return false;
+        return INT64_MAX;
     }
     int rc = brk_storage_of(part, store)->segment(store, offset, &end, &bytes, &newest_ms);
     brk_partition_read_end(part);
-    return rc == STI_OK && end > offset && end <= limit;
+    return rc == STI_OK && end > offset ? end : INT64_MAX;
+}
+
+bool tier_segment_is_closed(struct brk_partition *part, int64_t offset, int64_t limit)
+{
+    return segment_end(part, offset) <= limit;
 }
 
 /* ---- the state at the remote end ------------------------------------------------------------- */
@@ -120,6 +128,7 @@ static void upload_end(struct tier_io *io)
     if (io->status == STI_OK) {
         sti_metric_add(io->tiering->metrics.uploaded, upload->object.bytes);
         change->object_count++;
+        change->object_bytes += upload->object.bytes;
     }
     upload->done(io);
 }
@@ -303,9 +312,10 @@ void tier_upload(struct tier_change *change, int64_t limit, tier_step *done)
 {
     const struct cat_remote *row = &change->commit.value.row;
     const Streamit__Internal__Manifest *old = change->manifest.message;
+    int64_t end = segment_end(change->part, row->end);
     STI_ASSERT(row->end < limit);
     change->upload = (struct tier_upload){
-        .object = tier_name_of(row), .limit = limit, .block_timestamp = -1, .done = done};
+        .object = tier_name_of(row), .limit = MIN(limit, end), .block_timestamp = -1, .done = done};
     change->upload.object.nonce += change->object_count; /* two objects may begin in one batch */
     change->upload.object.max_timestamp = -1;
     change->upload.object.time_ms = row->time_ms;

@@ -1,0 +1,430 @@
+/* test_tiered_reads.c -- reads, searches and retention with an object store that answers each
+ * request after 50 ms, on a virtual clock. */
+#include <stdlib.h>
+#include <string.h>
+
+#include "broker/tiering/internal.h"
+#include "fixture.h"
+#include "virtual_host.h"
+
+enum { DELAY_US = 50000, SECOND_US = 1000000, DAY_MS = 86400000, OBJECTS = 1000, WIDE = 100 };
+
+static struct virtual_host *vh;
+
+/* ---- the store ------------------------------------------------------------------------------- */
+
+static struct store {
+    const struct sti_host *host;
+    struct object {
+        char *key;
+        uint8_t *data;
+        size_t len;
+    } objects[OBJECTS];
+    unsigned count, gets, waiting, waiting_max;
+    uint64_t delay_us;
+} store;
+
+struct store_request {
+    struct sti_timer timer;
+    struct sti_objects_call *call;
+};
+
+static int object_put(const struct sti_objects_call *call)
+{
+    assert_true(store.count < OBJECTS);
+    struct object *object = &store.objects[store.count++];
+    *object = (struct object){.key = strdup(call->key),
+                              .data = malloc(sti_slices_len(call->slices, call->slice_count))};
+    assert_non_null(object->data);
+    for (uint32_t i = 0; i < call->slice_count; i++) {
+        memcpy(object->data + object->len, call->slices[i].data, call->slices[i].len);
+        object->len += call->slices[i].len;
+    }
+    return STI_OK;
+}
+
+static int object_get(struct sti_objects_call *call)
+{
+    store.gets++;
+    for (const struct object *at = store.objects; at < store.objects + store.count; at++) {
+        if (strcmp(at->key, call->key) == 0) {
+            memcpy(call->buffer, at->data + call->pos, MIN(call->len, at->len - call->pos));
+            call->object_len = at->len;
+            return STI_OK;
+        }
+    }
+    return STI_E_NOT_FOUND;
+}
+
+static int objects_list(struct sti_objects_call *call)
+{
+    for (const struct object *at = store.objects; at < store.objects + store.count; at++) {
+        if (strncmp(at->key, call->key, strlen(call->key)) == 0) {
+            call->visit(call, at->key, at->len);
+        }
+    }
+    return STI_OK;
+}
+
+/* The inputs of a call show its kind. A remove has no effect. */
+static void store_answer(struct sti_task *task)
+{
+    struct store_request *request = STI_CONTAINER_OF(task, struct store_request, timer.task);
+    struct sti_objects_call *call = request->call;
+    free(request);
+    store.waiting--;
+    int status = call->slices != NULL   ? object_put(call)
+                 : call->buffer != NULL ? object_get(call)
+                 : call->visit != NULL  ? objects_list(call)
+                                        : STI_OK;
+    call->done(call, status, NULL);
+}
+
+static int store_call(void *self, struct sti_objects_call *call, struct sti_err *err)
+{
+    struct store_request *request = malloc(sizeof *request);
+    (void)self;
+    (void)err;
+    assert_non_null(request);
+    *request = (struct store_request){.timer.task.run = store_answer, .call = call};
+    store.waiting++;
+    store.waiting_max = MAX(store.waiting_max, store.waiting);
+    store.host->timer_arm(store.host->ctx, &request->timer,
+                          sti_now_us(store.host) + store.delay_us);
+    return STI_OK;
+}
+
+static void store_cancel(void *self, const struct sti_objects_call *call)
+{
+    (void)self;
+    (void)call;
+}
+
+static const char *store_location(void *self)
+{
+    (void)self;
+    return "slow";
+}
+
+static const struct sti_objects store_vtable = {
+    .iface = {.struct_size = sizeof store_vtable, .major = STI_OBJECTS_MAJOR, .id = STI_OBJECTS_ID},
+    .put = store_call,
+    .get = store_call,
+    .list = store_call,
+    .remove = store_call,
+    .cancel = store_cancel,
+    .location = store_location};
+
+/* ---- the node -------------------------------------------------------------------------------- */
+
+static int setup(void **state)
+{
+    const struct sti_node facts = {.node_id = 1,
+                                   .last_end = STI_END_UNCLEAN, /* it finalizes the newest level */
+                                   .data_dir = "/nonexistent",
+                                   .disk_id = "00000000000000000000000000000001"};
+    vh = virtual_host_new(1);
+    struct virtual_node *node = virtual_node_new(vh, &facts, "00000000000000000000000000000001");
+    struct fixture *fix = fix_new_on(virtual_node_host(node, "broker"));
+    store = (struct store){.host = &fix->host, .delay_us = DELAY_US};
+    virtual_node_provide(node, "storage_mmap", &fix->fs->vtable.iface, fix->fs);
+    virtual_node_provide(node, "metadata", &fix->fm->vtable.iface, fix->fm);
+    virtual_node_provide(node, "replication", &fix->fr->vtable.iface, fix->fr);
+    virtual_node_provide(node, "objects", &store_vtable.iface, &store);
+    fix->fs->auto_sync = true;
+    fix->fs->segment_batches = 1;
+    fix->conf.tiering.cache_bytes = 8 << 20;
+    fix->conf.tiering.delete_delay_ms = DAY_MS; /* no sweep adds to the requests */
+    fix_start(fix);
+    *state = fix;
+    return 0;
+}
+
+static int teardown(void **state)
+{
+    fix_free(*state);
+    virtual_host_free(vh);
+    for (unsigned i = 0; i < store.count; i++) {
+        free(store.objects[i].key);
+        free(store.objects[i].data);
+    }
+    return 0;
+}
+
+static void run_s(uint64_t seconds)
+{
+    virtual_host_run(vh, seconds * SECOND_US);
+}
+
+static void produce(struct fixture *fix, const char *topic, int32_t partition, size_t len,
+                    int64_t timestamp_ms)
+{
+    struct produce_call p;
+    produce_init(&p, STI_ACKS_LEADER);
+    produce_add(&p, topic, partition, 1, len, timestamp_ms);
+    produce_send(fix, &p);
+    produce_fini(&p);
+    assert_int_equal(p.rows[0].status, STI_OK);
+}
+
+/* Create a topic whose records are only in the store. Record i has the timestamp first_ms + i. */
+static void create_remote(struct fixture *fix, const char *topic, int32_t partitions, int records,
+                          size_t len, int64_t first_ms)
+{
+    assert_int_equal(fix_create(fix, topic, partitions, "retention.ms", "-1"), STI_OK);
+    for (int i = 0; i < partitions * records; i++) {
+        produce(fix, topic, i / records, len, first_ms + i % records);
+    }
+    assert_int_equal(fix_alter(fix, topic, -1, "remote.storage.enable", "true"), STI_OK);
+    assert_int_equal(fix_alter(fix, topic, -1, "local.retention.ms", "1"), STI_OK);
+    run_s(30);
+    for (int32_t i = 0; i < partitions; i++) {
+        assert_int_equal(fix_partition(fix, topic, i).local_start, records);
+    }
+    store.gets = store.waiting_max = 0;
+}
+
+static int64_t past_ms(struct fixture *fix)
+{
+    return sti_now_ms(&fix->host) - 60000;
+}
+
+/* ---- fetches --------------------------------------------------------------------------------- */
+
+/* Fetch from "old" and from "live", which answers at once. @return the status of the first */
+static int fetch_both(struct fixture *fix, int64_t *offset)
+{
+    struct fetch_call f;
+    fetch_init(&f, 500);
+    fetch_add(&f, "old", 0, *offset);
+    fetch_add(&f, "live", 0, 0);
+    fetch_send(fix, &f);
+    fetch_wait(&f);
+    assert_int_equal(f.rows[1].next_offset, 1);
+    *offset = f.rows[0].bytes > 0 ? f.rows[0].next_offset : *offset;
+    fetch_fini(&f);
+    return f.rows[0].status;
+}
+
+static void create_both(struct fixture *fix, int records, size_t len)
+{
+    create_remote(fix, "old", 1, records, len, past_ms(fix));
+    assert_int_equal(fix_create(fix, "live", 1, NULL, NULL), STI_OK);
+    produce(fix, "live", 0, 10, past_ms(fix));
+}
+
+static void test_a_load_outlives_its_fetch_until_it_is_read(void **state)
+{
+    struct fixture *fix = *state;
+    const struct tier_cache *cache = &((struct broker *)fix->self)->tiering->cache;
+    int64_t offset = 0;
+    create_both(fix, 2, 100);
+    assert_int_equal(fetch_both(fix, &offset), STI_OK);
+    assert_int_equal(offset, 0);
+    run_s(700);
+    assert_int_equal(store.gets, 3); /* manifest, index and block */
+    assert_int_equal(fetch_both(fix, &offset), STI_OK);
+    assert_int_equal(offset, 1);
+    run_s(15);
+    assert_int_equal(cache->bytes, 0);
+    assert_int_equal(fetch_both(fix, &offset), STI_OK);
+    run_s(1);
+    assert_true(cache->bytes > 0);
+    assert_int_equal(fix_delete(fix, "old"), STI_OK);
+    run_s(2);
+    assert_int_equal(cache->bytes, 0);
+}
+
+static void test_a_slow_consumer_reads_ahead(void **state)
+{
+    struct fixture *fix = *state;
+    int64_t offset = 0;
+    int fetches = 0;
+    fix->fs->segment_batches = 0;
+    create_both(fix, 8, TIER_BLOCK_BYTES);
+    for (; offset < 8 && fetches < 9; fetches++) {
+        assert_int_equal(fetch_both(fix, &offset), STI_OK);
+        run_s(12);
+    }
+    assert_int_equal(offset, 8); /* only the first fetch was empty */
+    assert_in_range(store.gets, 3, 2 + 8);
+}
+
+static void test_a_fast_consumer_does_not_evict_what_a_slow_one_waits_for(void **state)
+{
+    struct fixture *fix = *state;
+    int64_t offset = 0;
+    create_both(fix, 1, TIER_BLOCK_BYTES);
+    create_remote(fix, "large", 1, 40, TIER_BLOCK_BYTES, past_ms(fix)); /* more than the cache */
+    assert_int_equal(fetch_both(fix, &offset), STI_OK);
+    run_s(6);
+    for (int64_t at = 0; at < 40;) {
+        struct fetch_call f;
+        fetch_init(&f, 500);
+        fetch_add(&f, "large", 0, at);
+        fetch_send(fix, &f);
+        fetch_fini(&f);
+        assert_true(f.rows[0].next_offset > at);
+        at = f.rows[0].next_offset;
+    }
+    assert_int_equal(fetch_both(fix, &offset), STI_OK);
+    assert_int_equal(offset, 1);
+}
+
+static void test_a_slow_consumer_gets_the_error_of_its_load(void **state)
+{
+    struct fixture *fix = *state;
+    int64_t offset = 0;
+    create_both(fix, 1, 100);
+    struct object *log = store.objects;
+    while (strstr(log->key, ".log") == NULL) {
+        log++;
+    }
+    log->data[100] ^= 1;
+    assert_int_equal(fetch_both(fix, &offset), STI_OK);
+    run_s(12);
+    assert_int_equal(fetch_both(fix, &offset), STI_E_DATA_LOSS);
+    log->data[100] ^= 1;
+    assert_int_equal(fetch_both(fix, &offset), STI_OK);
+    run_s(12);
+    assert_int_equal(fetch_both(fix, &offset), STI_OK);
+    assert_int_equal(offset, 1);
+}
+
+static void test_the_partitions_of_a_fetch_load_side_by_side(void **state)
+{
+    struct fixture *fix = *state;
+    struct fetch_call f;
+    create_remote(fix, "t", FIX_ROWS, 1, 100, past_ms(fix));
+    fetch_init(&f, 500);
+    for (int32_t i = 0; i < FIX_ROWS; i++) {
+        fetch_add(&f, "t", i, 0);
+    }
+    fetch_send(fix, &f);
+    fetch_fini(&f);
+    run_s(1);
+    assert_int_equal(store.waiting_max, FIX_ROWS);
+    assert_int_equal(store.gets, 3 * FIX_ROWS);
+}
+
+/* ---- searches -------------------------------------------------------------------------------- */
+
+static struct search {
+    struct sti_list_offsets call;
+    struct sti_request request;
+    struct sti_list_offsets_row rows[WIDE], *row_ptrs[WIDE];
+    struct flag done;
+} search;
+
+static void search_done(struct sti_list_offsets *call)
+{
+    flag_raise(call->user);
+}
+
+/* Search all partitions of "t": the even ones for a time, the odd ones for their largest one. */
+static void search_send(struct fixture *fix, int64_t timestamp_ms)
+{
+    search = (struct search){.call = {.struct_size = sizeof search.call,
+                                      .row_count = WIDE,
+                                      .request = &search.request,
+                                      .rows = search.row_ptrs,
+                                      .done = search_done,
+                                      .user = &search.done},
+                             .request = brk_internal_request};
+    for (int32_t i = 0; i < WIDE; i++) {
+        search.rows[i] = (struct sti_list_offsets_row){
+            .struct_size = sizeof search.rows[i],
+            .partition = i,
+            .topic = "t",
+            .timestamp_ms = i % 2 == 0 ? timestamp_ms : STI_OFFSET_MAX_TIMESTAMP,
+            .flags = STI_OFFSETS_EPOCHS,
+            .known_epoch = -1};
+        search.row_ptrs[i] = &search.rows[i];
+    }
+    assert_int_equal(fix->vt->list_offsets(fix->self, &search.call, NULL), STI_OK);
+}
+
+static void search_check_failed(int status)
+{
+    assert_int_equal(flag_get(&search.done), 1);
+    for (int i = 0; i < WIDE; i++) {
+        assert_int_equal(search.rows[i].status, status);
+        assert_int_equal(search.rows[i].offset, -1);
+        assert_int_equal(search.rows[i].found_ms, -1);
+    }
+}
+
+static void test_the_partitions_of_a_search_load_side_by_side(void **state)
+{
+    struct fixture *fix = *state;
+    int64_t first_ms = past_ms(fix);
+    fix->fs->segment_batches = 0;
+    create_remote(fix, "t", WIDE, 3, 100, first_ms);
+    search_send(fix, first_ms + 1);
+    flag_wait(&search.done, 1);
+    for (int i = 0; i < WIDE; i++) {
+        assert_int_equal(search.rows[i].status, STI_OK);
+        assert_int_equal(search.rows[i].offset, 1 + i % 2);
+        assert_int_equal(search.rows[i].found_ms, first_ms + 1 + i % 2);
+    }
+    assert_int_equal(store.waiting_max, 64);
+    assert_int_equal(store.gets, 3 * WIDE);
+}
+
+static void test_a_search_ends_if_the_store_hangs(void **state)
+{
+    struct fixture *fix = *state;
+    create_remote(fix, "t", WIDE, 1, 100, past_ms(fix));
+    store.delay_us = 15 * (uint64_t)SECOND_US;
+    search_send(fix, 0);
+    run_s(1);
+    search.request.cancelled = 1;
+    run_s(1);
+    search_check_failed(STI_E_CANCELLED);
+    search_send(fix, 0);
+    run_s(11); /* the rows share opening_wait_max_ms */
+    search_check_failed(STI_E_UNAVAILABLE);
+    run_s(15);
+}
+
+/* ---- retention ------------------------------------------------------------------------------- */
+
+static void test_retention_of_a_backlog_drops_what_it_would_without_tiering(void **state)
+{
+    static const char *const topics[] = {"plain", "tiered"};
+    static const struct {
+        const char *key, *value;
+        int64_t log_start;
+    } steps[] = {{"retention.ms", "20d", 10}, {"retention.bytes", "5000", 25}};
+    struct fixture *fix = *state;
+    for (int t = 0; t < 2; t++) {
+        assert_int_equal(fix_create(fix, topics[t], 1, "retention.ms", "-1"), STI_OK);
+        for (int64_t age = 29; age >= 0; age--) {
+            produce(fix, topics[t], 0, 1000, past_ms(fix) - age * DAY_MS);
+        }
+    }
+    assert_int_equal(fix_alter(fix, "tiered", -1, "remote.storage.enable", "true"), STI_OK);
+    run_s(10);
+    assert_int_equal(fix_partition(fix, "tiered", 0).remote_end, 30);
+    for (int i = 0; i < 4; i++) {
+        const char *topic = topics[i % 2];
+        assert_int_equal(fix_alter(fix, topic, -1, steps[i / 2].key, steps[i / 2].value), STI_OK);
+        run_s(5);
+        assert_int_equal(fix_partition(fix, topic, 0).log_start, steps[i / 2].log_start);
+    }
+}
+
+int main(void)
+{
+#define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
+    const struct CMUnitTest tests[] = {
+        TEST(test_a_load_outlives_its_fetch_until_it_is_read),
+        TEST(test_a_slow_consumer_reads_ahead),
+        TEST(test_a_fast_consumer_does_not_evict_what_a_slow_one_waits_for),
+        TEST(test_a_slow_consumer_gets_the_error_of_its_load),
+        TEST(test_the_partitions_of_a_fetch_load_side_by_side),
+        TEST(test_the_partitions_of_a_search_load_side_by_side),
+        TEST(test_a_search_ends_if_the_store_hangs),
+        TEST(test_retention_of_a_backlog_drops_what_it_would_without_tiering)};
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
