@@ -857,8 +857,8 @@ void brk_corruption_report(struct brk_partition *part, struct sti_storage_partit
 /* ---- changing the log ------------------------------------------------------------------------ */
 
 /* Check the timestamps of a batch against the topic's limits, and warn about implausible ones.
- * @return STI_OK, STI_E_INVALID_TIMESTAMP */
-int brk_timestamp_check(struct brk_batch *batch, struct sti_err *err);
+ * `oldest` is that of its records; INT64_MAX: unknown. @return STI_OK, STI_E_INVALID_TIMESTAMP */
+int brk_timestamp_check(struct brk_batch *batch, int64_t oldest, struct sti_err *err);
 /* The size of the largest batch that replication can send to other nodes, or UINT64_MAX. */
 static inline uint64_t brk_replicable_bytes_max(const struct broker *broker)
 {

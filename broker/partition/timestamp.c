@@ -1,7 +1,7 @@
 /* timestamp.c -- validates the timestamps of producers, and sets the append time of batches.
  *
- * With message.timestamp.type=CreateTime, the first and the newest timestamp of a batch must be
- * within the topic's limits around the node's clock. -1 means no timestamp, and is accepted. A time
+ * With message.timestamp.type=CreateTime, the timestamp of each record must be within the topic's
+ * limits around the node's clock. -1 means no timestamp, and is accepted. A time
  * before 1973 is usually in seconds by mistake. It is accepted with a warning, and retention counts
  * from the arrival of the batch. The time index and retention use the max timestamp of the header.
  * Some clients set it wrongly, so it is corrected, as in Kafka.
@@ -55,7 +55,7 @@ static bool uses_append_time(const struct brk_partition *part)
            TOPIC_LOG_APPEND_TIME;
 }
 
-int brk_timestamp_check(struct brk_batch *batch, struct sti_err *err)
+int brk_timestamp_check(struct brk_batch *batch, int64_t oldest, struct sti_err *err)
 {
     struct brk_partition *part = batch->part;
     const struct sti_batch_header *header = &batch->header;
@@ -67,7 +67,9 @@ int brk_timestamp_check(struct brk_batch *batch, struct sti_err *err)
     }
     int64_t now = sti_now_ms(part->broker->host);
     int64_t newest = header->max_timestamp, first = header->base_timestamp;
-    if (newest != -1 && (first == -1 || newest < first)) { /* no record has the base timestamp */
+    if (oldest < INT64_MAX) {
+        first = oldest;
+    } else if (newest != -1 && (first == -1 || newest < first)) { /* no record has the base */
         first = newest;
     }
     bool late = newest > now && (uint64_t)newest - (uint64_t)now > (uint64_t)after;

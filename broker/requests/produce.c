@@ -157,6 +157,24 @@ __attribute__((noinline)) static int large_check(struct brk_produce *p, struct b
     return rc;
 }
 
+/* Lower *oldest to the oldest timestamp of a checked batch, which its header does not have. -1 is no
+ * timestamp. This waits at the gate only if the check did. */
+__attribute__((noinline)) static int find_oldest(struct brk_produce *p,
+                                                 const struct brk_batch *batch, int64_t *oldest,
+                                                 struct sti_err *err)
+{
+    struct gate_pass pass = {.gate = &p->broker->requests->gate, .owner = p->turn.owner};
+    struct sti_batch_iter iter = {0};
+    struct sti_record record;
+    int rc = gate_iter_begin(&pass, &iter, batch->row->slices, batch->row->slice_count, err);
+    while (rc == STI_OK && (rc = sti_batch_iter_next(&iter, &record, err)) == STI_OK) {
+        *oldest = record.timestamp == -1 ? *oldest : MIN(*oldest, record.timestamp);
+    }
+    sti_batch_iter_fini(&iter);
+    gate_leave(&pass);
+    return rc == STI_E_END ? STI_OK : rc;
+}
+
 static int batch_check(struct brk_produce *p, struct brk_batch *batch, bool queued,
                        struct sti_err *err)
 {
@@ -211,7 +229,14 @@ static int batch_check(struct brk_produce *p, struct brk_batch *batch, bool queu
         (rc = brk_transaction_check(batch, err)) != STI_OK) {
         return rc;
     }
-    return brk_timestamp_check(batch, err);
+    int64_t oldest = INT64_MAX;
+    if (atomic_load_explicit(&part->config.timestamp_before, memory_order_relaxed) < INT64_MAX &&
+        atomic_load_explicit(&part->config.timestamp_type, memory_order_relaxed) ==
+            TOPIC_CREATE_TIME) {
+        p->inflated += p->inflated - inflated; /* it is decompressed twice */
+        rc = find_oldest(p, batch, &oldest, err);
+    }
+    return rc != STI_OK ? rc : brk_timestamp_check(batch, oldest, err);
 }
 
 static int batch_submit(struct brk_produce *p, struct brk_batch *batch, bool queued,

@@ -202,6 +202,44 @@ static void test_bounds_with_a_false_base(void **state)
     sti_batch_builder_free(builder);
 }
 
+/* The header has only the first and the newest timestamp. The limit holds for the others too. */
+static void test_bounds_of_every_record(void **state)
+{
+    struct fixture *fix = *state;
+    int64_t now = sti_now_ms(&fix->host);
+    const int64_t middle[] = {now - 1000, -1, now - 7200000, -2};
+    assert_int_equal(fix_create(fix, "t", 1, "message.timestamp.before.max.ms", "1h"), STI_OK);
+    for (int i = 0; i < 8; i++) {
+        struct sti_batch_builder *builder;
+        struct produce_call p;
+        const uint8_t *data;
+        size_t len;
+        assert_int_equal(sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL), STI_OK);
+        sti_batch_builder_rewrite(
+            builder,
+            &(struct sti_batch_header){.total_len = STI_BATCH_HEADER_LEN,
+                                       .attributes = i < 4 ? STI_CODEC_NONE : STI_CODEC_GZIP,
+                                       .last_offset_delta = 2,
+                                       .producer_id = -1,
+                                       .base_timestamp = now});
+        for (int k = 0; k < 3; k++) {
+            const struct sti_record record = {.offset = k,
+                                              .timestamp = k == 1 ? middle[i % 4] : now};
+            assert_int_equal(sti_batch_builder_keep(builder, &record, NULL), STI_OK);
+        }
+        assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
+        produce_init(&p, STI_ACKS_LEADER);
+        produce_add(&p, "t", 0, 1, 1, now);
+        const struct sti_slice slice = sti_slice_borrow(data, len);
+        p.rows[0].slices = &slice;
+        produce_send(fix, &p);
+        produce_wait(&p);
+        assert_int_equal(p.rows[0].status, i % 4 < 2 ? STI_OK : STI_E_INVALID_TIMESTAMP);
+        produce_fini(&p);
+        sti_batch_builder_free(builder);
+    }
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, fix_setup, fix_teardown)
 
 int main(void)
@@ -213,6 +251,7 @@ int main(void)
         TEST(altered_while_a_batch_waits),
         TEST(bounds),
         TEST(bounds_with_a_false_base),
+        TEST(bounds_of_every_record),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
