@@ -338,6 +338,8 @@ static void strand_run(struct sti_task *task)
     struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
     bool same = snapshot.readable && !snapshot.poisoned && !snapshot.moving &&
                 snapshot.compacted.cuts == run->checkpoint.cuts;
+    /* A follower may have copied empty batches since the run began. */
+    run->checkpoint.changed_end = MAX(run->checkpoint.changed_end, snapshot.compacted.changed_end);
     int rc = same ? run->exclusive(run) : STI_E_CANCELLED;
     brk_log_release(part);
     step_done(run, rc, run->step);

@@ -282,6 +282,7 @@ static void append_start(struct brk_partition *part)
         (void)sti_err_wrap(&err, rc, "%.80s-%d", part->topic, part->index);
     }
     if (rc == STI_OK) {
+        brk_compacted_note_copies(part, part->append.batches);
         rc = sti_storage_of(&part->storage)->append(part->store, &part->append.op);
         if (rc != STI_OK) {
             sti_err_set(&err, rc, "%s-%d: the append failed: %s", part->topic, part->index,

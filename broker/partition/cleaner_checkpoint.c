@@ -107,3 +107,20 @@ int brk_compacted_truncate(struct brk_partition *part, int64_t offset, struct st
     progress.end = offset;
     return brk_compacted_save(part, &progress, err);
 }
+
+void brk_compacted_note_copies(struct brk_partition *part, const struct brk_batch *batches)
+{
+    int64_t end = 0;
+    for (const struct brk_batch *batch = batches; batch != NULL; batch = batch->next) {
+        end = batch->header.record_count == 0 ? batch->entry.last_offset + 1 : end;
+    }
+    if (end == 0) {
+        return;
+    }
+    brk_compacted_load(part, part->store);
+    struct brk_compacted progress = brk_partition_snapshot(part).compacted;
+    if (progress.known && progress.changed_end < end) {
+        progress.changed_end = end;
+        (void)brk_compacted_save(part, &progress, NULL); /* replication must go on without it */
+    }
+}

@@ -305,6 +305,9 @@ void brk_epochs_save(struct brk_partition *part, struct sti_storage_partition *s
  * @return STI_OK, or an error of storage's `blob_put`; the log must then not be changed
  * @thread strand, with the log held */
 int brk_compacted_truncate(struct brk_partition *part, int64_t offset, struct sti_err *err);
+/* Call this before an append. If the leader has emptied some of the batches, the checkpoint records
+ * that, so that fetches leave them out after a restart too. May block. @thread strand */
+void brk_compacted_note_copies(struct brk_partition *part, const struct brk_batch *batches);
 /* Call this before the log is truncated at `offset`. Unless that removes only the last moments
  * before a failover, log the records and copy them aside. @thread strand, with the log held */
 void brk_discarded_keep(struct brk_partition *part, int64_t offset);

@@ -281,13 +281,15 @@ static int replica_append(void *ctx, struct sti_replica_append *op)
     set->op = op;
     set->part = part;
     atomic_init(&set->pending, set->count);
+    bool small = sti_slices_len(op->slices, op->slice_count) <=
+                 (uint64_t)part->broker->partitions->conf->inline_append_bytes_max;
     for (uint32_t i = 0; i < set->count; i++) {
         set->rows[i].batch.part = part;
         set->rows[i].batch.replicated_epoch = op->leader_epoch;
         brk_load_copied(part, &set->rows[i].batch.header);
+        small =
+            small && set->rows[i].batch.header.record_count > 0; /* an empty one writes a file */
     }
-    bool small = sti_slices_len(op->slices, op->slice_count) <=
-                 (uint64_t)part->broker->partitions->conf->inline_append_bytes_max;
     brk_partition_ref(part);
     if (log_starts_within(part, &set->rows[0].batch)) {
         rc = lower_start(part, set);

@@ -557,23 +557,21 @@ static void refresh_log_start(struct brk_partition *part, struct sti_storage_par
 }
 
 /* Remove the empty batches from the read that has just ended. Skipping them counts towards
- * BRK_FETCH_COPY_MAX. If that is used up without a result, the client gets the last of them, and
- * so can continue behind it.
+ * BRK_FETCH_COPY_MAX.
  * @return as brk_fetch_drop_empty; STI_E_WOULD_BLOCK: read on behind them, on the executor */
 static int drop_empty(struct brk_fetch *f, struct brk_fetch_row *row, struct sti_err *err)
 {
     struct sti_storage_read *op = &f->read;
     uint64_t cost = MAX(op->bytes, (uint64_t)SKIP_BYTES_MIN);
-    bool is_last = op->next_offset >= op->end_offset ||
-                   (f->bytes == 0 && f->copied + cost >= BRK_FETCH_COPY_MAX);
-    int rc = brk_fetch_drop_empty(f, is_last, err);
+    bool at_end = op->next_offset >= op->end_offset;
+    int rc = brk_fetch_drop_empty(f, at_end && (f->call->flags & STI_FETCH_NO_EMPTY_END) == 0, err);
     if (rc != STI_OK || op->bytes > 0) {
         f->copied += op->bytes;
         return rc;
     }
     f->copied += cost;
     row->from = op->next_offset;
-    return STI_E_WOULD_BLOCK;
+    return at_end ? STI_OK : STI_E_WOULD_BLOCK;
 }
 
 /* True if the next read of a row is inside the log, but below the local one. */
@@ -709,6 +707,12 @@ static bool read_start(struct brk_fetch *f, uint32_t flags)
     }
     if (f->bytes == 0 && is_overdrawn(f)) { /* the next fetch reports the quota */
         f->is_full = f->respond_now = true;
+        return false;
+    }
+    if (f->bytes == 0 && f->copied >= BRK_FETCH_COPY_MAX) { /* skip more in the next turn */
+        f->copied = 0;
+        f->may_block = false;
+        f->would_block = true;
         return false;
     }
     uint64_t left = f->bytes < limit ? limit - f->bytes : 0;

@@ -146,10 +146,10 @@ void brk_watch_list_all(struct sti_watch *watch, struct sti_fetch *call);
 /* ---- fetch_copies.c */
 
 /* Replace the slices of a completed read by one copy without the batches that have no records. If
- * no batch is left and no other read follows (`is_last`), the last one stays, with codec 0.
+ * no batch is left and `keeps_last` is set, the last one stays, with codec 0.
  * @param err  set only with STI_E_THROTTLED
  * @return STI_OK; STI_E_THROTTLED, STI_E_NO_MEMORY, STI_E_DATA_LOSS: the slices were released */
-int brk_fetch_drop_empty(struct brk_fetch *f, bool is_last, struct sti_err *err);
+int brk_fetch_drop_empty(struct brk_fetch *f, bool keeps_last, struct sti_err *err);
 
 /* Charge the slices of a completed read that storage may have copied, or the part of the remote
  * cache that they hold, until they are released.

@@ -121,7 +121,7 @@ static void put_empty(uint8_t *to, const uint8_t *from, const struct sti_batch_h
     }
 }
 
-int brk_fetch_drop_empty(struct brk_fetch *f, bool is_last, struct sti_err *err)
+int brk_fetch_drop_empty(struct brk_fetch *f, bool keeps_last, struct sti_err *err)
 {
     struct sti_storage_read *read = &f->read;
     size_t len = read->bytes, kept = 0;
@@ -143,7 +143,7 @@ int brk_fetch_drop_empty(struct brk_fetch *f, bool is_last, struct sti_err *err)
         if (header.record_count > 0) {
             memmove(copy->bytes + kept, batch, header.total_len);
             kept += header.total_len;
-        } else if (kept == 0 && pos == len && is_last) {
+        } else if (kept == 0 && pos == len && keeps_last) {
             put_empty(copy->bytes, batch, &header);
             kept = STI_BATCH_HEADER_LEN;
         }

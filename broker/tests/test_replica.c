@@ -414,6 +414,26 @@ static void test_a_gap_across_the_end(void **state)
     assert_int_equal(append_to(&follower, &append, 1, &gap, 1), STI_E_PRECONDITION);
 }
 
+/* The topic is not compacted, so after a restart only the checkpoint shows that the log has gaps. */
+static void test_a_copied_gap_is_remembered(void **state)
+{
+    struct fixture *fix = *state;
+    struct sti_replica_append append;
+    uint8_t bytes[STI_BATCH_HEADER_LEN];
+    const struct sti_slice gap = sti_slice_borrow(bytes, sizeof bytes);
+    elect(fix, 0);
+    struct fr_partition follower = part_of(fix, 1);
+    sti_batch_gap(bytes, 0, 24, 1);
+    assert_int_equal(append_to(&follower, &append, 1, &gap, 1), STI_OK);
+    fix_restart(fix);
+    struct brk_partition *part = part_of(fix, 1).ctx;
+    brk_compacted_load(part, part->store);
+    pthread_mutex_lock(&part->mu);
+    int64_t end = brk_compacted_empty_end(part);
+    pthread_mutex_unlock(&part->mu);
+    assert_int_equal(end, 25);
+}
+
 /* An append that fails is over, also if the log had a part of it before. */
 static void test_failed_appends(void **state)
 {
@@ -877,6 +897,7 @@ int main(void)
         TEST(many_copies_wait_for_the_producer_state),
         TEST(only_a_follower_has_no_readers),
         TEST(a_gap_across_the_end),
+        TEST(a_copied_gap_is_remembered),
         TEST(failed_appends),
         TEST(logs_part),
         TEST(an_epoch_of_its_own),

@@ -285,15 +285,32 @@ class Fetch(Case):
             self.assertEqual(batches_of(self.fetch(offset)["records"]), expected)
             self.assertEqual(batches_of(self.fetch(offset, max_bytes=1)["records"]), expected[:1])
 
-    def test_one_fetch_skips_only_so_many_empty_batches(self):
+    def test_one_fetch_skips_any_number_of_empty_batches(self):
         self.begin("broker.compaction_interval_ms=20", settings=COMPACT)
         for i in range(300):  # the emptied batch of each producer stays
             self.produce(batch([Record(b"x", b"key", timestamp=NOW)], producer_id=i, producer_epoch=0, base_sequence=0))
         for _ in range(20):
             self.produce(batch([Record(os.urandom(2000), b"key", timestamp=NOW)]))
         harness.until("the log is compacted", lambda: batches_of(self.fetch(0)["records"])[0].base_offset >= 300)
-        self.assertEqual([(each.base_offset, each.records) for each in batches_of(self.fetch(0, max_bytes=1)["records"])], [(255, [])])
-        self.assertTrue(batches_of(self.fetch(256, max_bytes=1)["records"])[0].records)
+        for version in 4, 12:  # with this limit, each batch is one read
+            self.assertEqual([len(each.records) for each in batches_of(self.fetch(0, version=version, max_bytes=1)["records"])], [1])
+
+    def test_a_log_that_ends_with_empty_batches(self):
+        self.begin("broker.compaction_interval_ms=20", "broker.retention_check_interval_ms=20",
+                   settings=COMPACT | {"segment.ms": "50", "delete.retention.ms": "0"})
+        self.produce(batch([Record(b"1", b"stays", timestamp=NOW)]))
+        self.produce(batch([Record(b"2", b"goes", timestamp=NOW)], producer_id=1, producer_epoch=0, base_sequence=0))
+        self.produce(batch([Record(None, b"goes", timestamp=NOW)]))
+
+        def read(offset, version):
+            return [(each.base_offset, len(each.records)) for each in batches_of(self.fetch(offset, version=version)["records"])]
+
+        harness.until("the tombstone is removed", lambda: read(1, 12) == [(2, 0)])  # librdkafka finds the end by this batch
+        self.assertEqual([read(offset, 4) for offset in range(4)], [[(0, 1)], [], [], []])  # kafka-python 2.0.2 cannot read it
+        self.wire.send("Fetch", 4, **self.fetch_fields({"fetch_offset": 1}, min_bytes=1, max_wait_ms=HOUR_MS))
+        self.server.wait_metric("streamit_fetch_parked", 1)
+        self.grpc.produce("t", 0, batch([Record(b"3", b"new", timestamp=NOW)]))
+        self.assertEqual([each.base_offset for each in batches_of(self.wire.receive()["responses"][0]["partitions"][0]["records"])], [3])
 
 
 class Offsets(Case):

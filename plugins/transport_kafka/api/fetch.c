@@ -14,6 +14,9 @@
 #include "fetch_session.h"
 
 enum {
+    /* From this version on, an empty batch tells the client that it has reached the end of the log.
+     * kafka-python 2.0.2 sends version 4, and raises an exception for a response with only that. */
+    EMPTY_END_VERSION = 5,
     HINT_VERSION = 12,
     ENDPOINTS_VERSION = 16,
     UNREAD_PAUSE_MS = 20,
@@ -394,7 +397,8 @@ static bool fetch_new(struct kfk_request *request, struct sti_watch *watch)
     int64_t bytes_max = request->listener->conf->fetch_response_bytes_max;
     fetch->call = (struct sti_fetch){
         .struct_size = sizeof fetch->call,
-        .flags = STI_FETCH_NO_EMPTY,
+        .flags = STI_FETCH_NO_EMPTY |
+                 (request->version < EMPTY_END_VERSION ? STI_FETCH_NO_EMPTY_END : 0),
         .request = &request->context,
         .max_bytes = (uint32_t)MIN(MAX(body->max_bytes, 0), bytes_max),
         .min_bytes = (uint32_t)MAX(body->min_bytes, 0),

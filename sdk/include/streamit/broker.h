@@ -277,6 +277,8 @@ struct sti_fetch {
 /* Leave out batches without records, which compaction creates. If there is no other batch up to the
  * high watermark, the last one is returned, with codec 0. */
 #define STI_FETCH_NO_EMPTY 0x2u
+/* With STI_FETCH_NO_EMPTY: leave out that last batch too. The fetch then waits as at the log end. */
+#define STI_FETCH_NO_EMPTY_END 0x4u
 
 /* The entries of row->aborted. @param count  out: their number */
 static inline const struct sti_aborted *sti_fetch_aborted(const struct sti_fetch_row *row,
@@ -415,9 +417,8 @@ struct sti_topic_change {
 /* For alter_topic with the name "": the settings become the defaults of all topics that have no
  * value of their own. */
 #define STI_TOPIC_DEFAULTS 0x2u
-/* Accept settings as Kafka does. Its spellings are valid ("False", "1.0E-4", "compact, delete"), a
- * number that only Kafka allows becomes the nearest valid one, and the reset of an unknown key is
- * ignored. ALREADY_EXISTS takes precedence over other refusals. */
+/* Accept settings as Kafka does. Its spellings are valid ("False", "1.0E-4", "compact, delete"),
+ * and the reset of an unknown key is ignored. ALREADY_EXISTS takes precedence over other refusals. */
 #define STI_TOPIC_LENIENT 0x4u
 /* For alter_topic: fail unless `partitions` is more than the topic has. */
 #define STI_TOPIC_MUST_GROW 0x8u
@@ -465,7 +466,9 @@ struct sti_topic_config {
     int32_t source; /* enum sti_config_source */
     const char *key;
     const char *value;
-    const char *help; /* `key` and `help` stay valid while the broker is loaded */
+    /* It begins with "No effect. " if the value that was set does not apply to the topic. `key` and
+     * `help` stay valid while the broker is loaded. */
+    const char *help;
     /* The value at each source, by enum sti_config_source; NULL: it has none. */
     const char *values[4];
 };
