@@ -294,6 +294,11 @@ void cli_progress_resume(struct cli_progress *progress, bool line_ended);
 /* Erase the progress line and free it. NULL is allowed. */
 void cli_progress_stop(struct cli_progress *progress);
 
+/* ---- cmd_topics.c ---- */
+
+/* Returns the reason if a setting was set, but has no effect on its topic; otherwise NULL. */
+const char *cli_no_effect(const struct sti_admin_config *config);
+
 /* ---- cmd_transactions.c ---- */
 
 /* Wait until all partitions have the outcome of the id's last transaction, so that the next command

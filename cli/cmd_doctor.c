@@ -174,6 +174,8 @@ static const struct advice advice[] = {
     {"topic_in_memory", false, "A partition loses all its records when all its replicas restart.",
      "The storage of a topic cannot be changed. To keep the records, create a topic with "
      "--config storage=storage_mmap, and fill it with `streamit copy`."},
+    {"setting_without_effect", false, "The topic does not behave as this setting asks.",
+     "streamit describe-topic T names the settings and the reasons."},
     {"node_drained", false, "It takes no leaders, so the other nodes do its work.",
      "Unless it is being removed, run `streamit undrain` with its id after the maintenance."},
     {"offsets_in_memory", false, "Groups lose their offsets when all its replicas restart.",
@@ -525,7 +527,8 @@ static const struct {
     {"one_in_sync", "min.insync.replicas is 1"},
     {"no_spare_replica", "min.insync.replicas needs all replicas"},
     {"not_synced", "flush.policy is not commit, and there is only one replica"},
-    {"topic_in_memory", "the records are in memory only, and a restart loses them"}};
+    {"topic_in_memory", "the records are in memory only, and a restart loses them"},
+    {"setting_without_effect", "a setting has no effect"}};
 enum { TOPIC_RISKS = sizeof topic_risks / sizeof *topic_risks };
 
 static bool setting_is(const struct sti_admin_description *t, const char *key, const char *value)
@@ -545,6 +548,10 @@ static void check_topic(const struct sti_admin_cluster *c, const struct sti_admi
     bool in_memory = setting_is(t, "storage", "storage_memory"); /* it has no flush.policy=commit */
     /* The node chooses the settings of its internal topics, and reports their storage itself. */
     bool internal = sti_topic_is_internal(t->name);
+    bool no_effect = false;
+    for (size_t i = 0; i < t->config_count; i++) {
+        no_effect = no_effect || cli_no_effect(&t->config[i]) != NULL;
+    }
     char all[16];
     snprintf(all, sizeof all, "%d", t->replication);
     const bool risks[TOPIC_RISKS] = {
@@ -555,7 +562,8 @@ static void check_topic(const struct sti_admin_cluster *c, const struct sti_admi
         t->replication > 2 && setting_is(t, "min.insync.replicas", "1"),
         t->replication > 1 && setting_is(t, "min.insync.replicas", all),
         alone && !internal && !in_memory && !setting_is(t, "flush.policy", "commit"),
-        in_memory && !internal};
+        in_memory && !internal,
+        no_effect && !internal};
     for (size_t i = 0; i < TOPIC_RISKS; i++) {
         if (risks[i]) {
             json_array_append_new(lists[i], json_string(t->name));

@@ -298,6 +298,15 @@ static void print_moves(const struct sti_admin_description *d)
     json_decref(rows);
 }
 
+const char *cli_no_effect(const struct sti_admin_config *config)
+{
+    static const char prefix[] = "No effect. ";
+    return strcmp(config->source, "default") != 0 &&
+                   strncmp(config->help, prefix, sizeof prefix - 1) == 0
+               ? config->help + sizeof prefix - 1
+               : NULL;
+}
+
 /* Print the settings as a table. Durations and sizes also get a readable form: "604800000 (7d)". */
 static void print_settings(const struct sti_admin_description *d)
 {
@@ -328,6 +337,16 @@ static void print_settings(const struct sti_admin_description *d)
     }
     cli_print_table(rows, columns);
     json_decref(rows);
+    const char *gap = "\n";
+    for (size_t i = 0; i < d->config_count; i++) {
+        const char *reason = cli_no_effect(&d->config[i]);
+        if (reason != NULL) {
+            fputs(gap, stdout);
+            cli_line(stdout, "%s: the value that was set has no effect. %s", d->config[i].key,
+                     reason);
+            gap = "";
+        }
+    }
 }
 
 static void print_partitions(const struct sti_admin_description *d, const char *id, json_t *rows)
@@ -375,9 +394,10 @@ static void print_description(const struct cli *cli, const struct sti_admin_desc
         json_array_append_new(partitions, row);
     }
     for (size_t i = 0; i < d->config_count; i++) {
-        json_object_set_new(
-            config, d->config[i].key,
-            json_pack("{s:s,s:s}", "value", d->config[i].value, "source", d->config[i].source));
+        const struct sti_admin_config *c = &d->config[i];
+        json_object_set_new(config, c->key,
+                            json_pack("{s:s,s:s,s:s*}", "value", c->value, "source", c->source,
+                                      "no_effect", cli_no_effect(c)));
     }
     if (cli->json) {
         cli_print_json(json_pack("{s:s,s:s,s:i,s:O,s:O}", "name", d->name, "topic_id", id,

@@ -214,7 +214,10 @@ bool topic_config_is_kafka_only(const char *key, const char *value)
 void topic_config_respell(const char *key, char *value)
 {
     const struct config_row *row = row_find(key);
-    if (row != NULL && row->type == TOPIC_CONFIG_RATIO) {
+    int64_t number;
+    if (strcmp(key, "retention.bytes") == 0 && units_parse(NULL, value, &number) && number < 0) {
+        units_text(NULL, -1, value); /* in Kafka, every negative size means no limit */
+    } else if (row != NULL && row->type == TOPIC_CONFIG_RATIO) {
         char *end;
         double ratio = strtod(value, &end);
         if (end != value && *end == '\0' && ratio >= 0 && ratio <= 1) {
@@ -366,8 +369,9 @@ static void apply_flush_limits(const struct cat_topic *topic, struct topic_confi
     }
 }
 
-void topic_config_of(const struct topic_config_defaults *d, const struct cat_topic *topic,
-                     struct topic_config *out)
+/* Read the values as they were set, before one setting limits another. */
+static void values_as_set(const struct topic_config_defaults *d, const struct cat_topic *topic,
+                          struct topic_config *out)
 {
     memset(out, 0, sizeof *out);
     for (int i = 0; i < TOPIC_CONFIG_COUNT; i++) {
@@ -388,6 +392,12 @@ void topic_config_of(const struct topic_config_defaults *d, const struct cat_top
             snprintf(out->storage, sizeof out->storage, "%s", value);
         }
     }
+}
+
+void topic_config_of(const struct topic_config_defaults *d, const struct cat_topic *topic,
+                     struct topic_config *out)
+{
+    values_as_set(d, topic, out);
     out->min_insync_replicas = cat_min_insync(topic, (uint32_t)topic->replication);
     apply_flush_limits(topic, out);
     if (topic->remotes != NULL && out->tiered != 0) { /* a default may have changed since */
@@ -482,6 +492,40 @@ static bool node_differs(const struct config_row *row, const struct topic_config
     }
 }
 
+/* The help for a setting that has been set. It says so if the value has no effect on this topic. */
+static const char *help_as_set(const struct config_row *row,
+                               const struct topic_config_defaults *defaults,
+                               const struct cat_topic *topic)
+{
+    struct topic_config set, now;
+    values_as_set(defaults, topic, &set);
+    topic_config_of(defaults, topic, &now);
+    const char *codec = cat_setting(topic, "compression.type", NULL);
+    const struct {
+        const char *key;
+        bool overridden;
+        const char *help;
+    } reasons[] = {{"cleanup.policy", set.cleanup_policy != now.cleanup_policy,
+                    "No effect. A tiered topic is never compacted."},
+                   {"compression.type", codec != NULL && strcmp(codec, "producer") != 0,
+                    "No effect. Record batches are stored as the producer compressed them."},
+                   {"flush.interval.ms", set.flush_interval_ms != now.flush_interval_ms,
+                    "No effect. flush.ms decides the interval."},
+                   {"flush.policy", set.flush_policy != now.flush_policy,
+                    "No effect. flush.messages or flush.ms needs a stricter policy."},
+                   {"max.compaction.lag.ms", now.min_compaction_lag_ms > now.max_compaction_lag_ms,
+                    "No effect. min.compaction.lag.ms is longer."},
+                   {"min.insync.replicas", set.min_insync_replicas > now.min_insync_replicas,
+                    "No effect. The cluster's default exceeds the number of replicas, which "
+                    "applies instead."}};
+    for (size_t i = 0; i < sizeof reasons / sizeof reasons[0]; i++) {
+        if (reasons[i].overridden && strcmp(reasons[i].key, row->key) == 0) {
+            return reasons[i].help;
+        }
+    }
+    return row->help;
+}
+
 void topic_config_describe(int i, const struct topic_config_defaults *defaults,
                            const struct cat_topic *topic, char *value, size_t value_max,
                            struct sti_topic_config *out)
@@ -497,6 +541,9 @@ void topic_config_describe(int i, const struct topic_config_defaults *defaults,
                                   .key = rows[i].key,
                                   .value = value,
                                   .help = rows[i].help};
+    if (out->source != STI_CONFIG_DEFAULT) {
+        out->help = help_as_set(&rows[i], defaults, topic);
+    }
     if (rows[i].offset == NO_FIELD && (own || shared)) { /* it may be longer than `value` */
         out->value = cat_setting(topic, rows[i].key, NULL);
     }

@@ -3,7 +3,8 @@
  * The names are Kafka's where Kafka has the setting. A value comes from the first of these that has
  * one: the topic, the cluster's defaults, the node's option (the same name with underscores, in the
  * section `broker`), the table. A value that this release does not support is refused, not ignored.
- * The exception are settings that tune Kafka's implementation: they are stored, but have no effect.
+ * The exception are settings that tune Kafka's implementation, and values that another setting
+ * overrides. Their help begins with "No effect", which `describe-topic` and `doctor` report.
  */
 #ifndef STREAMIT_BROKER_CATALOG_TOPIC_CONFIG_H
 #define STREAMIT_BROKER_CATALOG_TOPIC_CONFIG_H
@@ -36,7 +37,8 @@ enum { TOPIC_CONFIG_STORAGE_MAX = 64, TOPIC_CONFIG_VALUE_MAX = 1024 };
          "retention.bytes. compact: the last record of each key is kept, and records without a "   \
          "key are refused.")                                                                       \
     UNUSED("compression.type", topic_config_codecs, "producer",                                    \
-           "No effect. Record batches are stored as the producer compressed them.")                \
+           "Record batches are stored as the producer compressed them. Other values than "         \
+           "producer have no effect.")                                                             \
     INT("delete.retention.ms", delete_retention_ms, "1d", 0, INT64_MAX, "ms",                      \
         "With cleanup.policy=compact: how long a tombstone (a record without a value, which "      \
         "deletes its key) is kept after it was first compacted.")                                  \
@@ -68,7 +70,7 @@ enum { TOPIC_CONFIG_STORAGE_MAX = 64, TOPIC_CONFIG_VALUE_MAX = 1024 };
         "node's clock than this.")                                                                 \
     INT("message.timestamp.before.max.ms", message_timestamp_before_max_ms, "9223372036854775807", \
         0, INT64_MAX, "ms",                                                                        \
-        "With CreateTime: a batch is refused if its first timestamp is further behind the node's " \
+        "With CreateTime: a batch is refused if a timestamp in it is further behind the node's "   \
         "clock than this.")                                                                        \
     WORD("message.timestamp.type", message_timestamp_type, "CreateTime",                           \
          topic_config_timestamp_types,                                                             \
@@ -220,7 +222,7 @@ bool topic_config_is_throttle_list(const char *key);
 bool topic_config_is_tiering(const char *key, const char *value);
 /* True if this checked setting needs CAT_LEVEL_KAFKA_SETTINGS. */
 bool topic_config_is_kafka_only(const char *key, const char *value);
-/* Rewrite Kafka's spellings of a ratio or a boolean in place. Other values stay as they are.
+/* Rewrite Kafka's spellings of a ratio, a boolean or no limit in place. Other values stay.
  * @param value  has room for TOPIC_CONFIG_VALUE_MAX characters */
 void topic_config_respell(const char *key, char *value);
 /* Check the key and the value of one setting.

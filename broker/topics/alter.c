@@ -1,6 +1,7 @@
 /* alter.c -- checks and proposes new partitions, changed settings, and the cluster's defaults. */
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "broker/topics/admin.h"
 
@@ -72,6 +73,17 @@ static int move_check(struct broker *broker, const struct sti_topic_change *call
                      to);
 }
 
+/* The smallest number of replicas that a partition has, or will have after its reassignment. */
+static int32_t replicas_fewest(const struct cat_topic *topic)
+{
+    uint32_t fewest = (uint32_t)topic->replication;
+    for (int32_t i = 0; i < topic->partition_count; i++) {
+        const struct cat_partition *p = &topic->partitions[i];
+        fewest = MIN(fewest, p->target > 0 ? p->target : p->replica_count);
+    }
+    return (int32_t)fewest;
+}
+
 /* Check that the new settings are consistent and fit the topic's storage, and that the disk has
  * space for new partitions.
  * @locks admin_mu held */
@@ -89,7 +101,7 @@ static int alter_check_storage(struct broker *broker, struct sti_topic_change *c
     }
     draft.settings = merged;
     topic_config_of(broker->defaults, &draft, &values);
-    int rc = topic_config_check_combination(settings->rows, settings->count, cat->replication,
+    int rc = topic_config_check_combination(settings->rows, settings->count, replicas_fewest(cat),
                                             &values, err);
     if (rc == STI_OK) {
         rc = brk_topic_storage_check(broker->host, &values, err);

@@ -171,6 +171,10 @@ static int description_fill(struct broker *broker, const struct cat_topic *topic
     uint32_t shown = 0;
     for (int i = 0; i < TOPIC_CONFIG_TOTAL; i++) {
         topic_config_describe(i, broker->defaults, topic, d->values[i], VALUE_MAX, &d->config[i]);
+        if (strcmp(d->config[i].key, "max.message.bytes") == 0 &&
+            strtoull(d->values[i], NULL, 10) > brk_replicable_bytes_max(broker)) {
+            d->config[i].help = "No effect. message_bytes_max of the peer plugin is lower.";
+        }
         bool matters = i < TOPIC_CONFIG_COUNT || d->config[i].source != STI_CONFIG_DEFAULT;
         if (matters && (count == 0 || !topic_config_is_cluster_wide(d->config[i].key))) {
             d->config_rows[shown++] = &d->config[i];

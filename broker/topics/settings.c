@@ -130,29 +130,6 @@ static void list_rewrite(const struct broker *broker, const struct cat_topic *to
     items_append(out, subtracts ? "" : entry->value, "");
 }
 
-/* Replace a number that Kafka allows and StreamIt does not by the nearest valid one. */
-static void number_clamp(const struct broker *broker, const struct cat_topic *topic,
-                         const char *key, char *text)
-{
-    const int64_t gib = 1 << 30;
-    const int64_t batch_max = (int64_t)MIN(brk_replicable_bytes_max(broker), (uint64_t)gib);
-    const struct {
-        const char *key;
-        int64_t kafka_min, kafka_max, min, max;
-    } ranges[] = {{"index.interval.bytes", 0, INT32_MAX, 64, gib},
-                  {"max.message.bytes", 0, INT32_MAX, 1024, batch_max},
-                  {"min.insync.replicas", 1, INT32_MAX, 1, topic->replication},
-                  {"retention.bytes", INT64_MIN, -1, -1, -1},
-                  {"segment.bytes", gib, INT32_MAX, gib, gib}};
-    int64_t value;
-    for (size_t i = 0; i < sizeof ranges / sizeof ranges[0]; i++) {
-        if (strcmp(key, ranges[i].key) == 0 && units_parse(NULL, text, &value) &&
-            value >= ranges[i].kafka_min && value <= ranges[i].kafka_max) {
-            units_text(NULL, MIN(MAX(value, ranges[i].min), ranges[i].max), text);
-        }
-    }
-}
-
 /* Write the value of an entry as StreamIt spells it. `out` is empty. */
 static int value_rewrite(const struct broker *broker, const struct cat_topic *topic,
                          const struct sti_config_entry *entry, int operation, char *out,
@@ -173,7 +150,6 @@ static int value_rewrite(const struct broker *broker, const struct cat_topic *to
     size_t sign = value[0] == '+';
     memcpy(out, value + sign, len - sign);
     topic_config_respell(entry->key, out);
-    number_clamp(broker, topic, entry->key, out);
     return STI_OK;
 }
 

@@ -18,6 +18,20 @@ SET, DELETE, APPEND, SUBTRACT = range(4)
 OWN, CLUSTER, NODE, DEFAULT = 1, 3, 4, 5
 UNLIMITED = str(2**63 - 1)
 
+# Every topic setting of Kafka 4, with values that Kafka accepts, by what a single node without an object store does with them.
+APPLIED = {"cleanup.policy": ["compact", "compact,delete"], "compression.type": ["producer"], "delete.retention.ms": ["0"], "flush.messages": ["1"],
+           "flush.ms": ["0", "500"], "index.interval.bytes": ["64"], "local.retention.bytes": ["5"], "local.retention.ms": ["5"],
+           "max.compaction.lag.ms": ["1"], "max.decompressed.message.bytes": ["2147483639"], "max.message.bytes": ["1024"],
+           "message.timestamp.after.max.ms": ["0"], "message.timestamp.before.max.ms": ["0"], "message.timestamp.type": ["LogAppendTime"],
+           "min.cleanable.dirty.ratio": ["0.25"], "min.compaction.lag.ms": ["5"], "min.insync.replicas": ["1"], "remote.log.copy.disable": ["false"],
+           "remote.log.delete.on.disable": ["false"], "remote.storage.enable": ["false"], "retention.bytes": ["0"], "retention.ms": ["-1"],
+           "segment.bytes": ["1073741824"], "segment.ms": ["1"], "unclean.leader.election.enable": ["true"]}
+REPORTED = {"compression.gzip.level": ["9"], "compression.lz4.level": ["1"], "compression.type": ["zstd", "uncompressed"], "compression.zstd.level": ["1"],
+            "file.delete.delay.ms": ["0"], "follower.replication.throttled.replicas": ["*"], "leader.replication.throttled.replicas": ["0:1"],
+            "preallocate": ["true"], "remote.copy.lag.bytes": ["5"], "remote.copy.lag.ms": ["5"], "segment.index.bytes": ["1024"], "segment.jitter.ms": ["5"]}
+REFUSED = {"cleanup.policy": [""], "index.interval.bytes": ["0", "2147483647"], "max.decompressed.message.bytes": ["5000"],
+           "max.message.bytes": ["1000", "2147483647"], "min.insync.replicas": ["2"], "remote.storage.enable": ["true"], "segment.bytes": ["2147483647"]}
+
 
 def entries(settings):
     return [{"name": name, "value": value} for name, value in settings.items()]
@@ -127,9 +141,8 @@ class OneNode(harness.TestCase):
         wire = self.wire
         kept = {"compression.type": "zstd", "segment.index.bytes": "52428800", "message.format.version": "2.8-IV1", "remote.storage.enable": "false",
                 "flush.ms": "500"}
-        changed = {"cleanup.policy": (" compact, delete", "compact,delete"), "preallocate": ("False", "false"), "min.insync.replicas": ("2", "1"),
-                   "min.cleanable.dirty.ratio": ("1.0E-4", "0.0001"), "segment.bytes": ("2147483647", "1073741824"), "index.interval.bytes": ("0", "64"),
-                   "max.message.bytes": ("2147483647", "1073741824"), "leader.replication.throttled.replicas": ("0:1, 1:1", "0:1,1:1"),
+        changed = {"cleanup.policy": (" compact, delete", "compact,delete"), "preallocate": ("False", "false"), "retention.bytes": ("-5", "-1"),
+                   "min.cleanable.dirty.ratio": ("1.0E-4", "0.0001"), "leader.replication.throttled.replicas": ("0:1, 1:1", "0:1,1:1"),
                    "follower.replication.throttled.replicas": (",".join(f"{i}:1" for i in range(1000)), "*")}
         self.assertEqual(wire.create("t", kept | {key: pair[0] for key, pair in changed.items()})["error_code"], 0)
         self.host.restart()
@@ -158,6 +171,48 @@ class OneNode(harness.TestCase):
         self.assertEqual(wire.values("t")["retention.ms"], "5")
         self.assertEqual([wire.update("missing"), wire.update(""), wire.update("t", kind=32)], [3, 42, 42])
         self.assertEqual([wire.describe("missing"), wire.describe(""), wire.describe("a b"), wire.describe("t", 32)], [3, 17, 17, 42])
+
+    def without_effect(self, name):
+        config = self.cli(self.host, "describe-topic", name, options=["--json"]).json["config"]
+        return {key for key, row in config.items() if "no_effect" in row}
+
+    def doctor(self):
+        """The topics that have a setting without effect."""
+        findings = self.cli(self.host, "doctor", options=["--json"], status=None).json["findings"]
+        return {name for finding in findings if finding["name"] == "setting_without_effect" for name in finding["topics"]}
+
+    def test_every_setting_applies_or_is_refused_or_reported(self):
+        wire = self.wire
+        wire.create("t")
+        self.assertEqual({key for key, row in wire.describe("t").items() if not row["read_only"]}, {*APPLIED, *REPORTED})
+        for table in APPLIED, REPORTED, REFUSED:
+            for key, value in ((key, value) for key, values in table.items() for value in values):
+                with self.subTest(key=key, value=value):
+                    created = wire.create("new", {key: value}, validate_only=True)
+                    codes = [created["error_code"], wire.update("t", (SET, key, value), validate_only=True), wire.replace("t", {key: value})]
+                    self.assertEqual(codes, [40 if table is REFUSED else 0] * 3)
+                    if table is REFUSED:
+                        self.assertIn(key, created["error_message"])
+                    else:
+                        row = wire.describe("t", include_documentation=True)[key]
+                        shown = {row["value"], *(c["value"] for c in created["configs"] if c["name"] == key)}
+                        self.assertEqual((shown, row["documentation"].startswith("No effect")), ({value}, table is REPORTED))
+        self.assertEqual(wire.replace("t", {key: values[0] for key, values in APPLIED.items() if key != "min.compaction.lag.ms"}), 0)
+        self.assertEqual(wire.create("tuned", {key: values[0] for key, values in REPORTED.items()})["error_code"], 0)
+        self.assertEqual((self.without_effect("t"), self.without_effect("tuned"), self.doctor()), (set(), set(REPORTED), {"tuned"}))
+        self.assertIn("\npreallocate: the value that was set has no effect. ", self.cli(self.host, "describe-topic", "tuned").out)
+
+    def test_a_value_that_another_overrides_is_reported(self):
+        wire = self.wire
+        for name, settings in {"policy": {"flush.policy": "onroll", "flush.messages": "1"}, "lag": {"max.compaction.lag.ms": "5"}, "plain": {},
+                               "interval": {"flush.policy": "interval", "flush.interval.ms": "9", "flush.ms": "5"}}.items():
+            self.assertEqual(wire.create(name, settings)["error_code"], 0)
+        self.assertEqual((self.without_effect("policy"), self.without_effect("interval")), ({"flush.policy"}, {"flush.interval.ms"}))
+        self.assertEqual(self.doctor(), {"policy", "interval"})
+        self.assertEqual([wire.update("", (SET, key, "2147483647"), kind=BROKER) for key in ("log.segment.bytes", "message.max.bytes")], [40, 40])
+        self.assertEqual(wire.update("", (SET, "min.insync.replicas", "2"), (SET, "log.cleaner.min.compaction.lag.ms", "9"), kind=BROKER), 0)
+        self.assertEqual(self.without_effect("plain"), {"min.insync.replicas"})
+        self.assertEqual(self.without_effect("lag"), {"min.insync.replicas", "max.compaction.lag.ms"})
 
     def test_a_repeated_list_is_refused_before_it_is_rewritten(self):
         configs = [{"name": "cleanup.policy", "value": "nonsense"}] * 40
@@ -267,13 +322,18 @@ class Cluster(ClusterCase):
         def replicas(wire):
             return [row["replica_nodes"] for row in wire.call("Metadata", 12, topics=[{"name": "t"}])["topics"][0]["partitions"]]
 
-        harness.until("t exists", lambda: ask(lambda wire: wire.create("t", {"min.insync.replicas": "3"}, lists=[(1, [3, 1]), (0, [2, 3])])["error_code"] == 36))
+        harness.until("t exists", lambda: ask(lambda wire: wire.create("t", {"min.insync.replicas": "2"}, lists=[(1, [3, 1]), (0, [2, 3])])["error_code"] == 36))
         harness.until("t has grown", lambda: ask(lambda wire: wire.grow("t", 3, [[1, 2]]) == 37))
         harness.until("t has these replicas", lambda: ask(replicas) == [[2, 3], [3, 1], [1, 2]])
         with Admin(cluster.running[0].kafka) as wire:
+            self.assertEqual(wire.update("t", (SET, "min.insync.replicas", "3")), 40)
             self.assertEqual(wire.values("t"), {"min.insync.replicas": "2"})
             self.assertEqual([wire.grow("t", 4, [nodes]) for nodes in ([1], [1, 1], [1, 4])], [39] * 3)
             self.assertEqual(wire.create("u", replication=4)["error_code"], 38)
+            self.assertEqual(wire.update("t", (DELETE, "min.insync.replicas", None)), 0)
+            move = [{"name": "t", "partitions": [{"partition_index": 0, "replicas": [2]}]}]
+            self.assertEqual(wire.call("AlterPartitionReassignments", 0, topics=move)["responses"][0]["partitions"][0]["error_code"], 0)
+            self.assertEqual(wire.update("t", (SET, "min.insync.replicas", "2")), 40, "partition 0 could take no records")
 
 
 if __name__ == "__main__":

@@ -33,7 +33,7 @@ def filled_topic(peer):
 
 @scenario("Produce")
 def produce(peer, version):
-    topic = peer.topic(max_message_bytes="1000", **FOREVER)
+    topic = peer.topic(max_message_bytes="1024", **FOREVER)
 
     def ask(case, records, to=topic, index=0, **fields):
         return peer.ask(case, **{"acks": -1, "timeout_ms": 60000, **fields},
@@ -65,7 +65,6 @@ def produce(peer, version):
     }.items():
         ask(case, records, to=peer.topic(case.replace(" ", "-"), 1, **FOREVER) if case in ("base offset", "far future") else topic)
     ask("compacted, no key", batch([b"value"]), to=peer.topic("compacted", 1, cleanup_policy="compact"))
-    ask("too few replicas", good, to=peer.topic("strict", 1, min_insync_replicas="2"))
     peer.group()
     ask("internal topic", good, to=("__consumer_offsets", UNKNOWN_ID))
 
