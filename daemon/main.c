@@ -141,6 +141,18 @@ static void block_signals(sigset_t *waited)
     (void)pthread_sigmask(SIG_BLOCK, waited, NULL);
     (void)signal(SIGPIPE, SIG_IGN);
     (void)signal(SIGXFSZ, SIG_IGN); /* exceeding the file size limit then fails the write */
+    (void)signal(SIGCHLD, SIG_DFL); /* if it stays ignored, the status of a check is lost */
+}
+
+/* A check or a list waits for no signal, and may hang on a disk. SIGHUP stays blocked, because one
+ * that is sent to all processes of a node also reaches its check. */
+static void allow_termination(void)
+{
+    sigset_t set;
+    sigemptyset(&set);
+    sigaddset(&set, SIGTERM);
+    sigaddset(&set, SIGINT);
+    (void)pthread_sigmask(SIG_UNBLOCK, &set, NULL);
 }
 
 static void tune_process(void)
@@ -340,6 +352,9 @@ int main(int argc, char **argv)
                      : isatty(STDERR_FILENO) != 0 ? KRN_LOG_TEXT
                                                   : KRN_LOG_JSON;
         block_signals(&waited);
+        if (args.check || args.list) {
+            allow_termination();
+        }
         tune_process();
         struct krn_log *log = krn_log_new(STDERR_FILENO, format, STI_LOG_INFO);
         status = log == NULL ? EXIT_OTHER : run_mode(&args, log, &waited);

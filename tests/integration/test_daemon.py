@@ -53,6 +53,14 @@ class Options(harness.TestCase):
         self.assertEqual(out.status, 2, repr(out))
         self.assertIn("broker.coordinator_log_bytes_max must be at least 64M", out.err)
 
+    def test_a_check_that_hangs_can_be_terminated(self):
+        os.mkfifo(self.path("hangs.cfg"))
+        check = harness.spawn([harness.DAEMON, "--config", self.path("hangs.cfg"), "--check"])
+        with open(self.path("hangs.cfg"), "wb"):  # returns when the check has opened it
+            check.send_signal(signal.SIGHUP)
+            check.terminate()
+        self.assertEqual(check.wait(harness.WAIT_S), -signal.SIGTERM)
+
     def test_check_beside_a_running_daemon(self):
         node = self.node().start()
         out = self.daemon(*node.args()[1:], "--check")

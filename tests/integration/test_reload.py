@@ -1,11 +1,16 @@
 #!/usr/bin/python3
 """`streamit reload`: plugin instances are added, removed and replaced while applications go on. A reload that fails changes nothing."""
 
+import contextlib
 import json
 import os
 import shutil
+import signal
 import socket
+import struct
 import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
@@ -111,6 +116,35 @@ class Listeners(Case):
         if not harness.SANITIZED:
             print(f"memory: {self.memory() / memory:.2f} x that after {warm} rounds")
             self.assertLess(self.memory(), 1.1 * memory)
+        self.assertEqual(node.stop(), 0)
+
+    def test_clients_come_and_go_on_all_ports(self):
+        """The check of each reload has a copy of every socket for a moment, also of those that the node closes then."""
+        def come_and_go(instance, request):
+            host, port = node.listeners[instance].split(":")
+            while not ended.wait(0.01):
+                with contextlib.ExitStack() as clients, contextlib.suppress(ConnectionResetError, BrokenPipeError):
+                    for _ in range(8):
+                        client = clients.enter_context(socket.create_connection((host, int(port)), harness.WAIT_S))
+                        client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # close sends a reset
+                        client.sendall(request)
+                    client.recv(1)
+                served.add(instance)
+        core = {"core": GRPC.replace("http2", "grpc")}
+        node, ended, served = self.start(**core), threading.Event(), set()
+        preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+        requests = {"transport_grpc": preface, "core": preface, "transport_kafka": kafka_wire.encode_request("ApiVersions", 0, {}),
+                    "metrics_prom": b"GET /live HTTP/1.1\r\nHost: localhost\r\n\r\n"}
+        with ThreadPoolExecutor(len(requests)) as pool:
+            threads = [pool.submit(come_and_go, *each) for each in requests.items()]
+            try:
+                for number in range(100 if FULL else 8):
+                    self.write(**core, **(OTHER if number % 4 == 3 else {}))
+                    node.process.send_signal(signal.SIGHUP)
+                    harness.until(f"reload {number} has ended", lambda n=number: len(node.events("reloaded")) > n or node.process.poll())
+            finally:
+                ended.set()
+        self.assertEqual(([thread.exception() for thread in threads], served), ([None] * len(requests), set(requests)))
         self.assertEqual(node.stop(), 0)
 
     def test_a_producer_connects_again_without_a_backoff(self):
@@ -233,6 +267,12 @@ class Failures(Case):
         self.assertEqual({(each["brokers"][0]["port"], each["throttle_time_ms"]) for each in answers}, {(int(node.kafka.split(":")[1]), 0)})
         self.assertEqual(self.conditions(), {"reload_failed"})
         self.assertEqual(node.stop(), 0)
+
+    def test_a_node_that_was_started_with_sigchld_ignored_sees_its_check_crash(self):
+        self.start().stop()
+        self.it.prefix = ["env", "--ignore-signal=CHLD"]
+        self.it.start()
+        self.refused("has crashed", moody=MOODY + 'fails = "create";')
 
     def test_a_failed_reload_does_not_tie_a_new_instance_to_its_folder(self):
         self.start()
