@@ -7,42 +7,6 @@
 
 #include "broker/catalog/catalog.h"
 #include "broker/partition/internal.h"
-#include "lib/base/encoding.h"
-
-enum { FRAME_VERSION = 1, FRAME_CRC_POS = 2, FRAME_HEAD = 6 };
-
-uint8_t *brk_frame_pack(const ProtobufCMessage *message, size_t *len)
-{
-    *len = FRAME_HEAD + protobuf_c_message_get_packed_size(message);
-    uint8_t *data = malloc(*len);
-    if (data != NULL) {
-        (void)protobuf_c_message_pack(message, data + FRAME_HEAD);
-        store_be16(data, FRAME_VERSION);
-        store_be32(data + FRAME_CRC_POS, sti_crc32c(0, data + FRAME_HEAD, *len - FRAME_HEAD));
-    }
-    return data;
-}
-
-void *brk_frame_unpack(const ProtobufCMessageDescriptor *type, const uint8_t *data, size_t len)
-{
-    bool intact =
-        len > FRAME_HEAD && load_be16(data) == FRAME_VERSION &&
-        load_be32(data + FRAME_CRC_POS) == sti_crc32c(0, data + FRAME_HEAD, len - FRAME_HEAD);
-    return intact ? protobuf_c_message_unpack(type, NULL, len - FRAME_HEAD, data + FRAME_HEAD)
-                  : NULL;
-}
-
-bool brk_remote_state_is_valid(const Streamit__Internal__RemoteState *state)
-{
-    bool valid = state != NULL && state->n_epochs > 0 && state->n_epochs == state->n_epoch_starts;
-    for (size_t i = 0; valid && i < state->n_epochs; i++) {
-        valid = state->epochs[i] >= 0 && state->epoch_starts[i] >= 0 &&
-                state->epoch_starts[i] < state->end &&
-                (i == 0 || (state->epochs[i - 1] < state->epochs[i] &&
-                            state->epoch_starts[i - 1] < state->epoch_starts[i]));
-    }
-    return valid;
-}
 
 enum brk_match brk_log_match(struct brk_partition *part, struct sti_storage_partition *store,
                              int64_t end, int32_t last_epoch)

@@ -26,6 +26,7 @@ foreach(area pauses debts heartbeats groups classic group_shares group_quota gro
   target_link_libraries(test_broker_${area} PRIVATE streamit_virtual_host)
 endforeach()
 
+streamit_unit_test(test_broker_remote_format test_remote_format.c LINK streamit_broker)
 streamit_unit_test(test_broker_producers test_producers.c LINK streamit_broker)
 # streamit_engine_tested comes first, because the broker links the same library without fault points.
 foreach(engine memory mmap)

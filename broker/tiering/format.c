@@ -4,12 +4,22 @@
  * no key is written twice, and a request that arrives late replaces nothing.
  *
  * What is decoded comes from outside the node. It is checked here, so that other files can rely on
- * its order and its ranges.
+ * its order and its ranges. The ranges leave room to add to an offset, a version or an epoch.
  */
 #include <inttypes.h>
 #include <stdlib.h>
 
 #include "broker/tiering/internal.h"
+
+#define NUMBER_MAX (INT64_C(1) << 62) /* of an offset, a version or the time of an upload */
+
+enum {
+    EPOCH_MAX = 1 << 30,
+    OBJECT_BYTES_MAX = (1 << 30) + TIER_OBJECT_BYTES, /* max.message.bytes is at most 1 GiB */
+    OBJECTS_MAX = 1 << 30,                            /* of a manifest with its pages */
+    FOLDERS_MAX = 128,                                /* more than restore.c accepts */
+    TOPIC_LEN_MAX = 255
+};
 
 static const char *const suffixes[] = {
     [TIER_MANIFEST] = "", [TIER_PAGE] = ".page", [TIER_INDEX] = ".index", [TIER_BLOCKS] = ".log"};
@@ -83,15 +93,47 @@ void tier_manifest_clear(struct tier_manifest *manifest)
     *manifest = (struct tier_manifest){.count = 0};
 }
 
-/* Move the objects of a message to a plain array. Returns false if they are out of order. */
+void tier_manifest_drop_producers(struct tier_manifest *manifest)
+{
+    ProtobufCBinaryData *producers = &manifest->message->state->producers;
+    free(producers->data);
+    *producers = (ProtobufCBinaryData){.len = 0};
+}
+
+static bool is_within(int64_t value, int64_t min, int64_t max)
+{
+    return min <= value && value <= max;
+}
+
+static bool object_is_valid(const Streamit__Internal__RemoteObject *object)
+{
+    return object->start >= 0 && object->start < object->end && object->end <= NUMBER_MAX &&
+           object->bytes > 0 &&
+           object->bytes <= (uint64_t)MAX(object->page_objects, 1) * OBJECT_BYTES_MAX &&
+           object->max_timestamp >= -1 && is_within(object->time_ms, 0, NUMBER_MAX);
+}
+
+/* The bytes of all objects. */
+static uint64_t bytes_sum(const struct tier_manifest *manifest)
+{
+    uint64_t bytes = 0;
+    for (uint32_t i = 0; i < manifest->count; i++) {
+        bytes += manifest->objects[i].bytes;
+    }
+    return bytes;
+}
+
+/* Move the objects of a message to a plain array. Returns false if one is invalid. */
 static bool objects_take(struct tier_manifest *out)
 {
     Streamit__Internal__Manifest *m = out->message;
     out->objects = calloc(m->n_objects + 1, sizeof *out->objects);
     bool valid = out->objects != NULL;
+    uint64_t total = 0;
     for (size_t i = 0; i < m->n_objects; i++) {
         const Streamit__Internal__RemoteObject *from = m->objects[i];
-        valid = valid && from->start >= 0 && from->start < from->end && from->bytes > 0 &&
+        total += MAX(from->page_objects, 1);
+        valid = valid && object_is_valid(from) && total <= OBJECTS_MAX &&
                 (i == 0 ||
                  (out->objects[i - 1].end < from->end && out->objects[i - 1].start <= from->start));
         if (valid) {
@@ -116,21 +158,53 @@ static bool page_is_valid(const struct tier_manifest *page, const struct tier_ob
 {
     bool valid = page->count == name->page_objects && page->count > 0 &&
                  page->objects[0].start == name->start &&
-                 page->objects[page->count - 1].end == name->end;
+                 page->objects[page->count - 1].end == name->end && bytes_sum(page) == name->bytes;
     for (uint32_t i = 0; valid && i < page->count; i++) {
         valid = page->objects[i].page_objects == 0;
     }
     return valid;
 }
 
+static bool folder_is_valid(const char *folder)
+{
+    return strlen(folder) < CAT_FOLDER_SIZE && strchr(folder, '/') == NULL &&
+           sti_objects_key_ok(folder, false);
+}
+
+/* A restore copies these names to the cluster state. */
+static bool names_are_valid(const Streamit__Internal__Manifest *m)
+{
+    char folder[CAT_FOLDER_SIZE];
+    bool valid =
+        strlen(m->topic) <= TOPIC_LEN_MAX && m->n_folders > 0 && m->n_folders <= FOLDERS_MAX;
+    for (size_t i = 0; valid && i < m->n_folders; i++) {
+        valid = folder_is_valid(m->folders[i]);
+    }
+    for (const char *list = m->taken; valid && cat_folders_next(&list, folder);) {
+        valid = folder_is_valid(folder);
+    }
+    return valid;
+}
+
+static bool row_is_valid(const struct cat_remote *row, uint64_t bytes)
+{
+    return row->version <= (uint64_t)NUMBER_MAX && is_within(row->epoch, 0, EPOCH_MAX) &&
+           is_within(row->last_epoch, -1, EPOCH_MAX) && is_within(row->start, 0, row->end) &&
+           row->end <= NUMBER_MAX && row->bytes <= bytes && row->first_bytes <= row->bytes &&
+           is_within(row->time_ms, 0, NUMBER_MAX) && row->max_timestamp >= -1 &&
+           row->first_timestamp >= -1;
+}
+
 static bool manifest_is_valid(const struct tier_manifest *manifest, const struct tier_object *name)
 {
     const Streamit__Internal__Manifest *m = manifest->message;
     const struct cat_remote *row = &manifest->row;
-    return row->version == name->version && row->epoch == name->epoch && row->start >= 0 &&
+    return row->version == name->version && row->epoch == name->epoch &&
+           row_is_valid(row, bytes_sum(manifest)) &&
            (name->end == 0 || (row->start == name->start && row->end == name->end)) &&
-           m->n_folders > 0 && m->partition >= 0 && m->partition < m->partition_count &&
+           names_are_valid(m) && m->partition >= 0 && m->partition < m->partition_count &&
            brk_remote_state_is_valid(m->state) && m->state->end == row->end &&
+           m->state->epochs[m->state->n_epochs - 1] <= EPOCH_MAX &&
            (manifest->count == 0 ? row->start == row->end
                                  : row->start < manifest->objects[0].end &&
                                        manifest->objects[manifest->count - 1].end == row->end);
@@ -145,7 +219,9 @@ bool tier_manifest_decode(enum tier_kind kind, const struct tier_object *name, c
                  out->message->row->nonce == name->nonce && objects_take(out);
     if (valid) {
         out->row = cat_remote_of(out->message->row);
-        valid = kind == TIER_PAGE ? page_is_valid(out, name) : manifest_is_valid(out, name);
+        valid = kind == TIER_PAGE ? page_is_valid(out, name)
+                                  : manifest_is_valid(out, name) &&
+                                        len - out->message->state->producers.len <= TIER_LIST_BYTES;
     }
     if (!valid) {
         tier_manifest_clear(out);
@@ -212,10 +288,14 @@ tier_index *tier_index_decode(const struct tier_object *object, const uint8_t *d
     bool valid = count > 0 && index->nonce == object->nonce && index->n_positions == count &&
                  index->n_max_timestamps == count && index->n_crcs == count &&
                  index->n_aborted % 3 == 0 && index->ends[count - 1] == object->end &&
-                 index->positions[count - 1] == object->bytes && object->bytes <= UINT32_MAX;
+                 index->positions[count - 1] == object->bytes;
     for (size_t i = 0; valid && i < count; i++) {
         valid = index->ends[i] > (i == 0 ? object->start : index->ends[i - 1]) &&
                 index->positions[i] > tier_block_pos(index, i);
+    }
+    for (size_t i = 0; valid && i < index->n_aborted; i += 3) {
+        valid = is_within(index->aborted[i + 1], -1, NUMBER_MAX) &&
+                is_within(index->aborted[i + 2], 0, NUMBER_MAX);
     }
     if (!valid) {
         streamit__internal__remote_index__free_unpacked(index, NULL);
@@ -236,10 +316,11 @@ static bool block_is_intact(const tier_index *index, size_t block, const uint8_t
                             uint64_t len)
 {
     struct sti_batch_header header = {.base_offset = -1};
+    int64_t next = block == 0 ? -1 : index->ends[block - 1]; /* an object has no gaps */
     uint32_t crc = 0;
     for (uint64_t pos = 0; pos < len; pos += header.total_len) {
         if (sti_batch_header_decode(data + pos, len - pos, &header, NULL) != STI_OK ||
-            header.total_len > len - pos) {
+            header.total_len > len - pos || (next >= 0 && header.base_offset != next)) {
             return false;
         }
         struct sti_slice batch = sti_slice_borrow(data + pos, header.total_len);
@@ -247,8 +328,9 @@ static bool block_is_intact(const tier_index *index, size_t block, const uint8_t
             return false;
         }
         crc = sti_crc32c(crc, batch.data, STI_BATCH_HEADER_LEN);
+        next = sti_batch_last_offset(&header) + 1;
     }
-    return crc == index->crcs[block] && sti_batch_last_offset(&header) == index->ends[block] - 1;
+    return crc == index->crcs[block] && next == index->ends[block];
 }
 
 size_t tier_blocks_check(const tier_index *index, size_t first, const uint8_t *data, uint64_t len)

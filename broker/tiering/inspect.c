@@ -56,12 +56,15 @@ static void summary_loaded(struct tier_io *io)
         summary_load(worker);
         return;
     }
-    if (io->status == STI_OK) { /* only the row and the names are kept */
-        Streamit__Internal__Manifest *m = io->manifest.message;
-        streamit__internal__remote_state__free_unpacked(m->state, NULL);
-        m->state = NULL;
+    Streamit__Internal__Manifest *m = io->status == STI_OK ? malloc(sizeof *m) : NULL;
+    if (m != NULL) { /* only what tier_describe reads is kept */
+        streamit__internal__manifest__init(m);
+        m->partition_count = io->manifest.message->partition_count;
+        m->topic = io->manifest.message->topic;
+        io->manifest.message->topic = NULL;
         found_of(worker)->manifest = (struct tier_manifest){.message = m, .row = io->manifest.row};
-        io->manifest.message = NULL;
+    } else if (io->status == STI_OK) {
+        io->status = sti_err_set(&io->err, STI_E_NO_MEMORY, "out of memory");
     }
     tier_work_done(worker, io->status);
 }
@@ -199,6 +202,7 @@ static void manifest_loaded(struct tier_io *io)
     } else if (io->status != STI_OK) {
         partition_end(worker, io->status);
     } else {
+        tier_manifest_drop_producers(&io->manifest);
         worker->survey.manifest = io->manifest;
         io->manifest = (struct tier_manifest){.count = 0};
         for (uint32_t i = 0; i < worker->survey.manifest.count; i++) {

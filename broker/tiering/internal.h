@@ -23,6 +23,12 @@ enum {
 
 /* ---- format.c -------------------------------------------------------------------------------- */
 
+enum {
+    /* The most bytes of an index, of a page, and of a manifest without its producers. */
+    TIER_LIST_BYTES = 8 << 20,
+    TIER_MANIFEST_BYTES = 256 << 20
+};
+
 /* What is stored. Each kind leads a reader to the next one. */
 enum tier_kind { TIER_MANIFEST, TIER_PAGE, TIER_INDEX, TIER_BLOCKS };
 
@@ -78,6 +84,8 @@ uint8_t *tier_manifest_encode(const Streamit__Internal__Manifest *head,
                               const struct cat_remote *row, const struct tier_object *objects,
                               uint32_t count, size_t *len);
 void tier_manifest_clear(struct tier_manifest *manifest);
+/* Free the producers of a decoded manifest, for a job that keeps the rest. */
+void tier_manifest_drop_producers(struct tier_manifest *manifest);
 /* Insert the objects of a page before position `at`. Returns false if memory has run out. */
 bool tier_manifest_expand(struct tier_manifest *manifest, uint32_t at,
                           const struct tier_manifest *page);
@@ -124,6 +132,7 @@ struct tier_io {
     const tier_index *blocks_of;
     size_t first_block, block_count, len;
     uint64_t marker_id;
+    uint64_t large_len; /* of a large get that waits for its turn, or has it */
     uint8_t tries, byte;
     bool is_hurried; /* the deadline of a client has shortened the timeout */
     struct sti_slice slice;
@@ -138,6 +147,8 @@ struct tier_store {
     struct sti_binding objects;        /* its vtable is NULL if the node has no such plugin */
     char location[TIER_LOCATION_SIZE]; /* of `objects`, for messages */
     struct list calls;
+    struct list large_gets; /* that wait for their turn */
+    uint64_t large_bytes;   /* of those that have it */
     bool stopping;
     bool probing, ready;    /* `ready`: the last request has not failed */
     uint64_t verified;      /* the store has the marker of this ID */

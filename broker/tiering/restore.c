@@ -456,6 +456,7 @@ static void candidate_loaded(struct tier_io *io)
 {
     struct tier_worker *worker = worker_of(io);
     if (io->status == STI_OK && io->manifest.message->partition == found_of(worker)->partition) {
+        tier_manifest_drop_producers(&io->manifest);
         worker->survey.manifest = io->manifest;
         io->manifest = (struct tier_manifest){.count = 0};
         tier_survey(&worker->survey, candidate_surveyed);

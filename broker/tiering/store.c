@@ -6,6 +6,9 @@
  *
  * After a failed request no job starts until a probe has found the marker again. So an outage costs
  * one small request every few seconds, however many partitions wait.
+ *
+ * The store decides the size of a *large get*: the rest of a manifest, page or index, or a block
+ * that exceeds a piece. Large gets take turns, so that their buffers have a bound.
  */
 #include <inttypes.h>
 #include <stdlib.h>
@@ -19,8 +22,8 @@ enum {
     BYTES_PER_MS = 256, /* the lowest rate that is expected of a transfer */
     LIST_MS = 600000,
     PROBE_MS = 10000,
-    FIRST_GET = 128 << 10, /* most manifests and indexes need only this one request */
-    DOCUMENT_MAX = 256 << 20,
+    FIRST_GET = 128 << 10,      /* most manifests and indexes need only this one request */
+    LARGE_BYTES_MAX = 64 << 20, /* of all large gets in progress, unless there is only one */
     PROBE_PAUSE_US = 250000,
     PROBE_DOUBLINGS = 4,
     WAKE_US_PER_LOG = 2, /* the ticker visits every log, so it must not run too often */
@@ -278,14 +281,42 @@ static void fetch_more(struct tier_io *io, uint64_t len)
     call_start(io, GET, fetch_received);
 }
 
+static void large_start(struct tier_io *io)
+{
+    fetch_more(io, io->large_len);
+}
+
+/* End the turn of `io` if it has one, queue its next large get unless `len` is 0, and start those
+ * that fit. */
+static void large_next(struct tier_io *io, uint64_t len)
+{
+    struct tier_store *store = &io->tiering->store;
+    pthread_mutex_lock(&store->mu);
+    store->large_bytes -= io->large_len;
+    io->large_len = len;
+    if (len > 0) {
+        list_push_back(&store->large_gets, &io->node);
+    }
+    LIST_FOR_EACH_SAFE (first, &store->large_gets, struct tier_io, node) {
+        if (store->large_bytes > 0 && store->large_bytes + first->large_len > LARGE_BYTES_MAX) {
+            break;
+        }
+        store->large_bytes += first->large_len;
+        list_remove(&first->node);
+        tier_continue(first, STI_OK, large_start);
+    }
+    pthread_mutex_unlock(&store->mu);
+}
+
 static void fetch_attempt(struct tier_io *io)
 {
-    io->tries++;
-    io->len = 0;
-    fetch_more(io, io->kind != TIER_BLOCKS
+    uint64_t len = io->kind != TIER_BLOCKS
                        ? FIRST_GET
                        : tier_block_pos(io->blocks_of, io->first_block + io->block_count) -
-                             tier_block_pos(io->blocks_of, io->first_block));
+                             tier_block_pos(io->blocks_of, io->first_block);
+    io->tries++;
+    io->len = 0;
+    (len > TIER_PIECE_BYTES ? large_next : fetch_more)(io, len);
 }
 
 /* Decode and check what was received. */
@@ -302,15 +333,6 @@ static bool fetch_is_intact(struct tier_io *io)
     return tier_manifest_decode(io->kind, &io->object, io->data, io->len, &io->manifest);
 }
 
-static void fetch_end(struct tier_io *io)
-{
-    if (io->kind != TIER_BLOCKS || io->status != STI_OK) {
-        free(io->data);
-        io->data = NULL;
-    }
-    io->after_fetch(io);
-}
-
 /* The object was bad twice, and the marker was looked up. */
 static void fetch_failed(struct tier_io *io)
 {
@@ -318,7 +340,7 @@ static void fetch_failed(struct tier_io *io)
         io->status = sti_err_set(&io->err, STI_E_DATA_LOSS, "%s: %.200s",
                                  io->missing ? "missing" : "corrupted", io->key);
     }
-    fetch_end(io);
+    io->after_fetch(io);
 }
 
 static void fetch_received(struct tier_io *io)
@@ -328,8 +350,9 @@ static void fetch_received(struct tier_io *io)
         uint64_t len = MIN(io->call.len, total - MIN(total, io->call.pos));
         sti_metric_add(io->tiering->metrics.downloaded, len);
         io->len += len;
-        if (io->kind != TIER_BLOCKS && len > 0 && io->len < total && total <= DOCUMENT_MAX) {
-            fetch_more(io, total - io->len);
+        if (io->kind != TIER_BLOCKS && io->call.pos == 0 && io->len < total &&
+            total <= (io->kind == TIER_MANIFEST ? TIER_MANIFEST_BYTES : TIER_LIST_BYTES)) {
+            large_next(io, total - io->len);
             return;
         }
     }
@@ -337,8 +360,15 @@ static void fetch_received(struct tier_io *io)
     bool bad = io->missing || io->status == STI_E_OFFSET_OUT_OF_RANGE ||
                io->status == STI_E_INVALID_ARGUMENT ||
                (io->status == STI_OK && !fetch_is_intact(io));
+    if (bad || io->kind != TIER_BLOCKS || io->status != STI_OK) {
+        free(io->data);
+        io->data = NULL;
+    }
+    if (io->large_len > 0) {
+        large_next(io, 0);
+    }
     if (!bad) {
-        fetch_end(io);
+        io->after_fetch(io);
     } else if (io->tries < 2) {
         fetch_attempt(io);
     } else {

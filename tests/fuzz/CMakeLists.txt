@@ -40,6 +40,9 @@ streamit_fuzzer(metadata WORLD SOURCES "${PROJECT_SOURCE_DIR}/plugins/metadata_l
 file(GLOB auth_sources "${PROJECT_SOURCE_DIR}/plugins/auth_acl/plugin.c" "${PROJECT_SOURCE_DIR}/broker/catalog/*.c")
 streamit_fuzzer(auth WORLD SOURCES ${auth_sources} LINK auth_acl_code streamit_proto_internal
   INCLUDE "${PROJECT_SOURCE_DIR}/plugins/auth_acl" "${PROJECT_SOURCE_DIR}")
+file(GLOB catalog_sources "${PROJECT_SOURCE_DIR}/broker/catalog/*.c")
+streamit_fuzzer(tiering SOURCES ${catalog_sources} "${PROJECT_SOURCE_DIR}/broker/tiering/format.c"
+  "${PROJECT_SOURCE_DIR}/broker/partition/remote_frame.c" LINK streamit_proto_internal streamit_batch INCLUDE "${PROJECT_SOURCE_DIR}")
 streamit_fuzzer(config LINK streamit_kernel)
 streamit_fuzzer(wire LINK grpc_services)
 streamit_fuzzer(http2 LINK lib_http2)

@@ -5,6 +5,7 @@ A node writes topics in every codec over several segments, is killed and started
 fuzzers take them (fuzz.h). Seeds are named seed-*; other files of a corpus are inputs that once found something.
 """
 
+import glob
 import os
 import shutil
 import struct
@@ -15,6 +16,7 @@ sys.path.insert(0, os.path.join(HERE, "..", "lib"))
 
 import grpc_client  # noqa: E402
 import harness  # noqa: E402
+import kafka_transactions  # noqa: E402
 import kafka_wire  # noqa: E402
 import record_batch  # noqa: E402
 
@@ -243,6 +245,26 @@ def auth():
 
 
 class Seeds(harness.TestCase):
+    def test_tiering(self):
+        """The first byte is that of fuzz_tiering.c: the kind, and 8 to correct the checksums."""
+        node = self.node(config=harness.with_store(self.folder))
+        node.daemon, node.prefix = harness.FAULT_DAEMON, ["env", "STREAMIT_FAULT=tiering.small_pages:EIO"]
+        self.cli(node.start(), "create-topic", "t", "--config=remote.storage.enable=true")
+        with kafka_wire.Connection(node.kafka) as wire:
+            producer = kafka_transactions.Producer(wire, "a", new=True).start()
+            for i in range(5):
+                producer.write("t", 0, b"value")
+                producer.end(commit=i > 0)
+                producer.wait_ended()
+                self.cli(node, "upload", "t")
+        manifests = sorted(glob.glob(self.path("store/manifests/*/0/*")))
+        page, index, log = (min(glob.glob(self.path(f"store/logs/*/0/*.{kind}"))) for kind in ("page", "index", "log"))
+        for name, kind, path in ("first", 0, manifests[0]), ("manifest", 0, manifests[-1]), ("page", 1, page), ("index", 2, index):
+            seed("tiering", name, bytes([8 | kind]) + harness.read(path))
+        seed("tiering", "blocks", bytes([8 | 3, len(harness.read(index))]) + harness.read(index) + harness.read(log))
+        for name, path in ("manifest", manifests[0]), ("log", log):
+            seed("tiering", f"key-{name}", b"\4" + os.path.relpath(path, self.path("store")).encode())
+
     def test_make(self):
         shutil.rmtree(os.path.join(HERE, "corpus", "metadata"), ignore_errors=True)
         node = self.node()

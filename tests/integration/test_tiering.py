@@ -5,6 +5,7 @@ import glob
 import json
 import os
 import random
+import re
 import shutil
 import subprocess
 import sys
@@ -319,6 +320,30 @@ class Restore(Tiered):
         self.assertIn("t-1 has objects, but no manifest", warnings)
         self.end = 50
         self.check_records()
+
+
+class Memory(Tiered):
+    def test_large_manifests_take_turns_and_are_not_decoded_whole(self):
+        def peak_mib():
+            return int(re.search(rb"VmHWM:\s+(\d+)", harness.read(f"/proc/{self.server.process.pid}/status"))[1]) >> 10
+        self.start()
+        self.create()
+        self.produce(10)
+        self.upload()
+        [path] = self.files("*", "manifests")
+        intact = harness.read(path)
+        body = intact[6:] + b"\x42\0" * (1 << 20)  # a million empty objects
+        with open(path, "wb") as file:
+            file.write(intact[:2] + record_batch.crc32c(body).to_bytes(4, "big") + body)
+        for partition in range(1, 7):
+            folder = os.path.join(os.path.dirname(os.path.dirname(path)), str(partition))
+            os.mkdir(folder)
+            os.truncate(shutil.copy(path, folder), 40 << 20)
+        before = peak_mib()
+        self.assertEqual([topic["bytes"] for topic in self.ask("list-remote")["topics"]], [0])
+        if not harness.SANITIZED:
+            self.assertLess(peak_mib() - before, 100)
+        self.assertEqual(self.server.stop(), 0)
 
 
 class Faults(Tiered):
