@@ -91,6 +91,8 @@ static void test_a_folder_is_one_part_of_a_key(void **state)
 {
     static char names[][8] = {"", "..", "a/b", "a b", "a\n"};
     (void)state;
+    reset();
+    assert_true(is_accepted());
     for (size_t i = 0; i < sizeof names / sizeof names[0]; i++) {
         REFUSED(it.folder = names[i]);
     }
