@@ -1,11 +1,12 @@
 #!/usr/bin/python3
 """Three nodes under load, and faults from a seed; afterwards the history of all clients is checked, and the replicas are compared.
+Beside that load, transactions write to a tiered topic that moves between two storage instances, while the nodes reload.
 
     make chaos SEEDS=20 [FIRST_SEED=1] [CLIENTS=kafka]
 
 A seed decides which faults come, in which order, to which node and for how long. Real processes do not repeat exactly, but a seed that
 fails often fails again; how to run it again is printed. STREAMIT_KEEP=failed keeps logs and data of the seeds that failed.
-With STREAMIT_CLIENTS=kafka the clients are librdkafka's, and otherwise libstreamit's.
+With STREAMIT_CLIENTS=kafka the clients are librdkafka's, and otherwise libstreamit's. The transactional producer is always libstreamit's.
 """
 
 import os
@@ -18,6 +19,7 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(
 
 import faults  # noqa: E402
 import harness  # noqa: E402
+import mixed_load  # noqa: E402
 from cluster_load import Load, LoadCase  # noqa: E402
 from kafka_load import KafkaLoad  # noqa: E402
 
@@ -25,6 +27,7 @@ SEEDS = int(os.environ.get("STREAMIT_SEEDS") or (20 if harness.FULL else 2))
 FIRST = int(os.environ.get("STREAMIT_FIRST_SEED") or 1)
 CLIENTS = os.environ.get("STREAMIT_CLIENTS") or "grpc"
 FAULTS = 4
+RATE = 1000  # records per second, beside the transactions
 
 
 class Chaos(LoadCase):
@@ -40,19 +43,24 @@ class Chaos(LoadCase):
     def test_seed(self):
         rng = random.Random(self.seed)
         policy = rng.choice(["onroll", "interval", "commit"])
-        cluster = self.cluster(patient=False, proxied=True, sets=faults.SETS)
+        cluster = self.cluster(patient=False, proxied=True, sets=[*faults.SETS, *mixed_load.SETS])
         kinds = rng.choices(faults.machines(self, cluster), k=FAULTS)
+        mixed_load.configure(cluster)
         story = f"seed {self.seed}: {policy}; {', '.join(kinds)}"
         print(f"\n{story}", file=sys.stderr, flush=True)
         try:
-            load = self.load(cluster.start(1, 2, 3), "--config", f"flush.policy={policy}")
+            load = self.load(cluster.start(1, 2, 3), "--config", f"flush.policy={policy}", rate=RATE)
+            mixed = mixed_load.MixedLoad(load, random.Random(self.seed), f"flush.policy={policy}")
+            self.addCleanup(mixed.close)
+            mixed.start()
             since = time.monotonic()
-            player = faults.Faults(cluster, policy, rng)
+            player = faults.Faults(cluster, policy, rng, ("t", *mixed_load.TOPICS))
             for kind in kinds:
                 getattr(player, kind)()
                 time.sleep(rng.choice([0, 0.5, 2]))
             cluster.wait_in_sync("t")
             gap = load.longest_gap(since)
+            self.assertEqual(mixed.finish(), [])
             self.settle(cluster, load)
         except BaseException as error:
             print(f"{story}: FAILED. Again: make chaos FIRST_SEED={self.seed} SEEDS=1 CLIENTS={CLIENTS}\n{error!r:.2000}",
@@ -60,7 +68,8 @@ class Chaos(LoadCase):
             raise
         history = load.history
         print(f"{story}: {len(history.acked)} records acknowledged, 0 lost, {len(history.unknown)} with an unknown outcome, "
-              f"{len(history.refused)} refused; longest time without an acknowledgement {gap:.1f} s", file=sys.stderr, flush=True)
+              f"{len(history.refused)} refused; longest time without an acknowledgement {gap:.1f} s; {mixed.summary()}",
+              file=sys.stderr, flush=True)
 
 
 def load_tests(*_):

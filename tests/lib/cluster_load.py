@@ -31,7 +31,7 @@ class Load:
         self.stalls = []  # (begin, end) of times when this program did not run
         self.producers = {name: self._producer() for name in "abcdefgh"[:producers]}
         self.values = {name: [] for name in self.producers}  # in the order of the sends
-        self.reader = self._reader()
+        self.reader = self.reader_of(topic)
         self.reader.start("drain", harness.WAIT_S * 1000, ENDLESS)
         self.threads = [threading.Thread(target=self._guard, args=(self._produce, name)) for name in self.producers]
         self.threads += [threading.Thread(target=self._guard, args=(run,)) for run in (self._watch, self._watch_self)]
@@ -42,11 +42,12 @@ class Load:
         driver.ok("topic", self.topic)
         return driver
 
-    def _reader(self):
+    def reader_of(self, topic):
+        """A reader of committed records, for a topic with as many partitions as that of the load."""
         driver = Driver(self.cluster.servers, **self.credentials)
         driver.ok("consumer", timeout_ms=harness.WAIT_S * 1000)
         for partition in range(self.partitions):
-            driver.ok("assign", self.topic, partition, -2)
+            driver.ok("assign", topic, partition, -2)
         return driver
 
     def start(self):
@@ -143,7 +144,7 @@ class Load:
                     self.errors.append(f"no report of {value}")
             driver.end()
         count = harness.until("all stored records are committed", self._committed)
-        again = self._reader()
+        again = self.reader_of(self.topic)
         again.ok("drain", harness.WAIT_S * 1000, count)
         final = self._records(again)
         self.reader.wait(lambda reader: len(reader.of("record")) >= count, "the reader has everything")
@@ -178,12 +179,12 @@ class LoadCase(ClusterCase):
         cluster = self.cluster(**kwargs).start()
         return cluster, self.load(cluster, *config)
 
-    def load(self, cluster, *config):
+    def load(self, cluster, *config, **options):
         """Load on a new topic of three partitions and three replicas."""
         cluster.wait_formed()
         self.assertIsNotNone(cluster.ask("create-topic", "--name", "t", "--partitions", 3, "--replication", 3, *config))
         cluster.wait_in_sync("t")
-        load = self.load_class(cluster, "t", 3).start()
+        load = self.load_class(cluster, "t", 3, **options).start()
         self.addCleanup(load.close)
         load.wait_acked()
         return load

@@ -15,8 +15,13 @@ from machine import Machine
 class Faults:
     """Each method does its harm and ends it. Returning does not mean that the cluster has recovered: faults may meet."""
 
-    def __init__(self, cluster, policy, rng):
-        self.cluster, self.policy, self.rng = cluster, policy, rng
+    def __init__(self, cluster, policy, rng, topics=("t",)):
+        """`topics` must all survive the faults."""
+        self.cluster, self.policy, self.rng, self.topics = cluster, policy, rng, topics
+
+    def _in_sync(self):
+        for topic in self.topics:
+            self.cluster.wait_in_sync(topic)
 
     def _nodes(self):
         """(id, state, has a vote) of every node, as the cluster sees them."""
@@ -26,7 +31,7 @@ class Faults:
         """Wait until all replicas are in sync and all nodes have a vote: only then can the cluster bear the loss of what a node has stored,
         or of two nodes."""
         members = [(node.id, "up", True) for node in self.cluster.running]
-        self.cluster.wait_in_sync("t")
+        self._in_sync()
         harness.until(f"{members} are up and have votes", lambda: sorted(self._nodes()) == members)
 
     def _any(self, *but):
@@ -211,7 +216,7 @@ class Faults:
         for node in self.rng.sample(self.cluster.running, 3):
             node.stop()
             node.start()
-            self.cluster.wait_in_sync("t")
+            self._in_sync()
 
     def replace_node(self):
         """A new node joins, and one of the others is removed; meanwhile a node may die."""

@@ -7,6 +7,11 @@
     the high watermark that clients are told never moves back, unless it comes from an older leader epoch, or from a new leader with fewer
     in-sync replicas than min.insync.replicas, which tells the one that it knows.
 
+Transactions have a history of their own. Each reader with read_committed gets
+
+    all records of a committed transaction, none of an aborted one, and all or none of one with an unknown outcome;
+    each record once, in the order of the sends, and at the same offset as every other reader.
+
 Records are known by their values, which are unique. Everything is noted by the thread that learned it; `check` runs at the end.
 """
 
@@ -14,6 +19,42 @@ from collections import defaultdict
 
 INDEFINITE = 8  # STI_TRAIT_INDEFINITE: the record may or may not be stored
 LISTED = 5      # violations of a rule that are named; the rest is counted
+
+
+def sentences(wrong):
+    return [f"{rule}: {'; '.join(map(str, found[:LISTED]))}{f' and {len(found) - LISTED} more' if len(found) > LISTED else ''}"
+            for rule, found in wrong.items() if found]
+
+
+class TransactionHistory:
+    def __init__(self):
+        self.transactions = []  # of one producer, in their order: ("committed", "aborted" or "unknown", [(partition, value)])
+
+    def count(self, outcome):
+        return sum(each == outcome for each, _ in self.transactions)
+
+    def check(self, readers):
+        """readers: name -> partition -> [(offset, value)]; each has read to the end. @return what is wrong, as sentences"""
+        wrong = defaultdict(list)
+        numbers = {record: number for number, record in enumerate(record for _, records in self.transactions for record in records)}
+        for name, partitions in readers.items():
+            got = [(partition, value) for partition, records in partitions.items() for _, value in records]
+            wrong["never sent"] += [f"{name} got {record}" for record in got if record not in numbers]
+            got = [record for record in got if record in numbers]
+            wrong["repeated or out of order"] += [f"{name} got {b} after {a}" for a, b in zip(got, got[1:])
+                                                  if a[0] == b[0] and numbers[a] >= numbers[b]]
+            got = set(got)
+            for outcome, records in self.transactions:
+                found, missing = [each for each in records if each in got], [each for each in records if each not in got]
+                if outcome == "committed" and missing:
+                    wrong["committed and not there"].append(f"{name} lacks {missing}")
+                elif outcome == "aborted" and found:
+                    wrong["aborted and read"].append(f"{name} got {found}")
+                elif found and missing:
+                    wrong["read in part"].append(f"{name} got {found}, but not {missing}")
+        first, *others = ({(partition, *record) for partition, records in each.items() for record in records} for each in readers.values())
+        wrong["readers differ"] = sorted(record for other in others for record in first ^ other)
+        return sentences(wrong)
 
 
 class History:
@@ -56,8 +97,7 @@ class History:
             self._check_reader(reader, partition, records, dict(final.get(partition, ())), wrong)
         for partition, marks in self.marks.items():
             self._check_marks(partition, marks, wrong)
-        return [f"{rule}: {'; '.join(map(str, found[:LISTED]))}{f' and {len(found) - LISTED} more' if len(found) > LISTED else ''}"
-                for rule, found in wrong.items() if found]
+        return sentences(wrong)
 
     def _check_log(self, partition, records, stored, wrong):
         last = {}

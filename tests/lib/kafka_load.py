@@ -96,8 +96,8 @@ class KafkaLoad(Load):
     def _producer(self):
         return Producer(self.cluster, self.topic)
 
-    def _reader(self):
-        return Reader(self.cluster, self.topic, self.partitions, self.errors)
+    def reader_of(self, topic):
+        return Reader(self.cluster, topic, self.partitions, self.errors)
 
     def finish(self):
         """No fault lasts as long as the producers retry, so every record must be acknowledged."""

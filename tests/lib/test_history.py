@@ -7,7 +7,7 @@ import unittest
 
 sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
 
-from history import INDEFINITE, History  # noqa: E402
+from history import INDEFINITE, History, TransactionHistory  # noqa: E402
 
 COUNT = 20
 
@@ -105,6 +105,29 @@ class Checker(unittest.TestCase):
     def test_answers_overtake_each_other(self):
         self.history.marks[0].append((COUNT - 1.2, COUNT + 1, 2, 18))
         self.expect()
+
+
+class Transactions(unittest.TestCase):
+    def expect(self, first, second, *rules, other=None):
+        """Each letter of `first` and `second` is a record that is read from partition 0 or 1."""
+        history = TransactionHistory()
+        history.transactions = [(outcome, [(0, outcome[0]), (1, outcome[0])]) for outcome in ("committed", "aborted", "unknown")]
+        read = {0: list(enumerate(first)), 1: list(enumerate(second))}
+        self.assertEqual([line.partition(":")[0] for line in history.check({"one": read, "other": other or read})], list(rules))
+
+    def test_sound_histories(self):
+        self.expect("c", "c")
+        self.expect("cu", "cu")
+
+    def test_each_rule(self):
+        self.expect("c", "", "committed and not there")
+        self.expect("", "", "committed and not there")
+        self.expect("ca", "ca", "aborted and read")
+        self.expect("cu", "c", "read in part")
+        self.expect("cc", "c", "repeated or out of order")
+        self.expect("uc", "cu", "repeated or out of order")
+        self.expect("cx", "c", "never sent")
+        self.expect("c", "c", "readers differ", other={0: [(5, "c")], 1: [(0, "c")]})
 
 
 if __name__ == "__main__":
