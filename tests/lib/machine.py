@@ -52,7 +52,7 @@ class Machine:
         """Nothing more fits on the disk."""
         while True:
             stat = os.statvfs(self.disk)
-            if self._resize((stat.f_blocks - stat.f_bfree) * stat.f_frsize):
+            if self._resize(max(stat.f_blocks - stat.f_bfree, 1) * stat.f_frsize):  # the size 0 means unlimited
                 return
             # The node has written meanwhile.
 
