@@ -150,10 +150,14 @@ class Faults:
         self._restart_ended()
 
     def _restart_ended(self):
-        for node in self.cluster.running:
-            if node.process.poll() is not None:
-                node._ended()
-                self._start(node)
+        """A start that has met the fault may fail only after its end, so wait until each start has succeeded."""
+        def started():
+            for node in self.cluster.running:
+                if node.process.poll() is not None:
+                    node._ended()
+                    self._start(node)
+            return all(node.listeners for node in self.cluster.running)
+        harness.until("all nodes have started", started)
 
     def lose_power(self):
         """One machine; if whatever is acknowledged has been synced, perhaps all of them."""
