@@ -5,6 +5,7 @@ add_library(streamit_broker STATIC plugin.c options.c locate.c reload.c
   limits/limits.c limits/admission.c limits/request_context.c limits/authorize.c limits/diskspace.c limits/quota.c
   partition/manager.c partition/partition.c partition/pauses.c partition/state.c partition/append.c partition/acks.c partition/forward.c partition/role.c partition/replica.c partition/isr.c partition/replica_failure.c partition/watermark_checkpoint.c partition/table.c partition/open_queue.c partition/open.c partition/reopen.c partition/repair.c partition/places.c partition/move.c partition/move_queue.c partition/replica_verify.c partition/stall.c
   partition/producer_id.c partition/producer_state.c partition/transaction_log.c partition/stable.c partition/idempotence.c partition/joins.c partition/refusals.c partition/epochs.c partition/epoch_bump.c partition/discarded.c partition/remote_frame.c partition/remote_base.c partition/reset.c partition/remote.c partition/retention.c partition/cleaner_checkpoint.c partition/timestamp.c
+  partition/clock.c
   cluster/cluster.c cluster/membership.c cluster/controller.c cluster/maintenance.c cluster/describe.c cluster/restart_election.c cluster/unclean_recovery.c cluster/peer_service.c cluster/producer_ids.c cluster/state.c cluster/impairment.c cluster/watchdog.c
   users/users.c users/logins.c users/filters.c users/quotas.c
   compaction/compaction.c compaction/cleaner.c compaction/filter.c compaction/offset_map.c compaction/output.c compaction/tombstone_horizon.c compaction/stale_replica.c

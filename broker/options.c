@@ -309,7 +309,7 @@ const struct sti_option *const brk_options[] = {
                "300000", 10, 86400000, "ms", "How often retention is applied."),
     OPTION_INT(CONF, "retention_clock_settle_ms", partitions.retention_clock_settle_ms, "600000", 0,
                86400000, "ms",
-               "After a jump of the system clock, retention by time pauses until the clock has "
+               "After a jump of the system clock, deletion by time pauses until the clock has "
                "been steady for this long; 0: no pause."),
     OPTION_INT(
         CONF, "session_timeout_ms", cluster.session_timeout_ms, "2000", 100, 600000, "ms",

@@ -44,12 +44,12 @@ void brk_clock_compare(struct broker *broker, int64_t ahead_ms)
     if (atomic_exchange(&broker->clock_differs, differs) != differs) {
         sti_log(host, differs ? STI_LOG_ERROR : STI_LOG_INFO, "clock_differs",
                 differs ? "the system clock of this node differs from the clocks of most nodes: "
-                          "retention by time pauses"
+                          "deletion by time pauses"
                         : "the system clock agrees with the clocks of other nodes again",
                 STI_F_INT("ahead_ms", ahead_ms));
         host->health(host->ctx, "clock_differs", differs ? STI_HEALTH_DEGRADED : STI_HEALTH_OK,
                      "the system clock differs from the clocks of most nodes by more than a "
-                     "minute: retention by time pauses");
+                     "minute: deletion by time pauses");
     }
 }
 

@@ -110,7 +110,7 @@ static const struct {
     {M(compaction_dirty), GAUGE, "streamit_compaction_dirty_bytes", NULL,
      "Bytes of compacted topics that can be compacted and were not yet"},
     {M(clock_jumps), COUNTER, "streamit_clock_jumps_total", NULL,
-     "Jumps of the system clock; retention by time pauses after each"},
+     "Jumps of the system clock; deletion by time pauses after each"},
     {M(memory), GAUGE, "streamit_broker_memory_bytes", NULL,
      "Bytes of memory used for topics and partitions"},
     {M(refused_topics), COUNTER, REFUSED("topics_max")},

@@ -98,7 +98,7 @@ static int join_admitted(struct grp_shard *shard, struct grp_group *group,
         return no_memory(err);
     }
     new_id(broker, call, id);
-    group->active_ms = sti_now_ms(broker->host);
+    group->active_ms = brk_clock_stamp(broker);
     if (call->member_id[0] == '\0' && call->instance_id[0] == '\0' &&
         (call->flags & STI_CLASSIC_ID_FIRST) != 0) {
         uint64_t due_us = joiner.now_us + (uint64_t)call->session_timeout_ms * 1000;

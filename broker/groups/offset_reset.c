@@ -332,7 +332,7 @@ static int reset_admit(const struct grp_offset_query *query, struct sti_group_ca
     }
     if (rc == STI_OK && group != NULL) {
         /* Keep the group from expiring before the offsets are stored. */
-        group->active_ms = sti_now_ms(shard->broker->host);
+        group->active_ms = brk_clock_stamp(shard->broker);
         if (!grp_refresh(shard, group)) { /* it may still have a deleted topic of the same name */
             rc = sti_err_set(err, STI_E_UNAVAILABLE,
                              "the group's topics are not known yet; try again");

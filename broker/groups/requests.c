@@ -508,7 +508,7 @@ static int commit_begin(struct grp_shard *shard, struct sti_group_call *call, in
     }
     if (rc == STI_OK && group != NULL && payer != NULL) {
         size_t len = rows_admit(shard, group, member, call, payer);
-        group->active_ms = sti_now_ms(shard->broker->host);
+        group->active_ms = brk_clock_stamp(shard->broker);
         if (transaction != NULL) {
             rc = stage(shard, group, call, len, payer, err);
         } else {

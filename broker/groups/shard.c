@@ -439,7 +439,7 @@ void grp_evict(struct grp_shard *shard, struct grp_group *group, struct grp_memb
         group->prepaid = false;
     }
     if (group->member_count == 0) {
-        group->active_ms = sti_now_ms(shard->broker->host);
+        group->active_ms = brk_clock_stamp(shard->broker);
     }
     grp_mark_dirty(shard, group);
 }
@@ -554,20 +554,20 @@ static uint64_t check_timeouts(struct grp_shard *shard, struct grp_group *group,
 
 /* In a group with members, delete the offsets of topics that were unused for the retention time.
  * The log does not record when a subscription ended, so a new coordinator first waits a day. */
-static void expire_topics(struct grp_shard *shard, struct grp_group *group)
+static void expire_topics(struct grp_shard *shard, struct grp_group *group, int64_t now_ms,
+                          bool trusted)
 {
     const struct broker *broker = shard->broker;
-    int64_t now_ms = sti_now_ms(broker->host), retention_ms = broker->groups->conf->retention_ms;
+    int64_t retention_ms = broker->groups->conf->retention_ms;
     int64_t loaded_ms = (int64_t)((sti_now_us(broker->host) - shard->load.started_us) / 1000);
-    bool may_expire = loaded_ms >= MIN(retention_ms, DAY_MS) && !group->stale &&
-                      !atomic_load(&broker->clock_differs);
+    bool may_expire = loaded_ms >= MIN(retention_ms, DAY_MS) && !group->stale && trusted;
     /* The topics of classic members are known only if they use the consumer protocol. */
     bool reads_any =
         group->classic != NULL && strcmp(group->classic->protocol_type, GRP_CONSUMER_TYPE) != 0;
     for (uint32_t t = 0; t < group->topic_count; t++) {
         struct grp_topic *topic = group->topics[t];
         if (reads_any || grp_is_read(topic)) {
-            topic->used_ms = now_ms;
+            topic->used_ms = trusted ? now_ms : brk_clock_stamp(shard->broker);
         } else if (may_expire && topic->used_ms < now_ms - retention_ms && grp_has_offsets(topic) &&
                    !grp_has_pending_commits(topic)) {
             struct sti_group_call *call = grp_tombstones(group, topic, NULL);
@@ -588,13 +588,15 @@ static void expire(struct grp_shard *shard, uint64_t now)
 {
     static const uint8_t any[16];
     const struct broker *broker = shard->broker;
-    int64_t since_ms = sti_now_ms(broker->host) - broker->groups->conf->retention_ms;
+    int64_t now_ms;
+    bool trusted = brk_clock_read(shard->broker, &now_ms);
+    int64_t since_ms = now_ms - broker->groups->conf->retention_ms;
     LIST_FOR_EACH_SAFE (group, &shard->groups.all, struct grp_group, node) {
         if (!group->stale) {
             grp_topics_trim(group);
         }
         if (group->member_count > 0) {
-            expire_topics(shard, group);
+            expire_topics(shard, group, now_ms, trusted);
         }
         grp_expire_callers(group, now);
         if (group->member_count > 0 || group->deleting || list_is_linked(&group->turn) ||
@@ -605,7 +607,7 @@ static void expire(struct grp_shard *shard, uint64_t now)
             grp_drop(&shard->groups, group);
             continue;
         }
-        if (group->active_ms >= since_ms || atomic_load(&broker->clock_differs)) {
+        if (group->active_ms >= since_ms || !trusted) {
             continue;
         }
         struct sti_group_call *call = grp_internal_call(group->name, "", any, 0, 0, NULL);

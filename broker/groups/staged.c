@@ -173,7 +173,7 @@ static void settle(struct grp_staged *first, struct sti_storage_partition *store
                                    first->offset, &first->since, &outcome) == STI_OK &&
            outcome != STI_OUTCOME_NONE &&
            brk_partition_snapshot(shard->part).leader_epoch == shard->leader_epoch) {
-        first = finish(first, outcome == STI_OUTCOME_COMMIT, sti_now_ms(shard->broker->host));
+        first = finish(first, outcome == STI_OUTCOME_COMMIT, brk_clock_stamp(shard->broker));
     }
 }
 
@@ -626,7 +626,8 @@ int grp_admit_caller(struct grp_shard *shard, struct grp_group *group,
 {
     const struct sti_host *host = shard->broker->host;
     uint64_t now = sti_now_us(host);
-    group->active_ms = sti_now_ms(host); /* a new group must not expire before the retry */
+    /* A new group must not expire before the retry. */
+    group->active_ms = brk_clock_stamp(shard->broker);
     int rc = caller_touch(group, call->transaction->producer_id, now, payer, err);
     if (rc != STI_OK ||
         brk_caller_admit(&group->callers[group->caller_count - 1].connection, call->request, now)) {

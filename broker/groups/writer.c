@@ -596,7 +596,7 @@ static void write_done(struct grp_shard *shard)
         (void)brk_journal_work_for(&shard->waiting, payer_of(shard, call));
         if (current) {
             grp_apply_call(shard, call, stored ? shard->writer.batch.entry.base_offset : -1,
-                           sti_now_ms(shard->broker->host));
+                           brk_clock_stamp(shard->broker));
         }
         grp_call_end(call, rc, leader, &err);
     }
@@ -634,7 +634,7 @@ void grp_flush(struct grp_shard *shard)
             grp_shard_schedule(shard, due_us);
             break;
         }
-        int64_t now_ms = sti_now_ms(shard->broker->host);
+        int64_t now_ms = brk_clock_stamp(shard->broker);
         uint64_t payer = shard->waiting.payer; /* nobody pays for the time of the disk */
         sti_batch_builder_reset(shard->writer.builder);
         int rc = fill_batch(shard, now_ms, &shard->writer.err);

@@ -14,6 +14,7 @@
 #include "broker/common/broker.h"
 #include "broker/common/propose.h"
 #include "broker/limits/limits.h"
+#include "broker/partition/clock.h"
 #include "broker/partition/move.h"
 #include "broker/partition/pauses.h"
 #include "broker/partition/producer_state.h"
@@ -121,15 +122,6 @@ struct brk_reports {
     struct list waiting;
     uint32_t in_flight;
     bool sending; /* a thread is proposing them */
-};
-
-/* A reading of both clocks, to recognise a jump of the wall clock: retention.c. */
-struct brk_clock {
-    pthread_mutex_t mu; /* a leaf */
-    int64_t wall_ms;
-    uint64_t monotonic_us; /* read together with wall_ms */
-    uint64_t settled_us;   /* the monotonic time at which the pause after a jump ends */
-    bool paused;           /* retention by time is paused */
 };
 
 /* Why fetches that wait at a partition are woken. */
@@ -902,9 +894,6 @@ void brk_records_delete(struct brk_partition *part, struct brk_deletion *deletio
 void brk_retention_post(struct brk_partition *part);
 /* Run retention now for the partitions on a disk, or for all if `disk` is NULL. @locks none */
 void brk_retention_check_now(struct broker *broker, const struct brk_disk *disk);
-/* Read the wall clock. Returns false if it must not decide a deletion, because it has jumped
- * recently or differs from the clocks of other nodes. */
-bool brk_clock_read(struct broker *broker, int64_t *now_ms);
 
 /* ---- transactions ---------------------------------------------------------------------------- */
 
@@ -921,8 +910,8 @@ int64_t brk_stable_offset_load(struct brk_partition *part);
 /* Check that corruption does not keep the last stable offset unknown.
  * @return STI_OK, STI_E_DATA_LOSS @locks takes part->mu */
 int brk_stable_check(struct brk_partition *part, struct sti_err *err);
-/* Return the offset below which records may be deleted: as brk_stable_offset_load, but the high
- * watermark if the log is corrupted, because no transaction ends there. @locks takes part->mu */
+/* Return the offset below which records may be deleted: as brk_stable_offset_load, but a marker need
+ * not be replicated. In a corrupted log it is the high watermark. @locks takes part->mu */
 int64_t brk_deletable_end(struct brk_partition *part);
 /* Drop the aborted transactions whose markers are below `offset`. Their records are gone.
  * @thread strand, while no append is active @locks takes part->mu */

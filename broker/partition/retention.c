@@ -6,7 +6,7 @@
  * (limits/diskspace.c).
  *
  * Only the leader applies the retention settings; a follower adopts the leader's log start offset.
- * Records at or above the last stable offset are not deleted (brk_deletable_end). The active segment
+ * Deletion stops at the first transaction that has no marker (brk_deletable_end). The active segment
  * is deleted only by age, so that records expire even if the topic is idle. For the same reason,
  * every replica of a compacted topic closes an active segment that is too old.
  *
@@ -15,71 +15,13 @@
  * and if it is corrupted.
  *
  * Deletions are load of the topic's owner, and wait in its pauses (pauses.c), also on a follower.
- *
- * Retention by time depends on the wall clock, and a deletion cannot be undone. If the wall clock
- * jumps relative to the monotonic clock, retention by time pauses for retention_clock_settle_ms. A
- * clock that was already wrong at startup is detected only in a cluster, by comparison with the
- * other nodes (cluster/peer_service.c).
  */
 #include <stdlib.h>
 
 #include "broker/partition/internal.h"
 
-/* Between two readings the clocks may drift apart by one second plus 1 % of the elapsed time. The
- * reference reading is renewed every minute, so that the second term stays small. */
-enum { DRIFT_MS = 1000, DRIFT_DIVISOR = 100, READING_MS = 60000 };
-
 /* A step of a deletion on request ends when it has reached one of these. */
 enum { STEP_SEGMENTS = 32, STEP_BYTES = 256 << 20 };
-
-/* ---- the clock ----------------------------------------------------------------------------- */
-
-void brk_clock_init(struct broker *broker)
-{
-    struct brk_clock *clock = &broker->partitions->clock;
-    pthread_mutex_init(&clock->mu, NULL);
-    clock->monotonic_us = sti_now_us(broker->host);
-    clock->wall_ms = sti_now_ms(broker->host);
-}
-
-bool brk_clock_read(struct broker *broker, int64_t *now_ms)
-{
-    const struct sti_host *host = broker->host;
-    struct brk_clock *clock = &broker->partitions->clock;
-    int64_t settle_ms = broker->partitions->conf->retention_clock_settle_ms;
-    pthread_mutex_lock(&clock->mu);
-    uint64_t now_us = sti_now_us(host);
-    *now_ms = sti_now_ms(host);
-    int64_t passed_ms = (int64_t)((now_us - clock->monotonic_us) / 1000u);
-    int64_t wall_passed_ms = *now_ms - clock->wall_ms;
-    bool jumped = llabs(wall_passed_ms - passed_ms) > DRIFT_MS + passed_ms / DRIFT_DIVISOR;
-    if (jumped) {
-        clock->settled_us = now_us + (uint64_t)settle_ms * 1000u;
-    }
-    if (jumped || passed_ms >= READING_MS) {
-        clock->monotonic_us = now_us;
-        clock->wall_ms = *now_ms;
-    }
-    bool was_paused = clock->paused, paused = now_us < clock->settled_us;
-    clock->paused = paused;
-    if (paused != was_paused) {
-        host->health(host->ctx, "clock_jumped", paused ? STI_HEALTH_DEGRADED : STI_HEALTH_OK,
-                     "the system clock jumped: retention by time pauses until the clock is steady");
-    }
-    pthread_mutex_unlock(&clock->mu);
-    if (jumped) {
-        sti_metric_add(broker->metrics.clock_jumps, 1);
-        sti_log(host, STI_LOG_WARN, "clock_jumped",
-                "the system clock jumped: retention by time pauses until the clock is steady",
-                STI_F_INT("wall_clock_passed_ms", wall_passed_ms),
-                STI_F_INT("monotonic_clock_passed_ms", passed_ms), STI_F_INT("wait_ms", settle_ms));
-    } else if (was_paused && !paused) {
-        sti_log(host, STI_LOG_INFO, "clock_settled",
-                "the system clock is steady: retention by time continues",
-                STI_F_INT("waited_ms", settle_ms));
-    }
-    return !paused && !atomic_load(&broker->clock_differs);
-}
 
 /* ---- one partition ------------------------------------------------------------------------- */
 

@@ -411,7 +411,7 @@ static int version_begin(struct tier_change *change, struct sti_err *err)
     commit->row.start = MAX(commit->row.start, view->row.start);
     commit->row.version++;
     commit->row.epoch = view->leader_epoch;
-    commit->row.time_ms = sti_now_ms(host);
+    commit->row.time_ms = brk_clock_stamp(change->part->broker);
     host->random(host->ctx, &commit->row.nonce, sizeof commit->row.nonce);
     /* Only the last manifest of one version and epoch can be committed, so it must be the newest. */
     commit->row.nonce = (uint64_t)change->attempt << 48 | commit->row.nonce >> 16;

@@ -229,7 +229,7 @@ static struct list_node *mark_dirty(struct txn_shard *shard, struct txn *txn)
 
 void txn_changed(struct txn_shard *shard, struct txn *txn)
 {
-    txn->used_ms = sti_now_ms(shard->broker->host);
+    txn->used_ms = brk_clock_stamp(shard->broker);
     txn->loss_epoch = shard->loss_epoch;
     relink(shard, txn);
     if (!txn->dirty) {
@@ -241,8 +241,8 @@ void txn_changed(struct txn_shard *shard, struct txn *txn)
 static bool drop_oldest(struct txn_shard *shard, int64_t idle_ms)
 {
     struct txn *txn = LIST_OBJECT(list_first(&shard->idle), struct txn, node);
-    if (txn == NULL || sti_now_ms(shard->broker->host) - txn->used_ms < idle_ms ||
-        atomic_load(&shard->broker->clock_differs)) {
+    int64_t now_ms;
+    if (txn == NULL || !brk_clock_read(shard->broker, &now_ms) || now_ms - txn->used_ms < idle_ms) {
         return false;
     }
     table_remove(shard, txn);
