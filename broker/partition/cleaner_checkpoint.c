@@ -101,6 +101,10 @@ int brk_compacted_truncate(struct brk_partition *part, int64_t offset, struct st
     part->compaction.progress.cuts++; /* this cancels a running compaction */
     struct brk_compacted progress = part->compaction.progress;
     pthread_mutex_unlock(&part->mu);
+    if (!progress.known && brk_has_blobs(part)) {
+        return sti_err_set(err, STI_E_IO, "%.80s-%d: cannot read the checkpoint %s", part->topic,
+                           part->index, file);
+    }
     if (progress.end <= offset) {
         return STI_OK;
     }

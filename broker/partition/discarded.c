@@ -4,6 +4,9 @@
  * records, so this is silent. Any other truncation may remove acknowledged records. Their batches
  * are first copied to a file in the folder `discarded` of the data folder, in the format of a
  * segment. The copy is a help for an operator: the truncation continues if it fails.
+ *
+ * The cluster's metadata is on the same disk, so all copies share one budget. A lock on the folder
+ * lets one partition at a time measure and use it. The copies are deleted with their topic.
  */
 #include <dirent.h>
 #include <errno.h>
@@ -11,6 +14,7 @@
 #include <limits.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/file.h>
 #include <sys/stat.h>
 #include <sys/statvfs.h>
 #include <unistd.h>
@@ -21,9 +25,51 @@
 enum {
     FAILOVER_MS = 5000, /* the most time between the records that a failover removes */
     KEEP_S = 24 * 60 * 60,
-    FREE_DIVISOR = 4, /* one copy takes at most this part of the free space */
+    FREE_DIVISOR = 4, /* all copies take at most this part of the space that is free without them */
     READ_BYTES = 1 << 20
 };
+
+/* Open the folder of the copies. Returns NULL if there is none. */
+static DIR *folder_open(const struct broker *broker)
+{
+    char path[PATH_MAX];
+    if (broker->host->node->data_dir == NULL) {
+        return NULL;
+    }
+    (void)snprintf(path, sizeof path, "%s/discarded", broker->host->node->data_dir);
+    return opendir(path);
+}
+
+/* Return the name of the next copy in the folder, or NULL. */
+static const char *next_copy(DIR *dir, struct stat *st)
+{
+    for (const struct dirent *entry; (entry = readdir(dir)) != NULL;) {
+        const char *suffix = strrchr(entry->d_name, '.');
+        if (suffix != NULL && strcmp(suffix, ".log") == 0 &&
+            fstatat(dirfd(dir), entry->d_name, st, AT_SYMLINK_NOFOLLOW) == 0) {
+            return entry->d_name;
+        }
+    }
+    return NULL;
+}
+
+/* Return the bytes that the copy `own` may have. It exists already if a truncation is repeated. */
+static uint64_t room_for(DIR *dir, const char *own)
+{
+    struct statvfs disk;
+    struct stat st;
+    uint64_t all = 0, others = 0;
+    if (fstatvfs(dirfd(dir), &disk) != 0) {
+        return 0;
+    }
+    for (const char *name; (name = next_copy(dir, &st)) != NULL;) {
+        uint64_t bytes = (uint64_t)MAX(st.st_size, st.st_blocks * S_BLKSIZE);
+        all += bytes;
+        others += strcmp(name, own) == 0 ? 0 : bytes;
+    }
+    uint64_t budget = ((uint64_t)disk.f_bavail * disk.f_frsize + all) / FREE_DIVISOR;
+    return budget - MIN(budget, others);
+}
 
 static bool write_all(int fd, const uint8_t *data, uint64_t len)
 {
@@ -38,13 +84,12 @@ static bool write_all(int fd, const uint8_t *data, uint64_t len)
     return true;
 }
 
-/* Copy batches to a file as far as the disk has room. Returns the offset after the last one. */
-static int64_t copy_batches(struct brk_partition *part, int fd, int64_t offset, int64_t end)
+/* Copy batches to a file up to `room` bytes. Returns the offset after the last one. */
+static int64_t copy_batches(struct brk_partition *part, int fd, int64_t offset, int64_t end,
+                            uint64_t room)
 {
-    struct statvfs disk;
     struct sti_err err;
-    bool ok = fstatvfs(fd, &disk) == 0;
-    uint64_t room = ok ? (uint64_t)disk.f_bavail * disk.f_frsize / FREE_DIVISOR : 0;
+    bool ok = room > 0;
     while (ok && offset < end) {
         struct sti_slice slice;
         struct sti_storage_read op = {.struct_size = sizeof op,
@@ -83,8 +128,18 @@ static int64_t keep(struct brk_partition *part, int64_t offset, int64_t end, cha
     if (fd < 0) {
         return offset;
     }
-    int64_t kept = copy_batches(part, fd, offset, end);
-    kept = fsync(fd) == 0 ? kept : offset;
+    int64_t kept = offset;
+    DIR *dir = folder_open(part->broker);
+    if (dir != NULL) {
+        /* A file system without locks still gets the copy. */
+        (void)flock(dirfd(dir), LOCK_EX);
+        kept = copy_batches(part, fd, offset, end, room_for(dir, strrchr(path, '/') + 1));
+        (void)flock(dirfd(dir), LOCK_UN); /* a child process may share the descriptor */
+        (void)closedir(dir);
+    }
+    const struct timespec now = {.tv_sec = brk_clock_stamp(part->broker) / 1000};
+    (void)futimens(fd, (const struct timespec[]){now, now});
+    kept = kept > offset && fsync(fd) == 0 ? kept : offset;
     (void)close(fd);
     if (kept == offset) {
         (void)unlink(path);
@@ -121,24 +176,34 @@ void brk_discarded_keep(struct brk_partition *part, int64_t offset)
             STI_F_INT("kept_offset", kept), STI_F_STR("file", kept > offset ? path : ""));
 }
 
-void brk_discarded_expire(struct broker *broker, int64_t now_ms)
+void brk_discarded_remove(const struct brk_partition *part)
 {
-    char path[PATH_MAX];
-    if (!broker->clustered || broker->host->node->data_dir == NULL) {
-        return;
-    }
-    (void)snprintf(path, sizeof path, "%s/discarded", broker->host->node->data_dir);
-    DIR *dir = opendir(path);
+    char prefix[NAME_MAX];
+    DIR *dir = folder_open(part->broker);
     if (dir == NULL) {
         return;
     }
+    size_t len = (size_t)snprintf(prefix, sizeof prefix, "%.200s-%d.", part->topic, part->index);
     for (const struct dirent *entry; (entry = readdir(dir)) != NULL;) {
-        const char *suffix = strrchr(entry->d_name, '.');
-        struct stat st;
-        if (suffix != NULL && strcmp(suffix, ".log") == 0 &&
-            fstatat(dirfd(dir), entry->d_name, &st, AT_SYMLINK_NOFOLLOW) == 0 &&
-            st.st_mtime < now_ms / 1000 - KEEP_S) {
-            (void)unlinkat(dirfd(dir), entry->d_name, 0);
+        const char *name = entry->d_name; /* the name of another topic can have the same prefix */
+        if (strncmp(name, prefix, len) == 0 &&
+            strcmp(name + len + strspn(name + len, "0123456789."), "log") == 0) {
+            (void)unlinkat(dirfd(dir), name, 0);
+        }
+    }
+    (void)closedir(dir);
+}
+
+void brk_discarded_expire(struct broker *broker, int64_t now_ms)
+{
+    struct stat st;
+    DIR *dir = folder_open(broker);
+    if (dir == NULL) {
+        return;
+    }
+    for (const char *name; (name = next_copy(dir, &st)) != NULL;) {
+        if (st.st_mtime < now_ms / 1000 - KEEP_S) {
+            (void)unlinkat(dirfd(dir), name, 0);
         }
     }
     (void)closedir(dir);

@@ -302,7 +302,7 @@ int64_t brk_epochs_end(const struct brk_partition *part, int32_t epoch, int32_t 
 void brk_epochs_save(struct brk_partition *part, struct sti_storage_partition *store);
 /* Lower the cleaner checkpoint to `offset`, and cancel a running compaction. Call it before
  * truncating or replacing records below the high watermark.
- * @return STI_OK, or an error of storage's `blob_put`; the log must then not be changed
+ * @return STI_OK; else the checkpoint could not be read or written, and the log must not be changed
  * @thread strand, with the log held */
 int brk_compacted_truncate(struct brk_partition *part, int64_t offset, struct sti_err *err);
 /* Call this before an append. If the leader has emptied some of the batches, the checkpoint records
@@ -311,6 +311,8 @@ void brk_compacted_note_copies(struct brk_partition *part, const struct brk_batc
 /* Call this before the log is truncated at `offset`. Unless that removes only the last moments
  * before a failover, log the records and copy them aside. @thread strand, with the log held */
 void brk_discarded_keep(struct brk_partition *part, int64_t offset);
+/* Delete the copies of a partition whose topic is deleted. Blocks. */
+void brk_discarded_remove(const struct brk_partition *part);
 /* Delete the copies of discarded records that are older than a day. Blocks. */
 void brk_discarded_expire(struct broker *broker, int64_t now_ms);
 /* The ticker function that writes the watermark checkpoint. */

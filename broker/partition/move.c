@@ -452,7 +452,8 @@ static void caught_up(struct job *job)
     job->unsynced = 0;
     job->sync = (struct sti_storage_sync){.struct_size = sizeof job->sync, .done = sync_done};
     int rc = STI_OK;
-    if (!(job->held || blobs_copy(job)) || !brk_is_durable(&job->to) ||
+    /* Blobs are copied under the hold too, so that step 5 rarely writes to a slow target. */
+    if (!blobs_copy(job) || !brk_is_durable(&job->to) ||
         (rc = sti_storage_of(&job->to)->sync(job->copy, &job->sync)) != STI_OK) {
         sync_done(&job->sync, rc, NULL);
     }

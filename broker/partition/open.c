@@ -769,6 +769,9 @@ void brk_close_run(struct sti_task *task)
         sti_err_clear(&err);
         rc = brk_place_remove_all(part, &err);
         log_close_result(part, rc, &err);
+        if (!part->close.moved) {
+            brk_discarded_remove(part);
+        }
         brk_load_files(part, false);
     }
     /* The broker may be freed after this call. */

@@ -666,9 +666,10 @@ static int fake_blob_get(struct sti_storage_partition *part, const char *name, v
                          size_t *len, struct sti_err *err)
 {
     pthread_mutex_lock(&part->fs->mu);
-    *data = blobs_get(&part->log->blobs, name, len);
+    bool fails = part->fs->unreadable_blob != NULL && strcmp(part->fs->unreadable_blob, name) == 0;
+    *data = fails ? NULL : blobs_get(&part->log->blobs, name, len);
     pthread_mutex_unlock(&part->fs->mu);
-    return *data != NULL ? STI_OK : sti_err_set(err, STI_E_NOT_FOUND, "no blob");
+    return *data != NULL ? STI_OK : sti_err_set(err, fails ? STI_E_IO : STI_E_NOT_FOUND, "no blob");
 }
 
 static int fake_headers(struct sti_storage_partition *part, int64_t offset, int64_t end_offset,

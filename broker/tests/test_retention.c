@@ -571,6 +571,36 @@ static void test_tasks_that_write_nothing_are_progress(void **state)
     brk_partition_unref(part);
 }
 
+static void hold_for_a_move(struct sti_task *task)
+{
+    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_deletion, task)->part;
+    pthread_mutex_lock(&part->mu);
+    part->move.hold = BRK_MOVE_HELD;
+    pthread_mutex_unlock(&part->mu);
+}
+
+static void test_an_append_does_not_hang_while_a_move_holds_it(void **state)
+{
+    struct fixture *fix = *state;
+    struct brk_partition *part = filled_partition(fix);
+    struct brk_deletion job = {.task.run = hold_for_a_move, .part = part};
+    struct produce_call p;
+    uint32_t count = 0;
+    assert_true(brk_log_try_hold(part, &job.task));
+    test_host_settle(fix->th, &part->strand);
+    produce_init(&p, STI_ACKS_LEADER);
+    produce_add(&p, part->topic, part->index, 1, 10, 1000);
+    produce_send(fix, &p);
+    for (int i = 0; i < BACKLOG; i++) {
+        count += brk_stall_check(fix->self, false).hung;
+    }
+    brk_move_release(part);
+    produce_wait(&p);
+    produce_fini(&p);
+    brk_partition_unref(part);
+    assert_int_equal(count, 0);
+}
+
 static void test_a_sync_does_not_hang_while_its_settings_wait_for_a_thread(void **state)
 {
     struct fixture *fix = *state;
@@ -718,6 +748,7 @@ int main(void)
         TEST(a_deletion_behind_a_failed_reopen),
         TEST(an_append_behind_deletions_does_not_hang),
         TEST(tasks_that_write_nothing_are_progress),
+        TEST(an_append_does_not_hang_while_a_move_holds_it),
         TEST(a_sync_does_not_hang_while_its_settings_wait_for_a_thread),
         TEST(a_sync_hangs_only_if_its_disk_completes_no_other),
         TEST(an_append_without_a_thread_hangs_only_if_all_do),
