@@ -89,7 +89,10 @@ static const struct advice advice[] = {
      "Restart the node, or undo the changes and run `streamit reload`."},
     {"disk_full", true, "The node refuses records.",
      "Enlarge the disk, or lower retention.ms or retention.bytes of large topics. Tiered topics "
-     "free their space as soon as they can upload."},
+     "free their space as soon as they can upload. If nothing is freed, end old transactions with "
+     "`streamit abort-transaction`, and set min.insync.replicas=1 on topics that are below it, "
+     "until "
+     "their replicas are in sync. `streamit delete-topic` always frees space."},
     {"below_min_insync", true, "These partitions refuse records that are sent with acks=quorum.",
      "First repair partitions without a leader, if any. Start the nodes that are down, or wait "
      "until their replicas have caught up."},
@@ -125,7 +128,10 @@ static const struct advice advice[] = {
      "set the old name again: `streamit alter-topic TOPIC --config storage=OLD`."},
     {"disk_low", true, "The node slows down producers, and will refuse records soon.",
      "Enlarge the disk, or lower retention.ms or retention.bytes of large topics. Tiered topics "
-     "free their space as soon as they can upload."},
+     "free their space as soon as they can upload. If nothing is freed, end old transactions with "
+     "`streamit abort-transaction`, and set min.insync.replicas=1 on topics that are below it, "
+     "until "
+     "their replicas are in sync. `streamit delete-topic` always frees space."},
     {"under_replicated", true, "Fewer copies exist than the topic asks for.",
      "First repair partitions without a leader, if any. "
      "Start the nodes that are down. If none is, look at the disk and the network of the slowest. "

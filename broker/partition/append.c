@@ -631,6 +631,17 @@ static int check_role(const struct brk_partition *part, const struct brk_batch *
     return STI_OK;
 }
 
+/* A marker was refused because too few replicas are in sync. Ask its coordinator now: joins.c then
+ * writes the marker, so that retention can free the disks of the followers. @locks part->mu held */
+static void marker_refused(struct brk_partition *part, int64_t producer_id)
+{
+    const struct txlog_span *open = txlog_open(&part->transactions.log, producer_id);
+    if (open != NULL) {
+        part->transactions.evicted_end = MAX(part->transactions.evicted_end, open->first + 1);
+        brk_joins_post(part);
+    }
+}
+
 int brk_log_append(struct brk_partition *part, struct brk_batch *batches, enum brk_append_mode mode,
                    struct sti_err *err)
 {
@@ -640,7 +651,10 @@ int brk_log_append(struct brk_partition *part, struct brk_batch *batches, enum b
     pthread_mutex_lock(&part->mu);
     int rc = check_role(part, batches, mode, err);
     if (rc != STI_OK) {
-        /* The role does not allow the append. */
+        if (rc == STI_E_NOT_ENOUGH_REPLICAS &&
+            (batches->header.attributes & STI_BATCH_CONTROL) != 0) {
+            marker_refused(part, batches->header.producer_id);
+        }
     } else if (part->state == BRK_PART_ONLINE || part->state == BRK_PART_OPENING) {
         run_inline = queue_add(part, batches, mode);
     } else if (part->state == BRK_PART_CLOSED) {

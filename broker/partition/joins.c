@@ -285,7 +285,9 @@ static int check_loss(struct brk_partition *part, int64_t producer_id, bool *los
     if (open == NULL || part->role->loss_epoch < 0 || part->role->replica_count == 1) {
         return STI_OK;
     }
-    int rc = brk_read_header(part, part->store, open->first, &first, &err);
+    /* An earlier leader that had the marker may have deleted the first batches. */
+    int64_t offset = MAX(open->first, atomic_load(&part->offsets.log_start));
+    int rc = brk_read_header(part, part->store, offset, &first, &err);
     *lost = first.leader_epoch < part->role->loss_epoch;
     return rc == STI_E_OFFSET_OUT_OF_RANGE ? STI_OK : rc;
 }

@@ -47,9 +47,19 @@ int brk_stable_check(struct brk_partition *part, struct sti_err *err)
 int64_t brk_deletable_end(struct brk_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    bool damaged = part->transactions.damaged || brk_is_damaged(part);
+    const struct txlog_spans *open = &part->transactions.log.open;
+    int64_t high = atomic_load(&part->offsets.high_watermark), end = brk_stable_offset(part);
+    if (part->transactions.damaged || brk_is_damaged(part)) {
+        end = high; /* no transaction ends in this log */
+    } else if (end < 0) {
+        brk_joins_post(part);
+    } else if (part->remote == NULL || !part->remote->enabled) { /* uploads need stable records */
+        /* A marker shows that the outcome is decided. Followers with a full disk can store it only
+         * after a deletion, so the deletion must not wait for them. */
+        end = open->count == 0 ? high : MAX(end, MIN(open->rows[0].first, high));
+    }
     pthread_mutex_unlock(&part->mu);
-    return damaged ? atomic_load(&part->offsets.high_watermark) : brk_stable_offset_load(part);
+    return end;
 }
 
 /* ---- the task of joins.c --------------------------------------------------------------------- */

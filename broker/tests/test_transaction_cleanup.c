@@ -207,6 +207,70 @@ static void test_a_full_follower_reaches_the_marker(void **state)
     assert_int_equal(replicate(fix, 0, true), STI_OK);
 }
 
+static void keep_the_hold(struct sti_task *task)
+{
+    (void)task;
+}
+
+/* The followers have left the ISR, as they do when their disks are full. */
+static void assert_deletion_without_followers(struct fixture *fix, bool commit)
+{
+    FAKE_SET(fix->fs, segment_batches, 1);
+    fix->conf.partitions.retention_check_interval_ms = CHECK_MS;
+    struct producer p = start(fix, "a", 0), other = start(fix, "b", 0);
+    SEND(&p, 0);
+    SEND(&p, 0);
+    SEND(&other, 0);
+    struct brk_partition *part = partition_of(fix, 0);
+    struct sti_task hold = {.run = keep_the_hold};
+    atomic_store(&part->min_insync, 2);
+    assert_int_equal(ask(fix, true, STI_OFFSET_LATEST), 0);
+    assert_true(brk_log_try_hold(part, &hold)); /* until the coordinator has stored its decision */
+    assert_int_equal(end(fix, &p, commit), STI_OK);
+    FAKE_SET(fix->fr, hold, true);
+    brk_log_release(part);
+    virtual_host_run(vh, SECOND_US); /* less than the timeout of the transaction */
+    assert_int_equal(fix_partition(fix, "t", 0).high_watermark, 3);
+    assert_int_equal(ask(fix, true, 1), 1);
+    assert_int_equal(fix_alter(fix, "t", -1, "retention.bytes", "0"), STI_OK);
+    virtual_host_run(vh, SECOND_US);
+    assert_int_equal(atomic_load(&part->offsets.log_start), 2);
+    brk_partition_unref(part);
+}
+
+static void test_deletion_needs_no_replicated_abort(void **state)
+{
+    assert_deletion_without_followers(*state, false);
+}
+
+static void test_deletion_needs_no_replicated_commit(void **state)
+{
+    assert_deletion_without_followers(*state, true);
+}
+
+/* A group and a transactional id are used while the clock is behind, and are idle while it is ahead. */
+static void test_nothing_expires_by_a_clock_that_has_jumped(void **state)
+{
+    const int64_t jump_us = INT64_C(40) * 24 * 3600 * SECOND_US;
+    struct fixture *fix = *state;
+    fix->conf.partitions.retention_clock_settle_ms = 5000;
+    virtual_node_clock_jump(vnode, -jump_us);
+    struct producer p = start(fix, "a", 0);
+    assert_int_equal(commit(fix, NULL, 0, 1), STI_OK);
+    virtual_node_clock_jump(vnode, 2 * jump_us);
+    virtual_host_run(vh, 3 * TICK_US);
+    virtual_node_clock_jump(vnode, -jump_us);
+    virtual_host_run(vh, 8 * TICK_US);
+    fix_restart(fix);
+    virtual_host_run(vh, 3 * TICK_US);
+    assert_int_equal(committed(fix, 0), 1);
+    assert_int_equal(call(fix, &p, STI_TRANSACTION_DESCRIBE, 0), STI_OK);
+    virtual_node_clock_jump(vnode, jump_us); /* this time it stays */
+    virtual_host_run(vh, 8 * TICK_US);
+    assert_int_equal(committed(fix, 0), -1);
+    assert_int_equal(call(fix, &p, STI_TRANSACTION_DESCRIBE, 0), STI_E_NOT_FOUND);
+}
+
 static void test_a_search_by_timestamp(void **state)
 {
     struct fixture *fix = *state;
@@ -796,6 +860,9 @@ int main(void)
         TEST(test_transactions_end_on_a_full_disk),
         TEST(test_no_transaction_begins_in_the_rest_of_the_reserve),
         TEST(test_a_full_follower_reaches_the_marker),
+        TEST(test_deletion_needs_no_replicated_abort),
+        TEST(test_deletion_needs_no_replicated_commit),
+        TEST(test_nothing_expires_by_a_clock_that_has_jumped),
         TEST(test_a_search_by_timestamp),
         TEST(test_the_window_of_markers_shrinks_before_a_pause),
         TEST(test_a_snapshot_through_a_restart),

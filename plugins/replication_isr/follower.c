@@ -534,8 +534,11 @@ static void append_done(struct sti_replica_append *op, int status, const struct 
         choose_lane(part, job);
     }
     pthread_mutex_unlock(&part->mu);
-    if (status == STI_OK) {
+    /* A follower with a full disk gets space only by adopting the leader's log start. */
+    if (status == STI_OK || status == STI_E_DISK_FULL) {
         report_leader_offsets(part, job->generation, &job->row);
+    }
+    if (status == STI_OK) {
         sti_metric_add(part->isr->metrics.fetched_bytes, job->row.bytes);
     }
     job_end(job, status != STI_OK);

@@ -149,6 +149,32 @@ class FullDisks(InFolder):
         self.assertEqual((producer.flush(harness.WAIT_S), errors), (0, []))
         self.assertEqual([int(value) for _, _, value in self.read()], list(range(6000)))
 
+    def test_a_lower_minimum_frees_the_disks_of_full_followers(self):
+        """The leader has more records above the high watermark than the followers can store. This is the step that `doctor` names."""
+        if not harness.own_mounts():
+            self.skipTest("this machine does not let us mount")
+        self.all = self.cluster(sets=["broker.disk_slowdown_ms=0", "broker.disk_check_interval_ms=100", "broker.retention_check_interval_ms=200",
+                                      "plugins.replication_isr.replica_lag_max_ms=3000"])
+        for node in self.nodes:
+            node.config = self.configured(node.config)
+            os.mkdir(node.data_dir)
+            subprocess.run(["mount", "-t", "tmpfs", "-o", "size=200m", "streamit-test", node.data_dir], check=True)
+            self.addCleanup(subprocess.run, ["umount", "--lazy", node.data_dir], check=True)
+        self.all.start().wait_voters()
+        self.cli(self.all.servers, "create-topic", "t", "--replication", 3, "--config=remote.storage.enable=true")
+        self.all.wait_in_sync("t")
+        leader = self.all.leader("t", 0)
+        followers = [node for node in self.nodes if node is not leader]
+        for node in followers:
+            subprocess.run(["mount", "-o", "remount,size=20m", node.data_dir], check=True)
+        self.store_down()
+        self.cli(leader, "produce", "t", "--acks", "leader", "--size", 100000, "--count", 500)
+        harness.until("the followers have left the ISR", lambda: self.all.partitions("t")[0]["isr"] == [leader.id])
+        self.store_up()
+        self.cli(leader, "alter-topic", "t", "--config", "min.insync.replicas=1")
+        self.assertEqual(self.all.wait_in_sync("t")[0]["high_watermark"], 500)
+        harness.until("the followers have room", lambda: all(node.events("disk_room") for node in followers))
+
 
 class Memory(InFolder):
     def test_each_restart_loses_the_local_log(self):

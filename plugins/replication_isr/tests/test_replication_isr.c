@@ -579,6 +579,27 @@ static void test_a_replica_joins_during_continuous_deletions(void **state)
 }
 
 /* A new start counts when all that could be elected have it, and a replica joins only with it. */
+static void test_full_followers_adopt_the_start(void **state)
+{
+    (void)state;
+    struct world *w = start();
+    (void)world_produce(w, 0, 0, 100);
+    world_run(w, 100 * MS);
+    w->disks[1][0].room = w->disks[2][0].room = 100;
+    (void)world_produce(w, 0, 0, 10);
+    world_run(w, 60 * SECOND);
+    assert_int_equal(w->agreed[0].isr, 1);
+    world_kill(w, 1, 10 * MS); /* so that they miss the leader's announcement */
+    world_kill(w, 2, 10 * MS);
+    world_run(w, SECOND);
+    world_trim(w, 0, 0, 50);
+    world_start(w, 1);
+    world_start(w, 2);
+    world_run(w, 10 * SECOND);
+    assert_int_equal(committed(w, 0), 110);
+    finish(w);
+}
+
 static void test_replicated_start(void **state)
 {
     (void)state;
@@ -802,6 +823,7 @@ int main(void)
         cmocka_unit_test(test_catches_up),
         cmocka_unit_test(test_throttled),
         cmocka_unit_test(test_a_slow_link),
+        cmocka_unit_test(test_full_followers_adopt_the_start),
         cmocka_unit_test(test_replicated_start),
         cmocka_unit_test(test_a_replica_joins_during_continuous_deletions),
         cmocka_unit_test(test_joins_under_load),

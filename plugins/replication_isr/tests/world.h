@@ -44,6 +44,7 @@ struct record {
 struct disk {
     struct record *log; /* by offset */
     int64_t capacity, start, written, synced, high_watermark;
+    int64_t room;     /* a follower's append fails if it has this many records; 0: unlimited */
     bool keeps_start; /* a follower does not move its start */
 };
 

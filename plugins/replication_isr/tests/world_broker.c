@@ -339,6 +339,9 @@ static void append_run(struct sti_task *task)
         memcpy(bytes + at, op->slices[i].data, op->slices[i].len);
         at += op->slices[i].len;
     }
+    if (rc == STI_OK && r->disk->room > 0 && r->disk->written - r->disk->start >= r->disk->room) {
+        rc = STI_E_DISK_FULL;
+    }
     for (at = 0; at < len && rc == STI_OK; at += ENTRY) {
         rc = append_entry(r->disk, bytes + at);
     }
