@@ -636,7 +636,8 @@ static int check_role(const struct brk_partition *part, const struct brk_batch *
 static void marker_refused(struct brk_partition *part, int64_t producer_id)
 {
     const struct txlog_span *open = txlog_open(&part->transactions.log, producer_id);
-    if (open != NULL) {
+    /* A smaller ISR that is only proposed may still be refused. */
+    if (open != NULL && (int64_t)part->role->isr_count < part->role->min_insync) {
         part->transactions.evicted_end = MAX(part->transactions.evicted_end, open->first + 1);
         brk_joins_post(part);
     }

@@ -223,6 +223,7 @@ static void assert_deletion_without_followers(struct fixture *fix, bool commit)
     SEND(&other, 0);
     struct brk_partition *part = partition_of(fix, 0);
     struct sti_task hold = {.run = keep_the_hold};
+    part->role->min_insync = 2;
     atomic_store(&part->min_insync, 2);
     assert_int_equal(ask(fix, true, STI_OFFSET_LATEST), 0);
     assert_true(brk_log_try_hold(part, &hold)); /* until the coordinator has stored its decision */
