@@ -145,10 +145,10 @@ static const struct advice advice[] = {
     {"remote_upload", true, "Records that are not uploaded stay on the disks, which can fill.",
      "Check the store, and that the node may write to it. The node keeps trying; "
      "`streamit upload --topic T` shows the error. See docs/guides/tiered-storage.md."},
-    {"remote_data", true, "Consumers that reach these records get DATA_LOSS.",
+    {"remote_data", true, "Consumers of the topic cannot read these records.",
      "`streamit verify-remote --topic T --records` names the offsets. Put the objects back from a "
-     "backup, or give the records up with `streamit delete-records`. This is shown for an hour "
-     "after the last failed read. See "
+     "backup, or give the records up with `streamit delete-records`. Records that are kept under "
+     "another id can be read with `streamit restore-topic`. This is shown for an hour. See "
      "docs/guides/tiered-storage.md."},
     {"condition", true, "The node reports that this needs attention.",
      "`streamit doctor --json` shows the name of the finding. Search for it in "

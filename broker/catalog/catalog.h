@@ -270,6 +270,7 @@ void cat_remote_message(const struct cat_remote *row, struct Streamit__Internal_
 /* ---- remote_logs.c -------------------------------------------------------------------------- */
 
 #define CAT_TIERED            "remote.storage.enable"
+#define CAT_COPY_DISABLE      "remote.log.copy.disable"
 #define CAT_DELETE_ON_DISABLE "remote.log.delete.on.disable"
 #define CAT_TIERED_COMPACTED                                                                       \
     "a topic with " CAT_TIERED "=true cannot be compacted: use cleanup.policy=delete"

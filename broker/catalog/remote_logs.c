@@ -127,7 +127,9 @@ int cat_check_tiering(const struct cat_image *image, const struct cat_topic *dra
     if (was_tiered && !tiered && !is_true(draft, CAT_DELETE_ON_DISABLE)) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "turning off " CAT_TIERED " deletes the records in the object store: "
-                           "to confirm that, also set " CAT_DELETE_ON_DISABLE "=true");
+                           "to confirm that, also set " CAT_DELETE_ON_DISABLE
+                           "=true; to stop only the uploads, set " CAT_COPY_DISABLE
+                           "=true instead");
     }
     if (tiered && !was_tiered && draft->owner != NULL && draft->owner[0] != '\0' &&
         image->removals != NULL && image->removals->count >= REMOVALS_MAX) {

@@ -145,7 +145,9 @@ enum { TOPIC_CONFIG_STORAGE_MAX = 64, TOPIC_CONFIG_VALUE_MAX = 1024 };
     ROW("preallocate", BOOL, "false", 0, 0, TOPIC_CONFIG_NO_EFFECT)                                \
     ROW("remote.copy.lag.bytes", INT, "-1", -1, INT64_MAX, TOPIC_CONFIG_NO_EFFECT)                 \
     ROW("remote.copy.lag.ms", INT, "0", -1, INT64_MAX, TOPIC_CONFIG_NO_EFFECT)                     \
-    ROW("remote.log.copy.disable", FIXED, "false", 0, 0, "Only the default is supported.")         \
+    ROW(CAT_COPY_DISABLE, BOOL, "false", 0, 0,                                                     \
+        "With remote.storage.enable: stops the uploads. Uploaded records stay readable, and "      \
+        "newer ones stay on the disks until retention deletes them.")                              \
     ROW(TOPIC_CONFIG_LOG_DIR_RATE, INT, TOPIC_CONFIG_UNLIMITED, 0, INT64_MAX,                      \
         "If it is set, it replaces broker.move_bytes_per_s on all nodes. 0 pauses the moves.")     \
     ROW("segment.index.bytes", INT, "10485760", 4, INT32_MAX, TOPIC_CONFIG_NO_EFFECT)              \

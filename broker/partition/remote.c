@@ -23,6 +23,7 @@ enum { DISK_SEGMENTS = 128, SEGMENT_BYTES_MIN = 1 << 20, HURRIED_MS = 30000 };
 void brk_remote_update(struct brk_partition *part, const struct cat_topic *topic)
 {
     uint32_t settings_crc = topic->remotes != NULL ? cat_settings_crc(topic) : 0;
+    const char *stopped = cat_setting(topic, CAT_COPY_DISABLE, NULL);
     const struct cat_remote none = {0};
     const struct cat_remote *row = topic->remotes != NULL ? &topic->remotes[part->index] : &none;
     pthread_mutex_lock(&part->mu);
@@ -36,6 +37,7 @@ void brk_remote_update(struct brk_partition *part, const struct cat_topic *topic
                                       remote->row.version != row->version);
     if (remote != NULL && topic->remotes != NULL) {
         remote->settings_crc = settings_crc;
+        remote->stopped = stopped != NULL && strcmp(stopped, "true") == 0;
     }
     bool attach = changed && topic->remotes != NULL && !remote->attached;
     if (changed) {
@@ -101,6 +103,7 @@ bool brk_remote_view(struct brk_partition *part, bool detach, struct brk_remote_
     remote->attached = remote->attached && (tiered || !detach);
     *out = (struct brk_remote_view){.online = part->state == BRK_PART_ONLINE,
                                     .leads = part->leads && !part->health.records_lost,
+                                    .stopped = remote->stopped,
                                     .doubted = remote->doubted,
                                     .outdated = is_outdated(part),
                                     .wants_base = wants_base(part),
@@ -363,6 +366,10 @@ int brk_goal_set(struct brk_partition *part, enum brk_goal goal, int64_t *offset
         rc = brk_start_unknown_error(part, err);
     } else if (reached >= *offset && (goal != BRK_GOAL_UPLOAD || !is_outdated(part))) {
         *offset = reached;
+    } else if (goal == BRK_GOAL_UPLOAD && remote->stopped && reached < *offset) {
+        rc = sti_err_set(err, STI_E_PRECONDITION,
+                         "the uploads of topic %.150s are stopped: set " CAT_COPY_DISABLE "=false",
+                         part->topic);
     } else if ((remote->failed_goals >> goal & 1u) != 0 &&
                sti_now_us(part->broker->host) < remote->failure_until_us) {
         *err = remote->failure;

@@ -22,6 +22,7 @@ enum brk_goal { BRK_GOAL_UPLOAD = 0, BRK_GOAL_DELETE = 1, BRK_GOALS = 2 };
 /* Allocated when a partition is first tiered, and freed with it. @locks part->mu */
 struct brk_remote {
     bool enabled;          /* the topic is tiered now */
+    bool stopped;          /* remote.log.copy.disable: nothing is uploaded */
     bool attached;         /* broker/tiering has the partition in its list */
     bool doubted;          /* the manifest of `row` was not found */
     bool unannounced;      /* replication and fetches have not been told of the last change */
@@ -41,6 +42,7 @@ struct brk_remote {
 /* A partition as broker/tiering needs it, at one moment. */
 struct brk_remote_view {
     bool online, leads;
+    bool stopped;    /* see struct brk_remote */
     bool doubted;    /* see brk_remote_doubt */
     bool outdated;   /* the manifest has older settings than the topic */
     bool wants_base; /* the replica needs the state of the manifest in `row` */

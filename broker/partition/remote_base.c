@@ -40,8 +40,10 @@ const Streamit__Internal__RemoteState *brk_base(const struct brk_partition *part
 
 bool brk_base_is_missing(const struct brk_partition *part)
 {
-    return brk_has_remote(part) && brk_base(part) == NULL &&
-           atomic_load(&part->offsets.log_start) > brk_log_start(part);
+    int64_t start = atomic_load(&part->offsets.log_start);
+    /* No base fits a leader whose log begins above the remote end. It must upload without one. */
+    return brk_has_remote(part) && brk_base(part) == NULL && start > brk_log_start(part) &&
+           !(part->leads && start > part->remote->row.end);
 }
 
 int brk_base_missing_error(const struct brk_partition *part, struct sti_err *err)

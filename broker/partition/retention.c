@@ -140,6 +140,25 @@ static int64_t tiered_start(struct brk_partition *part, struct sti_storage_parti
     return expired && end <= MIN(limit, atomic_load(&part->offsets.high_watermark)) ? end : -1;
 }
 
+/* Apply retention to the records of a leader whose uploads are stopped. The log start is in the
+ * cluster state, so this is a deletion like that of a client. @thread strand */
+static void expire_without_upload(struct brk_partition *part, struct sti_storage_partition *store,
+                                  const struct sti_storage_state *state)
+{
+    const struct topic_config *values = &part->config.values;
+    struct sti_err err;
+    int64_t end;
+    pthread_mutex_lock(&part->mu);
+    bool stopped = part->remote->stopped;
+    /* By time, the uploaded records must expire first. */
+    int64_t keep_ms = part->remote->row.bytes == 0 ? values->retention_ms : -1;
+    pthread_mutex_unlock(&part->mu);
+    if (stopped && oldest_is_expired(part, store, state, keep_ms, values->retention_bytes, &end) &&
+        end <= brk_deletable_end(part)) {
+        (void)brk_goal_set(part, BRK_GOAL_DELETE, &end, &err);
+    }
+}
+
 /* Return the next log start offset, or -1 if it stays. @thread strand */
 static int64_t next_start(struct brk_partition *part, struct sti_storage_partition *store,
                           const struct sti_storage_state *state)
@@ -152,6 +171,9 @@ static int64_t next_start(struct brk_partition *part, struct sti_storage_partiti
     bool has_remote = brk_has_remote(part), tiered = part->remote != NULL && part->remote->enabled;
     bool damaged = brk_is_damaged(part);
     pthread_mutex_unlock(&part->mu);
+    if (tiered && part->leads) {
+        expire_without_upload(part, store, state);
+    }
     if (has_remote && damaged) {
         drop_damage(part, store, state, limit);
     }

@@ -327,7 +327,7 @@ static void test_kafka_defaults_are_accepted(void **state)
 #define ROW(key, kind, def, ...) assert_int_equal(topic_config_check(key, def, NULL), STI_OK);
     TOPIC_CONFIG_KAFKA_ROWS(ROW)
 #undef ROW
-    assert_int_equal(topic_config_check("remote.log.copy.disable", "true", NULL),
+    assert_int_equal(topic_config_check("max.decompressed.message.bytes", "1", NULL),
                      STI_E_UNSUPPORTED);
     assert_int_equal(topic_config_check("leader.replication.throttled.replicas", "0:1,1:", NULL),
                      STI_E_INVALID_ARGUMENT);

@@ -3,9 +3,11 @@
  *     list the manifests -> load the manifest -> drop objects -> upload -> write a page
  *         -> write the manifest -> check the marker -> commit -> take it as the base
  *
- * A follower only loads the manifest, and takes its state. A leader lists the manifests once in its
- * epoch. If they show that the cluster state is old, it continues from the newest one, provided that
- * its log continues it. Otherwise it changes nothing.
+ * A follower only loads the manifest, and takes its state. A leader first lists the manifests, unless
+ * its own commit was the last thing that it did. A newer one may be a change that was never
+ * committed, or the cluster state may be old; nothing tells these apart. If the local log continues
+ * that manifest, the leader *adopts* it. Otherwise the store may have the only copy of its records.
+ * The leader then *sets it aside* as a log of its own, and goes on with a higher version.
  *
  * A change deletes nothing in the store, even after a failure. sweep.c removes what no committed
  * manifest names.
@@ -18,6 +20,7 @@
 
 /* The limits of one change, so that replicas can trim while a backlog is uploaded. */
 enum { OBJECTS_MAX = 64, BYTES_MAX = 3 * TIER_OBJECT_BYTES, TIGHT_BYTES_MAX = 64 << 20 };
+enum { KEPT_MAX = 1000 /* ranges of versions in a manifest; beyond it, the last range grows */ };
 
 static struct tier_change *change_of(struct tier_io *io)
 {
@@ -44,6 +47,7 @@ static void change_end(struct tier_io *io)
     struct brk_tiering *tiering = io->tiering;
     tier_io_clear(io);
     tier_manifest_clear(&change->manifest);
+    tier_manifest_clear(&change->left);
     producers_clear(&change->producers);
     free(change->epochs.data);
     free(change->epoch_starts.data);
@@ -87,6 +91,23 @@ static void base_offer(struct tier_change *change, const Streamit__Internal__Rem
 
 /* ---- writing and committing ------------------------------------------------------------------ */
 
+static void kept_report(const struct tier_change *change)
+{
+    const struct brk_partition *part = change->part;
+    const char *id = strrchr(change->aside, '.');
+    char message[320];
+    (void)snprintf(
+        message, sizeof message,
+        "%.80s-%d: the object store has records that its log lacks or may delete. They are "
+        "kept%s%.32s: see \"An old cluster state\" in docs/guides/tiered-storage.md",
+        part->topic, part->index, id != NULL ? " under the id " : "", id != NULL ? id + 1 : "");
+    sti_log(part->broker->host, STI_LOG_ERROR | STI_LOG_EVERY, "remote_log_set_aside", message,
+            STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
+            STI_F_UINT("first_version", change->kept.after + 1),
+            STI_F_UINT("last_version", change->kept.last));
+    tier_alarm(change->io.tiering, message);
+}
+
 static void committed(struct tier_io *io)
 {
     struct tier_change *change = change_of(io);
@@ -95,10 +116,14 @@ static void committed(struct tier_io *io)
         return;
     }
     STI_CRASH_POINT("tiering.after_commit");
-    sti_log(io->tiering->broker->host, change->adopted ? STI_LOG_WARN : STI_LOG_DEBUG,
+    change->checked = true;
+    if (change->kept.last > 0) {
+        kept_report(change);
+    }
+    sti_log(io->tiering->broker->host, change->adopted ? STI_LOG_INFO : STI_LOG_DEBUG,
             change->adopted ? "remote_log_adopted" : "remote_log_changed",
-            change->adopted ? "the cluster state was older than the object store: it has the "
-                              "newest manifest now"
+            change->adopted ? "the object store had a newer manifest than the cluster state: the "
+                              "remote log continues from it"
                             : "committed a new version of the remote log",
             STI_F_STR("topic", change->part->topic), STI_F_INT("partition", change->part->index),
             STI_F_UINT("version", row->version), STI_F_INT("log_start", row->start),
@@ -179,6 +204,31 @@ static bool state_finish(struct tier_change *change)
     return true;
 }
 
+/* The newest manifest that the change has read, or NULL. It lists all versions kept so far. */
+static const Streamit__Internal__Manifest *newest_read(const struct tier_change *change)
+{
+    return change->left.message != NULL ? change->left.message : change->manifest.message;
+}
+
+/* Set m->kept, which the caller frees. It is NULL if memory has run out. */
+static void kept_fill(struct tier_change *change, Streamit__Internal__Manifest *m)
+{
+    const Streamit__Internal__Manifest *old = newest_read(change);
+    size_t count = old != NULL ? old->n_kept : 0;
+    m->kept = (Streamit__Internal__KeptVersions **)calloc(count + 1, sizeof(void *));
+    for (; m->kept != NULL && m->n_kept < count; m->n_kept++) {
+        m->kept[m->n_kept] = old->kept[m->n_kept];
+    }
+    if (m->kept == NULL || change->kept.last == 0) {
+        return;
+    }
+    if (count >= KEPT_MAX && strcmp(m->kept[count - 1]->folder, change->folder) == 0) {
+        m->n_kept--;
+        change->kept.after = MIN(change->kept.after, m->kept[m->n_kept]->after);
+    }
+    m->kept[m->n_kept++] = &change->kept;
+}
+
 /* Encode the manifest with the settings of the topic. Returns NULL if out of memory. */
 static uint8_t *manifest_encode(struct tier_change *change, const struct cat_topic *topic,
                                 size_t *len)
@@ -210,11 +260,13 @@ static uint8_t *manifest_encode(struct tier_change *change, const struct cat_top
         to->key = (char *)(uintptr_t)setting.key;
         to->value = (char *)(uintptr_t)setting.value;
     }
-    uint8_t *data = m.settings == NULL || !state_finish(change)
+    kept_fill(change, &m);
+    uint8_t *data = m.settings == NULL || m.kept == NULL || !state_finish(change)
                         ? NULL
                         : tier_manifest_encode(&m, row_of(change), change->manifest.objects,
                                                change->manifest.count, len);
     free(m.settings);
+    free((void *)m.kept);
     return data;
 }
 
@@ -229,6 +281,35 @@ static bool is_current(const struct tier_change *change)
            (now.row.version > 0 || now.local_start == change->view.local_start);
 }
 
+/* Write a copy of change->left into another folder, where a restore finds it as a log of its own. */
+static void aside_write(struct tier_change *change, tier_step *next)
+{
+    Streamit__Internal__Manifest m = *change->left.message;
+    Streamit__Internal__RemoteState state = *m.state;
+    struct cat_remote row = change->left.row;
+    char **folders = (char **)calloc(m.n_folders + 1, sizeof *folders), nothing[] = "";
+    uint8_t *data = NULL;
+    uint32_t number = 1;
+    size_t len = 0;
+    for (size_t i = 0; i < m.n_kept; i++) {
+        number += strcmp(m.kept[i]->folder, change->folder) == 0;
+    }
+    tier_aside_folder(change->folder, number, change->aside);
+    state.nonce = row.nonce = row_of(change)->nonce; /* no key is written twice */
+    m.state = &state;
+    m.taken = nothing;
+    if (folders != NULL) {
+        memcpy((void *)folders, (const void *)m.folders, m.n_folders * sizeof *folders);
+        folders[m.n_folders++] = change->aside;
+        m.folders = folders;
+        data = tier_manifest_encode(&m, &row, change->left.objects, change->left.count, &len);
+    }
+    free((void *)folders);
+    const struct tier_object name = tier_name_of(&row);
+    tier_key(change->io.key, TIER_MANIFEST, change->aside, change->part->index, &name);
+    tier_put_data(&change->io, data, len, next);
+}
+
 static void manifest_write(struct tier_io *io)
 {
     struct tier_change *change = change_of(io);
@@ -237,6 +318,11 @@ static void manifest_write(struct tier_io *io)
     if (has_failed(io)) {
         return;
     }
+    if (change->left.message != NULL && change->aside[0] == '\0') {
+        aside_write(change, manifest_write);
+        return;
+    }
+    change->checked = false; /* the put may take effect even if the change fails */
     row_summarize(change);
     const struct cat_image *image = cat_get(io->tiering->broker->catalog);
     const struct cat_topic *topic = cat_find_id(image, change->part->topic_id);
@@ -311,8 +397,9 @@ static void upload_next(struct tier_io *io)
                (change->uploads_all ||
                 tier_segment_is_closed(change->part, row->end, change->upload_end))) {
         tier_upload(change, change->upload_end, upload_next);
-    } else if (change->adopted || change->view.outdated || row->start != change->old_start ||
-               row->end != change->old_end) {
+    } else if (row->start != change->old_start || row->end != change->old_end ||
+               (change->epochs.len > 0 &&
+                (change->adopted || change->kept.last > 0 || change->view.outdated))) {
         page_write(change);
     } else {
         change_end(io);
@@ -389,7 +476,7 @@ static void objects_drop(struct tier_io *io)
     }
 }
 
-/* Begin the next version from change->manifest, which is empty before the first. */
+/* Begin the next version from change->manifest, which is empty if the remote log begins. */
 static int version_begin(struct tier_change *change, struct sti_err *err)
 {
     const struct sti_host *host = change->io.tiering->broker->host;
@@ -409,12 +496,18 @@ static int version_begin(struct tier_change *change, struct sti_err *err)
     change->old_start = commit->row.start;
     change->old_end = commit->row.end;
     commit->row.start = MAX(commit->row.start, view->row.start);
-    commit->row.version++;
+    commit->row.version = MAX(commit->row.version, change->kept.last) + 1;
     commit->row.epoch = view->leader_epoch;
     commit->row.time_ms = brk_clock_stamp(change->part->broker);
     host->random(host->ctx, &commit->row.nonce, sizeof commit->row.nonce);
     /* Only the last manifest of one version and epoch can be committed, so it must be the newest. */
     commit->row.nonce = (uint64_t)change->attempt << 48 | commit->row.nonce >> 16;
+    if (old == NULL && view->row.version > 0 && view->local_start == view->row.end) {
+        const int64_t last = view->row.end - 1; /* the log begins again, and may get no batch */
+        commit->row.last_epoch = view->row.last_epoch;
+        buffer_put(&change->epochs, &view->row.last_epoch, sizeof view->row.last_epoch);
+        buffer_put(&change->epoch_starts, &last, sizeof last);
+    }
     if (old == NULL) {
         return STI_OK;
     }
@@ -427,15 +520,8 @@ static int version_begin(struct tier_change *change, struct sti_err *err)
                  ? STI_OK
                  : producers_load(&change->producers, &change->limits, state->producers.data,
                                   state->producers.len, 0, &end);
-    return rc == STI_OK ? rc : sti_err_set(err, rc, "the producers of its manifest cannot be read");
-}
-
-static int old_state_error(const struct tier_change *change, struct sti_err *err)
-{
-    return sti_err_set(err, STI_E_PRECONDITION,
-                       "%.30s-%d: its log does not continue the object store: see \"An old cluster "
-                       "state\" in docs/guides/tiered-storage.md",
-                       change->part->topic, change->part->index);
+    /* Like a replica, go on without producers that cannot be decoded. */
+    return rc == STI_E_NO_MEMORY ? sti_err_set(err, rc, "out of memory") : STI_OK;
 }
 
 static void version_plan(struct tier_io *io)
@@ -444,10 +530,6 @@ static void version_plan(struct tier_io *io)
     struct cat_remote *row = row_of(change);
     int64_t deleted = change->view.goals[BRK_GOAL_DELETE];
     io->status = version_begin(change, &io->err);
-    if (io->status == STI_OK && row->end < change->view.local_start &&
-        deleted <= change->view.local_start) {
-        io->status = old_state_error(change, &io->err);
-    }
     if (io->status == STI_OK && deleted > row->end) {
         io->status = tier_skip(change, deleted, &io->err);
     }
@@ -457,65 +539,130 @@ static void version_plan(struct tier_io *io)
 
 /* ---- loading --------------------------------------------------------------------------------- */
 
-/* True if the local log has the last batch of a manifest, or begins behind it. That batch was below
- * a high watermark once. The present one may be lower until the followers have a base again. */
-static bool log_continues(struct tier_change *change, const struct tier_manifest *manifest)
+/* Read the header of the local batch before `end`. Its epoch is -1 if there is none.
+ * @return false if the log is not open */
+static bool header_before(struct brk_partition *part, int64_t end, struct sti_batch_header *header)
 {
-    struct brk_partition *part = change->part;
-    struct sti_batch_header header = {.leader_epoch = -1};
     struct sti_storage_partition *store = brk_partition_read_begin(part);
-    if (store == NULL) {
-        return false;
+    *header = (struct sti_batch_header){.leader_epoch = -1};
+    if (store != NULL) {
+        (void)brk_read_header(part, store, end - 1, header, NULL);
+        brk_partition_read_end(part);
     }
-    (void)brk_read_header(part, store, manifest->row.end - 1, &header, NULL);
-    brk_partition_read_end(part);
-    /* The epochs of an old cluster state may have been used for other records. */
-    return manifest->row.end >= change->view.row.end &&
-           (manifest->row.end == change->view.local_start ||
-            (header.leader_epoch == manifest->row.last_epoch &&
-             header.crc == manifest->message->state->last_crc));
+    return store != NULL;
 }
 
-static void newest_loaded(struct tier_io *io)
+/* Keep the versions above `after` that the store has now. The next version is higher. */
+static void versions_keep(struct tier_change *change, uint64_t after)
+{
+    streamit__internal__kept_versions__init(&change->kept);
+    change->kept.folder = change->folder;
+    change->kept.after = after;
+    change->kept.last = MAX(change->newest.version, change->view.row.version);
+}
+
+/* Begin the remote log again at the local start, and keep all that the store has. */
+static void log_restart(struct tier_change *change)
+{
+    versions_keep(change, 0);
+    tier_manifest_clear(&change->manifest);
+    version_plan(&change->io);
+}
+
+/* Neither the manifest of the row nor a substitute can be read. The records in the store are given
+ * up only on request, because somebody may still put the manifest back. */
+static void manifest_lost(struct tier_io *io)
 {
     struct tier_change *change = change_of(io);
-    /* A first manifest may never have been committed. If it were adopted without need, the next
-     * version might not be committed either, and would then look like proof of an old state. */
-    if (io->status == STI_OK && log_continues(change, &io->manifest) &&
-        (change->must_adopt || io->manifest.row.start < change->view.local_start)) {
-        change->adopted = true;
-        change->manifest = io->manifest;
+    const struct brk_remote_view *view = &change->view;
+    int64_t deleted = view->goals[BRK_GOAL_DELETE];
+    struct brk_remote_view now;
+    change->checked = false;
+    if (change->has_listed && deleted >= view->row.end && deleted > view->row.start) {
+        log_restart(change);
+        return;
+    }
+    if (brk_remote_view(change->part, false, &now) && now.row.nonce == view->row.nonce &&
+        now.generation == view->generation && view->leads &&
+        (change->has_listed || !io->missing)) { /* another leader may have swept it */
+        tier_report_damage(io, change->part->topic, change->part->index, view->row.start,
+                           view->row.end);
+    }
+    change_end(io);
+}
+
+/* Make the manifest of the row from a later one, by cutting that at the remote end. It has no
+ * producers. io->manifest is the later one, or the page in it that spans the remote end. */
+static void manifest_cut(struct tier_io *io)
+{
+    struct tier_change *change = change_of(io);
+    struct tier_manifest *manifest = &change->manifest;
+    const struct cat_remote *row = &change->view.row;
+    if (io->status == STI_OK && manifest->message == NULL) {
+        *manifest = io->manifest;
         io->manifest = (struct tier_manifest){.count = 0};
-    } else if (io->status == STI_OK || io->status == STI_E_DATA_LOSS) {
-        io->status = change->must_adopt ? old_state_error(change, &io->err) : STI_OK;
-        change->checked = !change->must_adopt;
+    } else if (io->status == STI_OK &&
+               !tier_manifest_expand(manifest, --manifest->count, &io->manifest)) {
+        io->status = sti_err_set(&io->err, STI_E_NO_MEMORY, "out of memory");
     }
-    if (!has_failed(io)) {
-        version_plan(io);
+    if (io->status != STI_OK) {
+        (io->status == STI_E_DATA_LOSS ? manifest_lost : change_end)(io);
+        return;
     }
+    while (manifest->count > 0 && (manifest->row.start >= row->end ||
+                                   manifest->objects[manifest->count - 1].start >= row->end)) {
+        manifest->count--;
+    }
+    const struct tier_object *last =
+        manifest->count > 0 ? &manifest->objects[manifest->count - 1] : NULL;
+    if (last != NULL && last->end > row->end && last->page_objects > 0) {
+        tier_fetch(io, TIER_PAGE, tier_object_folder(manifest, last), change->part->index, last,
+                   manifest_cut);
+        return;
+    }
+    Streamit__Internal__RemoteState *state = manifest->message->state;
+    while (state->n_epochs > 1 && state->epoch_starts[state->n_epochs - 1] >= row->end) {
+        state->n_epochs--;
+    }
+    if (last == NULL) { /* the later versions have deleted all these records */
+        state->n_epochs = 1;
+        state->epochs[0] = row->last_epoch;
+        state->epoch_starts[0] = row->end - 1;
+    } else if (last->end != row->end || state->epochs[state->n_epochs - 1] != row->last_epoch) {
+        const struct tier_object name = tier_name_of(row);
+        tier_key(io->key, TIER_MANIFEST, change->folder, change->part->index, &name);
+        io->missing = true;
+        io->status = sti_err_set(&io->err, STI_E_DATA_LOSS, "missing: %.200s", io->key);
+        manifest_lost(io);
+        return;
+    }
+    struct sti_batch_header header;
+    (void)header_before(change->part, row->end, &header);
+    state->last_crc = header.crc;
+    state->producers.len = 0;
+    int64_t start = last == NULL ? row->end : manifest->row.start;
+    manifest->row = *row;
+    manifest->row.start = start;
+    version_plan(io);
 }
 
 static void manifest_loaded(struct tier_io *io)
 {
     struct tier_change *change = change_of(io);
     const struct brk_remote_view *view = &change->view;
-    struct brk_remote_view now;
-    if (io->status == STI_E_DATA_LOSS) {
-        change->checked = false;
-        if (brk_remote_view(change->part, false, &now) && now.row.nonce == view->row.nonce &&
-            now.generation == view->generation && view->leads &&
-            (change->has_listed || !io->missing)) { /* another leader may have swept it */
-            tier_report_damage(io, change->part->topic, change->part->index, view->row.start,
-                               view->row.end);
-        }
+    if (io->status == STI_E_DATA_LOSS && change->left.message != NULL) { /* it was swept since */
+        tier_fetch(io, TIER_MANIFEST, change->folder, change->part->index, &change->newest,
+                   manifest_cut);
+        return;
     }
-    if (has_failed(io)) {
+    if (io->status != STI_OK) {
+        (io->status == STI_E_DATA_LOSS ? manifest_lost : change_end)(io);
         return;
     }
     brk_remote_doubt(change->part, view->row.nonce, false);
     change->manifest = io->manifest;
     io->manifest = (struct tier_manifest){.count = 0};
-    if (!view->leads || (view->wants_base && view->local_start <= view->row.end)) {
+    if (!view->leads || view->wants_base) {
         base_offer(change, change->manifest.message->state);
     } else {
         version_plan(io);
@@ -533,6 +680,132 @@ static void manifest_load(struct tier_io *io)
     }
 }
 
+/* True if the local log begins above the remote end, so that no upload can continue there. */
+static bool has_gap(const struct brk_remote_view *view)
+{
+    return view->row.version > 0 && view->local_start > view->row.end;
+}
+
+/* True if the local log has the last batch of a manifest, or begins behind it. That batch was below
+ * a high watermark once. The present one may be lower until the followers have a base again.
+ * @param header  of the local batch before the end of the manifest */
+static bool log_continues(const struct tier_change *change, const struct tier_manifest *manifest,
+                          const struct sti_batch_header *header)
+{
+    /* The epochs of an old cluster state may have been used for other records. */
+    return manifest->row.end >= change->view.row.end &&
+           (manifest->row.end == change->view.local_start ||
+            (header->leader_epoch == manifest->row.last_epoch &&
+             header->crc == manifest->message->state->last_crc));
+}
+
+/* True if the cluster state has missed that retention was raised: a newer manifest keeps more. */
+static bool retention_is_old(const struct brk_remote_view *view, const struct tier_manifest *newer)
+{
+    const Streamit__Internal__Manifest *m = newer->message;
+    for (size_t i = 0; m != NULL && !view->outdated && i < m->n_settings; i++) {
+        const char *key = m->settings[i]->key;
+        int64_t theirs = strtoll(m->settings[i]->value, NULL, 10);
+        int64_t ours = strcmp(key, "retention.ms") == 0      ? view->retention_ms
+                       : strcmp(key, "retention.bytes") == 0 ? view->retention_bytes
+                                                             : -1;
+        if (ours >= 0 && (theirs < 0 || theirs > ours)) {
+            return true;
+        }
+    }
+    return false;
+}
+
+static void adopted_loaded(struct tier_io *io)
+{
+    struct tier_change *change = change_of(io);
+    if (!has_failed(io)) {
+        change->adopted = true;
+        change->manifest = io->manifest;
+        io->manifest = (struct tier_manifest){.count = 0};
+        version_plan(io);
+    }
+}
+
+static void newest_loaded(struct tier_io *io)
+{
+    struct tier_change *change = change_of(io);
+    const struct brk_remote_view *view = &change->view;
+    struct sti_batch_header header;
+    if (io->status == STI_OK && !header_before(change->part, io->manifest.row.end, &header)) {
+        io->status = STI_E_STALE_EPOCH;
+    }
+    if (io->status != STI_E_DATA_LOSS && has_failed(io)) {
+        return;
+    }
+    bool adopts = io->status == STI_OK && log_continues(change, &io->manifest, &header);
+    bool keeps_all = retention_is_old(view, &io->manifest);
+    if (adopts && !keeps_all) {
+        adopted_loaded(io);
+        return;
+    }
+    change->left = io->manifest;
+    io->manifest = (struct tier_manifest){.count = 0};
+    versions_keep(change, keeps_all ? 0 : view->row.version);
+    if (adopts) {
+        tier_fetch(io, TIER_MANIFEST, change->folder, change->part->index, &change->newest,
+                   adopted_loaded);
+    } else if (!has_gap(view)) {
+        change->checked = view->row.version == 0; /* there may be nothing to commit yet */
+        manifest_load(io);
+    } else {
+        /* A manifest needs the epoch of its last batch, so this cannot wait for a full segment. */
+        change->upload_end = view->stopped ? -1 : brk_stable_offset_load(change->part);
+        change->uploads_all = true;
+        if (MAX(change->upload_end, view->goals[BRK_GOAL_DELETE]) > view->local_start) {
+            log_restart(change);
+            return;
+        }
+        io->status = sti_err_set(&io->err, STI_E_PRECONDITION,
+                                 "%.80s-%d: its log begins above the remote end; the remote log "
+                                 "begins again with the next upload",
+                                 change->part->topic, change->part->index);
+        change_end(io);
+    }
+}
+
+/* The cluster state of this node is now newer than the listing. */
+static void state_confirmed(struct tier_io *io)
+{
+    struct tier_change *change = change_of(io);
+    const struct cat_image *image = cat_get(io->tiering->broker->catalog);
+    const struct cat_topic *topic = cat_find_id(image, change->part->topic_id);
+    int32_t index = change->part->index;
+    bool leads = io->status == STI_OK && topic != NULL && topic->remotes != NULL &&
+                 topic->remote_generation == change->view.generation &&
+                 topic->remotes[index].version == change->view.row.version &&
+                 topic->partitions[index].leader_epoch == change->view.leader_epoch;
+    cat_unref(image);
+    if (leads) {
+        tier_fetch(io, TIER_MANIFEST, change->folder, index, &change->newest, newest_loaded);
+    } else {
+        tier_continue(io, STI_E_STALE_EPOCH, change_end);
+    }
+}
+
+static void state_proposed(struct brk_proposal *proposal, int status, const struct sti_err *err)
+{
+    (void)err;
+    tier_continue(&STI_CONTAINER_OF(proposal, struct tier_change, proposal)->io, status,
+                  state_confirmed);
+}
+
+/* A leader that was replaced would take the manifests of its successor for those of a lost history.
+ * So it first commits a command without effect: the end of a removal that does not exist. */
+static void state_confirm(struct tier_change *change)
+{
+    size_t len = 0;
+    uint8_t *command = cat_encode_store(0, "-", &len);
+    change->proposal.done = state_proposed;
+    brk_propose(change->io.tiering->broker, &change->proposal, STI_PROPOSAL_FREES_SPACE, command,
+                len);
+}
+
 static void manifest_listed(struct sti_objects_call *call, const char *key, uint64_t len)
 {
     struct tier_change *change = STI_CONTAINER_OF(call, struct tier_change, io.call);
@@ -542,7 +815,6 @@ static void manifest_listed(struct sti_objects_call *call, const char *key, uint
     int32_t partition;
     (void)len;
     if (tier_key_parse(key, &kind, folder, &partition, &name)) {
-        change->listed_own |= name.nonce == change->view.row.nonce;
         change->newest = tier_is_newer(&name, &change->newest) ? name : change->newest;
     }
 }
@@ -555,16 +827,13 @@ static void manifests_listed(struct tier_io *io)
         return;
     }
     change->has_listed = true;
-    /* A manifest that is one version ahead may be a change that was never committed. */
-    change->must_adopt =
-        change->newest.version > row->version + 1 ||
-        (row->version > 0 && (!change->listed_own || change->view.local_start > row->end));
-    if (change->newest.version > row->version && (change->must_adopt || row->version == 0)) {
-        tier_fetch(io, TIER_MANIFEST, change->folder, change->part->index, &change->newest,
-                   newest_loaded);
-    } else {
-        change->checked = true;
+    bool is_ahead = change->newest.version > row->version;
+    change->newest = is_ahead ? change->newest : tier_name_of(row);
+    change->checked = !is_ahead && !has_gap(&change->view);
+    if (change->checked) {
         manifest_load(io);
+    } else {
+        state_confirm(change);
     }
 }
 
@@ -593,6 +862,9 @@ void tier_change_start(struct tier_change *change)
                                   .idle_max_s = atomic_load(&part->config.producer_idle_max_s)};
     atomic_fetch_add(change->slot, 1);
     sti_work_begin(change->io.tiering->work);
-    tier_continue(&change->io, STI_OK,
-                  change->view.leads && !change->checked ? manifests_list : manifest_load);
+    /* Until this leader has committed, a manifest of the one before it may still arrive. */
+    const struct brk_remote_view *view = &change->view;
+    bool lists =
+        !change->checked || view->row.version == 0 || view->row.epoch != view->leader_epoch;
+    tier_continue(&change->io, STI_OK, view->leads && lists ? manifests_list : manifest_load);
 }

@@ -34,6 +34,13 @@ void tier_folder_of(const struct brk_partition *part, uint32_t generation,
     cat_remote_folder(&topic, folder);
 }
 
+void tier_aside_folder(const char *folder, uint32_t number, char aside[CAT_FOLDER_SIZE])
+{
+    size_t len = strlen(folder), at = len - MIN(len, 32); /* the ID */
+    (void)snprintf(aside, CAT_FOLDER_SIZE, "%.*s%08" PRIx32 "%s", (int)at, folder,
+                   sti_crc32c(number, folder, len), folder + MIN(at + 8, len));
+}
+
 void tier_key(char key[TIER_KEY_SIZE], enum tier_kind kind, const char *folder, int32_t partition,
               const struct tier_object *object)
 {

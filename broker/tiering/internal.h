@@ -53,6 +53,9 @@ typedef Streamit__Internal__RemoteIndex tier_index;
 /* Write the folder of a partition's remote log, for the given generation. */
 void tier_folder_of(const struct brk_partition *part, uint32_t generation,
                     char folder[CAT_FOLDER_SIZE]);
+/* Write the folder for the manifests that the log in `folder` sets aside for the `number`th time,
+ * counted from 1. It has the same topic name, and another ID. */
+void tier_aside_folder(const char *folder, uint32_t number, char aside[CAT_FOLDER_SIZE]);
 /* Write the key of an object. A manifest needs only the version, epoch and nonce of `object`. With
  * `object` NULL, write the folder of all such objects; with `partition` -1, of all partitions. */
 void tier_key(char key[TIER_KEY_SIZE], enum tier_kind kind, const char *folder, int32_t partition,
@@ -190,6 +193,8 @@ void tier_io_clear(struct tier_io *io);
 /* Replace the error of tier_fetch by one that names a range of a partition, and report it. */
 void tier_report_damage(struct tier_io *io, const char *topic, int32_t partition, int64_t from,
                         int64_t to);
+/* Show a message about the records in the store in /ready for some time. */
+void tier_alarm(struct brk_tiering *tiering, const char *message);
 /* Probe the store if it is not known to work. With `needed`, a first use writes its marker.
  * @return STI_OK if jobs may start; STI_E_WOULD_BLOCK; or the error of the last probe */
 int tier_store_check(struct brk_tiering *tiering, bool needed, struct sti_err *err);
@@ -383,7 +388,7 @@ struct tier_change {
     struct brk_partition *part; /* borrowed from its struct tier_log */
     struct brk_remote_view view;
     /* Inputs. */
-    bool checked;           /* the manifests were listed in this leader epoch; also a result */
+    bool checked;           /* the last listing of the manifests is still valid; also a result */
     int64_t upload_end;     /* upload closed segments up to here; -1: nothing */
     uint16_t attempt;       /* grows with each change of this leader from the same version */
     bool uploads_all;       /* also the active segment */
@@ -391,13 +396,17 @@ struct tier_change {
     _Atomic uint32_t *slot; /* counts the job while it uses the store */
     /* Results. */
     _Atomic bool ended;
-    bool adopted; /* the cluster state was older than the store */
+    bool adopted; /* it continues a manifest that the cluster state does not have */
     /* The rest belongs to the job. */
     char folder[CAT_FOLDER_SIZE];
     struct tier_object newest; /* of the listed manifests */
-    bool has_listed, listed_own, must_adopt;
-    int64_t old_start, old_end; /* of the version before */
-    int64_t lost_page_end;      /* of a page that cannot be read; else 0 */
+    bool has_listed;
+    struct brk_proposal proposal;
+    Streamit__Internal__KeptVersions kept; /* those that it leaves behind; `last` is 0 if none */
+    struct tier_manifest left;             /* the newest of them; empty if it cannot be read */
+    char aside[CAT_FOLDER_SIZE];           /* has a copy of `left`; "" until that is written */
+    int64_t old_start, old_end;            /* of the version before */
+    int64_t lost_page_end;                 /* of a page that cannot be read; else 0 */
     struct tier_manifest manifest;
     struct tier_commit commit;
     struct buffer epochs, epoch_starts;
@@ -438,8 +447,11 @@ struct tier_sweep {
     _Atomic bool ended;
     bool has_more;  /* there are more objects to remove than one job takes */
     uint32_t count; /* of `keys` */
+    uint32_t kept;  /* objects with records that stay although the manifest does not name them */
     /* The rest belongs to the job. */
     char *taken;
+    int64_t copied_end; /* restored topics of this cluster may read the offsets below it */
+    uint32_t asides;    /* a deleted log: the number of the last folder that was listed for it */
     struct buffer keys; /* each with its terminating zero */
     size_t pos;         /* in `keys`, or in `taken` while manifests are listed */
     struct brk_proposal proposal;

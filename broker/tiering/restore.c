@@ -125,8 +125,15 @@ static void manifest_write(struct tier_worker *worker)
     Streamit__Internal__Manifest m = *found->manifest.message;
     Streamit__Internal__RemoteState state = *m.state;
     char **folders = (char **)calloc(m.n_folders + 1, sizeof *folders);
+    Streamit__Internal__KeptVersions later = STREAMIT__INTERNAL__KEPT_VERSIONS__INIT;
+    Streamit__Internal__KeptVersions **kept =
+        (Streamit__Internal__KeptVersions **)calloc(m.n_kept + 1, sizeof(void *));
     uint8_t *data = NULL;
     size_t len = 0;
+    /* The old cluster may have uploaded more, or may still do so. A take-over must not remove that. */
+    later.folder = m.folders[m.n_folders - 1];
+    later.after = found->manifest.row.version;
+    later.last = UINT64_MAX;
     state.generation = 0;
     state.nonce = row->nonce;
     state.producers.len = 0;
@@ -134,13 +141,19 @@ static void manifest_write(struct tier_worker *worker)
     m.topic = (char *)(uintptr_t)restore->creation.call.name;
     m.partition_count = restore->creation.call.partitions;
     m.taken = restore->taken;
-    if (folders != NULL) {
+    if (folders != NULL && kept != NULL) {
+        for (size_t i = 0; i < m.n_kept; i++) {
+            kept[i] = m.kept[i];
+        }
+        kept[m.n_kept++] = &later;
+        m.kept = kept;
         memcpy((void *)folders, (const void *)m.folders, m.n_folders * sizeof *folders);
         folders[m.n_folders++] = restore->folder;
         m.folders = folders;
         data = tier_manifest_encode(&m, row, found->manifest.objects, found->manifest.count, &len);
     }
     free((void *)folders);
+    free((void *)kept);
     tier_key(worker->survey.io.key, TIER_MANIFEST, restore->folder, found->partition, &name);
     tier_put_data(&worker->survey.io, data, len, work_end);
 }
@@ -208,8 +221,9 @@ static void creation_checked(struct tier_io *io)
 static bool is_kept(struct broker *broker, const Streamit__Internal__Setting *setting,
                     int32_t replication)
 {
-    static const char *const replaced[] = {"retention.ms", "retention.bytes", CAT_TIERED,
-                                           CAT_DELETE_ON_DISABLE, "cleanup.policy"};
+    static const char *const replaced[] = {"retention.ms",   "retention.bytes",
+                                           CAT_TIERED,       CAT_DELETE_ON_DISABLE,
+                                           CAT_COPY_DISABLE, "cleanup.policy"};
     for (size_t i = 0; i < sizeof replaced / sizeof replaced[0]; i++) {
         if (strcmp(setting->key, replaced[i]) == 0) {
             return false;
@@ -483,11 +497,12 @@ static void candidate_next(struct tier_worker *worker)
     }
 }
 
-/* Find the partitions of the log that the call means. */
+/* Find the partitions of the log that the call means. Of several, that is the only one which this
+ * cluster does not have. */
 static int log_choose(struct tier_call *job, struct tier_restore *restore, struct sti_err *err)
 {
     const struct sti_remote_call *call = job->call;
-    uint32_t count, matches = 0;
+    uint32_t count, matches = 0, unknown = 0;
     struct tier_found **all = tier_found_all(job, &count);
     for (uint32_t i = 0, length; i < count; i += length) {
         struct sti_remote_topic topic;
@@ -495,12 +510,15 @@ static int log_choose(struct tier_call *job, struct tier_restore *restore, struc
         length = tier_log_length(all + i, count - i);
         tier_describe(job->io.tiering->broker, all + i, length, name, &topic);
         if (brk_id_is_zero(call->id) || memcmp(topic.id, call->id, sizeof topic.id) == 0) {
-            restore->found = all + i;
-            restore->count = length;
+            if (unknown == 0) {
+                restore->found = all + i;
+                restore->count = length;
+            }
             matches++;
+            unknown += topic.use == STI_REMOTE_UNKNOWN;
         }
     }
-    if (matches > 1) {
+    if (matches > 1 && unknown != 1) {
         return sti_err_set(err, STI_E_PRECONDITION,
                            "the object store has %u topics named %.100s: choose one by its id, "
                            "which `streamit list-remote` shows",
@@ -508,9 +526,9 @@ static int log_choose(struct tier_call *job, struct tier_restore *restore, struc
     }
     char location[TIER_LOCATION_SIZE];
     (void)tier_store_get(job->io.tiering, location);
-    return matches == 1 ? STI_OK
-                        : sti_err_set(err, STI_E_NOT_FOUND, "%.100s has no topic %.100s%s",
-                                      location, call->topic, count > 0 ? " with this id" : "");
+    return matches > 0 ? STI_OK
+                       : sti_err_set(err, STI_E_NOT_FOUND, "%.100s has no topic %.100s%s", location,
+                                     call->topic, count > 0 ? " with this id" : "");
 }
 
 void tier_restore(struct tier_io *io)

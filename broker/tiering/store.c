@@ -398,6 +398,15 @@ void tier_fetch_blocks(struct tier_io *io, const char *folder, int32_t partition
     tier_fetch(io, TIER_BLOCKS, folder, partition, object, next);
 }
 
+void tier_alarm(struct brk_tiering *tiering, const char *message)
+{
+    const struct sti_host *host = tiering->broker->host;
+    atomic_store(&tiering->damage_until_us,
+                 sti_now_us(host) +
+                     (uint64_t)tiering->conf->delete_delay_ms * DAMAGE_SHOWN * 1000u);
+    host->health(host->ctx, "remote_data", STI_HEALTH_DEGRADED, message);
+}
+
 void tier_report_damage(struct tier_io *io, const char *topic, int32_t partition, int64_t from,
                         int64_t to)
 {
@@ -414,10 +423,7 @@ void tier_report_damage(struct tier_io *io, const char *topic, int32_t partition
     sti_log(host, STI_LOG_ERROR, "remote_damage", io->err.msg, STI_F_STR("topic", topic),
             STI_F_INT("partition", partition), STI_F_INT("from_offset", from),
             STI_F_INT("to_offset", to), STI_F_STR("key", io->key));
-    atomic_store(&tiering->damage_until_us,
-                 sti_now_us(host) +
-                     (uint64_t)tiering->conf->delete_delay_ms * DAMAGE_SHOWN * 1000u);
-    host->health(host->ctx, "remote_data", STI_HEALTH_DEGRADED, io->err.msg);
+    tier_alarm(tiering, io->err.msg);
 }
 
 /* ---- the probe ------------------------------------------------------------------------------- */

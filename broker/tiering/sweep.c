@@ -3,7 +3,10 @@
  * A sweep goes by a manifest that was committed at least remote_delete_delay_ms ago. It removes an
  * object only if that manifest does not name it, and its version is not above the manifest's. No
  * later manifest can name such an object, so a sweep is safe even on a node that no longer leads.
- * In a folder that a restore has taken over, nobody writes, so versions do not matter there.
+ * A folder that a restore has taken over has its own versions, so that limit does not apply there.
+ *
+ * What may be the only copy of some records stays: the versions that the manifest lists as kept, and
+ * the objects that a restored topic of this cluster may read.
  *
  * Manifests are removed first. So a manifest that a restore finds has its objects.
  */
@@ -57,12 +60,28 @@ static void remove_next(struct tier_io *io)
 
 /* ---- a partition ----------------------------------------------------------------------------- */
 
+static bool is_kept(const Streamit__Internal__Manifest *m, const char *folder, uint64_t version)
+{
+    for (size_t i = 0; i < m->n_kept; i++) {
+        if (version > m->kept[i]->after && version <= m->kept[i]->last &&
+            strcmp(m->kept[i]->folder, folder) == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
 static void object_unnamed(struct tier_survey *survey, const char *key, const char *folder,
                            const struct tier_object *object)
 {
     struct tier_sweep *sweep = sweep_of(&survey->io);
-    if (strcmp(folder, sweep->folder) == 0 ? object->version <= sweep->view.row.version
-                                           : cat_folders_have(sweep->taken, folder)) {
+    bool is_manifest = key[0] == 'm';
+    bool is_ours = strcmp(folder, sweep->folder) == 0 ? object->version <= sweep->view.row.version
+                                                      : cat_folders_have(sweep->taken, folder);
+    bool is_copied = !is_manifest && object->start < sweep->copied_end;
+    if (is_ours && (is_copied || is_kept(survey->manifest.message, folder, object->version))) {
+        sweep->kept += !is_manifest && strcmp(strrchr(key, '.'), ".log") == 0;
+    } else if (is_ours) {
         key_add(sweep, key);
     }
 }
@@ -148,8 +167,14 @@ static void partition_begin(struct tier_io *io)
     const struct cat_image *image = cat_get(io->tiering->broker->catalog);
     const struct cat_topic *topic = cat_find_id(image, sweep->part->topic_id);
     sweep->taken = strdup(topic != NULL ? topic->taken : "");
-    cat_unref(image);
     tier_folder_of(sweep->part, sweep->view.generation, sweep->folder);
+    for (struct cat_cursor at = {0}; (topic = cat_next(image, &at)) != NULL;) {
+        if (topic->remotes != NULL && sweep->part->index < topic->partition_count &&
+            cat_folders_have(topic->sources, sweep->folder)) {
+            sweep->copied_end = MAX(sweep->copied_end, topic->remotes[sweep->part->index].end);
+        }
+    }
+    cat_unref(image);
     if (sweep->taken == NULL) {
         tier_continue(io, STI_E_NO_MEMORY, sweep_end);
     } else {
@@ -204,14 +229,35 @@ static void deleted_list_logs(struct tier_io *io)
     }
 }
 
-static void deleted_begin(struct tier_io *io)
+/* List the manifests that the log has set aside, and then its own. A job removes only the last of
+ * those folders, so that their numbers never have a gap. */
+static void deleted_list_manifests(struct tier_io *io)
 {
-    tier_key(io->key, TIER_MANIFEST, sweep_of(io)->folder, -1, NULL);
-    tier_list(io, deleted_listed, deleted_list_logs);
+    struct tier_sweep *sweep = sweep_of(io);
+    char aside[CAT_FOLDER_SIZE];
+    if (io->status != STI_OK) {
+        sweep_end(io);
+    } else if (sweep->asides == 0 || sweep->keys.len > sweep->pos) {
+        if (sweep->pos > 0) {
+            sweep->keys.len -= sweep->pos;
+            memmove(sweep->keys.data, sweep->keys.data + sweep->pos, sweep->keys.len);
+        }
+        sweep->pos = sweep->keys.len;
+        tier_aside_folder(sweep->folder, ++sweep->asides, aside);
+        tier_key(io->key, TIER_MANIFEST, aside, -1, NULL);
+        tier_list(io, deleted_listed, deleted_list_manifests);
+    } else if (sweep->count > 0) {
+        sweep->pos = 0;
+        deleted_confirm(io);
+    } else {
+        tier_key(io->key, TIER_MANIFEST, sweep->folder, -1, NULL);
+        tier_list(io, deleted_listed, deleted_list_logs);
+    }
 }
 
 void tier_sweep_start(struct tier_sweep *sweep)
 {
     sti_work_begin(sweep->survey.io.tiering->work);
-    tier_continue(&sweep->survey.io, STI_OK, sweep->part != NULL ? partition_begin : deleted_begin);
+    tier_continue(&sweep->survey.io, STI_OK,
+                  sweep->part != NULL ? partition_begin : deleted_list_manifests);
 }

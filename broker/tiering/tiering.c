@@ -151,7 +151,7 @@ static void waiting_update(const struct round *round, struct tier_log *log,
         term->waiting_us = term->mark_us;
         term->mark = 0;
     }
-    if (view->high_watermark <= uploaded_end(view)) {
+    if (view->high_watermark <= uploaded_end(view) || view->stopped) {
         term->waiting_us = 0;
     } else if (term->waiting_us == 0) {
         /* Records from before this epoch have waited already. The subtraction may wrap. */
@@ -248,6 +248,13 @@ static void sweep_log(const struct tier_sweep *sweep)
     const struct tier_io *io = &sweep->survey.io;
     bool failed =
         io->status != STI_OK && io->status != STI_E_DATA_LOSS && io->status != STI_E_CANCELLED;
+    if (sweep->kept > 0) {
+        sti_log(io->tiering->broker->host, STI_LOG_INFO, "remote_objects_kept",
+                "objects that are not in the log stay in the store: they were set aside, or a "
+                "restored topic reads them",
+                STI_F_STR("folder", sweep->folder), STI_F_INT("partition", sweep->part->index),
+                STI_F_UINT("objects", sweep->kept));
+    }
     if (failed || (io->status == STI_OK && sweep->count > 0)) {
         sti_log(io->tiering->broker->host,
                 failed                ? STI_LOG_WARN

@@ -43,7 +43,7 @@ int brk_topic_settings_check(const struct sti_topic_change *call, bool alter, st
         }
         if ((call->flags & STI_TOPIC_DEFAULTS) != 0 && entry->value != NULL &&
             strcmp(entry->value, "true") == 0 &&
-            (strcmp(entry->key, CAT_TIERED) == 0 ||
+            (strcmp(entry->key, CAT_TIERED) == 0 || strcmp(entry->key, CAT_COPY_DISABLE) == 0 ||
              strcmp(entry->key, CAT_DELETE_ON_DISABLE) == 0)) {
             return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                                "%s cannot be a default of all topics: set it for a single topic",

@@ -346,6 +346,120 @@ class Memory(Tiered):
         self.assertEqual(self.server.stop(), 0)
 
 
+class OnlyCopy(Tiered):
+    def back_up(self, folder=""):
+        self.restart(lambda: shutil.copytree(os.path.join(self.server.data_dir, folder), self.path("backup")))
+
+    def go_back(self, folder=""):
+        path = os.path.join(self.server.data_dir, folder)
+        self.restart(lambda: (shutil.rmtree(path), shutil.copytree(self.path("backup"), path)))
+
+    def check_kept(self, start=0):
+        self.server.wait_log("remote_objects_kept")
+        self.ask("restore-topic", "t", "--as", "copy")
+        self.check_records(start, "copy")
+
+    def test_a_backup_sets_later_uploads_aside_and_uploads_again(self):
+        self.start("broker.remote_delete_delay_ms=500")
+        self.create(*SMALL)
+        for _ in range(2):
+            self.produce(100)
+            self.upload()
+        self.back_up()
+        self.produce(200)
+        self.upload()
+        self.ask("delete-records", "t", "--before", 100)
+        self.wait_swept()
+        self.go_back()
+        self.end = 200
+        self.produce(10)
+        self.upload()
+        self.visible(self.server, "the object store has records that a partition has lost")
+        self.check_records(100)
+        self.end = 400
+        self.check_kept(100)
+        self.ask("delete-topic", "t")
+        self.check_records(100, "copy")
+        self.ask("delete-topic", "copy")
+        harness.until("the store is empty", lambda: not self.files("*") + self.files("*", "manifests"))
+
+    def test_the_retention_of_an_old_cluster_state_deletes_nothing(self):
+        self.start()
+        self.create("retention.bytes=60000")
+        self.produce(50)
+        self.upload()
+        self.back_up("metadata_local")
+        self.alter("retention.bytes=-1")
+        for _ in range(3):
+            self.produce(50)
+            self.upload()
+        self.go_back("metadata_local")
+        self.wait_row("the old retention applies", lambda row: row["log_start"] == 100)
+        self.check_kept()
+
+    def test_a_log_that_begins_above_the_remote_end_uploads_again(self):
+        self.start("broker.remote_delete_delay_ms=1h")
+        self.create(*SMALL)
+        self.produce(10)
+        self.upload()
+        self.back_up("metadata_local")
+        before = self.files("*") + self.files("*", "manifests")
+        self.produce(200)
+        self.upload(150)
+        start = self.row()["local_start"]
+        for path in set(self.files("*") + self.files("*", "manifests")) - set(before):
+            os.remove(path)
+        os.remove(os.path.join(os.path.dirname(self.server.segments("t", 0)[0]), "remote-state"))
+        self.go_back("metadata_local")
+        self.wait_row("the remote log begins again", lambda row: row["remote_end"] == 210 and row["log_start"] >= start)
+        self.check_records(self.row()["log_start"])
+        self.ask("restore-topic", "t", "--as", "copy")
+        self.end = 10
+        self.check_records(topic="copy")
+
+    def test_a_deletion_leaves_the_objects_that_a_copy_reads(self):
+        self.start()
+        self.create()
+        self.produce(50)
+        self.upload()
+        self.ask("restore-topic", "t", "--as", "copy")
+        self.ask("delete-records", "t", "--before", 50)
+        harness.until("the store is swept", lambda: self.server.events("remote_objects_kept") or not self.files())
+        self.check_records(topic="copy")
+
+    def test_a_take_over_leaves_later_uploads_of_the_old_cluster(self):
+        self.start("broker.remote_delete_delay_ms=1h")
+        self.create()
+        for _ in range(2):
+            self.produce(50)
+            self.upload()
+        self.server.kill()
+        objects, late = self.files(), self.files("*", "manifests")[1]
+        os.rename(late, self.path("away"))
+        self.start()
+        self.ask("restore-topic", "t", "--take-over")
+        os.rename(self.path("away"), late)
+        harness.until("the store is swept", lambda: self.server.events("remote_objects_kept") or self.files() != objects)
+        self.assertEqual((self.files(), os.path.exists(late)), (objects, True))
+
+    def test_stopped_uploads_keep_the_uploaded_records_and_retention(self):
+        self.start()
+        self.create(*SMALL)
+        self.produce(200)
+        self.upload(150)
+        self.alter("remote.log.copy.disable=true")
+        self.produce(200)
+        self.assertIn("remote.log.copy.disable", self.fails("PRECONDITION", "upload", "t"))
+        self.check_records()
+        self.assertEqual(self.row()["remote_end"], 200)
+        self.alter("retention.bytes=100000")
+        self.wait_row("records that were never uploaded expire", lambda row: row["log_start"] == 300)
+        self.assertEqual(self.row()["remote_bytes"], 0)
+        self.alter("remote.log.copy.disable=false")
+        self.upload()
+        self.check_records(300)
+
+
 class Faults(Tiered):
     def test_another_folder_is_an_outage(self):
         """The folder is an empty mount point, for example."""
@@ -468,23 +582,20 @@ class Faults(Tiered):
         self.wait_swept()
         self.check_records()
 
-    def test_a_backup_of_the_data_folder_changes_nothing_in_the_store(self):
+    def test_uploads_go_on_without_a_manifest_when_its_records_are_deleted(self):
         self.start()
-        self.create(*SMALL)
-        self.produce(200)
-        self.upload(150)
-        self.restart(lambda: shutil.copytree(self.server.data_dir, self.path("backup")))
-        self.produce(200)
+        self.create()
+        self.produce(50)
         self.upload()
-        self.wait_swept()
-        before = self.files("*") + self.files("*", "manifests")
-        self.restart(lambda: (shutil.rmtree(self.server.data_dir), shutil.copytree(self.path("backup"), self.server.data_dir)))
-        self.assertEqual(self.fetch_error(0)[0], "UNAVAILABLE")
-        harness.until("/ready names the cause", lambda: '"An old cluster state" in docs/guides/tiered-storage.md' in self.conditions().get("remote_upload", ""))
-        self.assertEqual(self.files("*") + self.files("*", "manifests"), before)
-        self.ask("restore-topic", "t", "--as", "copy")
-        self.ask("delete-topic", "t")
-        self.check_records(topic="copy")
+        objects = self.files("*")
+        os.remove(*self.files("*", "manifests"))
+        self.produce(10)
+        self.assertIn("manifest", self.fails("DATA_LOSS", "upload", "t"))
+        harness.until("the deletion is accepted", lambda: self.cli(self.server, "delete-records", "t", "--before", 50, status=None).status == 0)
+        harness.until("the upload works", lambda: self.cli(self.server, "upload", "t", status=None).status == 0)
+        self.server.wait_log("remote_objects_kept")
+        self.assertLess(set(objects), set(self.files("*")))
+        self.check_records(50)
 
     def test_manifests_with_any_content_do_no_harm(self):
         """Their checksums are right, so the decoder and everything behind it sees them."""
