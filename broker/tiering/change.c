@@ -650,8 +650,8 @@ static void manifest_loaded(struct tier_io *io)
 {
     struct tier_change *change = change_of(io);
     const struct brk_remote_view *view = &change->view;
-    if (io->status == STI_E_DATA_LOSS && change->left.message != NULL) { /* it was swept since */
-        tier_fetch(io, TIER_MANIFEST, change->folder, change->part->index, &change->newest,
+    if (io->status == STI_E_DATA_LOSS && change->next.version > 0) { /* it was swept since */
+        tier_fetch(io, TIER_MANIFEST, change->folder, change->part->index, &change->next,
                    manifest_cut);
         return;
     }
@@ -816,6 +816,10 @@ static void manifest_listed(struct sti_objects_call *call, const char *key, uint
     (void)len;
     if (tier_key_parse(key, &kind, folder, &partition, &name)) {
         change->newest = tier_is_newer(&name, &change->newest) ? name : change->newest;
+        if (name.version > change->view.row.version &&
+            (change->next.version == 0 || tier_is_newer(&change->next, &name))) {
+            change->next = name;
+        }
     }
 }
 

@@ -400,6 +400,7 @@ struct tier_change {
     /* The rest belongs to the job. */
     char folder[CAT_FOLDER_SIZE];
     struct tier_object newest; /* of the listed manifests */
+    struct tier_object next;   /* the oldest of them above the row, which descends from it */
     bool has_listed;
     struct brk_proposal proposal;
     Streamit__Internal__KeptVersions kept; /* those that it leaves behind; `last` is 0 if none */
