@@ -11,7 +11,8 @@
  *     --restore      start machines from copies of their disks
  *     --tombstones   start a machine from a copy that has deleted keys of a compacted topic
  *     --recover      continue with the old metadata of one machine
- *     --mixed        run two of the four scenarios above, with random faults and deletions
+ *     --backups      start the whole cluster from backups; a standby restores its tiered topic
+ *     --mixed        run two of the scenarios --members to --recover, with random faults and deletions
  *     --transactions producers of transactions, and a group that copies their records
  *     --tiered       tier the topics in every seed, and not only in half of them
  *     --replay       run each seed twice, with different heap layouts; fail if the runs differ
@@ -42,7 +43,7 @@ enum {
     REAL_S_MAX = 120       /* real time after which a seed counts as hung */
 };
 
-static bool deletions, classic, transactions, tiered;
+static bool deletions, classic, transactions, tiered, backups;
 int sim_mutant;             /* see mutants.py */
 enum { EXIT_REPORTED = 3 }; /* the child has printed why its seed failed */
 
@@ -130,6 +131,9 @@ static void sim_init(struct sim *sim, uint64_t seed)
     sim->replication = sim->node_count - sim->controllers;
     sim->partition_count = 1 + (int32_t)sim_random(sim, SIM_PARTITIONS_MAX);
     sim->flush_policy = (int32_t)sim_random(sim, 3);
+    if (backups && seed % 2 == 0) {
+        sim->node_count = sim->replication = 1;
+    }
     if (transactions) {
         choose_transactions(sim);
     }
@@ -257,8 +261,10 @@ static uint64_t sim_run(uint64_t seed)
     for (int32_t i = 0; i < sim->node_count; i++) {
         sim_node_boot(&sim->nodes[i]);
     }
-    int64_t count = transactions ? run_transactions(sim) : run_records(sim);
-    if (sim->tiered) {
+    int64_t count = backups        ? sim_backups_run(sim)
+                    : transactions ? run_transactions(sim)
+                                   : run_records(sim);
+    if (sim->tiered && !backups) {
         sim_tiers_check(sim);
     }
     printf("seed %" PRIu64 " ok: %016" PRIx64 ", %lld %s", seed, virtual_host_hash(sim->vh),
@@ -314,7 +320,8 @@ static int usage(void)
 {
     fputs("usage: sim_cluster [--seed N | --seeds A-B] [--replication FILE.so] "
           "[--files] [--controllers] [--replay] "
-          "[--members | --restore | --recover | --tombstones | --mixed] [--deletions] [--gray] "
+          "[--members | --restore | --recover | --tombstones | --mixed | --backups] [--deletions] "
+          "[--gray] "
           "[--classic] [--transactions] [--tiered] [--mutant N] [-v]\n",
           stderr);
     return 2;
@@ -339,6 +346,8 @@ static bool set_mode(const char *option)
         transactions = true;
     } else if (strcmp(option, "--tiered") == 0) {
         tiered = true;
+    } else if (strcmp(option, "--backups") == 0) {
+        backups = tiered = true;
     } else if (strcmp(option, "--gray") == 0) {
         gray = SIM_CLUSTER;
     } else if (SIM_CLUSTER && strcmp(option, "--restore") == 0) {

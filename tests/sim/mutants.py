@@ -210,6 +210,19 @@ MUTANTS = [
     (98, BASE, "return header.leader_epoch == last_epoch ?", "return MUTANT(98) || header.leader_epoch == last_epoch ?"),
     # An index lists the aborted transactions of its object.
     (99, UPLOAD, "index.n_aborted = upload", "index.n_aborted = MUTANT(99) ? 0 : upload"),
+    # The following need --backups. A manifest that is one version ahead may be committed, and have the only copy of its records.
+    (100, CHANGE, "bool is_ahead = change->newest.version > row->version;", "bool is_ahead = change->newest.version > row->version + MUTANT(100);"),
+    # A manifest that was never committed may be in use by a restored topic, even if the log has its records.
+    (101, CHANGE, "if (adopts && !keeps_all) {",
+     "if (MUTANT(101) && adopts && change->newest.version == view->row.version + 1) { manifest_load(io); return; } if (adopts && !keeps_all) {"),
+    # A sweep leaves the versions that are kept.
+    (102, SWEEP, "if (version > m->kept[i]->after &&", "if (!MUTANT(102) && version > m->kept[i]->after &&"),
+    # Each history that is set aside gets a folder of its own.
+    (103, CHANGE, "tier_aside_folder(change->folder, number,", "tier_aside_folder(change->folder, MUTANT(103) ? 1 : number,"),
+    # An old cluster state takes the kept versions from the newest manifest.
+    (104, CHANGE, "return change->left.message != NULL ?", "return change->left.message != NULL && !MUTANT(104) ?"),
+    # Uploads go on if the manifest of an old cluster state was swept.
+    (105, CHANGE, "&& change->next.version > 0) {", "&& change->next.version > 0 && !MUTANT(105)) {"),
 ]
 
 

@@ -95,16 +95,16 @@ static void copy_folder(int from_parent, const char *from, int to_parent, const 
     (void)closedir(dir);
 }
 
-/* Return what a machine has stored now. */
-static struct sim_node copy_of(const struct sim_node *node, int round)
+struct sim_node sim_node_copy(const struct sim_node *node)
 {
+    static int count;
     struct sim_node copy = *node;
     sim_note(node->sim, "the disk of node %d is copied", (int)node->id);
     if (node->process != NULL) {
         (void)snprintf(copy.cluster_id, sizeof copy.cluster_id, "%s",
                        virtual_node_cluster_id(node->process));
     }
-    if (asprintf(&copy.data_dir, "%s/copy%d", node->sim->dir, round) < 0) {
+    if (asprintf(&copy.data_dir, "%s/copy%d", node->sim->dir, count++) < 0) {
         abort();
     }
     copy_folder(AT_FDCWD, node->data_dir, AT_FDCWD, copy.data_dir);
@@ -142,7 +142,7 @@ void sim_faults_restore(struct sim *sim)
                 virtual_host_run(sim->vh, STEP_US);
             }
         }
-        const struct sim_node copy = copy_of(node, round);
+        const struct sim_node copy = sim_node_copy(node);
         boot_all(sim);
         if (sim_chance(sim, 2)) {
             random_faults(sim);
@@ -197,7 +197,7 @@ void sim_faults_tombstones(struct sim *sim)
     sim_keys_create(sim);
     sim_keys_write(sim, UINT32_MAX, false);
     expect_keys(sim, UINT32_MAX);
-    const struct sim_node copy = copy_of(node, 0);
+    const struct sim_node copy = sim_node_copy(node);
     sim_keys_write(sim, deleted, true);
     /* Other records close the segments, until compaction has removed the tombstones. */
     for (int step = 0; (mentioned & deleted) != 0; step++) {

@@ -365,11 +365,18 @@ struct sim_keys sim_keys_stored(const struct sim_node *node);
 
 /* ---- restore.c: each scenario takes the place of the random faults */
 
+/* Return a machine that has what this one has stored now. */
+struct sim_node sim_node_copy(const struct sim_node *node);
 /* Copy the disk of a machine, and later start the machine from that copy. */
 void sim_faults_restore(struct sim *sim);
 /* The same with a copy that has keys whose tombstones were removed since. */
 void sim_faults_tombstones(struct sim *sim);
 /* Continue with the old metadata of one machine, as `streamit cluster recover` does. */
 void sim_faults_recover(struct sim *sim);
+
+/* ---- backups.c: this takes the place of the clients and the faults */
+
+/* Start the whole cluster from backups, and restore its topic on a standby. @return the records */
+int64_t sim_backups_run(struct sim *sim);
 
 #endif /* STREAMIT_TESTS_SIM_H */

@@ -19,13 +19,14 @@ enum { REMOTES_MAX = 8, DELETE_DELAY_MS_MAX = 250, STEP_US = 100000, DROP_STEPS_
 
 /* The remote log of one partition. */
 struct remote {
-    char topic[16];
+    char topic[16], folder[CAT_FOLDER_SIZE];
     int32_t partition;
     struct cat_remote row;         /* the newest one */
     struct buffer nonces;          /* of all rows so far */
     uint64_t known[SIM_NODES_MAX]; /* the nonce of the row that each node has */
     int64_t end_max;               /* of all rows */
     struct buffer batches;         /* a uint64_t for each offset: see identity_of; 0: not known */
+    struct buffer kept; /* `after` and `last` of each KeptVersions in the newest manifest */
     bool may_go_back;
 };
 
@@ -161,6 +162,12 @@ static void manifest_check(struct sim *sim, struct remote *remote, const char *f
     struct tier_manifest manifest, page;
     int64_t end = remote->row.start;
     object_name(sim, remote, folder, TIER_MANIFEST, &own, &manifest);
+    (void)snprintf(remote->folder, sizeof remote->folder, "%s", folder);
+    remote->kept.len = 0;
+    for (size_t i = 0; i < manifest.message->n_kept; i++) {
+        buffer_put(&remote->kept, &manifest.message->kept[i]->after, sizeof(uint64_t));
+        buffer_put(&remote->kept, &manifest.message->kept[i]->last, sizeof(uint64_t));
+    }
     for (uint32_t i = 0; i < manifest.count; i++) {
         const struct tier_object entry = manifest.objects[i];
         if (entry.page_objects > 0) {
@@ -230,7 +237,8 @@ static void commit_check(const struct brk_partition *part, const struct cat_topi
         sim_fail(sim, "%s-%d: the old leader of epoch %d commits", topic->name, (int)part->index,
                  (int)row->epoch);
     }
-    if (part->role->leader_epoch == row->epoch && part->leads &&
+    bool adopts = row->version > part->remote->row.version + 1;
+    if (!adopts && part->role->leader_epoch == row->epoch && part->leads &&
         atomic_load(&part->offsets.high_known) &&
         row->end > atomic_load(&part->offsets.high_watermark)) {
         sim_fail(sim, "%s-%d is uploaded beyond its high watermark", topic->name, (int)part->index);
@@ -239,7 +247,8 @@ static void commit_check(const struct brk_partition *part, const struct cat_topi
 
 SIM_WRAP(void, brk_remote_update, struct brk_partition *part, const struct cat_topic *topic)
 {
-    if (topic->remotes != NULL && topic->remotes[part->index].version > 0) {
+    if (topic->remotes != NULL && sim_is_tiered(current, topic->name) &&
+        topic->remotes[part->index].version > 0) {
         struct remote *remote = remote_of(current, topic->name, part->index);
         uint64_t nonce = topic->remotes[part->index].nonce;
         uint64_t *known = &remote->known[part->broker->host->node->node_id - 1];
@@ -258,9 +267,12 @@ SIM_WRAP(void, brk_remote_update, struct brk_partition *part, const struct cat_t
 SIM_WRAP(void, tier_report_damage, struct tier_io *io, const char *topic, int32_t partition,
          int64_t from, int64_t to)
 {
-    const struct remote *remote = remote_of(current, topic, partition);
     int32_t node_id = io->tiering->broker->host->node->node_id;
     __real_tier_report_damage(io, topic, partition, from, to);
+    if (!sim_is_tiered(current, topic)) { /* backups.c checks its own topics */
+        return;
+    }
+    const struct remote *remote = remote_of(current, topic, partition);
     if (remote->known[node_id - 1] == remote->row.nonce && !current->tiers->dropped) {
         sim_fail(current, "node %d raises a false alarm: %s", (int)node_id, io->err.msg);
     }
@@ -317,7 +329,8 @@ void sim_tiers_restore(const struct sim_node *node)
 
 /* ---- at the end ------------------------------------------------------------------------------ */
 
-/* True if the store may keep an object: it is named, or belongs to a version that was not reached. */
+/* True if the store may keep an object: it is named, belongs to a version that was not reached, or
+ * was set aside. */
 static bool may_stay(const struct sim *sim, const struct sim_object *object)
 {
     char folder[CAT_FOLDER_SIZE];
@@ -327,8 +340,17 @@ static bool may_stay(const struct sim *sim, const struct sim_object *object)
     if (is_named(object) || !tier_key_parse(object->key, &kind, folder, &partition, &entry)) {
         return true; /* or a marker */
     }
-    folder[strcspn(folder, ".")] = '\0';
-    return entry.version > remote_of(sim, folder, partition)->row.version;
+    char topic[16];
+    (void)snprintf(topic, sizeof topic, "%.*s", (int)strcspn(folder, "."), folder);
+    const struct remote *remote = remote_of(sim, topic, partition);
+    const uint64_t *kept = (const void *)remote->kept.data;
+    for (size_t i = 0; i < remote->kept.len / sizeof *kept; i += 2) {
+        if (entry.version > kept[i] && entry.version <= kept[i + 1]) {
+            return true;
+        }
+    }
+    return entry.version > remote->row.version ||
+           (kind == TIER_MANIFEST && strcmp(folder, remote->folder) != 0);
 }
 
 const char *sim_tiers_problem(const struct sim *sim, bool tell)
