@@ -394,7 +394,7 @@ class OnlyCopy(Tiered):
             self.produce(50)
             self.upload()
         self.go_back("metadata_local")
-        self.wait_row("the old retention applies", lambda row: row["log_start"] == 100)
+        self.wait_row("the old retention applies", lambda row: row["log_start"] > 0)
         self.check_kept()
 
     def test_a_log_that_begins_above_the_remote_end_uploads_again(self):

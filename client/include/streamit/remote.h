@@ -95,7 +95,7 @@ STI_CLIENT_API int sti_admin_verify_remote(struct sti_client *client, const char
 struct sti_admin_restore {
     const char *name;     /* of the remote log */
     const char *new_name; /* of the new topic; NULL: `name` */
-    uint8_t id[16];       /* selects one of several logs with the name; all zero: there is one */
+    uint8_t id[16];       /* selects a log; all zero: the only one, or the only unknown one */
     int32_t replication;  /* 0: the server's default */
     uint32_t flags;       /* STI_RESTORE_* */
 };

@@ -794,7 +794,7 @@ struct sti_broker {
     /* Upload the records of each row's partition to the object store, up to the last stable offset,
      * and wait until that is committed. `offset` must be STI_OFFSET_LATEST; the result in it is the
      * remote end. The client needs ALTER of the topic. Row statuses: as list_offsets, and
-     * PRECONDITION (the topic is not tiered, or the cluster state is older than the store),
+     * PRECONDITION (the topic is not tiered, or its uploads are stopped),
      * TIMED_OUT (the upload goes on; repeat the call). UNAVAILABLE names the store if that has
      * failed.
      * @return as list_offsets */

@@ -75,7 +75,7 @@ struct sti_remote_call {
     const struct sti_request *request;
     const char *topic;    /* LIST: "" for all */
     const char *new_name; /* RESTORE: the name of the new topic; "" keeps the name */
-    uint8_t id[16];       /* RESTORE: selects one of several logs; all zero: there is only one */
+    uint8_t id[16];       /* RESTORE: selects a log; all zero: the only (unknown) one */
     int32_t partition;    /* VERIFY: -1 for all */
     int32_t replication;  /* RESTORE: -1 for the default of the node */
     uint32_t flags;       /* STI_REMOTE_* */
