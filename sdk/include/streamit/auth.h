@@ -71,7 +71,7 @@ extern "C" {
 
 #define STI_AUTH_ID    "streamit.auth"
 #define STI_AUTH_MAJOR 0
-#define STI_AUTH_MINOR 5
+#define STI_AUTH_MINOR 6
 /* The oldest minor that is compatible with this header. Major 0 allows any change. */
 #define STI_AUTH_MINOR_MIN 5
 
