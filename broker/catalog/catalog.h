@@ -34,6 +34,7 @@ enum {
     CAT_LEVEL_FENCED_JOINS = 3,    /* new partitions do not keep a fenced node from registering */
     CAT_LEVEL_TIERING = 4,         /* remote logs in an object store (decision 0103) */
     CAT_LEVEL_STORAGE_MOVES = 4,   /* the storage of a topic can be altered (decision 0105) */
+    CAT_LEVEL_VOLATILE_MOVES = 5,  /* coordinators store that a partition has moved to memory */
     CAT_LEVEL_KAFKA_RULES = 5,     /* rules with Kafka's meaning, or a subject (decision 0079) */
     CAT_LEVEL = 5                  /* the highest level that this release supports */
 };

@@ -64,6 +64,11 @@ static int move_check(struct broker *broker, const struct sti_topic_change *call
         return sti_err_set(err, STI_E_UNSUPPORTED,
                            "storage %s is not durable: an internal topic cannot move there", to);
     }
+    rc = cat_level_require(broker->catalog->image, CAT_LEVEL_VOLATILE_MOVES,
+                           "moves to storage that is not durable", err);
+    if (rc != STI_OK) {
+        return rc;
+    }
     return (call->flags & STI_TOPIC_ALLOW_DATA_LOSS) != 0
                ? STI_OK
                : sti_err_set(

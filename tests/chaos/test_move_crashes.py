@@ -111,6 +111,12 @@ class Crashes(moves.MoveCase):
         self.create()
         refused = self.cli(self.server, "alter-topic", "t", "--config=storage=disk2", status=1)
         self.assertIn("moves to another storage", self.error(refused, "UNSUPPORTED"))
+        self.assertEqual(self.server.stop(), 0)
+        self.server.prefix = ["env", "STREAMIT_FEATURE_LEVEL=4"]
+        self.server.start()
+        self.ask("cluster", "finalize-upgrade")
+        refused = self.cli(self.server, "alter-topic", "t", "--config=storage=storage_memory", "--allow-data-loss", status=1)
+        self.assertIn("moves to storage that is not durable", self.error(refused, "UNSUPPORTED"))
 
 
 if __name__ == "__main__":
