@@ -15,6 +15,7 @@
 #include <string.h>
 
 #include "broker/topics/admin.h"
+#include "lib/base/principal.h"
 #include "streamit/internal/cluster.pb-c.h"
 
 enum {
@@ -76,6 +77,10 @@ void brk_owner_of(struct broker *broker, const struct sti_request *request,
 {
     bool unlimited = brk_is_authorized(broker, request, STI_OP_ALTER, STI_RESOURCE_CLUSTER, "");
     ledger_owner_of(unlimited ? NULL : request, owner);
+    const char *subject = principal_subject(owner);
+    if (subject != NULL) { /* a new rule for the subject must not give the client a second share */
+        owner[subject - owner - 1] = '\0';
+    }
 }
 
 /* ---- shares --------------------------------------------------------------------------------- */
