@@ -43,6 +43,12 @@ struct advice {
     const char *remedy; /* " T " stands for a topic */
 };
 
+static const char free_disk[] =
+    "Enlarge the disk, or lower retention.ms or retention.bytes of large topics. Tiered topics "
+    "free their space as soon as they can upload. If nothing is freed, end old transactions with "
+    "`streamit abort-transaction`, and set min.insync.replicas=1 on topics that are below it, "
+    "until their replicas are in sync. `streamit delete-topic` always frees space.";
+
 /* The rows "condition" and "risk" cover node conditions that have no row of their own. */
 static const struct advice advice[] = {
     {"no_controller", true, "Topics, leaders and replicas cannot change.",
@@ -87,12 +93,7 @@ static const struct advice advice[] = {
      "Restart the node when that suits you, and tell the author of the plugin."},
     {"restart_needed", true, "The node does not run as its configuration says.",
      "Restart the node, or undo the changes and run `streamit reload`."},
-    {"disk_full", true, "The node refuses records.",
-     "Enlarge the disk, or lower retention.ms or retention.bytes of large topics. Tiered topics "
-     "free their space as soon as they can upload. If nothing is freed, end old transactions with "
-     "`streamit abort-transaction`, and set min.insync.replicas=1 on topics that are below it, "
-     "until "
-     "their replicas are in sync. `streamit delete-topic` always frees space."},
+    {"disk_full", true, "The node refuses records.", free_disk},
     {"below_min_insync", true, "These partitions refuse records that are sent with acks=quorum.",
      "First repair partitions without a leader, if any. Start the nodes that are down, or wait "
      "until their replicas have caught up."},
@@ -126,12 +127,7 @@ static const struct advice advice[] = {
      "Add the storage instance to the node, or free space in it. The node keeps trying. To give "
      "up, "
      "set the old name again: `streamit alter-topic TOPIC --config storage=OLD`."},
-    {"disk_low", true, "The node slows down producers, and will refuse records soon.",
-     "Enlarge the disk, or lower retention.ms or retention.bytes of large topics. Tiered topics "
-     "free their space as soon as they can upload. If nothing is freed, end old transactions with "
-     "`streamit abort-transaction`, and set min.insync.replicas=1 on topics that are below it, "
-     "until "
-     "their replicas are in sync. `streamit delete-topic` always frees space."},
+    {"disk_low", true, "The node slows down producers, and will refuse records soon.", free_disk},
     {"under_replicated", true, "Fewer copies exist than the topic asks for.",
      "First repair partitions without a leader, if any. "
      "Start the nodes that are down. If none is, look at the disk and the network of the slowest. "
@@ -178,8 +174,8 @@ static const struct advice advice[] = {
     {"not_synced", false, "A power failure can lose the newest acknowledged records.",
      "streamit alter-topic T --config flush.policy=commit, or use a cluster with 3 replicas."},
     {"topic_in_memory", false, "A partition loses all its records when all its replicas restart.",
-     "The storage of a topic cannot be changed. To keep the records, create a topic with "
-     "--config storage=storage_mmap, and fill it with `streamit copy`."},
+     "To keep the records, move the topic: `streamit alter-topic T --config "
+     "storage=storage_mmap`."},
     {"setting_without_effect", false, "The topic does not behave as this setting asks.",
      "streamit describe-topic T names the settings and the reasons."},
     {"node_drained", false, "It takes no leaders, so the other nodes do its work.",
