@@ -36,6 +36,7 @@ enum {
     CAT_LEVEL_STORAGE_MOVES = 4,   /* the storage of a topic can be altered (decision 0105) */
     CAT_LEVEL_VOLATILE_MOVES = 5,  /* coordinators store that a partition has moved to memory */
     CAT_LEVEL_KAFKA_RULES = 5,     /* rules with Kafka's meaning, or a subject (decision 0079) */
+    CAT_LEVEL_KEPT_OBJECTS = 5,    /* manifests are set aside, and uploads can be stopped */
     CAT_LEVEL = 5                  /* the highest level that this release supports */
 };
 

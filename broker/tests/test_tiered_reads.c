@@ -291,6 +291,45 @@ static void test_a_slow_consumer_gets_the_error_of_its_load(void **state)
     assert_int_equal(offset, 1);
 }
 
+/* Producers are not needed for a read, and a list takes more memory than its encoding. */
+static void test_the_cache_is_charged_what_it_keeps(void **state)
+{
+    enum { ABORTED = 3 * 20000 };
+    static uint8_t producers[1 << 20];
+    static int64_t aborted[ABORTED];
+    struct fixture *fix = *state;
+    const struct tier_cache *cache = &((struct broker *)fix->self)->tiering->cache;
+    int64_t offset = 0;
+    create_both(fix, 1, 100);
+    for (struct object *at = store.objects; at < store.objects + store.count; at++) {
+        bool is_index = strstr(at->key, ".index") != NULL;
+        if (!is_index && at->key[0] != 'm') {
+            continue;
+        }
+        void *message = brk_frame_unpack(is_index ? &streamit__internal__remote_index__descriptor
+                                                  : &streamit__internal__manifest__descriptor,
+                                         at->data, at->len);
+        assert_non_null(message);
+        free(at->data);
+        if (is_index) {
+            tier_index index = *(tier_index *)message;
+            index.aborted = aborted;
+            index.n_aborted = ABORTED;
+            at->data = brk_frame_pack(&index.base, &at->len);
+        } else {
+            Streamit__Internal__Manifest m = *(Streamit__Internal__Manifest *)message;
+            Streamit__Internal__RemoteState base = *m.state;
+            base.producers = (ProtobufCBinaryData){.len = sizeof producers, .data = producers};
+            m.state = &base;
+            at->data = brk_frame_pack(&m.base, &at->len);
+        }
+        protobuf_c_message_free_unpacked(message, NULL);
+    }
+    assert_int_equal(fetch_both(fix, &offset), STI_OK);
+    run_s(1);
+    assert_in_range(cache->bytes, sizeof aborted, sizeof aborted + (64 << 10));
+}
+
 static void test_the_partitions_of_a_fetch_load_side_by_side(void **state)
 {
     struct fixture *fix = *state;
@@ -422,6 +461,7 @@ int main(void)
         TEST(test_a_slow_consumer_reads_ahead),
         TEST(test_a_fast_consumer_does_not_evict_what_a_slow_one_waits_for),
         TEST(test_a_slow_consumer_gets_the_error_of_its_load),
+        TEST(test_the_cache_is_charged_what_it_keeps),
         TEST(test_the_partitions_of_a_fetch_load_side_by_side),
         TEST(test_the_partitions_of_a_search_load_side_by_side),
         TEST(test_a_search_ends_if_the_store_hangs),

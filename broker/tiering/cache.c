@@ -345,10 +345,48 @@ static void readers_continue(struct tier_lookup *lookup, const struct tier_entry
     }
 }
 
+/* Free all of a manifest or a page that no read needs: only its objects and the folders of a
+ * manifest stay. Returns false if memory has run out. */
+static bool list_shrink(struct tier_manifest *list, enum tier_kind kind)
+{
+    Streamit__Internal__Manifest *all = list->message;
+    list->message = kind == TIER_MANIFEST ? malloc(sizeof *all) : NULL;
+    if (list->message != NULL) {
+        streamit__internal__manifest__init(list->message);
+        list->message->folders = all->folders;
+        list->message->n_folders = all->n_folders;
+        all->folders = NULL;
+        all->n_folders = 0;
+    }
+    streamit__internal__manifest__free_unpacked(all, NULL);
+    return list->message != NULL || kind != TIER_MANIFEST;
+}
+
+/* The memory of a decoded index, or of what list_shrink has left. */
+static uint64_t decoded_bytes(const struct tier_io *io)
+{
+    const Streamit__Internal__Manifest *m = io->manifest.message;
+    const tier_index *index = io->index;
+    if (index == NULL) {
+        return io->manifest.count * sizeof *io->manifest.objects +
+               (m != NULL ? m->n_folders * CAT_FOLDER_SIZE : 0);
+    }
+    uint64_t bytes = (3 * index->n_ends + index->n_aborted) * sizeof *index->ends +
+                     index->n_crcs * sizeof *index->crcs;
+    for (unsigned i = 0; i < index->base.n_unknown_fields; i++) {
+        bytes += 2 * sizeof *index->base.unknown_fields + index->base.unknown_fields[i].len;
+    }
+    return bytes;
+}
+
 static void load_done(struct tier_io *io)
 {
     struct tier_entry *entry = STI_CONTAINER_OF(io, struct tier_entry, io);
     struct brk_tiering *tiering = io->tiering;
+    if (io->status == STI_OK && entry->kind <= TIER_PAGE &&
+        !list_shrink(&io->manifest, entry->kind)) {
+        io->status = sti_err_set(&io->err, STI_E_NO_MEMORY, "out of memory");
+    }
     bool outdated = io->status != STI_OK && load_failed(entry);
     struct tier_lookup lookup = {.tiering = tiering, .part = entry->part};
     bool tiered = brk_remote_view(entry->part, false, &lookup.view);
@@ -362,10 +400,14 @@ static void load_done(struct tier_io *io)
     }
     uint64_t cost = io->status != STI_OK         ? ENTRY_COST
                     : entry->kind == TIER_BLOCKS ? entry->cost
-                                                 : ENTRY_COST + 2 * io->len; /* it is decoded */
+                                                 : ENTRY_COST + decoded_bytes(io);
     entry_place(entry, cost, lookup.now_us);
     if (outdated && entry->parent != NULL && list_is_linked(&entry->parent->node)) {
         entry_evict(entry->parent);
+    }
+    if (entry->kind == TIER_INDEX) { /* it must not keep an evicted list in memory */
+        sti_shared_unref(&entry->parent->shared);
+        entry->parent = NULL;
     }
     if (tiered && lookup.view.generation == entry->generation) {
         readers_continue(&lookup, entry);

@@ -210,12 +210,39 @@ static const Streamit__Internal__Manifest *newest_read(const struct tier_change 
     return change->left.message != NULL ? change->left.message : change->manifest.message;
 }
 
+/* Keep all versions of the folders that the topic has taken over. Only an earlier manifest could
+ * tell which of them the old cluster has written later. m->kept gets room for one more range. */
+static void taken_keep(Streamit__Internal__Manifest *m)
+{
+    struct range {
+        Streamit__Internal__KeptVersions versions;
+        char folder[CAT_FOLDER_SIZE];
+    };
+    char folder[CAT_FOLDER_SIZE];
+    size_t count = 0;
+    for (const char *list = m->taken; cat_folders_next(&list, folder);) {
+        count++;
+    }
+    m->kept = cat_alloc_rows(count + 1, sizeof(struct range));
+    for (const char *list = m->taken; m->kept != NULL && m->n_kept < count; m->n_kept++) {
+        struct range *range = STI_CONTAINER_OF(m->kept[m->n_kept], struct range, versions);
+        (void)cat_folders_next(&list, range->folder);
+        streamit__internal__kept_versions__init(&range->versions);
+        range->versions.folder = range->folder;
+        range->versions.last = UINT64_MAX;
+    }
+}
+
 /* Set m->kept, which the caller frees. It is NULL if memory has run out. */
 static void kept_fill(struct tier_change *change, Streamit__Internal__Manifest *m)
 {
     const Streamit__Internal__Manifest *old = newest_read(change);
     size_t count = old != NULL ? old->n_kept : 0;
-    m->kept = (Streamit__Internal__KeptVersions **)calloc(count + 1, sizeof(void *));
+    if (old == NULL) {
+        taken_keep(m);
+    } else {
+        m->kept = (Streamit__Internal__KeptVersions **)calloc(count + 1, sizeof(void *));
+    }
     for (; m->kept != NULL && m->n_kept < count; m->n_kept++) {
         m->kept[m->n_kept] = old->kept[m->n_kept];
     }
@@ -281,7 +308,7 @@ static bool is_current(const struct tier_change *change)
            (now.row.version > 0 || now.local_start == change->view.local_start);
 }
 
-/* Write a copy of change->left into another folder, where a restore finds it as a log of its own. */
+/* Write a copy of change->left into change->aside, where a restore finds it as a log of its own. */
 static void aside_write(struct tier_change *change, tier_step *next)
 {
     Streamit__Internal__Manifest m = *change->left.message;
@@ -289,12 +316,7 @@ static void aside_write(struct tier_change *change, tier_step *next)
     struct cat_remote row = change->left.row;
     char **folders = (char **)calloc(m.n_folders + 1, sizeof *folders), nothing[] = "";
     uint8_t *data = NULL;
-    uint32_t number = 1;
     size_t len = 0;
-    for (size_t i = 0; i < m.n_kept; i++) {
-        number += strcmp(m.kept[i]->folder, change->folder) == 0;
-    }
-    tier_aside_folder(change->folder, number, change->aside);
     state.nonce = row.nonce = row_of(change)->nonce; /* no key is written twice */
     m.state = &state;
     m.taken = nothing;
@@ -310,6 +332,40 @@ static void aside_write(struct tier_change *change, tier_step *next)
     tier_put_data(&change->io, data, len, next);
 }
 
+static void aside_listed(struct sti_objects_call *call, const char *key, uint64_t len)
+{
+    struct tier_change *change = STI_CONTAINER_OF(call, struct tier_change, io.call);
+    char folder[CAT_FOLDER_SIZE];
+    struct tier_object name;
+    enum tier_kind kind;
+    int32_t partition;
+    (void)len;
+    if (tier_key_parse(key, &kind, folder, &partition, &name) &&
+        name.version != change->left.row.version) {
+        change->aside_is_used = true;
+    }
+}
+
+static void manifest_write(struct tier_io *io);
+
+/* Take the first folder that is free, or that an earlier attempt has used for the same version. So
+ * the numbers have no gap, which the removal of a deleted log relies on. */
+static void aside_find(struct tier_io *io)
+{
+    struct tier_change *change = change_of(io);
+    if (has_failed(io)) {
+        return;
+    }
+    if (change->aside_number > 0 && !change->aside_is_used) {
+        aside_write(change, manifest_write);
+        return;
+    }
+    change->aside_is_used = false;
+    tier_aside_folder(change->folder, ++change->aside_number, change->aside);
+    tier_key(io->key, TIER_MANIFEST, change->aside, change->part->index, NULL);
+    tier_list(io, aside_listed, aside_find);
+}
+
 static void manifest_write(struct tier_io *io)
 {
     struct tier_change *change = change_of(io);
@@ -319,7 +375,7 @@ static void manifest_write(struct tier_io *io)
         return;
     }
     if (change->left.message != NULL && change->aside[0] == '\0') {
-        aside_write(change, manifest_write);
+        aside_find(io);
         return;
     }
     change->checked = false; /* the put may take effect even if the change fails */
@@ -335,6 +391,17 @@ static void manifest_write(struct tier_io *io)
     }
     STI_CRASH_POINT("tiering.after_index");
     tier_key(io->key, TIER_MANIFEST, change->folder, change->part->index, &name);
+    /* The replicas delete their records after the commit, so the manifest must be readable. */
+    struct tier_manifest decoded = {.count = 0};
+    if (data != NULL && (len > TIER_MANIFEST_BYTES ||
+                         !tier_manifest_decode(TIER_MANIFEST, &name, data, len, &decoded))) {
+        free(data);
+        sti_err_set(&io->err, STI_E_RESOURCE_EXHAUSTED,
+                    "%.200s is not written, because it could not be decoded", io->key);
+        tier_continue(io, STI_E_RESOURCE_EXHAUSTED, change_end);
+        return;
+    }
+    tier_manifest_clear(&decoded);
     tier_put_data(io, data, len, manifest_written);
 }
 
@@ -524,12 +591,36 @@ static int version_begin(struct tier_change *change, struct sti_err *err)
     return rc == STI_E_NO_MEMORY ? sti_err_set(err, rc, "out of memory") : STI_OK;
 }
 
+/* Refuse a version that no node can read, or whose kept versions an older leader would sweep. */
+static int version_check(struct tier_change *change, struct sti_err *err)
+{
+    const struct brk_partition *part = change->part;
+    if (row_of(change)->version > TIER_VERSION_MAX) {
+        return sti_err_set(err, STI_E_PRECONDITION,
+                           "%.80s-%d: its remote log has reached the highest version", part->topic,
+                           part->index);
+    }
+    if (change->kept.last == 0) {
+        return STI_OK;
+    }
+    const struct cat_image *image = cat_get(part->broker->catalog);
+    int rc =
+        cat_level_require(image, CAT_LEVEL_KEPT_OBJECTS, "uploads that set records aside", err);
+    cat_unref(image);
+    return rc == STI_OK ? rc
+                        : sti_err_wrap(err, rc == STI_E_UNSUPPORTED ? STI_E_PRECONDITION : rc,
+                                       "%.80s-%d", part->topic, part->index);
+}
+
 static void version_plan(struct tier_io *io)
 {
     struct tier_change *change = change_of(io);
     struct cat_remote *row = row_of(change);
     int64_t deleted = change->view.goals[BRK_GOAL_DELETE];
     io->status = version_begin(change, &io->err);
+    if (io->status == STI_OK) {
+        io->status = version_check(change, &io->err);
+    }
     if (io->status == STI_OK && deleted > row->end) {
         io->status = tier_skip(change, deleted, &io->err);
     }
@@ -814,7 +905,9 @@ static void manifest_listed(struct sti_objects_call *call, const char *key, uint
     enum tier_kind kind;
     int32_t partition;
     (void)len;
-    if (tier_key_parse(key, &kind, folder, &partition, &name)) {
+    /* A stray key must not use up the versions. Those that may follow the row always count. */
+    if (tier_key_parse(key, &kind, folder, &partition, &name) &&
+        name.version <= MAX(TIER_VERSION_MAX / 2, change->view.row.version + UINT32_MAX)) {
         change->newest = tier_is_newer(&name, &change->newest) ? name : change->newest;
         if (name.version > change->view.row.version &&
             (change->next.version == 0 || tier_is_newer(&change->next, &name))) {

@@ -11,7 +11,7 @@
 
 #include "broker/tiering/internal.h"
 
-#define NUMBER_MAX (INT64_C(1) << 62) /* of an offset, a version or the time of an upload */
+#define NUMBER_MAX (INT64_C(1) << 62) /* of an offset or the time of an upload */
 
 enum {
     EPOCH_MAX = 1 << 30,
@@ -195,7 +195,7 @@ static bool names_are_valid(const Streamit__Internal__Manifest *m)
 
 static bool row_is_valid(const struct cat_remote *row, uint64_t bytes)
 {
-    return row->version <= (uint64_t)NUMBER_MAX && is_within(row->epoch, 0, EPOCH_MAX) &&
+    return row->version <= TIER_VERSION_MAX && is_within(row->epoch, 0, EPOCH_MAX) &&
            is_within(row->last_epoch, -1, EPOCH_MAX) && is_within(row->start, 0, row->end) &&
            row->end <= NUMBER_MAX && row->bytes <= bytes && row->first_bytes <= row->bytes &&
            is_within(row->time_ms, 0, NUMBER_MAX) && row->max_timestamp >= -1 &&

@@ -29,6 +29,8 @@ enum {
     TIER_MANIFEST_BYTES = 256 << 20
 };
 
+#define TIER_VERSION_MAX (UINT64_C(1) << 62) /* of a manifest */
+
 /* What is stored. Each kind leads a reader to the next one. */
 enum tier_kind { TIER_MANIFEST, TIER_PAGE, TIER_INDEX, TIER_BLOCKS };
 
@@ -237,7 +239,7 @@ struct tier_entry {
     size_t owner_slot;
     bool awaited;              /* a client has asked for it, and has not come back for it yet */
     bool consumed;             /* it was used; blocks: up to their end */
-    struct tier_entry *parent; /* that led to it, with a reference; NULL for a manifest */
+    struct tier_entry *parent; /* that led to it, referenced; NULL: a manifest, a loaded index */
     struct tier_object object;
     char folder[CAT_FOLDER_SIZE];
     size_t block, block_count;
@@ -405,7 +407,9 @@ struct tier_change {
     struct brk_proposal proposal;
     Streamit__Internal__KeptVersions kept; /* those that it leaves behind; `last` is 0 if none */
     struct tier_manifest left;             /* the newest of them; empty if it cannot be read */
-    char aside[CAT_FOLDER_SIZE];           /* has a copy of `left`; "" until that is written */
+    char aside[CAT_FOLDER_SIZE];           /* gets a copy of `left`; "" until it is looked for */
+    uint32_t aside_number;                 /* of that folder */
+    bool aside_is_used;                    /* it has another manifest of the partition */
     int64_t old_start, old_end;            /* of the version before */
     int64_t lost_page_end;                 /* of a page that cannot be read; else 0 */
     struct tier_manifest manifest;

@@ -42,10 +42,12 @@ static int cache_lock(struct tier_lookup *lookup, struct sti_err *err)
 /* The bytes of records that an entry of blocks has, or that an index describes. */
 static uint64_t bytes_of(const struct tier_entry *entry)
 {
+    if (entry->kind != TIER_BLOCKS) {
+        return entry->object.bytes;
+    }
     const tier_index *index = entry->parent->io.index;
-    return entry->kind != TIER_BLOCKS ? entry->object.bytes
-                                      : tier_block_pos(index, entry->block + entry->block_count) -
-                                            tier_block_pos(index, entry->block);
+    return tier_block_pos(index, entry->block + entry->block_count) -
+           tier_block_pos(index, entry->block);
 }
 
 /* Request what follows `entry`, at which the reader is, up to its window. What is there already

@@ -160,6 +160,17 @@ static void manifest_loaded(struct tier_io *io)
     tier_list(io, manifest_listed, manifests_list);
 }
 
+/* True if `topic` is another one that reads a folder in which the sweep removes objects. */
+static bool is_copy(const struct tier_sweep *sweep, const struct cat_topic *topic)
+{
+    char folder[CAT_FOLDER_SIZE];
+    bool reads = cat_folders_have(topic->sources, sweep->folder);
+    for (const char *list = sweep->taken; !reads && cat_folders_next(&list, folder);) {
+        reads = cat_folders_have(topic->sources, folder);
+    }
+    return reads && memcmp(topic->id, sweep->part->topic_id, sizeof topic->id) != 0;
+}
+
 static void partition_begin(struct tier_io *io)
 {
     struct tier_sweep *sweep = sweep_of(io);
@@ -168,9 +179,10 @@ static void partition_begin(struct tier_io *io)
     const struct cat_topic *topic = cat_find_id(image, sweep->part->topic_id);
     sweep->taken = strdup(topic != NULL ? topic->taken : "");
     tier_folder_of(sweep->part, sweep->view.generation, sweep->folder);
-    for (struct cat_cursor at = {0}; (topic = cat_next(image, &at)) != NULL;) {
+    for (struct cat_cursor at = {0};
+         sweep->taken != NULL && (topic = cat_next(image, &at)) != NULL;) {
         if (topic->remotes != NULL && sweep->part->index < topic->partition_count &&
-            cat_folders_have(topic->sources, sweep->folder)) {
+            is_copy(sweep, topic)) {
             sweep->copied_end = MAX(sweep->copied_end, topic->remotes[sweep->part->index].end);
         }
     }

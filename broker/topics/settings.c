@@ -238,7 +238,10 @@ static int cluster_check(const struct broker *broker, const struct cat_image *im
                            given, (unsigned long long)limit);
     }
     int rc = STI_OK;
-    if (topic_config_is_tiering(row->key, row->value)) {
+    if (row->value != NULL && strcmp(row->key, CAT_COPY_DISABLE) == 0 &&
+        strcmp(row->value, "true") == 0) {
+        rc = cat_level_require(image, CAT_LEVEL_KEPT_OBJECTS, "stopped uploads", err);
+    } else if (topic_config_is_tiering(row->key, row->value)) {
         rc = cat_level_require(image, CAT_LEVEL_TIERING, "tiered topics", err);
     } else if (topic_config_is_kafka_only(row->key, row->value)) {
         rc = cat_level_require(image, CAT_LEVEL_KAFKA_SETTINGS, "Kafka-only settings", err);

@@ -38,10 +38,12 @@ class Tiered(harness.TestCase):
         self.first_ms = int(time.time() * 1000) - 600000
         self.end = 0
 
-    def start(self, *sets, fault=None):
+    def start(self, *sets, fault=None, level=None):
         self.server = self.node(f"node{len(self.nodes)}", [*SOON, *sets], config=harness.with_store(self.folder))
         if fault:
             self.server.daemon, self.server.prefix = harness.FAULT_DAEMON, ["env", f"STREAMIT_FAULT={fault}"]
+        if level:
+            self.server.daemon, self.server.prefix = harness.FAULT_DAEMON, ["env", f"STREAMIT_FEATURE_LEVEL={level}"]
         self.server.start()
         self.client = self.enterContext(grpc_client.Client(self.server))
 
@@ -441,6 +443,89 @@ class OnlyCopy(Tiered):
         os.rename(self.path("away"), late)
         harness.until("the store is swept", lambda: self.server.events("remote_objects_kept") or self.files() != objects)
         self.assertEqual((self.files(), os.path.exists(late)), (objects, True))
+
+    def stray_manifest(self, version):
+        with open(os.path.join(os.path.dirname(self.files("*", "manifests")[0]), f"{version:010}-0-{0:016x}"), "wb") as file:
+            file.write(b"stray")
+
+    def test_a_stray_manifest_does_not_use_up_the_versions(self):
+        self.start()
+        self.create(*SMALL)
+        self.produce(100)
+        self.upload()
+        self.restart(lambda: self.stray_manifest(2**63 - 2))
+        self.produce(100)
+        self.upload(150)
+        self.restart()
+        self.check_records()
+
+    def test_a_deletion_leaves_the_objects_that_a_copy_reads_in_a_taken_folder(self):
+        self.start()
+        self.create()
+        self.produce(50)
+        self.upload()
+        [old] = self.ask("list-remote")["topics"]
+        self.server.kill()
+        self.start("broker.remote_delete_delay_ms=1h")
+        self.ask("restore-topic", "t", "--take-over")
+        self.ask("restore-topic", "t", "--as", "copy", "--id", old["id"])
+        self.ask("delete-records", "t", "--before", 50)
+        self.server.sets.remove("broker.remote_delete_delay_ms=1h")
+        self.restart()
+        harness.until("the store is swept", lambda: self.server.events("remote_objects_kept") or not self.files())
+        self.check_records(topic="copy")
+
+    def test_a_log_that_begins_again_leaves_the_folders_that_it_has_taken(self):
+        self.start()
+        self.create()
+        self.produce(50)
+        self.upload()
+        self.server.kill()
+        before = self.files("*", "manifests")
+        self.start("broker.remote_delete_delay_ms=1h")
+        self.ask("restore-topic", "t", "--take-over")
+        self.produce(10)
+        self.upload()
+        self.server.sets.remove("broker.remote_delete_delay_ms=1h")
+        self.restart(lambda: [os.remove(path) for path in set(self.files("*", "manifests")) - set(before)])
+        self.ask("delete-records", "t", "--before", 60)
+        harness.until("the store is swept", lambda: self.server.events("remote_objects_kept"))
+        self.assertLessEqual(set(before), set(self.files("*", "manifests")))
+
+    def test_a_deleted_topic_leaves_nothing_that_was_set_aside(self):
+        """Versions are kept twice, and only the second time with a manifest that can be copied."""
+        self.start()
+        self.create()
+        self.produce(10)
+        self.upload()
+        self.restart(lambda: self.stray_manifest(5))
+        self.produce(10)
+        self.upload()
+        self.back_up()
+        self.produce(20)
+        self.upload()
+        self.go_back()
+        self.end = 20
+        self.produce(10)
+        self.upload()
+        self.assertEqual(len(self.ask("list-remote")["topics"]), 2)
+        self.ask("delete-topic", "t")
+        harness.until("the store is empty", lambda: not self.files("*") + self.files("*", "manifests"))
+
+    def test_what_an_older_leader_would_ignore_needs_the_feature_level(self):
+        self.start(level=4)
+        self.create()
+        self.produce(10)
+        self.upload()
+        self.assertIn("finalize-upgrade", self.fails("UNSUPPORTED", "alter-topic", "t", "--config=remote.log.copy.disable=true"))
+        self.alter("remote.log.copy.disable=false")
+        self.server.prefix = []
+        self.restart(lambda: self.stray_manifest(5))
+        self.produce(10)
+        self.assertIn("finalize-upgrade", self.fails("PRECONDITION", "upload", "t"))
+        self.cli(self.server, "cluster", "finalize-upgrade")
+        harness.until("the old error has expired", lambda: self.cli(self.server, "upload", "t", status=None).status == 0)
+        self.server.wait_log("remote_log_set_aside")
 
     def test_stopped_uploads_keep_the_uploaded_records_and_retention(self):
         self.start()
