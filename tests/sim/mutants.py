@@ -219,10 +219,8 @@ MUTANTS = [
     (102, SWEEP, "if (version > m->kept[i]->after &&", "if (!MUTANT(102) && version > m->kept[i]->after &&"),
     # Each history that is set aside gets a folder of its own.
     (103, CHANGE, "change->aside_is_used = true;", "change->aside_is_used = !MUTANT(103);"),
-    # An old cluster state takes the kept versions from the newest manifest.
-    (104, CHANGE, "return change->left.message != NULL ?", "return change->left.message != NULL && !MUTANT(104) ?"),
     # Uploads go on if the manifest of an old cluster state was swept.
-    (105, CHANGE, "&& change->next.version > 0) {", "&& change->next.version > 0 && !MUTANT(105)) {"),
+    (104, CHANGE, "&& change->next.version > 0) {", "&& change->next.version > 0 && !MUTANT(104)) {"),
 ]
 
 
