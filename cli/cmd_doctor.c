@@ -143,8 +143,14 @@ static const struct advice advice[] = {
      "`streamit upload --topic T` shows the error. See docs/guides/tiered-storage.md."},
     {"remote_data", true, "Consumers of the topic cannot read these records.",
      "`streamit verify-remote --topic T --records` names the offsets. Put the objects back from a "
-     "backup, or give the records up with `streamit delete-records`. Records that are kept under "
-     "another id can be read with `streamit restore-topic`. This is shown for an hour. See "
+     "backup, or give the records up with `streamit delete-records`. This is shown for an hour. "
+     "See "
+     "docs/guides/tiered-storage.md."},
+    {"remote_set_aside", true,
+     "The topic works, but the store may have records that its consumers do not get.",
+     "Delete nothing. `streamit list-remote --topic T` shows these records under another id. Read "
+     "them with `streamit restore-topic --name T --as T2 --id ID`, before the retention of T "
+     "deletes the older ones. This is shown for an hour. See \"An old cluster state\" in "
      "docs/guides/tiered-storage.md."},
     {"condition", true, "The node reports that this needs attention.",
      "`streamit doctor --json` shows the name of the finding. Search for it in "

@@ -105,7 +105,7 @@ static void kept_report(const struct tier_change *change)
             STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
             STI_F_UINT("first_version", change->kept.after + 1),
             STI_F_UINT("last_version", change->kept.last));
-    tier_alarm(change->io.tiering, message);
+    tier_alarm(change->io.tiering, TIER_ALARM_SET_ASIDE, message);
 }
 
 static void committed(struct tier_io *io)
@@ -117,7 +117,13 @@ static void committed(struct tier_io *io)
     }
     STI_CRASH_POINT("tiering.after_commit");
     change->checked = true;
-    if (change->kept.last > 0) {
+    if (change->rebuilt) {
+        sti_log(io->tiering->broker->host, STI_LOG_WARN | STI_LOG_EVERY, "remote_log_rebuilt",
+                "a manifest was missing or corrupted: the local log had all records, and they were "
+                "uploaded again. The old objects stay in the store",
+                STI_F_STR("topic", change->part->topic),
+                STI_F_INT("partition", change->part->index));
+    } else if (change->kept.last > 0) {
         kept_report(change);
     }
     sti_log(io->tiering->broker->host, change->adopted ? STI_LOG_INFO : STI_LOG_DEBUG,
@@ -460,6 +466,8 @@ static void upload_next(struct tier_io *io)
     }
     if (row->end < row->start) { /* a deletion has split this batch */
         tier_upload(change, row->start, upload_next);
+    } else if (row->end < change->view.row.end) { /* the remote end never moves back */
+        tier_upload(change, change->view.row.end, upload_next);
     } else if (row->end < change->upload_end && has_room(change) &&
                (change->uploads_all ||
                 tier_segment_is_closed(change->part, row->end, change->upload_end))) {
@@ -616,7 +624,7 @@ static void version_plan(struct tier_io *io)
 {
     struct tier_change *change = change_of(io);
     struct cat_remote *row = row_of(change);
-    int64_t deleted = change->view.goals[BRK_GOAL_DELETE];
+    int64_t deleted = MAX(change->view.goals[BRK_GOAL_DELETE], change->view.row.start);
     io->status = version_begin(change, &io->err);
     if (io->status == STI_OK) {
         io->status = version_check(change, &io->err);
@@ -660,8 +668,10 @@ static void log_restart(struct tier_change *change)
     version_plan(&change->io);
 }
 
-/* Neither the manifest of the row nor a substitute can be read. The records in the store are given
- * up only on request, because somebody may still put the manifest back. */
+static void manifests_list(struct tier_io *io);
+
+/* Neither the manifest of the row nor a substitute can be read. Records that only the store has are
+ * given up only on request, because somebody may still put the manifest back. */
 static void manifest_lost(struct tier_io *io)
 {
     struct tier_change *change = change_of(io);
@@ -669,7 +679,18 @@ static void manifest_lost(struct tier_io *io)
     int64_t deleted = view->goals[BRK_GOAL_DELETE];
     struct brk_remote_view now;
     change->checked = false;
-    if (change->has_listed && deleted >= view->row.end && deleted > view->row.start) {
+    bool is_local = view->leads && view->local_start <= MAX(view->row.start, deleted);
+    bool deletes_all = deleted >= view->row.end && deleted > view->row.start;
+    if (is_local && !change->has_listed) {
+        manifests_list(io);
+        return;
+    }
+    if (is_local && !deletes_all && brk_stable_offset_load(change->part) < view->row.end) {
+        tier_continue(io, STI_E_WOULD_BLOCK, change_end); /* a new leader cannot upload them yet */
+        return;
+    }
+    if (change->has_listed && (is_local || deletes_all)) {
+        change->rebuilt = view->local_start <= view->row.start && change->kept.last == 0;
         log_restart(change);
         return;
     }

@@ -195,8 +195,11 @@ void tier_io_clear(struct tier_io *io);
 /* Replace the error of tier_fetch by one that names a range of a partition, and report it. */
 void tier_report_damage(struct tier_io *io, const char *topic, int32_t partition, int64_t from,
                         int64_t to);
+enum tier_alarm { TIER_ALARM_DAMAGE, TIER_ALARM_SET_ASIDE, TIER_ALARMS };
 /* Show a message about the records in the store in /ready for some time. */
-void tier_alarm(struct brk_tiering *tiering, const char *message);
+void tier_alarm(struct brk_tiering *tiering, enum tier_alarm alarm, const char *message);
+/* End the alarms whose time is over. Returns true if one is still shown. */
+bool tier_alarms_expire(struct brk_tiering *tiering, uint64_t now_us);
 /* Probe the store if it is not known to work. With `needed`, a first use writes its marker.
  * @return STI_OK if jobs may start; STI_E_WOULD_BLOCK; or the error of the last probe */
 int tier_store_check(struct brk_tiering *tiering, bool needed, struct sti_err *err);
@@ -404,6 +407,7 @@ struct tier_change {
     struct tier_object newest; /* of the listed manifests */
     struct tier_object next;   /* the oldest of them above the row, which descends from it */
     bool has_listed;
+    bool rebuilt; /* it replaces a lost manifest, and the local log has all records of the store */
     struct brk_proposal proposal;
     Streamit__Internal__KeptVersions kept; /* those that it leaves behind; `last` is 0 if none */
     struct tier_manifest left;             /* the newest of them; empty if it cannot be read */
@@ -559,8 +563,8 @@ struct brk_tiering {
     struct brk_ticker ticker;
     _Atomic bool started;
     _Atomic uint32_t log_count, uploads, loads, calls;
-    _Atomic uint64_t damage_until_us; /* /ready shows the last damage until then; 0: none */
-    pthread_mutex_t mu;               /* a leaf, for `arrivals` */
+    _Atomic uint64_t alarm_until_us[TIER_ALARMS]; /* /ready shows it until then; 0: not shown */
+    pthread_mutex_t mu;                           /* a leaf, for `arrivals` */
     struct list arrivals;
     /* The rest belongs to the ticker. */
     struct list logs; /* of struct tier_log */

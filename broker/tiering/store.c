@@ -398,13 +398,31 @@ void tier_fetch_blocks(struct tier_io *io, const char *folder, int32_t partition
     tier_fetch(io, TIER_BLOCKS, folder, partition, object, next);
 }
 
-void tier_alarm(struct brk_tiering *tiering, const char *message)
+static const char *const alarm_conditions[TIER_ALARMS] = {"remote_data", "remote_set_aside"};
+
+void tier_alarm(struct brk_tiering *tiering, enum tier_alarm alarm, const char *message)
 {
     const struct sti_host *host = tiering->broker->host;
-    atomic_store(&tiering->damage_until_us,
+    atomic_store(&tiering->alarm_until_us[alarm],
                  sti_now_us(host) +
                      (uint64_t)tiering->conf->delete_delay_ms * DAMAGE_SHOWN * 1000u);
-    host->health(host->ctx, "remote_data", STI_HEALTH_DEGRADED, message);
+    host->health(host->ctx, alarm_conditions[alarm], STI_HEALTH_DEGRADED, message);
+}
+
+bool tier_alarms_expire(struct brk_tiering *tiering, uint64_t now_us)
+{
+    const struct sti_host *host = tiering->broker->host;
+    bool shown = false;
+    for (int i = 0; i < TIER_ALARMS; i++) {
+        uint64_t until_us = atomic_load(&tiering->alarm_until_us[i]);
+        if (until_us != 0 && now_us >= until_us &&
+            atomic_compare_exchange_strong(&tiering->alarm_until_us[i], &until_us, 0)) {
+            host->health(host->ctx, alarm_conditions[i], STI_HEALTH_OK, "");
+        } else if (until_us != 0) {
+            shown = true;
+        }
+    }
+    return shown;
 }
 
 void tier_report_damage(struct tier_io *io, const char *topic, int32_t partition, int64_t from,
@@ -423,7 +441,7 @@ void tier_report_damage(struct tier_io *io, const char *topic, int32_t partition
     sti_log(host, STI_LOG_ERROR, "remote_damage", io->err.msg, STI_F_STR("topic", topic),
             STI_F_INT("partition", partition), STI_F_INT("from_offset", from),
             STI_F_INT("to_offset", to), STI_F_STR("key", io->key));
-    tier_alarm(tiering, io->err.msg);
+    tier_alarm(tiering, TIER_ALARM_DAMAGE, io->err.msg);
 }
 
 /* ---- the probe ------------------------------------------------------------------------------- */

@@ -481,11 +481,6 @@ static void round_report(const struct round *round)
                      round->failing > 0 ? STI_HEALTH_DEGRADED : STI_HEALTH_OK, detail);
         tiering->upload_reported = round->failing > 0;
     }
-    uint64_t until_us = atomic_load(&tiering->damage_until_us);
-    if (until_us != 0 && round->now_us >= until_us &&
-        atomic_compare_exchange_strong(&tiering->damage_until_us, &until_us, 0)) {
-        host->health(host->ctx, "remote_data", STI_HEALTH_OK, "");
-    }
 }
 
 /* Run the controller's part of a round. Returns true if there are deleted logs. */
@@ -538,10 +533,10 @@ static uint64_t tick(void *ctx)
     needed = removals_visit(&round, image, is_controller) || needed;
     cat_unref(image);
     round_report(&round);
+    bool has_alarm = tier_alarms_expire(tiering, round.now_us);
     return round.active || round.store == STI_E_WOULD_BLOCK ? round.now_us + ACTIVE_TICK_US
-           : needed || round.store != STI_OK || atomic_load(&tiering->damage_until_us) != 0
-               ? round.now_us + TIER_SECOND_US
-               : BRK_NEVER;
+           : needed || round.store != STI_OK || has_alarm   ? round.now_us + TIER_SECOND_US
+                                                            : BRK_NEVER;
 }
 
 /* ---- lifecycle ------------------------------------------------------------------------------- */

@@ -25,8 +25,8 @@ STEPS = ("object", "index", "manifest", "commit", "remove")
 class Tiered(LoadCase):
     """A subclass has configured, keys, store_down and store_up."""
 
-    def start(self, **kwargs):
-        self.all = self.cluster(sets=["broker.remote_delete_delay_ms=500"], **kwargs)
+    def start(self, *sets, **kwargs):
+        self.all = self.cluster(sets=["broker.remote_delete_delay_ms=500", *sets], **kwargs)
         for node in self.nodes:
             node.config = self.configured(node.config)
         self.all.start().wait_voters()
@@ -117,6 +117,26 @@ class InFolder(Tiered):
 
 
 class Folder(InFolder):
+    def test_followers_take_a_remote_log_that_was_rebuilt(self):
+        def run(*args, **kwargs):
+            return self.cli(self.all.servers, *args, **kwargs)
+        self.start("broker.retention_check_interval_ms=100")
+        run("create-topic", "t", "--replication", 3, "--config=remote.storage.enable=true", "--config=segment.bytes=16k")
+        for _ in range(2):
+            run("produce", "t", data=b"x" * 10000)
+        run("upload", "t")
+        os.rename(os.path.join(self.path("store"), "manifests"), self.path("away"))
+        run("produce", "t", data=b"x" * 10000)
+        run("upload", "t")
+        self.all.leader("t", 0).wait_log("remote_log_rebuilt")
+        records = self.read()
+        run("alter-topic", "t", "--config=local.retention.bytes=1")
+        harness.until("each replica trims below its new base", lambda: all(len(node.segments("t", 0)) == 1 for node in self.nodes))
+        self.all.leader("t", 0).kill()
+        run("produce", "t", data=b"new")
+        run("upload", "t")
+        self.assertEqual(self.read(), [*records, (0, 3, "new")])
+
     def test_an_outage_and_a_new_disk(self):
         self.begin()
         self.kill_leader_during_an_outage()

@@ -385,6 +385,39 @@ class OnlyCopy(Tiered):
         self.ask("delete-topic", "copy")
         harness.until("the store is empty", lambda: not self.files("*") + self.files("*", "manifests"))
 
+    def test_an_old_cluster_state_keeps_the_versions_that_the_newest_manifest_keeps(self):
+        self.start()
+        self.create()
+        self.produce(10)
+        self.upload()
+        self.back_up()
+        objects, [manifest] = self.files(), self.files("*", "manifests")
+        os.rename(manifest, self.path("away"))
+        self.produce(20)
+        self.upload()  # keeps version 1, which the manifest of the backup does not say
+        os.rename(self.path("away"), manifest)
+        self.go_back()
+        self.end, before = 10, self.files()
+        self.produce(10)
+        self.upload()
+        [newest] = set(self.files()) - set(before)
+        self.ask("delete-records", "t", "--before", 20)
+        harness.until("the store is swept", lambda: not os.path.exists(newest))
+        self.assertLessEqual({manifest, *objects}, set(self.files("*", "manifests") + self.files()))
+
+    def test_a_copy_that_a_backup_lacks_is_protected_when_it_is_restored_again(self):
+        self.start()
+        self.create()
+        self.produce(10)
+        self.upload()
+        self.back_up()
+        self.ask("restore-topic", "t", "--as", "keep")
+        self.go_back()
+        self.ask("restore-topic", "keep")
+        self.ask("delete-records", "t", "--before", 10)
+        harness.until("the store is swept", lambda: self.server.events("remote_objects_kept") or not self.files())
+        self.check_records(topic="keep")
+
     def test_the_retention_of_an_old_cluster_state_deletes_nothing(self):
         self.start()
         self.create("retention.bytes=60000")
@@ -418,6 +451,22 @@ class OnlyCopy(Tiered):
         self.ask("restore-topic", "t", "--as", "copy")
         self.end = 10
         self.check_records(topic="copy")
+
+    def test_doctor_tells_records_that_were_set_aside_from_damage(self):
+        def advice(condition):
+            harness.until(f"/ready shows {condition}", lambda: condition in self.conditions())
+            return re.findall("verify-remote|delete-records|restore-topic", self.cli(self.server, "doctor", status=1).out)
+        self.start("broker.remote_delete_delay_ms=1h")
+        self.create(*SMALL)
+        self.produce(100)
+        self.upload(0)
+        self.restart(lambda: self.stray_manifest(50))
+        self.produce(10)
+        self.upload()
+        self.assertEqual(advice("remote_set_aside"), ["restore-topic"])
+        self.restart(lambda: os.remove(self.files()[0]))
+        self.assertEqual(self.fetch_error(0)[0], "DATA_LOSS")
+        self.assertEqual(advice("remote_data"), ["verify-remote", "delete-records"])
 
     def test_a_deletion_leaves_the_objects_that_a_copy_reads(self):
         self.start()
@@ -669,18 +718,43 @@ class Faults(Tiered):
 
     def test_uploads_go_on_without_a_manifest_when_its_records_are_deleted(self):
         self.start()
-        self.create()
-        self.produce(50)
-        self.upload()
+        self.create(*SMALL)
+        self.produce(100)
+        self.upload(0)
+        self.wait_swept()
         objects = self.files("*")
         os.remove(*self.files("*", "manifests"))
         self.produce(10)
         self.assertIn("manifest", self.fails("DATA_LOSS", "upload", "t"))
-        harness.until("the deletion is accepted", lambda: self.cli(self.server, "delete-records", "t", "--before", 50, status=None).status == 0)
+        harness.until("the deletion is accepted", lambda: self.cli(self.server, "delete-records", "t", "--before", 60, status=None).status == 0)
         harness.until("the upload works", lambda: self.cli(self.server, "upload", "t", status=None).status == 0)
         self.server.wait_log("remote_objects_kept")
         self.assertLess(set(objects), set(self.files("*")))
-        self.check_records(50)
+        self.check_records(60)
+
+    def test_a_missing_manifest_is_replaced_if_the_local_log_has_all_records(self):
+        """The log has more segments than one change normally uploads, and its start splits a batch."""
+        self.start()
+        self.create("segment.bytes=16k")
+        self.produce(700)
+        self.upload()
+        self.ask("delete-records", "t", "--before", 15)
+        self.wait_swept()
+        objects = self.files("*")
+
+        def lose():
+            for path in self.files("*", "manifests"):
+                os.remove(path)
+        for meanwhile in lose, lambda: self.restart(lose):
+            meanwhile()
+            self.produce(10)
+            self.upload()
+        self.server.wait_log("remote_log_rebuilt")
+        self.server.wait_log("remote_objects_kept")
+        self.assertLess(set(objects), set(self.files("*")))
+        self.assertEqual((self.server.events("remote_log_set_aside"), self.conditions()), ([], {}))
+        self.ask("restore-topic", "t", "--as", "copy")
+        self.check_records(15, "copy")
 
     def test_manifests_with_any_content_do_no_harm(self):
         """Their checksums are right, so the decoder and everything behind it sees them."""

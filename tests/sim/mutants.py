@@ -221,6 +221,7 @@ MUTANTS = [
     (103, CHANGE, "change->aside_is_used = true;", "change->aside_is_used = !MUTANT(103);"),
     # Uploads go on if the manifest of an old cluster state was swept.
     (104, CHANGE, "&& change->next.version > 0) {", "&& change->next.version > 0 && !MUTANT(104)) {"),
+    (104, CHANGE, "bool is_local = view->leads &&", "bool is_local = !MUTANT(104) && view->leads &&"),
 ]
 
 
