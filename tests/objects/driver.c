@@ -36,6 +36,7 @@ static struct call {
 static const struct sti_host *host;
 
 /* The plugin calls this in place of the function of the C library. */
+/* NOLINTNEXTLINE(readability-inconsistent-declaration-parameter-name) */
 __attribute__((visibility("default"))) int fdatasync(int fd)
 {
     const char *path = getenv("STREAMIT_SYNC_GATE");
