@@ -63,7 +63,7 @@ test: build-all ## build everything, and run the quick tests (2 min)
 	@ctest --test-dir $(BUILD) -LE '^slow$$' -j $(TEST_JOBS) --output-on-failure $(CTEST_ARGS)
 
 # A test with the label `release` does not exist in the build with sanitizers.
-test-slow: deps-slow build-all build-asan ## run the slow tests, and all tests with sanitizers (20 min)
+test-slow: deps-slow build-all build-asan ## run the slow tests, and all tests with sanitizers (24 min)
 	@ctest --test-dir $(BUILD) -L '^slow$$' -L '^release$$' -j $(TEST_JOBS) --output-on-failure $(CTEST_ARGS)
 	@ctest --test-dir $(BUILD)-asan -j $(TEST_JOBS) --output-on-failure $(CTEST_ARGS)
 
