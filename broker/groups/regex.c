@@ -113,6 +113,20 @@ static const char *skip_opening(const char *c)
     return is_among(c[0], ":)") ? c + 1 : NULL;
 }
 
+/* Skip a number, which has no leading zero. @return `c` if there is none */
+static const char *skip_number(const char *c)
+{
+    return c + (c[0] == '0' ? 1 : strspn(c, OCTAL "89"));
+}
+
+/* True if the brace at `c` begins {n}, {n,} or {n,m}. RE2 reads any other as text, but PCRE2 also
+ * repeats for {01}, and from 10.43 on for {,m} and with spaces inside. */
+static bool is_repetition(const char *c)
+{
+    const char *end = skip_number(c + 1);
+    return end > c + 1 && *(end[0] == ',' ? skip_number(end + 1) : end) == '}';
+}
+
 /* Check the syntax, and copy the expression with `aa*` for `a+`. The DFA matcher would otherwise
  * follow a separate path for each number of repetitions.
  * @param out  a zeroed buffer with room for twice the text
@@ -142,6 +156,8 @@ static bool translate(const char *c, char *out)
         if (c[0] == '+' && item != NULL) {
             out = mempcpy(out, item, (size_t)(c - item));
             *out++ = '*';
+        } else if (c[0] == '{' && !is_repetition(c)) {
+            out = stpcpy(out, "\\{");
         } else {
             out = mempcpy(out, c, (size_t)(end - c));
         }

@@ -407,6 +407,8 @@ static void regular_expressions_match_whole_names(void **state)
                                           {"(?:ab){2,3}?c", "abababc", "abc"},
                                           {"(a|b+){2,}x{0}", "abba", "abx"},
                                           {"a{,2}b{", "a{,2}b{", "ab"},
+{"a{ 1}b{1, 2}c{1\t}", "a{ 1}b{1, 2}c{1\t}", "abc"},
+{"a{01}b{0,10}{+", "a{01}bb{{", "abb{"},
                                           {"(a(?i)b|c)d", "Cd", "CD"},
                                           {"(?i)[^a](?-i:b)", "bb", "Ab"},
                                           {"(?P<a>t)(?<b>u)+", "tuu", "t"},
