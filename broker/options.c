@@ -164,13 +164,13 @@ const struct sti_option *const brk_options[] = {
                "A member that has not released a partition this long after it was revoked is "
                "removed from its consumer group. Members can request another timeout."),
     OPTION_INT(CONF, "group_session_timeout_max_ms", groups.session_timeout_max_ms, "1800000", 100,
-               86400000, "ms", "Longest session timeout that a member can request."),
+               86400000, "ms", "Longest session timeout of any member."),
     OPTION_INT(CONF, "group_session_timeout_min_ms", groups.session_timeout_min_ms, "1000", 100,
-               3600000, "ms", "Shortest session timeout that a member can request."),
-    OPTION_INT(CONF, "group_session_timeout_ms", groups.session_timeout_ms, "10000", 100, 3600000,
-               "ms",
-               "A member of a consumer group that has not polled for this long is removed. Members "
-               "can request another timeout."),
+               3600000, "ms", "Shortest session timeout of any member."),
+    OPTION_INT(CONF, "group_session_timeout_ms", groups.session_timeout_ms, "0", 0, 3600000, "ms",
+               "A member of a consumer group that has not polled for this long is removed. 0: 45 s "
+               "for Kafka members with group.protocol=consumer, and 10 s for gRPC members. gRPC "
+               "members can request another timeout, and classic members always do."),
     OPTION_INT(CONF, "groups_per_partition_max", groups.groups_max, "10000", 1, 100000000, NULL,
                "Limit on the consumer groups in each partition of __consumer_offsets. Beyond it, "
                "only a client with less than a sixteenth of this number can add one."),

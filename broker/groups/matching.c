@@ -41,8 +41,7 @@ static int match_regex(struct broker *broker, const struct grp_group *group,
                        struct grp_regex **regex, bool *matches, struct sti_err *err)
 {
     const struct sti_request request = grp_member_request(member);
-    if (sti_topic_is_internal(cat->name) ||
-        !brk_is_authorized(broker, &request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, cat->name)) {
+    if (!brk_is_authorized(broker, &request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, cat->name)) {
         return STI_OK;
     }
     int rc =

@@ -3,6 +3,7 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 enum { INTERVAL_MS = 1000, INTERVAL_MOVING_MS = 100 /* between the heartbeats of KIP-848 */ };
 
@@ -145,7 +146,8 @@ static void notify_heartbeat(struct grp_shard *shard, const struct grp_group *gr
         return;
     }
     bool moving = group->moving > 0 || group->stale || !stored;
-    call->heartbeat->interval_ms = moving ? INTERVAL_MOVING_MS : INTERVAL_MS;
+    uint32_t interval_ms = moving ? INTERVAL_MOVING_MS : INTERVAL_MS;
+    call->heartbeat->interval_ms = MIN(interval_ms, member->session_ms / 3);
     /* After an error a member sends all fields, and expects its whole assignment. */
     bool asks = call->owned != NULL && call->rebalance_timeout_ms != 0;
     if (stored && call->member_epoch >= 0 && (member->epoch != call->member_epoch || asks)) {

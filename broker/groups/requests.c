@@ -12,6 +12,8 @@
 #include "broker/partition/producer_id.h"
 
 enum {
+    SESSION_MS = 10000, /* the defaults of broker.group_session_timeout_ms */
+    HEARTBEAT_SESSION_MS = 45000,
     FINISHING_MS = 100,    /* longest wait of a poll while its member has revoked partitions */
     QUICK_TOPICS_MAX = 32, /* with more topics, a poll does not run on the caller's thread */
     QUICK_ROWS_MAX = 256   /* nor does another call with more rows */
@@ -152,10 +154,13 @@ static void poll_run(struct sti_task *task)
     struct grp_shard *shard = grp_poll_state(call)->shard;
     const struct brk_groups_conf *conf = shard->broker->groups->conf;
     uint64_t now = sti_now_us(shard->broker->host);
+    int64_t session_ms = conf->session_timeout_ms != 0 ? conf->session_timeout_ms
+                         : grp_is_heartbeat(call)      ? HEARTBEAT_SESSION_MS
+                                                       : SESSION_MS;
     const struct grp_times times = {
         .now_us = now,
-        .session_ms = timeout_of(call->session_timeout_ms, conf->session_timeout_ms,
-                                 conf->session_timeout_min_ms, conf->session_timeout_max_ms),
+        .session_ms = timeout_of(call->session_timeout_ms, session_ms, conf->session_timeout_min_ms,
+                                 conf->session_timeout_max_ms),
         .rebalance_ms =
             timeout_of(call->rebalance_timeout_ms, conf->rebalance_timeout_ms, 1, INT32_MAX)};
     struct grp_group *group = NULL;

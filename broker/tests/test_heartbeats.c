@@ -7,7 +7,7 @@
 #include "broker/users/users.h"
 #include "group_fixture.h"
 
-enum { SESSION_US = 10000000 };
+enum { SESSION_US = 10000000, INTERNAL_PARTITIONS = 2 /* of __consumer_offsets */ };
 
 static struct sti_group_heartbeat heartbeat = {.struct_size = sizeof heartbeat};
 static const struct sti_request eve = {.struct_size = sizeof eve,
@@ -22,6 +22,7 @@ static void kafka_init(struct reader *r, const char *id)
     reader_init(r, "g", "t");
     snprintf(r->id, sizeof r->id, "%s", id);
     r->call.heartbeat = &heartbeat;
+    r->call.session_timeout_ms = SESSION_US / 1000;
 }
 
 static uint32_t member_count(struct fixture *fix)
@@ -45,6 +46,25 @@ static void only_the_session_timeout_removes_a_member(void **state)
     assert_int_equal(member_count(fix), 1);
     virtual_host_run(vh, 2 * TICK_US);
     assert_int_equal(reader_poll(fix, &r), STI_E_UNKNOWN_MEMBER);
+}
+
+static void the_operator_sets_the_session_timeout(void **state)
+{
+    static const uint32_t rows[][2] = {{0, 45000}, {1200, 1200}, {90000, 90000}};
+    struct fixture *fix = *state;
+    struct reader r;
+    assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
+    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+        fix->conf.groups.session_timeout_ms = rows[i][0];
+        kafka_init(&r, "k");
+        r.call.session_timeout_ms = 0;
+        reader_await(fix, &r, 2);
+        assert_in_range(heartbeat.interval_ms, 1, rows[i][1] / 3);
+        virtual_host_run(vh, rows[i][1] * UINT64_C(1000) - TICK_US);
+        assert_int_equal(member_count(fix), 1);
+        virtual_host_run(vh, 2 * TICK_US);
+        assert_int_equal(member_count(fix), 0);
+    }
 }
 
 static void a_member_that_does_not_release_is_removed(void **state)
@@ -203,7 +223,7 @@ static void a_search_in_slices_finds_all_topics_while_they_change(void **state)
     r.call.heartbeat = &heartbeat;
     r.call.topics = NULL;
     r.call.topic_count = 0;
-    reader_await(fix, &r, TOPICS + 1);
+    reader_await(fix, &r, TOPICS + 1 + INTERNAL_PARTITIONS);
 }
 
 static void a_search_among_new_topics_does_not_delay_a_rebalance(void **state)
@@ -306,7 +326,7 @@ static void a_search_is_repeated_when_the_plugin_has_loaded_new_rules(void **sta
     assert_int_equal(reader_poll(fix, &r), STI_OK);
     assert_null(grp_find_topic(grp_find(&broker->groups->shards['g' % 2]->groups, "g"), "u"));
     atomic_store(&broker->users->loaded, 1);
-    reader_await(fix, &r, 1);
+    reader_await(fix, &r, 1 + INTERNAL_PARTITIONS);
 }
 
 /* Its epoch would otherwise reveal when a hidden topic is created. */
@@ -407,8 +427,8 @@ static void regular_expressions_match_whole_names(void **state)
                                           {"(?:ab){2,3}?c", "abababc", "abc"},
                                           {"(a|b+){2,}x{0}", "abba", "abx"},
                                           {"a{,2}b{", "a{,2}b{", "ab"},
-{"a{ 1}b{1, 2}c{1\t}", "a{ 1}b{1, 2}c{1\t}", "abc"},
-{"a{01}b{0,10}{+", "a{01}bb{{", "abb{"},
+                                          {"a{ 1}b{1, 2}c{1\t}", "a{ 1}b{1, 2}c{1\t}", "abc"},
+                                          {"a{01}b{0,10}{+", "a{01}bb{{", "abb{"},
                                           {"(a(?i)b|c)d", "Cd", "CD"},
                                           {"(?i)[^a](?-i:b)", "bb", "Ab"},
                                           {"(?P<a>t)(?<b>u)+", "tuu", "t"},
@@ -494,6 +514,7 @@ static void a_deletion_of_offsets_waits_for_new_topics(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
+        TEST(the_operator_sets_the_session_timeout),
         TEST(only_the_session_timeout_removes_a_member),
         TEST(a_member_that_does_not_release_is_removed),
         TEST(a_paused_member_gives_up_partitions_at_once),

@@ -153,7 +153,7 @@ class ConsumerGroups(Case):
         slow = ["(?:.|.){1,12}" + item + "[!#]" for item in ("[^" + r"\pZ" * 1300 + "]*", "(?:" + "|" * 4000 + ")")]
         for wrong in ("(", r"(a)\1", "a" * 4097, "(a|){0,1500}[xy]", *slow):
             self.assertEqual(m.join(subscribed_topic_regex=wrong), 128, wrong)
-        regex = r"(?:a|a1|z)\d|__.*|" + "y" * 1000
+        regex = r"(?:a|a1|z)\d|" + "y" * 1000
         self.assertEqual(m.join(subscribed_topic_regex=regex), 0)
         m.wait(1)
         self.assertEqual(m.beat(subscribed_topic_names=["b"]), 0)
@@ -165,6 +165,9 @@ class ConsumerGroups(Case):
         self.assertEqual(m.beat(subscribed_topic_regex=""), 0)
         m.wait(1)
         self.assertEqual(set(self.owners()["m"]), {"b"})
+        self.assertEqual(m.beat(subscribed_topic_regex="__.*"), 0)
+        m.wait(2)
+        self.assertEqual(set(self.owners()["m"]), {"b", "__consumer_offsets"})
 
     def test_a_regular_expression_has_only_the_syntax_of_re2(self):
         self.start(t=1)

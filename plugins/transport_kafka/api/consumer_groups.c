@@ -2,7 +2,6 @@
 #include "group_call.h"
 
 enum {
-    SESSION_MS = 45000,
     ROW_BYTES = 128,  /* for a partition: its row, or its part of a response with the encoding */
     ITEM_BYTES = 1024 /* likewise for a group or a topic */
 };
@@ -187,7 +186,6 @@ void kfk_handle_consumer_group_heartbeat(struct kfk_request *request)
         .instance_id = body->instance_id == NULL ? "" : body->instance_id,
         .topics = body->subscribed_topic_names,
         .topic_count = body->subscribed_topic_names_count,
-        .session_timeout_ms = SESSION_MS,
         .rebalance_timeout_ms =
             body->rebalance_timeout_ms < 0 ? 0 : (uint32_t)body->rebalance_timeout_ms,
         .done = heartbeat_done,
