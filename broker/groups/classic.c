@@ -5,6 +5,9 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "lib/base/cursor.h"
+#include "lib/base/siphash.h"
+
 enum {
     STORE_WAIT_US = 5000000,  /* how long calls wait for a write of the group */
     ABSENT_WAIT_US = 1000000, /* added to a repeated wait, so that it is never a busy loop */
@@ -51,6 +54,15 @@ size_t grp_entries_len(const struct sti_classic_entry *const *entries, uint32_t 
     return len;
 }
 
+size_t grp_metadata_len_max(const struct sti_classic_entry *const *protocols, uint32_t count)
+{
+    uint32_t len = 0;
+    for (uint32_t i = 0; i < count; i++) {
+        len = MAX(len, protocols[i]->len);
+    }
+    return len;
+}
+
 bool grp_classic_set_protocols(struct grp_member *member,
                                const struct sti_classic_entry *const *protocols, uint32_t count,
                                struct ledger_account *payer)
@@ -73,10 +85,13 @@ bool grp_classic_set_protocols(struct grp_member *member,
     free(member->classic->protocols);
     member->classic->protocols = copies;
     member->classic->protocol_count = count;
+    member->classic->may_offer_more = false;
+    member->classic->metadata_len = grp_metadata_len_max(protocols, count);
     grp_charge_set(&member->charge, payer, GRP_MEMBER_BYTES + len);
-    member->classic->len = MEMBER_RECORD_BYTES + len + strlen(member->id) +
-                           strlen(member->instance_id) + strlen(member->client_id) +
-                           strlen(member->host) + strlen(grp_owner(&member->charge));
+    member->classic->len = MEMBER_RECORD_BYTES + member->classic->metadata_len +
+                           strlen(member->id) + strlen(member->instance_id) +
+                           strlen(member->client_id) + strlen(member->host) +
+                           strlen(grp_owner(&member->charge));
     return true;
 }
 
@@ -168,7 +183,7 @@ static int32_t store(struct grp_group *group, uint64_t now_us)
     return grp_raise_epoch(group);
 }
 
-static void rebalance(struct grp_group *group, uint64_t now_us)
+void grp_classic_rebalance(struct grp_group *group, uint64_t now_us)
 {
     if (group->classic->phase == GRP_JOINING) {
         return;
@@ -195,7 +210,7 @@ void grp_classic_remove(struct grp_group *group, struct grp_member *member, uint
     }
     grp_remove_member(group, member);
     if (group->member_count > 0) {
-        rebalance(group, now_us);
+        grp_classic_rebalance(group, now_us);
         return;
     }
     count_generation(classic);
@@ -276,22 +291,27 @@ const struct sti_classic_entry *grp_classic_metadata(const struct grp_member *me
     return NULL;
 }
 
-/* True if all members whose protocols are known offer this one. */
-static bool is_common(const struct grp_group *group, const char *protocol)
+enum support { NOT_COMMON, MAYBE_COMMON, COMMON };
+
+/* Find out whether all members that have protocols offer this one. `except` may be NULL. */
+static enum support support_of(const struct grp_group *group, const struct grp_member *except,
+                               const char *protocol)
 {
-    for (uint32_t i = 0; i < group->member_count; i++) {
+    enum support support = COMMON;
+    for (uint32_t i = 0; support != NOT_COMMON && i < group->member_count; i++) {
         const struct grp_member *member = group->members[i];
-        if (member->classic->protocol_count > 0 && grp_classic_metadata(member, protocol) == NULL) {
-            return false;
+        if (member != except && member->classic->protocol_count > 0 &&
+            grp_classic_metadata(member, protocol) == NULL) {
+            support = member->classic->may_offer_more ? MAYBE_COMMON : NOT_COMMON;
         }
     }
-    return true;
+    return support;
 }
 
 int grp_classic_check_protocols(const struct grp_group *group, const struct sti_group_classic *call,
                                 struct sti_err *err)
 {
-    bool empty = group == NULL || group->member_count == 0, common = false;
+    bool empty = group == NULL || group->member_count == 0, maybe = false;
     if (!empty && group->classic == NULL) {
         return sti_err_set(err, STI_E_PRECONDITION,
                            "the server assigns the partitions of group %.80s: stop its members "
@@ -304,11 +324,21 @@ int grp_classic_check_protocols(const struct grp_group *group, const struct sti_
                            "the protocol type \"%.80s\" does not fit group %.80s",
                            call->protocol_type, call->group);
     }
-    for (uint32_t i = 0; !common && i < call->entry_count; i++) {
-        common = empty || is_common(group, call->entries[i]->name);
+    const struct grp_member *self = empty ? NULL
+                                    : call->instance_id[0] != '\0'
+                                        ? grp_find_instance(group, call->instance_id)
+                                        : grp_find_member(group, call->member_id);
+    for (uint32_t i = 0; i < call->entry_count; i++) {
+        enum support support = empty ? COMMON : support_of(group, self, call->entries[i]->name);
+        if (support == COMMON) {
+            return STI_OK;
+        }
+        maybe = maybe || support == MAYBE_COMMON;
     }
-    return common
-               ? STI_OK
+    return maybe
+               ? sti_err_set(err, STI_E_UNAVAILABLE,
+                             "the members of group %.80s must join again first; try again",
+                             call->group)
                : sti_err_set(err, STI_E_PRECONDITION,
                              "the member has no protocol in common with group %.80s", call->group);
 }
@@ -321,7 +351,7 @@ static const char *elect_protocol(const struct grp_group *group, const struct gr
     uint32_t votes[STI_CLASSIC_PROTOCOLS_MAX] = {0}, best = 0;
     bool common[STI_CLASSIC_PROTOCOLS_MAX] = {false};
     for (uint32_t k = 0; k < first->classic->protocol_count; k++) {
-        common[k] = is_common(group, candidates[k].name);
+        common[k] = support_of(group, NULL, candidates[k].name) == COMMON;
     }
     for (uint32_t i = 0; i < group->member_count; i++) {
         const struct grp_classic_member *member = group->members[i]->classic;
@@ -393,16 +423,43 @@ static struct grp_member *join_new(struct grp_group *group, const struct sti_gro
     if (classic->phase == GRP_EMPTY || classic->delay_due_us != 0) {
         classic->delay_due_us = joiner->now_us + joiner->delay_us;
     }
-    rebalance(group, joiner->now_us);
+    grp_classic_rebalance(group, joiner->now_us);
     return member;
 }
 
-/* A static member has restarted. A stable group goes on without a rebalance. While the group is
- * SYNCING, the leader may already have assigned partitions to the old id, so that needs one. */
+/* A hash of the topics that a consumer subscribes to, in any order; 0 if they cannot be read. The rest
+ * of its metadata changes with each restart. To limit the time, all that follows the first
+ * GRP_NAMES_MAX names of a longer list is hashed as one piece. */
+static uint64_t subscription_hash(const struct grp_classic *classic,
+                                  const struct grp_member *member)
+{
+    const struct sti_classic_entry *metadata = grp_classic_metadata(member, classic->protocol);
+    if (metadata == NULL || strcmp(classic->protocol_type, GRP_CONSUMER_TYPE) != 0) {
+        return 0;
+    }
+    struct cursor in = cursor_of_bytes(metadata->data, metadata->len);
+    uint64_t hash = 0;
+    (void)cursor_get16(&in); /* all versions begin alike */
+    uint32_t count = cursor_get32(&in);
+    for (uint32_t i = 0; i < count && i <= GRP_NAMES_MAX; i++) {
+        size_t len = i < GRP_NAMES_MAX ? cursor_get16(&in) : in.left;
+        const uint8_t *name = cursor_get_bytes(&in, len);
+        if (name == NULL) {
+            return 0;
+        }
+        hash += siphash_slot(0, name, len);
+    }
+    return hash;
+}
+
+/* A static member has restarted. A stable group goes on without a rebalance, unless the protocol or
+ * the member's topics change. While the group is SYNCING, the leader may already have assigned
+ * partitions to the old id, so that needs one. */
 static bool join_replacing(struct grp_group *group, struct grp_member *member,
                            const struct sti_group_classic *call, const struct grp_joiner *joiner)
 {
     struct grp_classic *classic = group->classic;
+    uint64_t subscribed = subscription_hash(classic, member);
     if (classic->leader == member && member->classic->former_id == NULL &&
         (member->classic->former_id = strdup(member->id)) == NULL) {
         return false;
@@ -413,9 +470,9 @@ static bool join_replacing(struct grp_group *group, struct grp_member *member,
     member->join_epoch = store(group, joiner->now_us);
     classic->parsed_index = 0;
     group->stale = true;
-    if (classic->phase != GRP_STABLE ||
+    if (classic->phase != GRP_STABLE || subscription_hash(classic, member) != subscribed ||
         strcmp(elect_protocol(group, member), classic->protocol) != 0) {
-        rebalance(group, joiner->now_us);
+        grp_classic_rebalance(group, joiner->now_us);
     }
     return true;
 }
@@ -431,7 +488,7 @@ static bool join_again(struct grp_group *group, struct grp_member *member,
         return false;
     }
     if (!same || (classic->phase == GRP_STABLE && classic->leader == member)) {
-        rebalance(group, joiner->now_us);
+        grp_classic_rebalance(group, joiner->now_us);
     }
     return true;
 }

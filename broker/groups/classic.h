@@ -26,6 +26,8 @@ struct grp_classic_member {
     /* One allocation. There are none after a load in the middle of a rebalance. */
     struct sti_classic_entry *protocols;
     uint32_t protocol_count;
+    bool may_offer_more; /* it was loaded, and its record has only the protocol of the group */
+    size_t metadata_len; /* grp_metadata_len_max of its protocols */
     size_t len; /* at least the bytes of the member in the record, without its assignment */
     uint8_t *assignment;
     uint32_t assignment_len;
@@ -81,6 +83,10 @@ bool grp_classic_set_protocols(struct grp_member *member,
 bool grp_classic_set_assignment(struct grp_member *member, const uint8_t *data, uint32_t len);
 /* Set the phase, and start its deadline. */
 void grp_classic_set_phase(struct grp_group *group, enum grp_phase phase, uint64_t now_us);
+/* Have all members join again, unless the group is JOINING already. It must have members. */
+void grp_classic_rebalance(struct grp_group *group, uint64_t now_us);
+/* The bytes of the longest metadata. The record of a group has only one protocol of each member. */
+size_t grp_metadata_len_max(const struct sti_classic_entry *const *protocols, uint32_t count);
 /* The bytes of some entries with their names. */
 size_t grp_entries_len(const struct sti_classic_entry *const *entries, uint32_t count);
 /* At least the bytes of all members in the record of the group, without their assignments. */
@@ -116,8 +122,8 @@ int grp_classic_touch(const struct grp_group *group, const char *member_id, cons
 int grp_classic_check_commit(const struct grp_group *group, const char *member_id,
                              const char *instance_id, int32_t generation, uint64_t now_us,
                              struct sti_err *err);
-/* Check that a JOIN has a protocol in common with all members. `group` may be NULL or of any kind.
- * @return STI_OK, STI_E_PRECONDITION */
+/* Check that a JOIN has a protocol in common with all other members. `group` may be NULL or of any
+ * kind. @return STI_OK, STI_E_PRECONDITION, STI_E_UNAVAILABLE (only a rebalance can show that) */
 int grp_classic_check_protocols(const struct grp_group *group, const struct sti_group_classic *call,
                                 struct sti_err *err);
 /* Process a JOIN that has passed all checks, and start a rebalance if one is needed.

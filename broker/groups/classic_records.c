@@ -71,7 +71,7 @@ static int read_member(struct grp_group *group, struct cursor *in, struct sti_er
     }
     member->rebalance_ms = (uint32_t)rebalance_ms;
     member->session_ms = (uint32_t)session_ms;
-    member->classic->synced = true;
+    member->classic->synced = member->classic->may_offer_more = true;
     return STI_OK;
 }
 

@@ -60,16 +60,46 @@ static void call_wait(struct grp_shard *shard, struct grp_group *group, struct g
 
 /* ---- JOIN ---------------------------------------------------------------------------------- */
 
+static bool has_kafka_member(const struct grp_group *group)
+{
+    bool found = false;
+    for (uint32_t i = 0; !found && i < group->member_count; i++) {
+        found = group->members[i]->kafka;
+    }
+    return found;
+}
+
+/* Check that the protocols of a JOIN fit its group, which may be NULL. If they may fit later, the
+ * member must try again. */
+static int protocols_check(struct grp_shard *shard, struct grp_group *group,
+                           struct sti_group_classic *call, struct sti_err *err)
+{
+    bool changes = group != NULL && strcmp(call->protocol_type, GRP_CONSUMER_TYPE) == 0 &&
+                   has_kafka_member(group);
+    int rc =
+        changes ? grp_change_protocol(shard, group, call->request, call->instance_id, err) : STI_OK;
+    if (rc == STI_OK) {
+        rc = grp_classic_check_protocols(group, call, err);
+        if (rc == STI_E_UNAVAILABLE && group != NULL) {
+            grp_classic_rebalance(group, sti_now_us(shard->broker->host));
+            grp_mark_dirty(shard, group);
+        }
+    }
+    call->refusal = rc == STI_E_UNAVAILABLE ? STI_CLASSIC_NOT_YET : STI_CLASSIC_OTHER;
+    return rc;
+}
+
 /* Find the member that joins again, or the static member that is replaced; NULL for a new one. */
-static int join_check(const struct grp_group *group, const struct sti_group_classic *call,
-                      struct grp_member **member, struct sti_err *err)
+static int join_check(struct grp_shard *shard, struct grp_group *group,
+                      struct sti_group_classic *call, struct grp_member **member,
+                      struct sti_err *err)
 {
     bool has_id = call->member_id[0] != '\0';
     *member = NULL;
     if (group != NULL && group->deleting) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "the group is being deleted; try again");
     }
-    int rc = has_id && group == NULL ? STI_OK : grp_classic_check_protocols(group, call, err);
+    int rc = has_id && group == NULL ? STI_OK : protocols_check(shard, group, call, err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -125,7 +155,7 @@ static int join(struct grp_shard *shard, struct sti_group_classic *call, struct 
     int rc = grp_work_admit(shard->broker, call->request, call->group, &work, &call->retry_after_ms,
                             err);
     if (rc == STI_OK) {
-        rc = join_check(group, call, &member, err);
+        rc = join_check(shard, group, call, &member, err);
     }
     if (rc == STI_OK) {
         rc = grp_payer_open(shard->broker, call->request, &payer, err);

@@ -30,6 +30,26 @@ struct beat {
 
 /* ---- the member ---------------------------------------------------------------------------- */
 
+/* A join waits for classic consumers to leave, as it waits for a load. */
+static int classic_check(const struct beat *beat, struct sti_err *err)
+{
+    struct sti_group_poll *call = beat->call;
+    struct grp_group *group = beat->group;
+    if (group->classic == NULL || group->member_count == 0 || call->member_epoch != 0) {
+        return STI_OK;
+    }
+    if (strcmp(group->classic->protocol_type, GRP_CONSUMER_TYPE) != 0) {
+        return sti_err_set(err, STI_E_PRECONDITION,
+                           "group %.80s is not a consumer group: its protocol type is \"%.80s\"",
+                           group->name, group->classic->protocol_type);
+    }
+    int rc = grp_change_protocol(beat->shard, group, call->request, call->instance_id, err);
+    if (rc != STI_OK) {
+        call->leader_hint = beat->shard->broker->host->node->node_id;
+    }
+    return rc;
+}
+
 /* Find the member that a join continues or replaces, if there is one. */
 static int joiner_find(struct beat *beat, struct sti_err *err)
 {
@@ -350,11 +370,10 @@ int grp_heartbeat(struct grp_shard *shard, struct grp_group *group, struct sti_g
         beat.fields = &unchanged;
         beat.view.topics = NULL;
     }
-    if (group->classic != NULL && (group->member_count > 0 || call->member_epoch != 0)) {
-        return sti_err_set(err, STI_E_PRECONDITION, "group %.80s uses the classic protocol",
-                           group->name);
+    int rc = classic_check(&beat, err);
+    if (rc == STI_OK) {
+        rc = call->member_epoch == 0 ? joiner_find(&beat, err) : member_find(&beat, err);
     }
-    int rc = call->member_epoch == 0 ? joiner_find(&beat, err) : member_find(&beat, err);
     if (rc == STI_OK && call->member_epoch == STI_MEMBER_LEAVES) {
         leave(&beat);
         return STI_OK;

@@ -444,6 +444,29 @@ void grp_evict(struct grp_shard *shard, struct grp_group *group, struct grp_memb
     grp_mark_dirty(shard, group);
 }
 
+int grp_change_protocol(struct grp_shard *shard, struct grp_group *group,
+                        const struct sti_request *request, const char *instance_id,
+                        struct sti_err *err)
+{
+    struct grp_member *former = grp_find_instance(group, instance_id);
+    if (former != NULL && (former->classic != NULL || former->paused)) {
+        grp_set_cause(group, request);
+        grp_evict(shard, group, former, NULL);
+        grp_shard_schedule(shard, sti_now_us(shard->broker->host));
+    }
+    if (group->member_count == 0) {
+        return STI_OK;
+    }
+    const char *protocol = group->classic != NULL ? "classic" : "consumer";
+    sti_log(shard->broker->host, STI_LOG_WARN, "group_member_waits",
+            "a consumer with another group.protocol waits until all members have left its group",
+            STI_F_STR("group", group->name), STI_F_STR("protocol", protocol),
+            STI_F_UINT("members", group->member_count));
+    return sti_err_set(err, STI_E_UNAVAILABLE,
+                       "group %.80s still has members with group.protocol=%s; try again",
+                       group->name, protocol);
+}
+
 /* Return the error of the last write if a member without partitions waits for it, else NULL. The
  * first poll of a member succeeds, because an error does not carry the member's id. */
 static const struct sti_err *wait_error(const struct grp_shard *shard,

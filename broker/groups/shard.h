@@ -31,7 +31,10 @@ enum {
     GRP_METADATA_MAX = 4096,    /* bytes of metadata for one committed offset */
     /* Bytes of members that a group writes at once, and of the offsets of a commit or reset. A batch
      * must fit into one message between nodes, or replication of its partition stops. */
-    GRP_WRITE_MAX = 8 << 20
+    GRP_WRITE_MAX = 8 << 20,
+    /* Bytes of the record of a classic group. New members fill only GRP_WRITE_MAX of it. The rest is
+     * for the assignments, and for metadata that grows with them. */
+    GRP_CLASSIC_RECORD_MAX = 12 << 20
 };
 
 enum grp_shard_state { GRP_UNLOADED = 0, GRP_LOADING = 1, GRP_SERVING = 2 };
@@ -371,6 +374,13 @@ void grp_end_cancelled_polls(struct grp_shard *shard);
 /* Remove a member, and log it. @param reason  NULL if the member has asked to leave */
 void grp_evict(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,
                const char *reason);
+/* For a Kafka consumer that joins a group whose members use Kafka's other protocol. It removes the
+ * static member that the consumer succeeds, because that would stay until its session ends.
+ * @param instance_id  of the consumer, or ""
+ * @return STI_OK if the group is empty now; STI_E_UNAVAILABLE: the consumer must try again */
+int grp_change_protocol(struct grp_shard *shard, struct grp_group *group,
+                        const struct sti_request *request, const char *instance_id,
+                        struct sti_err *err);
 /* For a loop that removes members: true for the first one, and for more until the slice is over.
  * The timer removes the rest. @param removed  counts the removals; 0 before the loop */
 bool grp_may_evict(struct grp_shard *shard, uint32_t *removed);

@@ -398,15 +398,16 @@ int grp_run_poll(struct broker *broker, struct grp_group *group, const struct st
 
 /* ---- classic groups ------------------------------------------------------------------------- */
 
-/* Check that the one record of a classic group can hold `len` more bytes besides its members. */
-static int check_record_len(const struct grp_group *group, size_t len, struct sti_err *err)
+/* Check that the members of a classic group and `len` more bytes take at most `max` in its record. */
+static int check_record_len(const struct grp_group *group, size_t len, size_t max,
+                            struct sti_err *err)
 {
-    return grp_classic_len(group) + len <= GRP_WRITE_MAX
+    return grp_classic_len(group) + len <= max
                ? STI_OK
                : sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
-                             "the metadata and assignments of group %.80s would exceed 8 MiB: "
-                             "split the group",
-                             group->name);
+                             "the members of group %.80s would take over %zu MiB: split the group, "
+                             "or use group.protocol=consumer",
+                             group->name, max >> 20);
 }
 
 int grp_admit_join(struct broker *broker, struct grp_group *group, const struct grp_member *member,
@@ -418,11 +419,15 @@ int grp_admit_join(struct broker *broker, struct grp_group *group, const struct 
                                     : pending != NULL ? &(*pending)->charge
                                                       : NULL;
     size_t len = grp_entries_len(call->entries, call->entry_count);
-    size_t old = member == NULL ? 0 : member->charge.bytes - GRP_MEMBER_BYTES;
+    size_t stored = grp_metadata_len_max(call->entries, call->entry_count);
+    size_t old = member == NULL ? 0 : member->classic->metadata_len;
     size_t assigned = group->classic == NULL ? 0 : group->classic->charge.bytes;
     int rc = paid == NULL ? check_member_count(broker, group, payer, err) : STI_OK;
-    if (rc == STI_OK && len > old) {
-        rc = check_record_len(group, assigned + len - old, err);
+    if (rc == STI_OK && member == NULL) {
+        rc = check_record_len(group, stored, GRP_WRITE_MAX, err);
+    }
+    if (rc == STI_OK && (member == NULL || stored > old)) {
+        rc = check_record_len(group, assigned + stored - old, GRP_CLASSIC_RECORD_MAX, err);
     }
     if (rc == STI_OK) {
         rc = grp_check_room(paid, payer, GRP_MEMBER_BYTES + len, err);
@@ -447,7 +452,7 @@ int grp_admit_assignments(struct broker *broker, struct grp_group *group,
     for (uint32_t i = 0; i < call->entry_count; i++) {
         len += call->entries[i]->len;
     }
-    int rc = check_record_len(group, len, err);
+    int rc = check_record_len(group, len, GRP_CLASSIC_RECORD_MAX, err);
     if (rc == STI_OK) {
         rc = grp_check_room(&group->classic->charge, payer, len, err);
     }

@@ -7,7 +7,7 @@
  *
  * A small write still waits for those in progress. So all bytes count as load, and so does each batch
  * of groups until it is stored. An owner that writes much or often waits in its pauses (decision
- * 0093). That is not enough: a tiny request can rewrite a record of 8 MiB, whose replication outlasts
+ * 0093). That is not enough: a tiny request can rewrite a record of 12 MiB, whose replication outlasts
  * a pause. So an owner also has a rate, in all coordinators of the node together. It applies to turns
  * that are used up, and to all turns while owners compete.
  *

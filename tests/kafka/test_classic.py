@@ -19,6 +19,13 @@ NO_DELAY = "broker.group_initial_rebalance_delay_ms=0"
 SUBSCRIPTION = struct.pack(">hih1si", 0, 1, 1, b"t", -1)
 
 
+def offer(topics, user_data=b"", protocols=("range",)):
+    """The protocols of a consumer that subscribes to these topics."""
+    names = b"".join(struct.pack(">h", len(name)) + name.encode() for name in topics)
+    metadata = struct.pack(">hi", 0, len(topics)) + names + struct.pack(">i", len(user_data)) + user_data
+    return [{"name": name, "metadata": metadata} for name in protocols]
+
+
 def assignment(*partitions):
     return struct.pack(f">hih1si{len(partitions)}ii", 0, 1, 1, b"t", len(partitions), *partitions, -1)
 
@@ -204,6 +211,83 @@ class OneNode(Case):
             consumers.pop().close()
             harness.until("the partition of the member that left", lambda: shares() == [2])
             consumers.pop().close()
+
+
+class RollingDeployment(Case):
+    def member(self, *args, **kwargs):
+        return Classic(self, self.host.kafka, *args, **kwargs)
+
+    def beat(self, name, epoch=0, group="g", **fields):
+        """The error code of a heartbeat of KIP-848."""
+        return self.wire.call("ConsumerGroupHeartbeat", 1, group_id=group, member_id=name, member_epoch=epoch, rebalance_timeout_ms=LONG_MS,
+                              subscribed_topic_names=["t"], topic_partitions=[], **fields)["error_code"]
+
+    def assert_waits(self, member):
+        member.send_join()
+        self.assertEqual(member.joined()["error_code"], 14)
+
+    def test_members_with_the_other_protocol_wait_and_find_the_offsets(self):
+        self.start(NO_DELAY, t=2)
+        old, back = self.member(), self.member()
+        old.lead()
+        self.assertEqual((self.beat("new"), old.heartbeat(), self.commit(("t", 1, 7), member=old.id, epoch=1)), (14, 0, [0]))
+        self.host.wait_log("group_member_waits")
+        self.assertEqual((old.leave(), self.beat("new")), (0, 0))
+        self.assert_waits(back)
+        self.assertEqual((back.join(protocol_type="connect")["error_code"], self.beat("new", -1)), (23, 0))
+        back.lead()
+        self.assertEqual(self.beat("new", 3), 25, "a member that was removed joins again")
+        self.assertEqual((self.member("c", 3).join(protocol_type="connect")["error_code"], self.beat("new", group="c")), (0, 69))
+        self.restart()
+        self.assertEqual(self.offsets(), {("t", 1): 7})
+
+    def test_a_static_member_does_not_wait_for_its_predecessor_with_the_other_protocol(self):
+        self.start(NO_DELAY, t=2)
+        self.member(instance="a").lead()
+        self.assertEqual([self.beat(name, instance_id=name) for name in "bab"], [14, 0, 0])
+        a, b = self.member(instance="a"), self.member(instance="b")
+        self.assertEqual(self.beat("a", -2, instance_id="a"), 0)
+        self.assert_waits(a)
+        self.assert_waits(b)  # its predecessor still runs
+        self.assertEqual(self.beat("b", -2, instance_id="b"), 0)
+        b.lead()
+        self.restart()
+        self.assertEqual([row["member_id"] for row in describe(self.wire)["members"]], [b.id])
+
+    def test_a_static_member_starts_a_rebalance_only_with_other_topics_or_another_assignor(self):
+        self.start(NO_DELAY)
+        for generation, protocols in ((1, offer("t")), (2, offer("tu")), (2, offer("ut", b"state")), (3, offer("tv")), (4, offer("v")),
+                                      (5, offer("v", protocols=["sticky"]))):
+            member = self.member(instance="a")
+            self.assertEqual((member.join(protocols=protocols)["generation_id"], member.sync()["error_code"]), (generation, 0))
+
+    def test_a_new_coordinator_asks_the_members_for_their_other_assignors(self):
+        self.start(NO_DELAY)
+        old = self.member(protocols=("range", "sticky"))
+        old.lead()
+        self.restart()
+        old.wire, new = self.member().wire, self.member(version=3, protocols=("sticky",))
+        self.assertEqual(describe(self.wire)["group_state"], "Stable")
+        self.assert_waits(new)
+        self.assertEqual(old.heartbeat(), 27)
+        old.lead()
+        self.assertEqual(self.member(protocols=("other",)).join()["error_code"], 23)
+        new.send_join()
+        harness.until("the rebalance", lambda: old.heartbeat() == 27)
+        self.assertEqual((old.join()["protocol_name"], new.joined()["error_code"]), ("sticky", 0))
+
+    def test_a_full_group_has_room_for_its_assignments(self):
+        self.start(NO_DELAY)
+        large = offer("t", bytes((1 << 20) - 1000), ("range", "sticky"))
+        members = [self.member() for _ in range(8)]
+        self.assertEqual([member.join()["error_code"] for member in members], [79] * 8)
+        for member in members:
+            member.send_join(protocols=large)
+        (leader,) = [member for member in members if member.joined()["members"]]
+        self.assertEqual(self.member().join(protocols=large)["error_code"], 81)
+        self.assertEqual([leader.sync(*((member, bytes(size)) for member in members))["error_code"] for size in (600000, 500000)], [-1, 0])
+        self.restart()
+        self.assertEqual([len(row["member_assignment"]) for row in describe(self.wire)["members"]], [500000] * 8)
 
 
 class Failover(ClusterCase):

@@ -19,6 +19,7 @@ CHECKS = {
     "KIP-848 group: join, leave, commit, new partitions": ["group", *CONSUMER],
     "KIP-848 group: static member, restarted and removed": ["staticMember", *CONSUMER],
     "KIP-848 group: subscription by pattern": ["pattern", *CONSUMER],
+    "rolling deployment from the classic protocol to KIP-848 and back": ["rollout", "group.protocol=classic"],
 }
 
 

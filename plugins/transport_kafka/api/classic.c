@@ -17,6 +17,7 @@ static int16_t error_of(const struct sti_group_classic *call)
         return KFK_INVALID_SESSION_TIMEOUT;
     case STI_CLASSIC_NEEDS_ID:
         return KFK_MEMBER_ID_REQUIRED;
+    case STI_CLASSIC_NOT_YET: /* clients retry this code with a backoff */
     case STI_CLASSIC_LOADING:
         return KFK_COORDINATOR_LOAD_IN_PROGRESS;
     default:

@@ -40,7 +40,10 @@ enum sti_classic_refusal {
     STI_CLASSIC_BAD_GROUP = 1,   /* INVALID_ARGUMENT: the name of the group */
     STI_CLASSIC_BAD_SESSION = 2, /* INVALID_ARGUMENT: the session timeout is outside the limits */
     STI_CLASSIC_NEEDS_ID = 3,    /* UNKNOWN_MEMBER: join again with the id in `result.member` */
-    STI_CLASSIC_LOADING = 4      /* UNAVAILABLE: this node is loading the group */
+    STI_CLASSIC_LOADING = 4,     /* UNAVAILABLE: this node is loading the group */
+    /* UNAVAILABLE, for a JOIN: members of KIP-848 must leave first, or the members must tell a new
+     * coordinator their protocols */
+    STI_CLASSIC_NOT_YET = 5
 };
 
 /* Bytes with a name: a protocol and its metadata, or a member and its metadata or assignment. */
@@ -69,7 +72,7 @@ struct sti_classic_result {
  *   REBALANCE_IN_PROGRESS  the member must join again
  *   STALE_EPOCH            `generation` is not the current one
  *   PRECONDITION           the member has no protocol in common with the group, or the group has
- *                          members that poll
+ *                          members that poll; but see STI_CLASSIC_NOT_YET
  *   UNSUPPORTED            the feature level of the cluster is below 3
  */
 struct sti_group_classic {

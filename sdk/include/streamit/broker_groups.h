@@ -55,10 +55,10 @@ struct sti_group_start {
  *   patterns. The rows of `owned` need only topic_id and partition.
  * - The member needs DESCRIBE for its topics, and finds its own start offsets.
  * - A closed connection does not shorten its session.
- * - While the group is being loaded, leader_hint is this node.
+ * - While the group is being loaded, or classic consumers must leave first, leader_hint is this node.
  * More statuses: UNKNOWN_EPOCH (the member never had that epoch, or has paused); IN_USE (a member
  * that has not paused has the instance id); NOT_FOUND (no such assignor); CONFIG (`regex` is not
- * valid, or too slow); PRECONDITION (no such group, or it is of another kind). */
+ * valid, or too slow); PRECONDITION (no such group, or its members are not consumers). */
 struct sti_group_heartbeat {
     uint32_t struct_size;
     uint32_t interval_ms; /* result */
@@ -170,7 +170,7 @@ struct sti_group_info {
 };
 
 #define STI_GROUP_VALIDATE_ONLY 0x1u /* RESET: change nothing */
-/* Kafka's rules apply. While the group is being loaded, leader_hint is this node.
+/* Kafka's rules apply. While the group is being loaded, or classic consumers must leave first, leader_hint is this node.
  * COMMIT: a member with its current epoch may commit any partition; a newer epoch is UNKNOWN_EPOCH.
  * With an older one, rows of partitions that it has not had since then get STALE_EPOCH. A negative
  * offset deletes the stored one. Too much metadata is MESSAGE_TOO_LARGE. With a negative
