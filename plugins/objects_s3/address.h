@@ -6,8 +6,12 @@
 
 enum { OS3_ENDPOINT_MAX = 300, OS3_NAME_MAX = 63, OS3_PREFIX_MAX = 255 }; /* characters */
 
+enum os3_source { OS3_STATIC, OS3_WEB_IDENTITY, OS3_CONTAINER, OS3_INSTANCE };
+
 struct os3_conf {
     const char *endpoint, *region, *bucket, *prefix, *tls_ca, *credentials_file;
+    const char *credentials_endpoint;
+    int32_t credentials; /* enum os3_source */
     bool path_style;
     int64_t calls_max, list_page_keys, stall_timeout_ms;
 };

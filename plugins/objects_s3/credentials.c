@@ -1,4 +1,4 @@
-/* credentials.c -- parses the profile `default` of a credentials file in the format of AWS. */
+/* credentials.c -- the profile `default` of a credentials file of AWS, and the AWS_* variables. */
 #include "credentials.h"
 
 #include <errno.h>
@@ -18,8 +18,7 @@ static char *trim(char *text)
     return text;
 }
 
-/* @return what is wrong with the value, or NULL */
-static const char *copy_value(char *to, size_t size, const char *value)
+const char *os3_value_copy(char *to, size_t size, const char *value)
 {
     for (const unsigned char *at = (const unsigned char *)value; *at != '\0'; at++) {
         if (*at <= ' ' || *at > '~' || *at == '"' || *at == '\'') {
@@ -38,13 +37,13 @@ static const char *parse_setting(char *line, struct os3_credentials *out)
         return "expected NAME = VALUE";
     }
     if (strcmp(name, "aws_access_key_id") == 0) {
-        return copy_value(out->key, sizeof out->key, trim(line));
+        return os3_value_copy(out->key, sizeof out->key, trim(line));
     }
     if (strcmp(name, "aws_secret_access_key") == 0) {
-        return copy_value(out->secret, sizeof out->secret, trim(line));
+        return os3_value_copy(out->secret, sizeof out->secret, trim(line));
     }
     if (strcmp(name, "aws_session_token") == 0) {
-        return copy_value(out->token, sizeof out->token, trim(line));
+        return os3_value_copy(out->token, sizeof out->token, trim(line));
     }
     return NULL;
 }
@@ -71,22 +70,65 @@ static int parse(char *text, struct os3_credentials *out, struct sti_err *err)
     return STI_OK;
 }
 
-int os3_credentials_read(const char *path, struct os3_credentials *out, struct sti_err *err)
+const char *os3_variable(const char *name, const char *fallback)
+{
+    const char *value = getenv(name);
+    return value == NULL || value[0] == '\0' ? fallback : value;
+}
+
+int os3_credentials_from_environment(struct os3_credentials *out, struct sti_err *err)
+{
+    const struct {
+        const char *name;
+        char *to;
+        size_t size;
+    } rows[] = {{"AWS_ACCESS_KEY_ID", out->key, sizeof out->key},
+                {"AWS_SECRET_ACCESS_KEY", out->secret, sizeof out->secret},
+                {"AWS_SESSION_TOKEN", out->token, sizeof out->token}};
+    for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
+        const char *flaw = os3_value_copy(rows[i].to, rows[i].size, os3_variable(rows[i].name, ""));
+        if (flaw != NULL) {
+            return sti_err_set(err, STI_E_CONFIG, "%s: %s", rows[i].name, flaw);
+        }
+    }
+    if (out->key[0] == '\0' || out->secret[0] == '\0') {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "no credentials: set credentials_file, or AWS_ACCESS_KEY_ID and "
+                           "AWS_SECRET_ACCESS_KEY, or credentials = \"web_identity\", "
+                           "\"container\" or \"instance\"");
+    }
+    return STI_OK;
+}
+
+char *os3_secret_read(const char *path, size_t *len, struct sti_err *err)
 {
     char *text = NULL;
-    size_t len = 0;
+    *len = 0;
     char *real = realpath(path, NULL); /* Kubernetes mounts a secret as a symbolic link */
-    int error = real == NULL ? errno : sti_file_read(AT_FDCWD, real, FILE_BYTES_MAX, &text, &len);
+    int error = real == NULL ? errno : sti_file_read(AT_FDCWD, real, FILE_BYTES_MAX, &text, len);
     free(real);
-    explicit_bzero(out, sizeof *out);
-    int rc = text != NULL ? parse(text, out, err)
-                          : sti_err_set(err, STI_E_CONFIG, "%s",
-                                        error == EFBIG ? "expected a file of at most 64 KiB"
-                                                       : strerror(error));
+    if (text == NULL) {
+        (void)sti_err_set(err, STI_E_CONFIG, "%s",
+                          error == EFBIG ? "expected a file of at most 64 KiB" : strerror(error));
+    }
+    return text;
+}
+
+void os3_secret_free(char *text, size_t len)
+{
     if (text != NULL) {
         explicit_bzero(text, len);
         free(text);
     }
+}
+
+int os3_credentials_read(const char *path, struct os3_credentials *out, struct sti_err *err)
+{
+    size_t len;
+    char *text = os3_secret_read(path, &len, err);
+    explicit_bzero(out, sizeof *out);
+    int rc = text != NULL ? parse(text, out, err) : STI_E_CONFIG;
+    os3_secret_free(text, len);
     if (rc != STI_OK) {
         explicit_bzero(out, sizeof *out);
         return sti_err_wrap(err, rc, "credentials_file: %.130s", path);

@@ -1,4 +1,4 @@
-/* credentials.h -- reads the file with the access key. README.md describes its format. */
+/* credentials.h -- reads the access key from a file (see README.md) or from the environment. */
 #ifndef STREAMIT_OBJECTS_S3_CREDENTIALS_H
 #define STREAMIT_OBJECTS_S3_CREDENTIALS_H
 
@@ -13,5 +13,18 @@ struct os3_credentials {
 /* Read a file. No message quotes its content. After an error `out` is zero.
  * @return STI_OK; STI_E_CONFIG */
 int os3_credentials_read(const char *path, struct os3_credentials *out, struct sti_err *err);
+/* Read AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN. No message quotes them.
+ * @return STI_OK; STI_E_CONFIG */
+int os3_credentials_from_environment(struct os3_credentials *out, struct sti_err *err);
+
+/* Set a field of the credentials. @return what is wrong with the value, or NULL */
+const char *os3_value_copy(char *to, size_t size, const char *value);
+/* The value of an environment variable; `fallback` if it is missing or empty. */
+const char *os3_variable(const char *name, const char *fallback);
+/* Read a file of at most 64 KiB.
+ * @return its text, which the caller frees with os3_secret_free; NULL, with STI_E_CONFIG in `err` */
+char *os3_secret_read(const char *path, size_t *len, struct sti_err *err);
+/* Wipe and free a text, which may be NULL. */
+void os3_secret_free(char *text, size_t len);
 
 #endif /* STREAMIT_OBJECTS_S3_CREDENTIALS_H */

@@ -7,6 +7,8 @@
 #include "lib/base/option_row.h"
 #include "store.h"
 
+static const char *const source_words[] = {"static", "web_identity", "container", "instance", NULL};
+
 static bool wake(struct obj_calls *calls)
 {
     (void)curl_multi_wakeup(STI_CONTAINER_OF(calls, struct os3_store, calls)->multi);
@@ -19,6 +21,23 @@ static void destroy(void *self)
     obj_calls_fini(&store->calls);
     explicit_bzero(&store->client.credentials, sizeof store->client.credentials);
     free(store);
+}
+
+static int init_credentials(struct os3_store *store, const struct os3_conf *conf,
+                            struct sti_err *err)
+{
+    bool is_static = conf->credentials == OS3_STATIC;
+    if ((is_static ? conf->credentials_endpoint : conf->credentials_file) != NULL) {
+        return sti_err_set(err, STI_E_CONFIG, "%s: it cannot be used with credentials = \"%s\"",
+                           is_static ? "credentials_endpoint" : "credentials_file",
+                           source_words[conf->credentials]);
+    }
+    if (!is_static) {
+        return os3_provider_init(&store->provider, conf, err);
+    }
+    return conf->credentials_file != NULL
+               ? os3_credentials_read(conf->credentials_file, &store->client.credentials, err)
+               : os3_credentials_from_environment(&store->client.credentials, err);
 }
 
 static int create(const struct sti_host *host, const void *given, void **self, struct sti_err *err)
@@ -39,7 +58,7 @@ static int create(const struct sti_host *host, const void *given, void **self, s
         rc = os3_address_init(&store->client.address, conf, err);
     }
     if (rc == STI_OK) {
-        rc = os3_credentials_read(conf->credentials_file, &store->client.credentials, err);
+        rc = init_credentials(store, conf, err);
     }
     if (rc != STI_OK) {
         destroy(store);
@@ -60,6 +79,11 @@ static int start(void *self, struct sti_err *err)
     }
     (void)curl_multi_setopt(store->multi, CURLMOPT_MAXCONNECTS,
                             (long)(OBJ_OPS * store->calls.running_max));
+    if (store->client.conf->credentials != OS3_STATIC) {
+        sti_log(store->calls.host, STI_LOG_INFO, "credentials_endpoint",
+                "the object store will be used with temporary credentials",
+                STI_F_STR("endpoint", store->provider.name));
+    }
     int error = pthread_create(&store->thread, NULL, os3_store_main, store);
     if (error != 0) {
         (void)curl_multi_cleanup(store->multi);
@@ -74,6 +98,9 @@ static int reload(void *self, const void *conf, struct sti_err *err)
     struct os3_store *store = self;
     struct os3_credentials fresh;
     (void)conf;
+    if (store->client.conf->credentials_file == NULL) {
+        return STI_OK;
+    }
     int rc = os3_credentials_read(store->client.conf->credentials_file, &fresh, err);
     explicit_bzero(&fresh, sizeof fresh);
     if (rc == STI_OK) {
@@ -111,13 +138,20 @@ static const struct sti_option *const options[] = {
     OPTION_BOOL(CONF, "path_style", path_style, "true",
                 "Put the bucket into the path of the URL. If false, it is part of the host name."),
     OPTION_STRING(CONF, "tls_ca", tls_ca, NULL, 1, 4095,
-                  "PEM file with the CA certificates that the server is verified against (default: "
-                  "those of the system)."),
+                  "PEM file with the CA certificates that the server and STS are verified against "
+                  "(default: those of the system)."),
+    OPTION_ENUM(CONF, "credentials", credentials, "static", source_words,
+                "Source of the credentials. static: credentials_file, or else the variables "
+                "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. The others fetch and renew those of "
+                "a role, from STS, the endpoint of ECS or EKS Pod Identity, or that of EC2."),
+    OPTION_STRING(CONF, "credentials_endpoint", credentials_endpoint, NULL, 1, OS3_ENDPOINT_MAX,
+                  "URL from which the credentials of a role are fetched (default: from the AWS_* "
+                  "variables, or else the address at AWS)."),
     OPTION_STRING(CONF, "credentials_file", credentials_file, NULL, 1, 4095,
                   "File with the lines aws_access_key_id = ..., aws_secret_access_key = ... and "
                   "optionally aws_session_token = ...; it is read again at SIGHUP, every minute, "
                   "and when the server refuses the key.",
-                  .flags = STI_OPT_REQUIRED | STI_OPT_FILE),
+                  .flags = STI_OPT_FILE),
     OPTION_INT(CONF, "calls_max", calls_max, "16", 1, 256, NULL,
                "How many calls of each kind (get, put, list, remove) run at once, each on a "
                "connection. Further calls wait."),

@@ -132,7 +132,7 @@ static size_t on_write(char *data, size_t size, size_t count, void *arg)
 
 /* ---- the request ---------------------------------------------------------------------------- */
 
-#define SET(option, value) (curl_easy_setopt(request->curl, CURLOPT_##option, value) == CURLE_OK)
+#define SET(option, value) (curl_easy_setopt(curl, CURLOPT_##option, value) == CURLE_OK)
 
 /* @return the URL, which the caller frees; NULL if memory has run out */
 static char *url_of(const struct os3_request *request)
@@ -168,9 +168,11 @@ static bool add_header(struct os3_request *request, const char *header)
 static bool set_headers(struct os3_request *request)
 {
     const struct os3_credentials *credentials = &request->client->credentials;
+    CURL *curl = request->curl;
     char token[sizeof credentials->token + 32];
     bool is_put = request->op == OBJ_PUT;
     (void)snprintf(token, sizeof token, "x-amz-security-token: %s", credentials->token);
+    memcpy(request->session_start, credentials->token, sizeof request->session_start - 1);
     return (credentials->token[0] == '\0' || add_header(request, token)) &&
            (!is_put || add_header(request, request->checksum.header)) &&
            ((is_put && request->checksum.kind == OS3_SHA256) ||
@@ -181,21 +183,20 @@ static bool set_headers(struct os3_request *request)
 
 /* libcurl follows no redirect by default. The empty proxy overrides that of the environment.
  * QUICK_EXIT lets an aborted request end without waiting for the DNS lookup. */
-static bool set_connection(struct os3_request *request)
+bool os3_connection_set(CURL *curl, const struct os3_conf *conf)
 {
-    const struct os3_conf *conf = request->client->conf;
     long stall_s = (long)(conf->stall_timeout_ms + 999) / 1000;
     return SET(PROXY, "") && SET(NOSIGNAL, 1L) && SET(QUICK_EXIT, 1L) &&
            SET(HTTP_VERSION, (long)CURL_HTTP_VERSION_1_1) && SET(USERAGENT, "StreamIt") &&
            SET(SSLVERSION, (long)CURL_SSLVERSION_TLSv1_2) &&
            SET(CA_CACHE_TIMEOUT, (long)CA_CACHE_S) &&
            (conf->tls_ca == NULL || (SET(CAINFO, conf->tls_ca) && SET(CAPATH, NULL))) &&
-           SET(CONNECTTIMEOUT, stall_s) && SET(LOW_SPEED_LIMIT, 1L) &&
-           SET(LOW_SPEED_TIME, stall_s) && SET(TIMEOUT, request->job == NULL ? stall_s : 0L);
+           SET(CONNECTTIMEOUT, stall_s) && SET(LOW_SPEED_LIMIT, 1L) && SET(LOW_SPEED_TIME, stall_s);
 }
 
 static bool set_method(struct os3_request *request)
 {
+    CURL *curl = request->curl;
     char range[48];
     switch (request->op) {
     case OBJ_GET:
@@ -215,16 +216,19 @@ static bool set_method(struct os3_request *request)
 
 int os3_request_open(struct os3_request *request)
 {
+    const struct os3_conf *conf = request->client->conf;
     request->http_status = 0;
     request->error = (struct os3_error){0};
     request->moved = request->expected = 0;
     request->curl_error[0] = '\0';
     sti_err_clear(&request->err);
-    request->curl = curl_easy_init();
-    char *url = request->curl == NULL ? NULL : url_of(request);
+    CURL *curl = request->curl = curl_easy_init();
+    char *url = curl == NULL ? NULL : url_of(request);
     bool is_set = url != NULL && SET(URL, url) && SET(PRIVATE, request) &&
                   SET(ERRORBUFFER, request->curl_error) && SET(WRITEFUNCTION, on_write) &&
-                  SET(WRITEDATA, request) && set_headers(request) && set_connection(request) &&
+                  SET(WRITEDATA, request) && set_headers(request) &&
+                  os3_connection_set(curl, conf) &&
+                  SET(TIMEOUT_MS, request->job == NULL ? (long)conf->stall_timeout_ms : 0L) &&
                   set_method(request);
     free(url);
     return is_set ? STI_OK : sti_err_set(&request->err, STI_E_NO_MEMORY, "out of memory");
@@ -258,20 +262,27 @@ bool os3_request_is_denied(const struct os3_request *request)
     return request->http_status == 403 || has_bad_token(request);
 }
 
+/* A text that names where the credentials come from. */
+#define WITH_SOURCE(conf, before, after)                                                           \
+    ((conf)->credentials_file != NULL    ? before "`credentials_file`" after                       \
+     : (conf)->credentials == OS3_STATIC ? before "the AWS_* variables" after                      \
+                                         : before "the role's credentials" after)
+
 /* What the operator should do about an error of the server, or NULL. */
 static const char *advice_of(const struct os3_request *request)
 {
+    const struct os3_conf *conf = request->client->conf;
     if (has_code(request, "NoSuchBucket")) {
         return "the bucket does not exist; create it, or correct `bucket`";
     }
     if (has_code(request, "SignatureDoesNotMatch")) {
-        return "the secret key in `credentials_file` is wrong";
+        return WITH_SOURCE(conf, "the secret key in ", " is wrong");
     }
     if (has_code(request, "InvalidAccessKeyId")) {
-        return "the access key in `credentials_file` is unknown";
+        return WITH_SOURCE(conf, "the access key in ", " is unknown");
     }
     if (has_bad_token(request)) {
-        return "the session token in `credentials_file` has expired or is wrong";
+        return WITH_SOURCE(conf, "the session token in ", " has expired or is wrong");
     }
     if (has_code(request, "RequestTimeTooSkewed")) {
         return "the clocks of this node and the server differ too much";
@@ -286,7 +297,7 @@ static const char *advice_of(const struct os3_request *request)
         return "the response is not from S3; check `endpoint`";
     }
     if (request->http_status == 403) {
-        return "access denied; check `credentials_file` and the permissions of its key";
+        return WITH_SOURCE(conf, "access denied; check ", " and the permissions of the key");
     }
     return NULL;
 }
@@ -294,8 +305,7 @@ static const char *advice_of(const struct os3_request *request)
 /* The server's own message, unless it quotes the session token. The secret is never sent. */
 static const char *message_of(const struct os3_request *request)
 {
-    char start[9];
-    (void)snprintf(start, sizeof start, "%.8s", request->client->credentials.token);
+    const char *start = request->session_start;
     const char *message = request->error.message;
     return message[0] == '\0' || (start[0] != '\0' && strstr(message, start) != NULL)
                ? "the server refused the request"

@@ -46,8 +46,11 @@ struct os3_request {
     uint64_t expected;  /* get: the length of the range, once the response has told it */
     struct buffer body; /* of an error or a page */
     char curl_error[CURL_ERROR_SIZE];
+    char session_start[9]; /* of the session token that was sent; it may be renewed meanwhile */
 };
 
+/* Set the options of libcurl for TLS, proxies and stalls. @return false if memory has run out */
+bool os3_connection_set(CURL *curl, const struct os3_conf *conf);
 /* Create request->curl, whose CURLOPT_PRIVATE is the request. Close it also after an error.
  * @return STI_OK; STI_E_NO_MEMORY, in request->err */
 int os3_request_open(struct os3_request *request);

@@ -3,14 +3,19 @@
  * A job becomes a transfer. A put first waits for the probe. Its checksum is then computed in short
  * steps between the turns of the loop, so that a large put does not delay the gets.
  *
- * A request is repeated only if the server has refused the credentials and the file has new ones.
+ * A request is repeated only if the server has refused the credentials and there are new ones.
+ *
+ * The first request fetches temporary credentials, and from then on the loop renews them. Only the
+ * server decides whether they have expired, so an outage of their endpoint does no harm until then.
  */
 #include "store.h"
 
 #include <stdatomic.h>
 #include <stdlib.h>
+#include <sys/param.h>
 
 enum { REREAD_US = 60000000, IDLE_MS = 3600000 };
+enum { RENEWAL_MS_MIN = 1000, RENEWAL_MS_MAX = 900000, BACKOFF_MS_MAX = 60000 };
 
 struct transfer {
     struct os3_request request; /* first */
@@ -22,22 +27,33 @@ struct transfer {
 
 static void on_result(struct os3_store *store, struct transfer *transfer, int status);
 
-static void reread_credentials(struct os3_store *store)
+/* Use the credentials that were read or fetched, or log why that has failed. */
+static void take_credentials(struct os3_store *store, int status,
+                             const struct os3_credentials *fresh, const struct sti_err *err)
 {
     const struct sti_host *host = store->calls.host;
-    struct os3_credentials fresh;
-    struct sti_err err;
-    store->reread_due_us = sti_now_us(host) + REREAD_US;
-    if (os3_credentials_read(store->client.conf->credentials_file, &fresh, &err) != STI_OK) {
+    if (status != STI_OK) {
         sti_log(host, STI_LOG_WARN, "credentials_not_read",
-                "cannot read the credentials of the object store; the old ones stay in use",
-                STI_F_STR("error", err.msg));
-    } else if (memcmp(&fresh, &store->client.credentials, sizeof fresh) != 0) {
-        store->client.credentials = fresh;
+                "cannot read the credentials of the object store; any old ones stay in use",
+                STI_F_STR("error", err->msg));
+    } else if (memcmp(fresh, &store->client.credentials, sizeof *fresh) != 0) {
+        store->client.credentials = *fresh;
         store->generation++;
         sti_log(host, STI_LOG_INFO, "credentials_changed",
                 "the object store is now used with new credentials");
     }
+}
+
+static void reread_credentials(struct os3_store *store)
+{
+    const char *path = store->client.conf->credentials_file;
+    struct os3_credentials fresh;
+    struct sti_err err;
+    if (path == NULL) {
+        return;
+    }
+    store->reread_due_us = sti_now_us(store->calls.host) + REREAD_US;
+    take_credentials(store, os3_credentials_read(path, &fresh, &err), &fresh, &err);
     explicit_bzero(&fresh, sizeof fresh);
 }
 
@@ -82,6 +98,10 @@ static void send_request(struct os3_store *store, struct transfer *transfer)
         reread_credentials(store);
     }
     transfer->generation = store->generation;
+    if (store->client.credentials.key[0] == '\0') {
+        move_to(&store->parked, transfer);
+        return;
+    }
     move_to(&store->running, transfer);
     if (os3_request_open(request) != STI_OK ||
         curl_multi_add_handle(store->multi, request->curl) != CURLM_OK) {
@@ -151,24 +171,38 @@ static void begin_probe(struct os3_store *store)
     send_request(store, transfer);
 }
 
-static void on_result(struct os3_store *store, struct transfer *transfer, int status)
+/* The result of a request is final. Send the next request of the transfer, or finish it. */
+static void advance(struct os3_store *store, struct transfer *transfer, int status)
 {
     struct os3_request *request = &transfer->request;
-    bool is_probe = request->job == NULL, may_repeat = !transfer->is_repeat;
-    close_request(store, request);
+    bool is_probe = request->job == NULL;
     transfer->is_repeat = false;
-    if (may_repeat && os3_request_is_denied(request)) {
-        reread_credentials(store);
-        transfer->is_repeat = transfer->generation != store->generation;
-    }
-    if (transfer->is_repeat || (is_probe ? os3_probe_next(&store->probe, status)
-                                         : status == STI_OK && request->token[0] != '\0')) {
+    if (is_probe ? os3_probe_next(&store->probe, status)
+                 : status == STI_OK && request->token[0] != '\0') {
         send_request(store, transfer);
         return;
     }
     finish(store, transfer, status, &request->err);
     if (is_probe) {
         end_probe(store);
+    }
+}
+
+static void on_result(struct os3_store *store, struct transfer *transfer, int status)
+{
+    close_request(store, &transfer->request);
+    if (transfer->is_repeat || !os3_request_is_denied(&transfer->request)) {
+        advance(store, transfer, status);
+        return;
+    }
+    transfer->is_repeat = true;
+    reread_credentials(store);
+    if (transfer->generation != store->generation) {
+        send_request(store, transfer);
+    } else if (store->client.conf->credentials != OS3_STATIC) {
+        move_to(&store->parked, transfer);
+    } else {
+        advance(store, transfer, status);
     }
 }
 
@@ -196,6 +230,57 @@ static void begin_job(struct os3_store *store, struct obj_job *job)
     }
 }
 
+/* ---- temporary credentials ------------------------------------------------------------------ */
+
+static void schedule_renewal(struct os3_store *store, int status)
+{
+    const struct sti_host *host = store->calls.host;
+    int64_t left_ms = status == STI_OK ? store->provider.fetch.expires_ms - sti_now_ms(host) : 0;
+    store->fetched_us = sti_now_us(host);
+    store->backoff_ms =
+        left_ms > 0 ? 0 : MIN(2 * store->backoff_ms + RENEWAL_MS_MIN, BACKOFF_MS_MAX);
+    store->renewal_ms = left_ms > 0 ? MIN(left_ms / 2, RENEWAL_MS_MAX) : store->backoff_ms;
+}
+
+/* A fetch has made a step. If that was its last, send or fail the parked transfers. */
+static void on_fetch_step(struct os3_store *store, int status, struct sti_err *err)
+{
+    struct os3_provider *provider = &store->provider;
+    if (status != STI_OK) {
+        (void)sti_err_wrap(err, STI_E_UNAVAILABLE, "no credentials from %s", provider->name);
+    } else if (!provider->fetch.is_complete) {
+        return;
+    }
+    take_credentials(store, status, &provider->fetch.credentials, err);
+    schedule_renewal(store, status);
+    os3_provider_end(provider, store->multi);
+    LIST_FOR_EACH_SAFE (transfer, &store->parked, struct transfer, node) {
+        if (transfer->generation != store->generation) {
+            send_request(store, transfer);
+            continue;
+        }
+        if (status != STI_OK) { /* otherwise the server's refusal stands */
+            transfer->request.err = *err;
+        }
+        advance(store, transfer, STI_E_UNAVAILABLE);
+    }
+}
+
+/* The time until the next fetch must begin, at most IDLE_MS. */
+static int fetch_wait_ms(const struct os3_store *store)
+{
+    bool is_needed = !list_is_empty(&store->parked);
+    if (store->provider.fetch.curl != NULL) {
+        return IDLE_MS;
+    }
+    if (store->fetched_us == 0) {
+        return is_needed ? 0 : IDLE_MS;
+    }
+    int64_t pause_ms = is_needed ? RENEWAL_MS_MIN : MAX(store->renewal_ms, RENEWAL_MS_MIN);
+    int64_t passed_ms = (int64_t)(sti_now_us(store->calls.host) - store->fetched_us) / 1000;
+    return (int)MAX(pause_ms - passed_ms, 0);
+}
+
 /* ---- the loop ------------------------------------------------------------------------------- */
 
 /* Begin the jobs that may run. @return false if the plugin stops */
@@ -216,7 +301,7 @@ static bool take_jobs(struct os3_store *store)
 /* End the transfers whose jobs are aborted, or all transfers. */
 static void drop_transfers(struct os3_store *store, bool all)
 {
-    struct list *lists[] = {&store->waiting, &store->hashing, &store->running};
+    struct list *lists[] = {&store->waiting, &store->hashing, &store->parked, &store->running};
     struct sti_err err;
     for (size_t i = 0; i < sizeof lists / sizeof *lists; i++) {
         LIST_FOR_EACH_SAFE (transfer, lists[i], struct transfer, node) {
@@ -231,12 +316,22 @@ static void drop_transfers(struct os3_store *store, bool all)
 
 static void run_transfers(struct os3_store *store)
 {
+    struct os3_provider *provider = &store->provider;
+    struct sti_err err;
     int count;
+    if (fetch_wait_ms(store) == 0) {
+        on_fetch_step(store, os3_provider_begin(provider, store->multi, &err), &err);
+    }
     (void)curl_multi_perform(store->multi, &count);
     for (const CURLMsg *msg; (msg = curl_multi_info_read(store->multi, &count)) != NULL;) {
         char *own = NULL;
-        if (msg->msg == CURLMSG_DONE &&
-            curl_easy_getinfo(msg->easy_handle, CURLINFO_PRIVATE, &own) == CURLE_OK) {
+        if (msg->msg != CURLMSG_DONE) {
+            continue;
+        }
+        if (msg->easy_handle == provider->fetch.curl) {
+            on_fetch_step(store, os3_provider_next(provider, store->multi, msg->data.result, &err),
+                          &err);
+        } else if (curl_easy_getinfo(msg->easy_handle, CURLINFO_PRIVATE, &own) == CURLE_OK) {
             struct transfer *transfer = (struct transfer *)(void *)own;
             on_result(store, transfer, os3_request_result(&transfer->request, msg->data.result));
         }
@@ -256,9 +351,10 @@ void *os3_store_main(void *arg)
         run_transfers(store);
         /* A finished job makes room for a queued one. libcurl shortens the wait for its timers. */
         if (!store->has_finished && list_is_empty(&store->hashing)) {
-            (void)curl_multi_poll(store->multi, NULL, 0, IDLE_MS, NULL);
+            (void)curl_multi_poll(store->multi, NULL, 0, fetch_wait_ms(store), NULL);
         }
     }
     drop_transfers(store, true);
+    os3_provider_end(&store->provider, store->multi);
     return NULL;
 }

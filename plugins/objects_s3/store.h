@@ -3,6 +3,7 @@
 #define STREAMIT_OBJECTS_S3_STORE_H
 
 #include "probe.h"
+#include "provider.h"
 
 enum { OS3_HASH_STEP_BYTES = 256 << 10 }; /* MD5 takes 0.4 ms for this */
 
@@ -21,6 +22,13 @@ struct os3_store {
     enum { OS3_UNPROBED, OS3_PROBING, OS3_PROBED } state;
     struct os3_probe probe;
     char chunk[OS3_HASH_STEP_BYTES];
+
+    /* Temporary credentials. Times are monotonic. */
+    struct os3_provider provider;
+    struct list parked;  /* transfers that wait for the end of a fetch */
+    uint64_t fetched_us; /* the end of the last fetch; 0: there was none */
+    int64_t renewal_ms;  /* from then until the next one, unless a transfer is parked */
+    int64_t backoff_ms;  /* 0 unless the last fetch failed or gave expired credentials */
 };
 
 /* The thread, with the store as `arg`. It runs the jobs of `calls`, and ends when those are stopping. */

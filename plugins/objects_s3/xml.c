@@ -1,4 +1,4 @@
-/* xml.c -- errors and listings, on expat.
+/* xml.c -- errors, listings and the answers of STS, on expat.
  *
  * The server is not trusted. A DOCTYPE is refused, so there are no entities to expand. Depth and
  * the length of texts are limited. The caller limits the size of the body.
@@ -12,7 +12,7 @@
 
 #include "lib/base/escape.h"
 
-enum { DEPTH_MAX = 8 };
+enum { DEPTH_MAX = 8, ELEMENT_BYTES = 8192 + 1 };
 
 struct parser {
     XML_Parser expat;
@@ -20,7 +20,7 @@ struct parser {
     const char *flaw;
     void (*on_element)(struct parser *parser, const char *name); /* at its end */
     int depth;                                                   /* the root has 1 */
-    char text[OS3_TEXT_BYTES];
+    char text[ELEMENT_BYTES];
     size_t text_len;
 };
 
@@ -121,6 +121,31 @@ void os3_xml_error(const void *body, size_t len, struct os3_error *out)
     *out = parse(&own.parser, body, len) == NULL ? own.error : (struct os3_error){0};
 }
 
+/* ---- answers of STS ------------------------------------------------------------------------- */
+
+struct field_parser {
+    struct parser parser; /* first */
+    const char *(*take)(void *arg, const char *name, const char *text);
+    void *arg;
+};
+
+static void on_field(struct parser *parser, const char *name)
+{
+    const struct field_parser *own = (struct field_parser *)parser;
+    const char *flaw = own->take(own->arg, name, parser->text);
+    if (flaw != NULL) {
+        fail(parser, flaw);
+    }
+}
+
+const char *os3_xml_fields(const void *body, size_t len, const char *root,
+                           const char *(*take)(void *arg, const char *name, const char *text),
+                           void *arg)
+{
+    struct field_parser own = {{.root = root, .on_element = on_field}, take, arg};
+    return parse(&own.parser, body, len);
+}
+
 /* ---- listings ------------------------------------------------------------------------------- */
 
 struct page_parser {
@@ -130,7 +155,7 @@ struct page_parser {
     char *token;
     bool has_more, is_last;
     bool has_key, has_size; /* of the current entry */
-    char key[OS3_TEXT_BYTES];
+    char key[ELEMENT_BYTES];
     uint64_t size;
 };
 

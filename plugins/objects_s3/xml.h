@@ -1,4 +1,4 @@
-/* xml.h -- parses the two XML documents of S3 that the plugin needs: an error, and a listing. */
+/* xml.h -- parses the errors and listings of S3, and the answers of STS. */
 #ifndef STREAMIT_OBJECTS_S3_XML_H
 #define STREAMIT_OBJECTS_S3_XML_H
 
@@ -6,7 +6,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-enum { OS3_TEXT_BYTES = 4096 }; /* the longest text of an element, with its zero */
+enum { OS3_TEXT_BYTES = 4096 }; /* the longest continuation token, with its zero */
 
 /* The texts are escaped for a log, and may be truncated. */
 struct os3_error {
@@ -23,5 +23,12 @@ void os3_xml_error(const void *body, size_t len, struct os3_error *out);
 const char *os3_xml_page(const void *body, size_t len,
                          bool (*visit)(void *arg, const char *key, uint64_t size), void *arg,
                          char token[OS3_TEXT_BYTES]);
+
+/* Pass the name and text of each element to `take`, which returns NULL or what is wrong with it. A
+ * text is truncated to 8,192 bytes, which is too long for every field of the credentials.
+ * @return NULL, or what is wrong with the document */
+const char *os3_xml_fields(const void *body, size_t len, const char *root,
+                           const char *(*take)(void *arg, const char *name, const char *text),
+                           void *arg);
 
 #endif /* STREAMIT_OBJECTS_S3_XML_H */

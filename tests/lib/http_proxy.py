@@ -60,7 +60,7 @@ class _Handler(http.server.BaseHTTPRequestHandler):
         request = Request(self.command, self.path, self.headers, self.rfile.read(length))
         self.close_connection = len(request.body) < length or not self.server.proxy.handle(request, self.wfile.write)
 
-    do_PUT = do_DELETE = do_GET
+    do_PUT = do_POST = do_DELETE = do_GET
 
 
 class _Server(socketserver.ThreadingTCPServer):

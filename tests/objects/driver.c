@@ -9,9 +9,14 @@
  *
  * While another process holds a lock (flock) on the file that STREAMIT_SYNC_GATE names, fdatasync
  * hangs, as on a share that does not respond.
+ *
+ * The process looks up no name, and connects only to 127.0.0.1. So a test cannot reach STS or the
+ * metadata endpoints of its machine, whatever the plugin does. libcurl itself resolves localhost.
  */
+#include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
+#include <netdb.h>
 #include <signal.h>
 #include <stdlib.h>
 #include <sys/file.h>
@@ -46,6 +51,34 @@ __attribute__((visibility("default"))) int fdatasync(int fd)
         (void)close(gate);
     }
     return (int)syscall(SYS_fdatasync, fd);
+}
+
+/* libcurl calls these two in place of connect and getaddrinfo. They have other names in C, because
+ * glibc declares connect with a union. */
+__attribute__((visibility("default"))) int guard_connect(int fd, const struct sockaddr_in *to,
+                                                         socklen_t len) __asm__("connect");
+__attribute__((visibility("default"))) int
+guard_lookup(const char *name, const char *service, const struct addrinfo *hints,
+             struct addrinfo **out) __asm__("getaddrinfo");
+
+int guard_connect(int fd, const struct sockaddr_in *to, socklen_t len)
+{
+    if (to->sin_family == AF_INET && to->sin_addr.s_addr == htonl(INADDR_LOOPBACK)) {
+        return (int)syscall(SYS_connect, fd, to, len);
+    }
+    fputs("the driver refuses a connection to another address than 127.0.0.1\n", stderr);
+    errno = ECONNREFUSED;
+    return -1;
+}
+
+int guard_lookup(const char *name, const char *service, const struct addrinfo *hints,
+                 struct addrinfo **out)
+{
+    (void)service;
+    (void)hints;
+    *out = NULL;
+    fprintf(stderr, "the driver refuses a DNS lookup of %s\n", name);
+    return EAI_NONAME;
 }
 
 static void answer(const struct call *call, int status, const struct sti_err *err)

@@ -26,9 +26,10 @@ class Store:
         settings = "".join(f"{key} = {json.dumps(value)}; " for key, value in {"file": plugin_file(plugin), **options}.items())
         with open(f"{folder}/node.cfg", "w", encoding="utf-8") as file:
             file.write(f'node: {{ data_dir = "{folder}/data"; }};\nplugins: {{ store: {{ {settings}}}; }};\n')
+        inherited = {name: value for name, value in os.environ.items() if not name.startswith("AWS_")}
         with open(f"{folder}/log", "wb") as log:
             self.process = harness.spawn([os.path.join(harness.BUILD, "tests", "objects_driver"), f"{folder}/node.cfg"], text=True,
-                                         stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, env={**os.environ, **env})
+                                         stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, env={**inherited, **env})
         self.started = self.wait(0)
 
     def log(self):

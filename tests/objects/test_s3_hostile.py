@@ -26,6 +26,10 @@ def error(status, code, more="", headers=()):
     return response(status, f"<?xml version='1.0'?><Error><Code>{code}</Code>{more}</Error>".encode(), headers)
 
 
+def key_of(request):
+    return request.headers["Authorization"].partition("Credential=")[2].partition("/")[0]
+
+
 def part(body, content_range):
     return response(206, body, {"Content-Range": content_range})
 
@@ -48,9 +52,9 @@ def verifying(*names):
 class Scripted(http_proxy.Proxy):
     """Answers with script(request). `seen` has the requests."""
 
-    def __init__(self):
+    def __init__(self, tls=None):
         self.script, self.seen, self.keeps_open = None, [], True
-        super().__init__(None)
+        super().__init__(None, tls)
 
     def handle(self, request, send):
         self.seen.append(request)
@@ -126,9 +130,6 @@ class Options(Base):
 
     def test_new_credentials(self):
         store, valid = self.start(), {"KEY", "SECOND"}
-
-        def key_of(request):
-            return request.headers["Authorization"].partition("Credential=")[2].partition("/")[0]
 
         def keys_of_a_call(status):
             self.server.seen.clear()
