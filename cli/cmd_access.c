@@ -443,7 +443,7 @@ const struct cli_command cli_user_create = {
     "  --new-password-file F\n"
     "                        its password, 8 to 1024 bytes; - is standard input\n"
     "                        (default: $STREAMIT_NEW_PASSWORD, then a prompt)\n"
-    "  --replace             if the user exists, change its password; its tokens become invalid\n\n"
+    "  --replace             if the user exists, set its password; a new one revokes its tokens\n\n"
     "Give rights to the new user with `streamit acl add`. " SUPERUSERS_HELP "Example:\n"
     "  streamit user create alice --new-password-file alice.password\n",
     run_user_create};

@@ -244,7 +244,7 @@ static void scram_begin(struct sti_exchange *exchange, const uint8_t *salted, ch
 }
 
 /* Set or delete alice's verifier for PASSWORD. @param salted  out: the salted password */
-static int verifier(int operation, uint8_t salted[SHA256_DIGEST_SIZE])
+static int verifier(int operation, const char *password, uint8_t salted[SHA256_DIGEST_SIZE])
 {
     const struct sti_verifier given = {.struct_size = sizeof given,
                                        .iterations = 4096,
@@ -253,7 +253,7 @@ static int verifier(int operation, uint8_t salted[SHA256_DIGEST_SIZE])
                                        .salt_len = 4,
                                        .salted_password = salted,
                                        .salted_password_len = SHA256_DIGEST_SIZE};
-    pbkdf2_hmac_sha256(strlen(PASSWORD), (const uint8_t *)PASSWORD, 4096, given.salt_len,
+    pbkdf2_hmac_sha256(strlen(password), (const uint8_t *)password, 4096, given.salt_len,
                        given.salt, SHA256_DIGEST_SIZE, salted);
     int rc = apply((struct sti_access_command){
         .operation = operation, .user = "alice", .password = "", .verifier = &given});
@@ -433,7 +433,7 @@ static void case_scram(struct cfm *cfm)
     uint8_t salted[SHA256_DIGEST_SIZE];
     char final[2048], replayed[2048];
     begin(cfm);
-    CFM_STATUS(verifier(STI_ACCESS_SET_VERIFIER, salted), STI_OK);
+    CFM_STATUS(verifier(STI_ACCESS_SET_VERIFIER, PASSWORD, salted), STI_OK);
     scram_begin(&exchange, salted, replayed);
     CFM_STATUS(step(&exchange, replayed, &token), STI_OK);
     CFM_CHECK(exchange.complete && has_session(&token));
@@ -456,15 +456,15 @@ static void case_verifiers(struct cfm *cfm)
     uint8_t salted[SHA256_DIGEST_SIZE];
     char final[2048];
     begin(cfm);
-    CFM_STATUS(verifier(STI_ACCESS_SET_VERIFIER, salted), STI_OK);
+    CFM_STATUS(verifier(STI_ACCESS_SET_VERIFIER, PASSWORD, salted), STI_OK);
     ALLOW(ALICE, STI_OP_READ, TOPIC, "t");
     CFM_STATUS(login("alice", PASSWORD, &token, NULL), STI_OK);
-    CFM_STATUS(verifier(STI_ACCESS_SET_VERIFIER, salted), STI_OK);
+    CFM_STATUS(verifier(STI_ACCESS_SET_VERIFIER, "another password", salted), STI_OK);
     CFM_CHECK(!has_session(&token));
     scram_begin(&exchange, salted, final);
-    CFM_STATUS(verifier(STI_ACCESS_DELETE_VERIFIER, salted), STI_OK);
+    CFM_STATUS(verifier(STI_ACCESS_DELETE_VERIFIER, PASSWORD, salted), STI_OK);
     CFM_STATUS(step(&exchange, final, &token), STI_E_UNAUTHENTICATED);
-    CFM_STATUS(verifier(STI_ACCESS_DELETE_VERIFIER, salted), STI_E_NOT_FOUND);
+    CFM_STATUS(verifier(STI_ACCESS_DELETE_VERIFIER, PASSWORD, salted), STI_E_NOT_FOUND);
     CFM_CHECK(count_of_alice(STI_ACCESS_LIST_USERS) == 0 && !may(ALICE, STI_OP_READ, TOPIC, "t"));
     CFM_EQ(count_of_alice(STI_ACCESS_LIST_ACLS), 1);
     scram_begin(&exchange, salted, final);

@@ -55,7 +55,8 @@ struct acl_verifier {
 
 struct acl_user {
     const char *name;
-    const char *old_token_key; /* in hex, if the entry has the old form; else NULL */
+    const char *token_key;                         /* in hex */
+    bool has_old_form;                             /* of its entry */
     struct acl_verifier verifiers[ACL_MECHANISMS]; /* the newest first; `login` checks that one */
     struct hmac_sha256_ctx signer;                 /* holds the key that signs the user's tokens */
 };
@@ -142,12 +143,18 @@ const struct acl_verifier *acl_verifier_find(const struct acl_user *user,
  * @param other  may be NULL */
 void acl_user_store(const struct acl_job *job, const char *name, const struct acl_verifier *newest,
                     const struct acl_verifier *other);
-/* The same for a password, with new salts. This runs the slow hashes. */
+/* The same for a password, with new salts and at any feature level. This runs the slow hashes. */
 void acl_password_store(const struct acl_job *job, const char *name, const char *password);
-/* For a user whose entry has the old form: if this is its password, add the verifier for SHA-512. Its
- * tokens stay valid. It needs STI_ACCESS_NEW_ENTRIES. */
-void acl_password_upgrade(const struct acl_job *job, const struct acl_user *user,
-                          const char *password);
+/* If the user has this verifier, store its entry again with the same token key, so that its
+ * connections stay open. The commit shows whether this node's entries were out of date.
+ * @param user  may be NULL
+ * @return false if the verifier is new; nothing is stored then */
+bool acl_verifier_keep(const struct acl_job *job, const struct acl_user *user,
+                       const struct acl_verifier *verifier);
+/* The same if all verifiers of the user are of this password. With STI_ACCESS_NEW_ENTRIES, a
+ * missing mechanism is added. This runs the slow hashes. */
+bool acl_password_keep(const struct acl_job *job, const struct acl_user *user,
+                       const char *password);
 /* Parse a key, or the fields after "user". @return false if they are malformed */
 bool acl_key_parse(const char *hex, struct hmac_sha256_ctx *out);
 bool acl_user_parse(char *const *fields, int count, struct acl_user *out);

@@ -37,8 +37,8 @@ static void remove_of_user(const struct acl_job *job, const char *head)
 static int user_create(const struct acl_job *job, struct sti_err *err)
 {
     const struct sti_access_command *command = job->command;
-    bool exists = acl_user_find(job->state, command->user) != NULL;
-    if (exists && command->operation == STI_ACCESS_CREATE_USER) {
+    const struct acl_user *user = acl_user_find(job->state, command->user);
+    if (user != NULL && command->operation == STI_ACCESS_CREATE_USER) {
         return sti_err_set(err, STI_E_ALREADY_EXISTS, "user %s already exists", command->user);
     }
     int rc = acl_user_check(command->user, err);
@@ -46,13 +46,12 @@ static int user_create(const struct acl_job *job, struct sti_err *err)
         rc = acl_password_check(command->password, err);
     }
     if (rc == STI_OK) {
-        rc = check_entry_limit(job, !exists, err);
+        rc = check_entry_limit(job, user == NULL, err);
     }
-    if (rc != STI_OK) {
-        return rc;
+    if (rc == STI_OK && !acl_password_keep(job, user, command->password)) {
+        acl_password_store(job, command->user, command->password);
     }
-    acl_password_store(job, command->user, command->password);
-    return STI_OK;
+    return rc;
 }
 
 static int user_delete(const struct acl_job *job, bool with_rules, struct sti_err *err)
@@ -107,7 +106,9 @@ static int verifier_set(const struct acl_job *job, const struct acl_mechanism *m
                                     .salt_len = given->salt_len,
                                     .iterations = (uint32_t)given->iterations};
     acl_verifier_derive(&verifier, given->salted_password);
-    acl_user_store(job, job->command->user, &verifier, other_verifier(user, mechanism));
+    if (!acl_verifier_keep(job, user, &verifier)) {
+        acl_user_store(job, job->command->user, &verifier, other_verifier(user, mechanism));
+    }
     return check_entry_limit(job, user == NULL, err);
 }
 

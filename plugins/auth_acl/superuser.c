@@ -87,7 +87,7 @@ static int from_password_file(const struct acl_conf *conf, const struct acl_job 
         if (user == NULL) {
             acl_password_store(job, name, password);
         } else {
-            acl_password_upgrade(job, user, password);
+            (void)acl_password_keep(job, user, password);
         }
     }
     explicit_bzero(password, sizeof password);
@@ -193,7 +193,7 @@ int acl_bootstrap(const struct acl_job *job, struct sti_err *err)
     /* A new cluster may create its superuser before it has reached its feature level. */
     if (existing != NULL && existing == first_user(conf, NULL) &&
         (job->command->flags & STI_ACCESS_NEW_ENTRIES) != 0 &&
-        acl_user_find(job->state, existing)->old_token_key != NULL) {
+        acl_user_find(job->state, existing)->has_old_form) {
         (void)from_password_file(conf, job, NULL);
     }
     return existing != NULL || has_certificate(conf) ? STI_OK : STI_E_CONFIG;

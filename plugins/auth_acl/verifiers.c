@@ -93,9 +93,13 @@ static char *hex_put(char *at, char separator, const uint8_t *bytes, size_t len)
     return at + 2 * len;
 }
 
-static char *random_key_put(struct acl *acl, char *at)
+/* Append a tab and a key. @param hex  the key; NULL: a random one */
+static char *key_put(struct acl *acl, char *at, const char *hex)
 {
     uint8_t key[ACL_KEY_LEN];
+    if (hex != NULL) {
+        return stpcpy(stpcpy(at, "\t"), hex);
+    }
     acl->host->random(acl->host->ctx, key, sizeof key);
     return hex_put(at, '\t', key, sizeof key);
 }
@@ -119,7 +123,7 @@ static void store(const struct acl_job *job, const char *name, const char *token
         memcpy(at, "\t", 2);
         job->change->remove(job->change, entry);
     }
-    at = token_key == NULL ? random_key_put(job->acl, at) : stpcpy(stpcpy(at, "\t"), token_key);
+    at = key_put(job->acl, at, token_key);
     for (size_t i = 0; verifiers[i] != NULL; i++) {
         *at++ = '\t';
         at = stpcpy(at, verifiers[i]->mechanism->name);
@@ -128,7 +132,7 @@ static void store(const struct acl_job *job, const char *name, const char *token
     }
     job->change->add(job->change, entry);
     if (!job->state->has_salt_key) {
-        (void)random_key_put(job->acl, stpcpy(entry, "salt"));
+        (void)key_put(job->acl, stpcpy(entry, "salt"), NULL);
         job->change->add(job->change, entry);
     }
 }
@@ -153,34 +157,78 @@ static struct acl_verifier verifier_new(const struct acl_job *job,
     return verifier;
 }
 
-void acl_password_store(const struct acl_job *job, const char *name, const char *password)
+/* Store a user with `first` and, if the feature level allows it, with a new verifier of the same
+ * password for the other mechanism. */
+static void store_completed(const struct acl_job *job, const char *name, const char *token_key,
+                            const struct acl_verifier *first, const char *password)
 {
-    uint8_t salts[ACL_MECHANISMS][ACL_KEY_LEN];
-    const struct acl_verifier first = verifier_new(job, &sha256, password, salts[0]);
     if ((job->command->flags & STI_ACCESS_NEW_ENTRIES) != 0) {
-        const struct acl_verifier second = verifier_new(job, &sha512, password, salts[1]);
-        store(job, name, NULL, &first, &second);
+        uint8_t salt[ACL_KEY_LEN];
+        const struct acl_verifier second =
+            verifier_new(job, first->mechanism == &sha256 ? &sha512 : &sha256, password, salt);
+        store(job, name, token_key, first, &second);
         return;
     }
-    char entry[ACL_ENTRY_SIZE];
+    char entry[ACL_USER_ENTRY_SIZE];
     char *at = entry + snprintf(entry, sizeof entry, "user\t%s\t", name);
     if (acl_user_find(job->state, name) != NULL) {
         job->change->remove(job->change, entry);
     }
-    (void)random_key_put(job->acl, verifier_put(at, '\t', &first));
+    (void)key_put(job->acl, verifier_put(at, '\t', first), token_key);
     job->change->add(job->change, entry);
 }
 
-void acl_password_upgrade(const struct acl_job *job, const struct acl_user *user,
-                          const char *password)
+void acl_password_store(const struct acl_job *job, const char *name, const char *password)
 {
     uint8_t salt[ACL_KEY_LEN];
-    struct acl_verifier given = user->verifiers[0];
-    acl_verifier_compute(&given, password, strlen(password));
-    if (memeql_sec(given.stored_key, user->verifiers[0].stored_key, given.mechanism->len)) {
-        const struct acl_verifier second = verifier_new(job, &sha512, password, salt);
-        store(job, user->name, user->old_token_key, &given, &second);
+    const struct acl_verifier first = verifier_new(job, &sha256, password, salt);
+    store_completed(job, name, NULL, &first, password);
+}
+
+static bool has_verifier(const struct acl_user *user, const struct acl_verifier *given)
+{
+    const struct acl_verifier *stored = acl_verifier_find(user, given->mechanism);
+    return stored != NULL && stored->iterations == given->iterations &&
+           stored->salt_len == given->salt_len &&
+           memcmp(stored->salt, given->salt, given->salt_len) == 0 &&
+           memeql_sec(stored->stored_key, given->stored_key, given->mechanism->len);
+}
+
+static void store_again(const struct acl_job *job, const struct acl_user *user)
+{
+    store(job, user->name, user->token_key, &user->verifiers[0],
+          user->verifiers[1].mechanism == NULL ? NULL : &user->verifiers[1]);
+}
+
+bool acl_verifier_keep(const struct acl_job *job, const struct acl_user *user,
+                       const struct acl_verifier *verifier)
+{
+    bool is_same = has_verifier(user, verifier);
+    if (is_same) {
+        store_again(job, user);
     }
+    return is_same;
+}
+
+bool acl_password_keep(const struct acl_job *job, const struct acl_user *user, const char *password)
+{
+    if (user == NULL) {
+        return false;
+    }
+    size_t count = user->verifiers[1].mechanism == NULL ? 1 : 2;
+    for (size_t i = 0; i < count; i++) {
+        struct acl_verifier given = user->verifiers[i];
+        acl_verifier_compute(&given, password, strlen(password));
+        if (!has_verifier(user, &given)) {
+            return false;
+        }
+    }
+    if (user->has_old_form || (count == 1 && (job->command->flags & STI_ACCESS_NEW_ENTRIES) != 0)) {
+        store_completed(job, user->name, user->token_key, &user->verifiers[0], password);
+    } else {
+        store_again(job, user);
+    }
+    return true;
 }
 
 /* ---- reading entries ----------------------------------------------------------------------- */
@@ -230,11 +278,13 @@ bool acl_user_parse(char *const *fields, int count, struct acl_user *out)
         return false;
     }
     if (count == OLD_FIELDS) {
-        out->old_token_key = fields[5];
+        out->has_old_form = true;
+        out->token_key = fields[5];
         return verifier_parse(&sha256, fields + 1, &out->verifiers[0]) &&
                acl_key_parse(fields[5], &out->signer);
     }
     bool ok = count > 2 && count <= 2 + ACL_MECHANISMS && acl_key_parse(fields[1], &out->signer);
+    out->token_key = ok ? fields[1] : NULL;
     for (int i = 2; ok && i < count; i++) {
         char *parts[PARTS], *rest = fields[i];
         for (int part = 0; part < PARTS; part++) {

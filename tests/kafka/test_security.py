@@ -137,11 +137,11 @@ def acl_filter(resource=ANY, name=None, pattern=ANY, principal=None, host=None, 
 
 
 class Case(harness.TestCase):
-    def config(self, base=harness.CONFIG, plaintext="true"):
+    def config(self, base=harness.CONFIG, plaintext="true", options="", plugins=""):
         with open(self.path("password"), "w", encoding="ascii") as file:
             file.write(PASSWORD)
         plugin = (f'auth_acl: {{ superusers = [ "admin" ]; superuser_password_file = "{self.path("password")}"; '
-                  f"allow_plaintext = {plaintext}; password_iterations = 4096; }};")
+                  f"allow_plaintext = {plaintext}; password_iterations = 4096; {options} }}; {plugins}")
         text = harness.read(base).decode().replace("plugins: {", f"plugins: {{ {plugin}", 1)
         with open(self.path("node.cfg"), "w", encoding="utf-8") as file:
             file.write(text.replace("broker: {", 'broker: { auth = "auth_acl";', 1))
@@ -158,6 +158,9 @@ class Case(harness.TestCase):
 
     def admin(self):
         return self.connect().login("admin")
+
+    def own(self, *args, **options):
+        return self.cli(self.host, *args, options=["--allow-plaintext", "--user", "admin", "--password-file", self.path("password")], **options)
 
     def refusal(self, run):
         """The code and the message of a failed login, which also closes the connection."""
@@ -297,11 +300,35 @@ class Credentials(Case):
             self.assertFalse(fetching.receive()["responses"][0]["partitions"][0]["records"])
         self.assertEqual([wire.is_closed() for wire in (sending, fetching, idle)], [True] * 3)
 
+    def test_the_same_settings_again_close_no_connection(self):
+        self.start()
+        admin = self.admin()
+        self.assertEqual(admin.set_user("eve", 2), 0)
+        eve = self.connect().login("eve", mechanism=SHA_512)
+        for _ in range(2):
+            self.assertEqual([admin.set_user("eve", 2), *admin.create(rule(TOPIC, "t", READ)), admin.set_quota({"user": "eve"}, producer_byte_rate=9)], [0] * 3)
+            self.own("user", "create", "eve", "--replace", "--new-password-file", self.path("password"))  # the first one adds SHA-256
+            self.assertTrue(eve.is_served())
+        self.assertTrue(self.connect().login("eve", mechanism=SHA_256).is_served())
+
+    def test_a_user_with_two_passwords(self):
+        self.start()
+        admin = self.admin()
+        self.assertEqual([admin.set_user("eve", 1, "other password"), admin.set_user("eve", 2)], [0, 0])
+        eve = self.connect().login("eve")
+        self.assertEqual([admin.set_user("eve", 2), admin.set_user("eve", 1, "other password")], [0, 0])
+        self.assertTrue(eve.is_served() and self.connect().login("eve").is_served())
+        self.own("user", "create", "eve", "--replace", "--new-password-file", self.path("password"))
+        self.assertFalse(eve.is_served())
+        self.assertEqual(self.refusal(lambda wire: wire.login("eve", "other password", SHA_256))[0], 58)
+
     def test_new_entries_wait_for_the_feature_level(self):
         self.start(level=2)
         admin = self.connect().login("admin", mechanism=SHA_256)
         if admin.users() != {"admin": [(1, 4096)]}:
             self.skipTest("only a build with fault points can run at an older level")
+        self.own("user", "create", "admin", "--replace", "--new-password-file", self.path("password"))
+        self.assertEqual(admin.users(), {"admin": [(1, 4096)]})
         self.assertEqual(admin.create(rule(TOPIC, "t", ALL)) + admin.create(rule(TOPIC, "t", ALTER_CONFIGS)), [0, 35])
         self.assertEqual(admin.create(rule(TOPIC, "__t", ALL)) + admin.create(rule(TOPIC, "__t", ALL, PREFIXED)), [0, 35])
         self.assertEqual((admin.set_user("eve"), admin.set_quota({"user": "eve"}, producer_byte_rate=1)), (35, 35))
@@ -399,9 +426,6 @@ class Acls(Case):
 
 class KafkasMeaning(Case):
     """A rule from CreateAcls allows no more than in Kafka."""
-
-    def own(self, *args, **options):
-        return self.cli(self.host, *args, options=["--allow-plaintext", "--user", "admin", "--password-file", self.path("password")], **options)
 
     @staticmethod
     def operations(wire, topic):

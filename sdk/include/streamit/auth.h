@@ -215,13 +215,13 @@ enum sti_access_operation {
      * changes nothing. */
     STI_ACCESS_BOOTSTRAP = 0,
     STI_ACCESS_CREATE_USER = 1,
-    STI_ACCESS_REPLACE_USER = 2, /* create a user, or change the password and revoke all tokens */
+    STI_ACCESS_REPLACE_USER = 2, /* create a user, or set the password; a new one revokes tokens */
     STI_ACCESS_DELETE_USER = 3,  /* also deletes the user's rules and tokens */
     STI_ACCESS_LIST_USERS = 4,
     STI_ACCESS_ADD_ACLS = 5, /* a rule that exists is no error */
     STI_ACCESS_REMOVE_ACLS = 6,
     STI_ACCESS_LIST_ACLS = 7,
-    /* With STI_AUTH_SCRAM. A change revokes all tokens of the user. */
+    /* With STI_AUTH_SCRAM. A change revokes all tokens of the user; the same verifier need not. */
     STI_ACCESS_SET_VERIFIER = 8,    /* creates the user if necessary; keeps its other verifier */
     STI_ACCESS_DELETE_VERIFIER = 9, /* the last one deletes the user, but not its rules */
     STI_ACCESS_LIST_VERIFIERS = 10, /* of all users, sorted by user */
