@@ -34,7 +34,7 @@ enum {
 enum acl_anonymous { ACL_ANONYMOUS_REFUSE, ACL_ANONYMOUS_RULES, ACL_ANONYMOUS_ALLOW };
 
 struct acl_conf {
-    struct sti_option_strings superusers;
+    struct sti_option_strings superusers, anonymous_listeners;
     const char *superuser_password_file;
     int64_t token_lifetime_ms, password_iterations, entries_max;
     int32_t anonymous; /* enum acl_anonymous */

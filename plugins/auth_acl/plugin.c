@@ -3,6 +3,36 @@
 
 #include "auth_acl.h"
 #include "lib/base/option_row.h"
+#include "streamit/metrics.h"
+
+struct search {
+    const char *name;
+    bool found;
+};
+
+static void on_listener(void *arg, const struct sti_binding *binding)
+{
+    struct search *search = arg;
+    search->found |= strcmp(binding->name, search->name) == 0;
+}
+
+/* Only `create` sees the listeners that a reload adds. The daemon runs it to check each reload. */
+static int listeners_check(const struct sti_host *host, const struct acl_conf *conf,
+                           struct sti_err *err)
+{
+    for (size_t i = 0; i < conf->anonymous_listeners.count; i++) {
+        struct search search = {.name = conf->anonymous_listeners.items[i]};
+        host->each(host->ctx, STI_TRANSPORT_ID, on_listener, &search);
+        host->each(host->ctx, STI_METRICS_ID, on_listener, &search);
+        if (!search.found) {
+            return sti_err_set(err, STI_E_CONFIG,
+                               "anonymous_listeners: \"%.60s\" is not a listener of this node: use "
+                               "its name in `plugins`, such as \"transport_kafka\"",
+                               search.name);
+        }
+    }
+    return STI_OK;
+}
 
 static void destroy(void *self)
 {
@@ -38,6 +68,9 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
         pthread_mutex_init(&acl->shards[i].mu, NULL);
     }
     int rc = acl_load(acl, 0, NULL, 0, err);
+    if (rc == STI_OK) {
+        rc = listeners_check(host, conf, err);
+    }
     if (rc == STI_OK) {
         rc = acl_superuser_check(acl, conf, err);
     }
@@ -113,6 +146,10 @@ static const struct sti_option *const options[] = {
         "Clients without credentials: refuse them; apply the rules for User:anonymous; or allow "
         "them everything except managing users and rules, while you introduce authentication.",
         .flags = STI_OPT_RELOADABLE),
+    OPTION_ROW(CONF, "anonymous_listeners", anonymous_listeners, STRINGS,
+               "Instance names of the listeners to which `anonymous` applies. The others refuse "
+               "clients without credentials. If the list is empty, it applies to all.",
+               .flags = STI_OPT_RELOADABLE),
     OPTION_BOOL(CONF, "allow_plaintext", allow_plaintext, "false",
                 "Accept passwords and tokens on connections without TLS, for example behind a "
                 "proxy that adds TLS.",

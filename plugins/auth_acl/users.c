@@ -252,6 +252,17 @@ static int subject_add(struct acl *acl, const struct sti_credentials *from, char
     return STI_OK;
 }
 
+/* acl_authorize cannot check this, because later checks of a group member have no listener. */
+static bool admits_anonymous(const struct acl_conf *conf, const char *listener)
+{
+    const struct sti_option_strings *names = &conf->anonymous_listeners;
+    bool is_listed = names->count == 0;
+    for (size_t i = 0; !is_listed && listener != NULL && i < names->count; i++) {
+        is_listed = strcmp(names->items[i], listener) == 0;
+    }
+    return is_listed && conf->anonymous != ACL_ANONYMOUS_REFUSE;
+}
+
 int acl_authenticate(void *self, const struct sti_credentials *from, char *principal,
                      size_t principal_max, struct sti_err *err)
 {
@@ -275,7 +286,7 @@ int acl_authenticate(void *self, const struct sti_credentials *from, char *princ
                   : sti_err_set(err, STI_E_UNAUTHENTICATED,
                                 "the name in the client certificate is too long or has a *");
     }
-    if (strcmp(from->mechanism, "none") == 0 && conf->anonymous != ACL_ANONYMOUS_REFUSE) {
+    if (strcmp(from->mechanism, "none") == 0 && admits_anonymous(conf, from->listener)) {
         return principal_set(principal, principal_max, ACL_USER, "anonymous", err);
     }
     return sti_err_set(err, STI_E_UNAUTHENTICATED,

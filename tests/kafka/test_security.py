@@ -208,6 +208,31 @@ class Sasl(Case):
         audit = [json.loads(line) for line in harness.read(os.path.join(self.host.data_dir, "audit.log")).splitlines()]
         self.assertEqual({line.get("principal") for line in audit if line.get("action") == "login"}, {None})
 
+    def test_anonymous_listeners(self):
+        def reload(names, anonymous="rules", status=0):
+            self.config(options=f'anonymous = "{anonymous}"; anonymous_listeners = {json.dumps(names)};',
+                        plugins=f'inner: {{ file = "transport_kafka.so"; host = "127.0.0.1"; port = {port}; }};')
+            return self.own("reload", status=status)
+
+        def admitted():
+            return [self.enterContext(Wire(f"127.0.0.1:{port}")).is_served(), self.connect().is_served(), self.host.get("/metrics")[0]]
+
+        port = harness.reserve_port()
+        self.start()
+        self.own("acl", "add", "--principal", "User:anonymous", "--allow", "describe", "--cluster")
+        for anonymous in ("rules", "allow"):
+            reload(["inner"], anonymous)
+            self.assertEqual(admitted(), [True, False, 401])
+            self.assertIn("UNAUTHENTICATED", self.cli(self.host, "cluster", status=1).err)
+        self.assertRegex(reload(["missing"], status=1).err, 'anonymous_listeners: .*missing.* is not a listener')
+        inner = self.enterContext(Wire(f"127.0.0.1:{port}"))
+        self.assertTrue(inner.is_served() and self.admin().is_served())
+        reload(["transport_grpc", "metrics_prom"])
+        self.assertEqual([inner.is_served(), *admitted()], [False, False, False, 200])
+        self.cli(self.host, "cluster")
+        reload(["inner"], "refuse")
+        self.assertEqual(admitted(), [False, False, 401])
+
     def test_an_unknown_user_keeps_its_false_salt(self):
         def challenge(user):
             wire = self.connect()
