@@ -23,7 +23,8 @@ import harness  # in the path since measure was imported
 
 RATE, SECONDS = 500, 2
 STANDALONE = harness.read(harness.CONFIG).decode()
-OTHER = STANDALONE.replace("coordinator_sticky:", "coordinator_range:").replace("metrics_prom: {", "metrics_prom: { queries_max = 99;")
+OTHER = STANDALONE.replace('"coordinator_sticky"', '"coordinator_range"').replace("coordinator_sticky: { };", "")
+OTHER = OTHER.replace("metrics_prom: {", "metrics_prom: { queries_max = 99;")
 OTHER = OTHER.replace("transport_grpc: {", "transport_grpc: { gather_us = 499;").replace("transport_kafka: {", "transport_kafka: { gather_us = 499;")
 
 

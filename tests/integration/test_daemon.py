@@ -18,8 +18,8 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 import grpc_client  # noqa: E402
 import harness  # noqa: E402
 
-PLUGINS = ["coordinator_sticky", "metadata_local", "metrics_prom", "replication_none", "storage_memory", "storage_mmap", "transport_http2",
-           "transport_kafka"]
+PLUGINS = ["coordinator_range", "coordinator_sticky", "metadata_local", "metrics_prom", "replication_none", "storage_memory", "storage_mmap",
+           "transport_http2", "transport_kafka"]
 
 
 class Options(harness.TestCase):
@@ -146,11 +146,11 @@ class Refusals(harness.TestCase):
         self.assertEqual(self.daemon("--config", harness.CONFIG, "--set", "node.data_dir").status, 2)
 
     def test_two_coordinators_need_the_option_that_chooses(self):
-        path = self.write(lambda text: text.replace("plugins: {\n", "plugins: {\n  coordinator_range: { };\n"))
+        path = self.write(lambda text: text.replace('assignment = "coordinator_sticky";', ""))
         node = self.node(config=path)
         out = self.daemon(*node.args()[1:])
         self.assertNotEqual(out.status, 0)
-        self.assertIn("both 'coordinator_range' and 'coordinator_sticky' provide streamit.assignment: set broker.assignment to one of", out.err)
+        self.assertIn("both 'coordinator_sticky' and 'coordinator_range' provide streamit.assignment: set broker.assignment to one of", out.err)
         node.sets.append("broker.assignment=coordinator_range")
         self.assertEqual(node.start().stop(), 0)
 

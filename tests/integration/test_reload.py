@@ -335,6 +335,9 @@ class InUse(Case):
         self.assertEqual(self.reload(), {"coordinator_sticky": "added"})
         self.cli(node, *read)
         self.refused("plugins.coordinator_sticky cannot be removed", coordinator_sticky=None)
+        with kafka_wire.Connection(node.kafka) as wire:
+            join = {"member_id": "m", "rebalance_timeout_ms": 30000, "subscribed_topic_names": ["t"], "topic_partitions": []}
+            self.assertEqual(wire.call("ConsumerGroupHeartbeat", 1, group_id="g", server_assignor="range", **join)["error_code"], 112)
         self.assertEqual(self.reload(coordinator_range="", broker='assignment = "coordinator_range";'), {"coordinator_range": "added", "broker": "reloaded"})
         with kafka_wire.Connection(node.kafka) as wire:
             self.assertEqual([row["assignor_name"] for row in wire.call("ConsumerGroupDescribe", 0, group_ids=["g"])["groups"]], ["range"])

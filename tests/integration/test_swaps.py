@@ -74,7 +74,7 @@ class Check(Swaps):
         with open(self.path("password"), "w", encoding="ascii") as file:
             file.write("a long enough password")
         for old, new, sets, words in [
-                ("plugins: {", "plugins: { coordinator_range: { };", [], "set broker.assignment"),
+                ('assignment = "coordinator_sticky";', "", [], "set broker.assignment"),
                 ("plugins: {", f"plugins: {{ metadata_raft: {{ }}; {PEER}", [], "set broker.metadata"),
                 ("replication_none: { };", f"replication_isr: {{ }}; {PEER}", ["plugins.peer_grpc.message_bytes_max=64k"], "message_bytes_max"),
                 ("storage_mmap: { };", "", [], "holds data of storage_mmap"),
@@ -183,7 +183,7 @@ class Reload(Swaps):
         self.cli(node, "create-topic", "t")
         for old, new, words in [("plugins: {", "plugins: { metrics_log: { typo = 1; };", "typo"),
                                 ("plugins: {", "plugins: { no_such_plugin: { };", "no_such_plugin.so"),
-                                ("plugins: {", "plugins: { coordinator_range: { };", "broker.assignment"),
+                                ('assignment = "coordinator_sticky";', "", "broker.assignment"),
                                 ("node_id = 1;", "node_id = 2;", "node_id 1")]:
             self.change(old, new)
             self.assertIn(words, self.reload(node, "reload_failed")["error"])

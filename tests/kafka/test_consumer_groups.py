@@ -89,7 +89,7 @@ class ConsumerGroups(Case):
         last.wait(3)
 
     def test_static_members_assignors_and_refusals(self):
-        self.start("broker.assignment=coordinator_sticky", plugins=b"coordinator_range: {};", t=3, u=3)
+        self.start(t=3, u=3)
         old, new, other = Member(self, "old", instance_id="i"), Member(self, "new", instance_id="i"), Member(self, "other")
         self.assertEqual((old.join("t", "u", server_assignor="range"), other.join("t", "u"), new.join("t", "u")), (0, 0, 111))
         old.wait(4)
@@ -184,7 +184,7 @@ class ConsumerGroups(Case):
     def test_rights(self):
         self.start_secured(("read", "group", "g"), ("describe", "topic", "t"), t=1, secret=1)
         m = Member(self, "m")
-        self.assertEqual((m.join("t", group_id="theirs"), m.join("t", "secret"), m.join("t", server_assignor="range")), (30, 29, 112))
+        self.assertEqual((m.join("t", group_id="theirs"), m.join("t", "secret"), m.join("t", server_assignor="other")), (30, 29, 112))
         self.assertEqual(m.join(subscribed_topic_regex=".*"), 0)
         m.wait(1)
         self.assertEqual((self.describe()["authorized_operations"], self.describe("theirs")["error_code"]), (264, 30))
