@@ -65,6 +65,7 @@ def config_for(build, folder):
     """etc/standalone.cfg on free ports, without the Kafka listener if the build is older than that plugin."""
     with open(os.path.join(ROOT, "etc", "standalone.cfg"), encoding="utf-8") as file:
         text = re.sub(r"\bport = \d+", "port = 0", file.read())
+    text = re.sub(r".*auto_create_.*\n", "", text)  # an older build may lack these options
     if not glob.glob(os.path.join(build, "lib*", "**", "transport_kafka.so"), recursive=True):
         text = re.sub(r"transport_kafka: \{.*?\};", "", text, flags=re.S)
     with open(os.path.join(folder, "node.cfg"), "w", encoding="utf-8") as file:

@@ -53,6 +53,9 @@ const struct sti_option *const brk_options[] = {
         CONF, "logins_waiting_max", limits.logins_waiting_max, "2048", 1, 65536, NULL,
         "Limit on logins that wait for their password to be checked. Beyond it, a login whose "
         "address, network and user name have the most failed and waiting ones gets THROTTLED."),
+    OPTION_BOOL(CONF, "auto_create_kafka_only", topics.auto_create_kafka_only, "false",
+                "Apply auto_create_topics only to Kafka clients. The streamit command and other "
+                "gRPC clients then get UNKNOWN_TOPIC for a missing topic."),
     OPTION_INT(CONF, "auto_create_parallel", topics.auto_create_parallel, "64", 1, 10000, NULL,
                "Limit on the topics that are created on first use at the same time. A client that "
                "may not alter the cluster gets half. Further requests fail and can be retried."),

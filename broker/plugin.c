@@ -10,6 +10,7 @@
  * Stop. The partitions are closed, and then the metadata.
  */
 #include <stdlib.h>
+#include <string.h>
 
 #include "broker/broker_plugin.h"
 #include "broker/cluster/cluster.h"
@@ -133,6 +134,24 @@ static int cluster_plugins_check(const struct sti_host *host, struct sti_err *er
                                        lacks);
 }
 
+static bool create_internal_topic(struct broker *broker, const char *name)
+{
+    const struct cat_image *image = cat_get(broker->catalog);
+    struct brk_journal_topic *journal = NULL;
+    if (strcmp(name, CAT_OFFSETS_TOPIC) == 0) {
+        journal = &broker->groups->topic;
+    } else if (strcmp(name, CAT_TRANSACTIONS_TOPIC) == 0 &&
+               cat_level_finalized(image, CAT_LEVEL_TRANSACTIONS)) {
+        journal = &broker->transactions->topic;
+    }
+    cat_unref(image);
+    if (journal != NULL) {
+        int32_t index, leader;
+        (void)brk_journal_find(journal, "", &index, &leader, NULL); /* creates a missing topic */
+    }
+    return journal != NULL;
+}
+
 static int broker_create(const struct sti_host *host, const void *options, void **self,
                          struct sti_err *err)
 {
@@ -171,6 +190,7 @@ static int broker_create(const struct sti_host *host, const void *options, void 
     bool has_groups = brk_groups_init(broker, &conf->groups);
     bool has_transactions = brk_transactions_init(broker, &conf->transactions);
     block->topics.removals_changed = brk_tiering_on_removals;
+    block->topics.create_internal = create_internal_topic;
     block->limits.run_retention = brk_retention_check_now;
     if (broker->pending == NULL || !has_cluster || !has_topics || !has_tiering || !has_groups ||
         !has_transactions) {

@@ -16,7 +16,7 @@
 enum {
     QUICK_PARTITIONS_MAX = 512, /* the most partitions that are shown without a turn */
     SLOT_BITS = 32,
-    CREATIONS_MAX = 64 /* the most creations that one call tries to start */
+    CREATIONS_MAX = 64 /* the most creations that one call tries to start, or logs as missing */
 };
 
 struct topology {
@@ -27,10 +27,10 @@ struct topology {
     const struct brk_disks *disks; /* those of cluster.disks */
     struct sti_topology_cluster cluster;
     int32_t *listed; /* the IDs of cluster.nodes */
-    bool in_turn, begun, logged;
+    bool in_turn, begun;
     uint32_t next;            /* the index of the next topic */
     struct cat_cursor cursor; /* the next of all topics */
-    uint32_t creations;
+    uint32_t creations, logged;
     size_t slot_count;
     /* A hash set of the named topics: 1 + their first index, or 0. For all topics: a bit for each
      * one that was measured, so that a change of rules cannot make the answer larger. */
@@ -253,22 +253,6 @@ static const struct cat_topic *find_named(const struct topology *t, uint32_t ind
                                   : cat_find_id(t->image, t->call->ids[index]);
 }
 
-/* Kafka creates topics on first use by default, and its producers wait for that without a message.
- * So the log says why nothing happens, once for each call. */
-static void log_missing(struct topology *t, const char *name)
-{
-    const struct sti_request *request = t->call->request;
-    if (t->logged || request == NULL || t->broker->topics->conf->auto_create_topics) {
-        return;
-    }
-    t->logged = true;
-    sti_log(t->broker->host, STI_LOG_INFO, "topic_missing",
-            "a client asks for a topic that does not exist; create it, or set "
-            "broker.auto_create_topics",
-            STI_F_STR("topic", name), STI_F_STR("principal", request->principal),
-            STI_F_STR("client_id", request->client_id), STI_F_STR("peer", request->peer));
-}
-
 /* Returns the status of a topic that does not exist, and may start its creation. */
 static int missing_status(struct topology *t, const char *name)
 {
@@ -280,8 +264,10 @@ static int missing_status(struct topology *t, const char *name)
     if (t->creations == CREATIONS_MAX) {
         return STI_E_UNAVAILABLE; /* the client asks again */
     }
-    log_missing(t, name);
-    rc = brk_auto_create(t->broker, t->call->request, name, &err);
+    if (!t->broker->topics->conf->auto_create_topics && t->call->request != NULL && t->logged++ < CREATIONS_MAX) {
+        brk_topic_log_missing(t->broker, t->call->request, name);
+    }
+    rc = brk_auto_create_asked(t->broker, t->call->request, name, &err);
     t->creations += rc != STI_E_UNKNOWN_TOPIC && rc != STI_E_PERMISSION_DENIED;
     return rc;
 }

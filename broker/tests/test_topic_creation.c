@@ -186,7 +186,11 @@ static void test_auto(void **state)
     struct sti_err err;
     assert_int_equal(produce_to(fix, "t", &err), STI_E_UNKNOWN_TOPIC); /* off by default */
     assert_string_equal(err.msg, "topic t does not exist");
-    fix->conf.topics.auto_create_topics = true;
+    fix->conf.topics.auto_create_topics = fix->conf.topics.auto_create_kafka_only = true;
+    assert_int_equal(produce_to(fix, "t", &err), STI_E_UNKNOWN_TOPIC);
+    assert_int_equal(fix->vt->find_leader(fix->self, NULL, "t", 0, &node, &err),
+                     STI_E_UNKNOWN_TOPIC);
+    fix->conf.topics.auto_create_kafka_only = false;
     fix->conf.topics.default_partitions = 3;
     assert_int_equal(produce_to(fix, "t", &err), STI_E_UNAVAILABLE);
     assert_string_equal(err.msg, "topic t is being created; try again");
@@ -205,7 +209,7 @@ static void test_auto(void **state)
     assert_int_equal(produce_to(fix, "__consumer_offsets", &err), STI_E_UNKNOWN_TOPIC);
     assert_string_equal(
         err.msg,
-        "topic __consumer_offsets does not exist, and internal topics are never created on demand");
+        "topic __consumer_offsets does not exist, and this request creates no internal topic");
     assert_int_equal(produce_to(fix, "..", &err), STI_E_INVALID_ARGUMENT);
     assert_int_equal(produce_to(fix, "t", &err), STI_OK);
     assert_int_equal(test_host_metric(fix->th, "streamit_topics", NULL), 2);

@@ -6,12 +6,16 @@
  *
  * Concurrent requests for a topic create it once. At most broker.auto_create_parallel topics are
  * created at a time, and half as many for a limited client (owners.c). The usual limits on topics
- * and partitions apply. Internal topics are never created here.
+ * and partitions apply. An internal topic is created only if a client asks for that, and then with
+ * its own settings.
  */
 #include <stdlib.h>
 #include <string.h>
 
 #include "broker/topics/admin.h"
+#include "lib/base/siphash.h"
+
+enum { MISSING_PROBES = 16 };
 
 /* A topic that is being created. Freed by whichever ends last: the creation, or the request that
  * started it. */
@@ -106,23 +110,29 @@ static struct brk_auto_creation *auto_begin(struct broker *broker, const char *n
     return entry;
 }
 
-int brk_auto_create(struct broker *broker, const struct sti_request *request, const char *name,
-                    struct sti_err *err)
+static int auto_create(struct broker *broker, const struct sti_request *request, const char *name,
+                       bool asked, struct sti_err *err)
 {
     if (!broker->topics->conf->auto_create_topics || brk_check_serving(broker, NULL) != STI_OK) {
         return STI_E_UNKNOWN_TOPIC;
     }
     int rc = brk_topic_name_check(name, err);
-    if (rc == STI_OK && sti_topic_is_internal(name)) {
-        return sti_err_set(
-            err, STI_E_UNKNOWN_TOPIC,
-            "topic %s does not exist, and internal topics are never created on demand", name);
+    if (rc == STI_OK && sti_topic_is_internal(name) && !asked) {
+        return sti_err_set(err, STI_E_UNKNOWN_TOPIC,
+                           "topic %s does not exist, and this request creates no internal topic",
+                           name);
     }
     if (rc == STI_OK) {
         rc = brk_authorize(broker, request, STI_OP_CREATE, name, err);
     }
     if (rc != STI_OK) {
         return rc;
+    }
+    if (sti_topic_is_internal(name)) {
+        return broker->topics->create_internal(broker, name)
+                   ? sti_err_set(err, STI_E_UNAVAILABLE, "topic %s is being created; try again",
+                                 name)
+                   : STI_E_UNKNOWN_TOPIC;
     }
     char owner[LEDGER_OWNER_SIZE];
     brk_owner_of(broker, request, owner);
@@ -153,4 +163,40 @@ int brk_auto_create(struct broker *broker, const struct sti_request *request, co
         free(entry);
     }
     return rc;
+}
+
+int brk_auto_create(struct broker *broker, const struct sti_request *request, const char *name,
+                    struct sti_err *err)
+{
+    return broker->topics->conf->auto_create_kafka_only
+               ? STI_E_UNKNOWN_TOPIC
+               : auto_create(broker, request, name, false, err);
+}
+
+int brk_auto_create_asked(struct broker *broker, const struct sti_request *request,
+                          const char *name, struct sti_err *err)
+{
+    return auto_create(broker, request, name, true, err);
+}
+
+/* Kafka's producers wait for a missing topic without a message, and ask for it again and again. A
+ * name that finds a slot gets exactly one line. Further names are left to the log's rate limit. */
+void brk_topic_log_missing(struct broker *broker, const struct sti_request *request,
+                           const char *name)
+{
+    uint64_t hash = siphash_slot(0, name, strlen(name)) | UINT64_C(1) << 63;
+    bool stored = false;
+    for (uint64_t i = 0; i < MISSING_PROBES && !stored; i++) {
+        uint64_t found = 0;
+        stored = atomic_compare_exchange_strong(
+            &broker->topics->missing[(hash + i) % BRK_MISSING_SLOTS], &found, hash);
+        if (found == hash) {
+            return;
+        }
+    }
+    sti_log(broker->host, stored ? STI_LOG_INFO | STI_LOG_EVERY : STI_LOG_INFO, "topic_missing",
+            "a client asks for a topic that does not exist; create it, or set "
+            "broker.auto_create_topics = true",
+            STI_F_STR("topic", name), STI_F_STR("principal", request->principal),
+            STI_F_STR("client_id", request->client_id), STI_F_STR("peer", request->peer));
 }

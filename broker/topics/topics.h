@@ -20,7 +20,7 @@ struct brk_declared {
 
 struct brk_topics_conf {
     struct sti_option_rows declared; /* of struct brk_declared */
-    bool auto_create_topics;
+    bool auto_create_topics, auto_create_kafka_only;
     int64_t auto_create_parallel;
     int64_t default_partitions;
     int64_t default_replication; /* 0: brk_topic_default_replication */
@@ -55,10 +55,16 @@ struct brk_topic_series {
     size_t own_count;
 };
 
+enum { BRK_MISSING_SLOTS = 1024 };
+
 struct brk_topics {
     const struct brk_topics_conf *conf;
     /* Callback: image->removals has changed. It runs without a lock, and must not block. */
     void (*removals_changed)(struct broker *broker);
+    /* Callback: start to create an internal topic. False if the node does not create this one. */
+    bool (*create_internal)(struct broker *broker, const char *name);
+    /* Hashes of the names that were logged as missing (autocreate.c); 0: free. */
+    _Atomic uint64_t missing[BRK_MISSING_SLOTS];
     _Atomic uint64_t joined_us; /* when this process joined its cluster */
     /* The fields from here to auto_count are protected by admin_mu. */
     bool booted;    /* commands take effect: from brk_topics_open_all to brk_topics_close_all */
@@ -151,13 +157,20 @@ void brk_declared_start_background(struct broker *broker);
 /* Ticker function: handle the next declaration. Its completion schedules the next run. */
 uint64_t brk_declared_run(void *ctx);
 
-/* Start creating an unknown topic in the background, if broker.auto_create_topics is set.
- * Concurrent requests share one creation.
+/* Start creating an unknown topic in the background, if broker.auto_create_topics is set and
+ * broker.auto_create_kafka_only is not. Concurrent requests share one creation.
  * @param err  in: the error for the unknown topic; it may be replaced
  * @return STI_E_UNAVAILABLE (the topic is being created; retry), STI_E_UNKNOWN_TOPIC (it will not
  * be created), STI_E_PERMISSION_DENIED, or another error that has made the creation fail */
 int brk_auto_create(struct broker *broker, const struct sti_request *request, const char *name,
                     struct sti_err *err);
+/* The same for a client that asks for the creation, as Kafka's Metadata request does. This ignores
+ * broker.auto_create_kafka_only, and also creates internal topics. */
+int brk_auto_create_asked(struct broker *broker, const struct sti_request *request,
+                          const char *name, struct sti_err *err);
+/* Log that broker.auto_create_topics would have created a topic, unless that was logged before. */
+void brk_topic_log_missing(struct broker *broker, const struct sti_request *request,
+                           const char *name);
 
 /* ---- functions of struct sti_broker, which documents them ----------------------------------- */
 

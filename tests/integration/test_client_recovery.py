@@ -264,7 +264,7 @@ class Topics(Case):
         driver.end()
 
     def test_a_deleted_topic_is_created_on_demand(self):
-        node = self.node(sets=["broker.auto_create_topics=true"]).start()
+        node = self.node(sets=["broker.auto_create_kafka_only=false"]).start()
         driver = self.producer(node.server, acks=0)
         self.assertEqual(self.send(driver), {"OK"})
         self.cli(node, "delete-topic", "t")

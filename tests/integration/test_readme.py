@@ -43,9 +43,8 @@ class Examples(harness.TestCase):
     def test_kafka_clients(self):
         node = self.node().start()
         (script,), (program,) = examples("Use any Kafka client", "sh"), examples("Use any Kafka client", "python")
-        os.symlink(harness.BUILD, self.path("build"))
         out = subprocess.run(["sh", "-e", "-c", script.replace("localhost:9092", node.kafka)], cwd=self.folder, capture_output=True,
-                             text=True, env={**os.environ, "STREAMIT_SERVER": node.server}, timeout=120, check=False)
+                             text=True, timeout=120, check=False)
         self.assertEqual(out.returncode, 0, out.stderr)
         self.assertEqual(out.stdout.splitlines()[-1], "from kcat")
         with open(self.path("out"), "wb") as file:

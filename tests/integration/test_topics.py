@@ -237,7 +237,7 @@ class Clocks(TestCase):
 
 class OnDemand(TestCase):
     def test_by_the_command_line(self):
-        node = self.node(sets=["broker.auto_create_topics=true", "broker.default_partitions=3"]).start()
+        node = self.node(sets=["broker.auto_create_kafka_only=false", "broker.default_partitions=3"]).start()
         self.cli(node, "produce", "--topic", "t", data=b"a\nb\n")
         self.assertIn("a\nb\n", self.cli(node, "consume", "--topic", "t", "--from", "beginning", "--until-end").out)
         with Client(node) as client:
@@ -246,12 +246,13 @@ class OnDemand(TestCase):
         self.error(self.cli(node, "produce", "--topic", "__transaction_state", data=b"a\n", status=1), "UNKNOWN_TOPIC")
         self.assertEqual(self.cli(node, "list-topics").out.count("t"), 1)
 
-    def test_off_by_default(self):
+    def test_the_shipped_file_reports_a_mistyped_name(self):
         node = self.node().start()
-        self.error(self.cli(node, "produce", "--topic", "t", data=b"a\n", status=1), "UNKNOWN_TOPIC")
+        for command in ["produce"], ["consume"], ["consume", "--group", "g", "--until-end"], ["find-leader", "--partition", 0]:
+            self.error(self.cli(node, *command, "--topic", "t", data=b"a\n", status=1), "UNKNOWN_TOPIC")
 
     def test_once_for_many(self):
-        node = self.node(sets=["broker.auto_create_topics=true"]).start()
+        node = self.node(sets=["broker.auto_create_kafka_only=false"]).start()
         done = []
 
         def produce():
@@ -400,7 +401,7 @@ class Storm(TestCase):
         return {t.name: t.partitions for t in client.api.ListTopics(pb.ListTopicsRequest()).topics}
 
     def test_it(self):
-        node = self.node(sets=["broker.auto_create_topics=true", f"broker.topics_max={self.TOPICS}",
+        node = self.node(sets=["broker.auto_create_kafka_only=false", f"broker.topics_max={self.TOPICS}",
                                f"broker.partitions_max={self.PARTITIONS}"]).start()
         seed, codes, wrong = harness.seed(), set(), []
         end = time.monotonic() + (30 if harness.FULL else 1.5)

@@ -87,7 +87,7 @@ class Library:
     codecs, modes = CODECS, ["eager"]
 
     def begin(self, *sets):
-        self.host = self.node(sets=sets).start()
+        self.host = self.node(sets=[*sets, "broker.auto_create_topics=false"]).start()  # the clients must create them
         self.client = self.enterContext(grpc_client.Client(self.host))
 
     def command(self, *args):

@@ -17,6 +17,7 @@ from cluster import ClusterCase
 NOT_ASKED = -1 << 31
 READ, WRITE, CREATE, DELETE, ALTER, DESCRIBE, CLUSTER_ACTION, DESCRIBE_CONFIGS, ALTER_CONFIGS, IDEMPOTENT_WRITE = (1 << i for i in range(3, 13))
 ON_BOTH = CREATE | ALTER | DESCRIBE | DESCRIBE_CONFIGS | ALTER_CONFIGS
+NO_CREATION = "broker.auto_create_topics=false"
 STRANGE_ID = bytes(range(16))
 
 
@@ -60,7 +61,7 @@ class OneNode(harness.TestCase):
         return self.enterContext(kafka_wire.Connection(self.host.kafka, **options))
 
     def test_every_version(self):
-        self.start()
+        self.start(NO_CREATION)
         self.cli(self.host, "create-topic", "--name", "t", "--partitions", 2)
         self.cli(self.host, "produce", "--topic", "t", "--partition", 1, data=b"one\n")
         wire = self.connect()
@@ -104,22 +105,30 @@ class OneNode(harness.TestCase):
         listed = json.loads(subprocess.run(["kcat", "-LJ", "-m", "240", "-b", self.host.kafka, "-t", "t"], capture_output=True, check=True).stdout)
         self.assertEqual([p["leader"] for p in listed["topics"][0]["partitions"]], [me, me])
 
-    def test_a_missing_topic_is_logged(self):
-        self.start()
-        self.assertEqual(errors(topics(self.connect(), "typo", allow_auto_topic_creation=True)), [3])
+    def test_a_missing_topic_is_logged_once(self):
+        self.start(NO_CREATION)
+        wire, names = self.connect(), [f"t{i}" for i in range(40)]
+        self.assertEqual(errors(topics(wire, "described", allow_auto_topic_creation=False)), [3])
+        for asked in names[:1], names, names, ["typo"]:
+            self.assertEqual(errors(topics(wire, *asked)), [3] * len(asked))
         self.assertIn("broker.auto_create_topics", self.host.wait_log("topic_missing", topic="typo")["message"])
+        self.assertEqual([line["topic"] for line in self.host.events("topic_missing")], [*names, "typo"])
 
     def test_creation_on_first_use(self):
-        self.start("broker.auto_create_topics=true")
+        self.start()
         wire = self.connect()
         self.assertEqual(errors(topics(wire, "never", allow_auto_topic_creation=False)), [3])
-        self.assertEqual(errors(topics(wire, "new", "a b", "__transaction_state", version=3)), [5, 17, 3])
+        self.assertEqual(errors(topics(wire, "new", "a b", "__cluster_metadata", version=3)), [5, 17, 3])
         harness.until("the topic exists", lambda: errors(topics(wire, "new", allow_auto_topic_creation=False)) == [0])
         self.assertEqual(errors(topics(wire, "never", allow_auto_topic_creation=False)), [3])
+        for name in "__consumer_offsets", "__transaction_state":
+            self.assertEqual(errors(topics(wire, name, allow_auto_topic_creation=False) + topics(wire, name)), [3, 5])
+            self.host.wait_log("internal_topic_created", topic=name)
+            self.assertEqual(len(topics(wire, name)[0]["partitions"]), 16)
 
     def test_large_requests(self):
         """Two of them exceed the share of their client, so one waits. A repeated name is answered once."""
-        self.start("plugins.transport_kafka.memory_bytes_per_client_max=1M")
+        self.start(NO_CREATION, "plugins.transport_kafka.memory_bytes_per_client_max=1M")
         self.cli(self.host, "create-topic", "--name", "t", "--partitions", 8)
         wires = [self.connect() for _ in range(2)]
         for wire in wires:

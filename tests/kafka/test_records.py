@@ -104,7 +104,7 @@ class Produce(Case):
             self.assertEqual(pick(self.fetch(12, version=version, isolation_level=1), "records", "aborted_transactions"), (b"", []))
 
     def test_errors(self):
-        self.begin("broker.auto_create_topics=true", settings={"max.message.bytes": "1024"})
+        self.begin("broker.auto_create_kafka_only=false", settings={"max.message.bytes": "1024"})
         good = batch([b"x"])
         for code, records, fields in [
                 (87, None, {}), (87, b"", {}), (87, good + good, {}), (87, batch([b"x"], base_offset=5), {}), (87, good[:-1], {}),

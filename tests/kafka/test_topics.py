@@ -246,7 +246,7 @@ class OneNode(harness.TestCase):
         self.assertEqual([wire.describe("", BROKER), wire.describe("2", BROKER), wire.describe("x", BROKER)], [{}, 42, 42])
         self.assertTrue(all(row["read_only"] for row in wire.describe("1", BROKER).values()))
         expected = {"node.id": "1", "default.replication.factor": "1", "log.roll.hours": "2", "message.max.bytes": "2097152", "min.insync.replicas": "1",
-                    "auto.create.topics.enable": "false", "log.flush.interval.messages": UNLIMITED}
+                    "auto.create.topics.enable": "true", "log.flush.interval.messages": UNLIMITED}
         self.assertLessEqual(expected.items(), wire.values("1", BROKER, None).items())
         self.assertEqual(wire.update("1", (SET, "log.retention.ms", "9"), kind=BROKER), 42)
         self.assertEqual(wire.update("", (SET, "log.retention.ms", "9"), (SET, "min.insync.replicas", "2"), kind=BROKER), 0)

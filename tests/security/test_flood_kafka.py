@@ -141,7 +141,7 @@ class Target(test_flood.Target):
 
     def settings(self):
         sets = {key.replace("transport_grpc", "transport_kafka"): value for key, value in super().settings().items()}
-        return {**sets, "plugins.auth_acl.allow_plaintext": "true", "broker.group_initial_rebalance_delay_ms": 0}
+        return {**sets, "plugins.auth_acl.allow_plaintext": "true", "broker.group_initial_rebalance_delay_ms": 0, "broker.auto_create_topics": "false"}
 
     def other_job(self, test):
         with connect(self.node.kafka, "admin") as wire:
