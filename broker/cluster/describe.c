@@ -122,7 +122,6 @@ static int describe(struct broker *broker, const struct sti_request *request,
 {
     const struct sti_metadata *metadata = sti_metadata_of(&broker->metadata);
     struct members members = {.nodes = nodes, .count = info->node_count};
-    uint64_t term;
     if (nodes == NULL || info->nodes == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "describe the cluster: out of memory");
     }
@@ -143,7 +142,8 @@ static int describe(struct broker *broker, const struct sti_request *request,
         }
     }
     struct counts counts = count_partitions(image, nodes, info->node_count);
-    (void)metadata->is_leader(broker->metadata.self, &term, &info->controller);
+    (void)metadata->is_leader(broker->metadata.self, &info->term, &info->controller);
+    info->applied_index = image->index;
     info->feature_level = (int32_t)image->level;
     info->partitions = (int32_t)image->partition_count;
     info->offline = (int32_t)image->leaderless;

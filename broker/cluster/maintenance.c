@@ -223,6 +223,13 @@ static int row_move(struct change *change, const struct cat_topic *topic,
     }
     int rc = cat_check_move(change->image, topic, move.partition, move.replicas, move.replica_count,
                             &row->err);
+    if (rc == STI_OK && !cancels && (change->call->flags & STI_CLUSTER_KEEP_REPLICATION) != 0 &&
+        move.replica_count != cat_final_replica_count(p)) {
+        rc = sti_err_set(
+            &row->err, STI_E_PRECONDITION,
+            "the replication factor would change from %u to %u, which the request forbids",
+            cat_final_replica_count(p), row->replica_count);
+    }
     if (rc == STI_OK) {
         change->moves.rows[change->moves.count++] = move;
     }

@@ -26,7 +26,8 @@ struct topology {
     const struct cat_image *image;
     const struct brk_disks *disks; /* those of cluster.disks */
     struct sti_topology_cluster cluster;
-    int32_t *listed; /* the IDs of cluster.nodes */
+    int32_t *listed; /* the IDs of those of cluster.nodes that are not fenced */
+    uint32_t listed_count;
     bool in_turn, begun;
     uint32_t next;            /* the index of the next topic */
     struct cat_cursor cursor; /* the next of all topics */
@@ -60,7 +61,7 @@ static uint32_t permitted(const struct topology *t, uint32_t operations, int res
 
 static bool is_listed(const struct topology *t, int32_t node_id)
 {
-    for (uint32_t i = 0; i < t->cluster.node_count; i++) {
+    for (uint32_t i = 0; i < t->listed_count; i++) {
         if (t->listed[i] == node_id) {
             return true;
         }
@@ -77,14 +78,18 @@ static void list_nodes(struct topology *t, struct sti_topology_node *nodes)
     for (uint32_t i = 0; i < (all == NULL ? 1 : all->count); i++) {
         const struct cat_node *node = all == NULL ? &alone : all->rows[i];
         const struct cat_listener *listener = brk_listener_of(node, t->call->request);
-        if (!node->fenced && !node->controller_only && (listener != NULL || node->id == alone.id)) {
-            t->listed[t->cluster.node_count] = node->id;
+        if ((!node->fenced || has_flag(t, STI_TOPOLOGY_FENCED)) && !node->controller_only &&
+            (listener != NULL || node->id == alone.id)) {
+            if (!node->fenced) {
+                t->listed[t->listed_count++] = node->id;
+            }
             nodes[t->cluster.node_count++] =
                 (struct sti_topology_node){.struct_size = sizeof *nodes,
                                            .node_id = node->id,
                                            .host = listener == NULL ? "" : listener->host,
                                            .port = listener == NULL ? 0 : listener->port,
-                                           .rack = node->rack};
+                                           .rack = node->rack,
+                                           .fenced = node->fenced};
         }
     }
 }
@@ -114,7 +119,7 @@ static int show_cluster(struct topology *t)
     struct sti_topology *call = t->call;
     const struct sti_host *host = t->broker->host;
     char cluster_id[STI_CLUSTER_ID_LEN + 1] = "";
-    if (t->cluster.node_count == 0) {
+    if (t->listed_count == 0) {
         return sti_err_set(&call->err, STI_E_UNAVAILABLE, "no node can serve clients now");
     }
     host->cluster_id(host->ctx, cluster_id);
@@ -201,6 +206,8 @@ static void show_partition(const struct topology *t, const struct cat_topic *top
                                          .replicas = p->replicas,
                                          .replica_count = p->replica_count,
                                          .in_sync = p->isr,
+                                         .eligible = p->eligible,
+                                         .doubtful = p->doubtful,
                                          .adding = p->joining & staying,
                                          .removing = cat_replica_mask(p->replica_count) & ~staying,
                                          .moving = p->target > 0,
@@ -264,7 +271,8 @@ static int missing_status(struct topology *t, const char *name)
     if (t->creations == CREATIONS_MAX) {
         return STI_E_UNAVAILABLE; /* the client asks again */
     }
-    if (!t->broker->topics->conf->auto_create_topics && t->call->request != NULL && t->logged++ < CREATIONS_MAX) {
+    if (!t->broker->topics->conf->auto_create_topics && t->call->request != NULL &&
+        t->logged++ < CREATIONS_MAX) {
         brk_topic_log_missing(t->broker, t->call->request, name);
     }
     rc = brk_auto_create_asked(t->broker, t->call->request, name, &err);

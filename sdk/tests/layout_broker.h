@@ -253,6 +253,7 @@ LAYOUT_VALUE(STI_CLUSTER_CANCEL, 6);
 LAYOUT_VALUE(STI_CLUSTER_FINALIZE, 7);
 LAYOUT_VALUE(STI_CLUSTER_ACCEPT_LOSS, 1);
 LAYOUT_VALUE(STI_CLUSTER_VALIDATE_ONLY, 2);
+LAYOUT_VALUE(STI_CLUSTER_KEEP_REPLICATION, 4);
 LAYOUT_SIZE(sti_cluster_node, 72);
 LAYOUT_FIELD(sti_cluster_node, struct_size, 0, 4);
 LAYOUT_FIELD(sti_cluster_node, node_id, 4, 4);
@@ -268,7 +269,7 @@ LAYOUT_FIELD(sti_cluster_node, leads, 60, 4);
 LAYOUT_FIELD(sti_cluster_node, replicas, 64, 4);
 LAYOUT_FIELD(sti_cluster_node, voter, 68, 1);
 
-LAYOUT_SIZE(sti_cluster_info, 56);
+LAYOUT_SIZE(sti_cluster_info, 72);
 LAYOUT_FIELD(sti_cluster_info, struct_size, 0, 4);
 LAYOUT_FIELD(sti_cluster_info, controller, 4, 4);
 LAYOUT_FIELD(sti_cluster_info, cluster_id, 8, 8);
@@ -280,6 +281,8 @@ LAYOUT_FIELD(sti_cluster_info, under_replicated, 36, 4);
 LAYOUT_FIELD(sti_cluster_info, below_min_insync, 40, 4);
 LAYOUT_FIELD(sti_cluster_info, moving, 44, 4);
 LAYOUT_FIELD(sti_cluster_info, feature_level, 48, 4);
+LAYOUT_FIELD(sti_cluster_info, term, 56, 8);
+LAYOUT_FIELD(sti_cluster_info, applied_index, 64, 8);
 
 LAYOUT_SIZE(sti_cluster_row, 288);
 LAYOUT_FIELD(sti_cluster_row, struct_size, 0, 4);
@@ -296,7 +299,7 @@ LAYOUT_FIELD(sti_topology_node, node_id, 4, 4);
 LAYOUT_FIELD(sti_topology_node, host, 8, 8);
 LAYOUT_FIELD(sti_topology_node, rack, 16, 8);
 LAYOUT_FIELD(sti_topology_node, port, 24, 4);
-LAYOUT_FIELD(sti_topology_node, reserved, 28, 4);
+LAYOUT_FIELD(sti_topology_node, fenced, 28, 4);
 
 LAYOUT_SIZE(sti_topology_disk, 32);
 LAYOUT_FIELD(sti_topology_disk, struct_size, 0, 4);
@@ -326,7 +329,7 @@ LAYOUT_FIELD(sti_topology_topic, topic_id, 16, 16);
 LAYOUT_FIELD(sti_topology_topic, partition_count, 32, 4);
 LAYOUT_FIELD(sti_topology_topic, operations, 36, 4);
 
-LAYOUT_SIZE(sti_topology_partition, 64);
+LAYOUT_SIZE(sti_topology_partition, 72);
 LAYOUT_FIELD(sti_topology_partition, struct_size, 0, 4);
 LAYOUT_FIELD(sti_topology_partition, partition, 4, 4);
 LAYOUT_FIELD(sti_topology_partition, leader, 8, 4);
@@ -341,6 +344,8 @@ LAYOUT_FIELD(sti_topology_partition, moving, 44, 1);
 LAYOUT_FIELD(sti_topology_partition, disk, 48, 4);
 LAYOUT_FIELD(sti_topology_partition, reserved, 52, 4);
 LAYOUT_FIELD(sti_topology_partition, bytes, 56, 8);
+LAYOUT_FIELD(sti_topology_partition, eligible, 64, 4);
+LAYOUT_FIELD(sti_topology_partition, doubtful, 68, 4);
 
 LAYOUT_SIZE(sti_topology, 344);
 LAYOUT_FIELD(sti_topology, struct_size, 0, 4);

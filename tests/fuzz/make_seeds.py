@@ -63,13 +63,14 @@ def kafka():
     def example(field):
         if field.kind == "ARRAY":
             return [example(field.inner)] * 2
-        if field.kind == "STRUCT":
+        if field.kind in ("STRUCT", "POINTER"):
             return {member.name: example(member) for member in field.inner}
         return {"UUID": bytes(range(16)), "STRING": "a\0b", "TEXT": "text", "BYTES": b"bytes", "RECORDS": b"batch"}.get(field.kind, 1)
 
     for name, version in (("Produce", 7), ("Produce", 13), ("Fetch", 4), ("Fetch", 17), ("Metadata", 12), ("JoinGroup", 5),
                           ("OffsetCommit", 9), ("ConsumerGroupHeartbeat", 1), ("CreateTopics", 7), ("AlterClientQuotas", 1),
-                          ("ListTransactions", 2)):
+                          ("ListTransactions", 2), ("ApiVersions", 5), ("DescribeQuorum", 2), ("DescribeTopicPartitions", 0),
+                          ("ListConfigResources", 1), ("AlterReplicaLogDirs", 2), ("CreateDelegationToken", 3)):
         fields = {field.name: example(field) for field in kafka_wire.APIS[name].request}
         seed("kafka", f"{name}-{version}", b"\0" + kafka_wire.encode_request(name, version, fields)[4:])
 

@@ -66,15 +66,18 @@ class Frames(Case):
         for version in kafka_wire.versions("ApiVersions"):
             response = connection.call("ApiVersions", version, **(SOFTWARE if version >= 3 else {}))
             self.assertEqual(response["error_code"], 0)
-            self.assertIn({"api_key": 18, "min_version": 0, "max_version": 4}, response["api_keys"])
+            self.assertIn({"api_key": 18, "min_version": 0, "max_version": 5}, response["api_keys"])
         self.assertEqual(connection.call("ApiVersions", 3, client_software_name="a b", client_software_version="1")["error_code"], 42)
+        own = connection.call("DescribeCluster", 0)["cluster_id"]
+        for cluster, node, code in (own, 1, 0), (own, 2, 129), ("other", 1, 129), (own, -1, 42), (None, 1, 42):
+            self.assertEqual(connection.call("ApiVersions", 5, cluster_id=cluster, node_id=node, **SOFTWARE)["error_code"], code, (cluster, node))
 
     def test_api_versions_that_is_too_new(self):
         self.start()
         connection = self.connect()
-        for version in 5, 99:
+        for version in 6, 99:
             connection.send_frame(header(18, version) + b"\x00any body")
-            self.assertEqual(connection.receive_frame(), struct.pack(">ihihhh", 7, 35, 1, 18, 0, 4))
+            self.assertEqual(connection.receive_frame(), struct.pack(">ihihhh", 7, 35, 1, 18, 0, 5))
         self.assertTrue(self.serves(connection))
 
     def test_a_thousand_requests_in_one_write(self):

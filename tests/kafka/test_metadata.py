@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""Metadata, DescribeCluster, DescribeLogDirs, ElectLeaders and reassignments, on one node and on a cluster."""
+"""Metadata, the other descriptions of the cluster, ElectLeaders and reassignments, on one node and on a cluster."""
 
 import json
 import os
@@ -18,6 +18,7 @@ NOT_ASKED = -1 << 31
 READ, WRITE, CREATE, DELETE, ALTER, DESCRIBE, CLUSTER_ACTION, DESCRIBE_CONFIGS, ALTER_CONFIGS, IDEMPOTENT_WRITE = (1 << i for i in range(3, 13))
 ON_BOTH = CREATE | ALTER | DESCRIBE | DESCRIBE_CONFIGS | ALTER_CONFIGS
 NO_CREATION = "broker.auto_create_topics=false"
+QUORUM = [{"topic_name": "__cluster_metadata", "partitions": [{"partition_index": 0}]}]
 STRANGE_ID = bytes(range(16))
 
 
@@ -42,9 +43,28 @@ def elect_all(wire):
     return errors([answer, *(row for topic in answer["replica_election_results"] for row in topic["partition_result"])])
 
 
-def reassign(wire, topic, *moves):
+def reassign(wire, topic, *moves, version=0, **fields):
     rows = [{"partition_index": partition, "replicas": replicas} for partition, replicas in moves]
-    return errors(wire.call("AlterPartitionReassignments", 0, topics=[{"name": topic, "partitions": rows}])["responses"][0]["partitions"])
+    answer = wire.call("AlterPartitionReassignments", version, topics=[{"name": topic, "partitions": rows}], **fields)
+    return errors(answer["responses"][0]["partitions"])
+
+
+def move_to_disk(wire, topic, version=2):
+    dirs = [{"path": "storage_memory", "topics": [{"name": topic, "partitions": [0]}]}]
+    return errors(wire.call("AlterReplicaLogDirs", version, dirs=dirs)["results"][0]["partitions"])
+
+
+def pages(wire, *names, limit=2000, cursor=None):
+    """For each response to DescribeTopicPartitions: {topic: its error code, or its partitions}."""
+    answer = wire.call("DescribeTopicPartitions", 0, topics=[{"name": name} for name in names], response_partition_limit=limit, cursor=cursor)
+    page = {t["name"]: t["error_code"] or [p["partition_index"] for p in t["partitions"]] for t in answer["topics"]}
+    return [page, *(pages(wire, *names, limit=limit, cursor=answer["next_cursor"]) if answer["next_cursor"] else [])]
+
+
+def quorum(wire, version=2):
+    """The leader, the voters and the observers."""
+    (row,) = wire.call("DescribeQuorum", version, topics=QUORUM)["topics"][0]["partitions"]
+    return row["leader_id"], *([state["replica_id"] for state in row[kind]] for kind in ("current_voters", "observers"))
 
 
 def log_dirs(wire, version=4, only=None):
@@ -83,7 +103,7 @@ class OneNode(harness.TestCase):
         self.assertEqual(errors(topics(wire, kafka_wire.NO_UUID)), [42])
         self.assertEqual([t["is_internal"] for t in topics(wire, "__consumer_offsets", "__other")], [True, False])
 
-        for version in range(2):
+        for version in range(3):
             answer = wire.call("DescribeCluster", version, include_cluster_authorized_operations=True)
             self.assertEqual((answer["cluster_id"], answer["controller_id"]), (newest["cluster_id"], me))
             self.assertEqual([f"{b['host']}:{b['port']}" for b in answer["brokers"]], [self.host.kafka])
@@ -104,6 +124,32 @@ class OneNode(harness.TestCase):
 
         listed = json.loads(subprocess.run(["kcat", "-LJ", "-m", "240", "-b", self.host.kafka, "-t", "t"], capture_output=True, check=True).stdout)
         self.assertEqual([p["leader"] for p in listed["topics"][0]["partitions"]], [me, me])
+
+    def test_pages_of_partitions(self):
+        self.start()
+        wire = self.connect()
+        self.assertEqual(pages(wire), [{}])
+        for name, count in ("b", 3), ("a", 2), ("c", 1):
+            self.cli(self.host, "create-topic", name, "--partitions", count)
+        self.assertEqual(pages(wire, limit=2), [{"a": [0, 1]}, {"b": [0, 1]}, {"b": [2], "c": [0]}])
+        self.assertEqual(pages(wire, "c", "missing", "a", "c", "a b", limit=-1), [{"a": [0]}, {"a": [1]}, {"a b": 17, "c": [0]}, {"missing": 3}])
+        for name, index, page in ("a", 2**31 - 1, {"a": [], "c": [0]}), ("a", -1, {"a": 42, "c": 42}), ("b", 0, {"a": 42, "c": 42}):
+            self.assertEqual(pages(wire, "a", "c", cursor={"topic_name": name, "partition_index": index}), [page])
+
+    def test_small_admin_requests(self):
+        self.start()
+        self.cli(self.host, "create-topic", "t")
+        wire = self.connect()
+        self.assertEqual([quorum(wire, version) for version in range(3)], [(1, [1], [])] * 3)
+        self.assertEqual(wire.call("DescribeQuorum", 2, topics=[{"topic_name": "t", "partitions": [{}]}])["error_code"], 3)
+        for version, types, code, listed in ((0, [], 0, []), (1, [], 0, [(4, "1"), (2, "t")]), (1, [2, 2, 32], 0, [(2, "t")]),
+                                             (1, [4], 0, [(4, "1")]), (1, [2, 3], 35, [])):
+            answer = wire.call("ListConfigResources", version, resource_types=types)
+            self.assertEqual((answer["error_code"], [(r["resource_type"], r["resource_name"]) for r in answer["config_resources"]]), (code, listed))
+        self.assertEqual([move_to_disk(wire, "t", version) for version in (1, 2)], [[42], [42]])
+        self.assertIn("alter-topic", self.host.wait_log("replica_move_refused")["message"])
+        for api in (f"{verb}DelegationToken" for verb in ("Create", "Renew", "Expire", "Describe")):
+            self.assertEqual({wire.call(api, version)["error_code"] for version in kafka_wire.versions(api)}, {61})
 
     def test_a_missing_topic_is_logged_once(self):
         self.start(NO_CREATION)
@@ -166,8 +212,11 @@ class OneNode(harness.TestCase):
         self.assertEqual([(t["error_code"], t["name"]) for t in topics(app, secret_id)], [(29, None)])
         self.assertEqual(app.call("DescribeCluster", 1)["error_code"], 0)
         refused = [app.call("DescribeLogDirs", 4, topics=None), app.call("ListPartitionReassignments", 0),
-                   app.call("ElectLeaders", 2, topic_partitions=None)]
-        self.assertEqual(errors(refused) + elect(app, "open", [0]) + reassign(app, "open", (0, None)), [31] * 5)
+                   app.call("ElectLeaders", 2, topic_partitions=None), app.call("DescribeQuorum", 2, topics=QUORUM), app.call("ListConfigResources", 1)]
+        self.assertEqual(errors(refused) + elect(app, "open", [0]) + reassign(app, "open", (0, None)) + move_to_disk(app, "open"), [31] * 8)
+        self.assertEqual(pages(app, limit=1) + pages(app, "secret", "missing"), [{"open": [0]}, {"missing": 29, "secret": 29}])
+        self.cli(self.host, "acl", "add", "--principal", "Cert:app", "--allow", "describe", "--cluster", options=options)
+        self.assertEqual([row["resource_name"] for row in app.call("ListConfigResources", 1)["config_resources"]], ["1", "open"])
 
         # With a nearly full share, waiting for memory would reveal a hidden topic.
         self.cli(self.host, "create-topic", "--name", "wide", "--partitions", 200, options=options)
@@ -236,7 +285,7 @@ class Cluster(ClusterCase):
         self.change(one, elect, "t", [0], expected=[[0], [84]])
         self.wait_partition(one, leader_id=1)
         self.assertEqual(list(self.ask(one, log_dirs, only=[{"topic": "t", "partitions": [0]}])["storage_mmap"]), [("t", 0)])
-        self.change(one, reassign, "t", (0, [2, 1]), expected=[[0]])
+        self.change(one, reassign, "t", (0, [1]), (0, [2, 1]), version=1, allow_replication_factor_change=False, expected=[[38, 0]])
         self.wait_moved(one)
         self.change(one, elect_all, expected=[[0], [0, 0]])
         self.wait_partition(one, leader_id=2)
@@ -244,6 +293,9 @@ class Cluster(ClusterCase):
         cluster.wait_voters()
         two.stop()
         self.wait_brokers(one, [one])
+        for fenced, brokers in (False, [(1, False)]), (True, [(1, False), (2, True)]):
+            answer = self.call(one, "DescribeCluster", 2, include_fenced_brokers=fenced)
+            self.assertEqual(([(b["broker_id"], b["is_fenced"]) for b in answer["brokers"]], answer["controller_id"]), (brokers, 1))
         self.wait_partition(one, error_code=0, leader_id=1, replica_nodes=[2, 1], isr_nodes=[1], offline_replicas=[2])
         self.wait_partition(one, version=0, error_code=9, replica_nodes=[1])
         self.change(one, elect, "t", [0], expected=[[80]])
@@ -257,6 +309,17 @@ class Cluster(ClusterCase):
         self.assertEqual(self.call(one, "ListPartitionReassignments", 0, topics=[{"name": "t", "partition_indexes": [1]}])["topics"], [])
         self.change(one, reassign, "t", (0, None), expected=[[0], [85]])
         self.assertEqual(self.call(one, "ListPartitionReassignments", 0)["topics"], [])
+
+    def test_every_node_describes_the_quorum(self):
+        cluster = self.cluster().start()
+        cluster.wait_voters()
+        cluster.add(4).start()
+        for node in cluster.running:
+            harness.until(f"{node.name} has all members", lambda: self.ask(node, quorum) == (cluster.ask("cluster")["controller"], [1, 2, 3], [4]))
+        answer = self.call(cluster[4], "DescribeQuorum", 2, topics=QUORUM)
+        self.assertEqual(["{host}:{port}".format(**row["listeners"][0]) for row in answer["nodes"]], cluster.listed)
+        (row,) = answer["topics"][0]["partitions"]
+        self.assertGreater(min(row["leader_epoch"], row["high_watermark"]), 0)
 
     def test_a_node_that_is_cut_off_closes_the_connection(self):
         cluster = self.cluster(patient=False, proxied=True).start()

@@ -24,7 +24,7 @@ def default_of(field):
     text, kind = str(field.get("default", "")), field["type"]
     if text == "null" or kind == "records":
         return None
-    if kind.startswith(("int", "float")):
+    if kind.startswith(("int", "uint", "float")):
         return int(text or "0", 0)
     return [] if kind.startswith("[]") else {"bool": text == "true", "string": text, "bytes": b"", "uuid": bytes(16)}.get(kind)
 

@@ -109,9 +109,16 @@ class Tools(java_case.Case):
     def cluster_tools(self):
         """BrokerApiVersionsCommand, ClusterTool"""
         self.shows("BrokerApiVersionsCommand", "", r"(Fetch\(1\): 4 to 17.*){3}")
-        for command, shown in (("cluster-id", r"Cluster ID: \S{22}"), ("list-endpoints", self.brokers[3].host)):
-            self.assertRegex(self.main("org.apache.kafka.tools.ClusterTool", command, "--bootstrap-server", self.brokers.kafka,
+        for command, shown in (("cluster-id", r"Cluster ID: \S{22}"), ("list-endpoints", self.brokers[3].host),
+                               ("list-endpoints --include-fenced-brokers", "unfenced")):
+            self.assertRegex(self.main("org.apache.kafka.tools.ClusterTool", *command.split(), "--bootstrap-server", self.brokers.kafka,
                                        "--command-config", self.client), shown)
+
+    def quorum_and_features(self):
+        """MetadataQuorumCommand, FeatureCommand: describe"""
+        self.shows("MetadataQuorumCommand", "describe --status", r"LeaderId:\s+[123]\n.*CurrentVoters:(.*CONTROLLER://){3}")
+        self.shows("MetadataQuorumCommand", "describe --replication", r"Leader.*Follower.*Follower")
+        self.shows("FeatureCommand", "describe", r"metadata.version\s[^\n]*FinalizedVersionLevel: 4\.0-IV3")
 
     def performance(self):
         """ProducerPerformance, ConsumerPerformance"""
@@ -164,7 +171,7 @@ class Tools(java_case.Case):
         self.three_nodes(secure=True)
         self.client = self.properties("client.properties", self.scram("admin"))
         self.judge(self.topics, self.configs, self.acls, self.groups, self.reassignments, self.offsets, self.cluster_tools,
-                   self.performance, self.dump, self.transactions)
+                   self.quorum_and_features, self.performance, self.dump, self.transactions)
 
     def test_without_credentials(self):
         """This tool has no option for credentials, and writes to a topic that it does not create."""

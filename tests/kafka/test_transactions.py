@@ -63,10 +63,12 @@ class Wire(Case):
         self.assertEqual(visible(self.read()), expected)
 
     def check_feature(self):
-        for version, supported in (3, []), (4, [{"name": "transaction.version", "min_version": 0, "max_version": 2}]):
+        features = [("metadata.version", 25, 25), ("group.version", 0, 1), ("transaction.version", 0, 2)]
+        for version, supported in (3, features[:1]), (4, features):
             answer = self.wire.call("ApiVersions", version, client_software_name="test", client_software_version="1")
-            self.assertEqual((answer["supported_features"], answer["finalized_features"], answer["finalized_features_epoch"]),
-                             (supported, [{"name": "transaction.version", "max_version_level": 2, "min_version_level": 2}], 1))
+            self.assertEqual([(row["name"], row["min_version"], row["max_version"]) for row in answer["supported_features"]], supported)
+            self.assertEqual((answer["finalized_features"], answer["finalized_features_epoch"]),
+                             ([{"name": name, "max_version_level": level, "min_version_level": level} for name, _, level in features], 1))
 
     def check_every_version(self):
         """The transactions with an even version of Produce are committed."""

@@ -25,7 +25,7 @@ import record_batch
 TABLES = os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..", "plugins", "transport_kafka", "codec", "tables")
 TIMEOUT_S = 240  # against hangs
 NO_UUID = bytes(16)
-NUMBERS = {"BOOL": ">?", "INT8": ">b", "INT16": ">h", "INT32": ">i", "INT64": ">q", "FLOAT64": ">d"}
+NUMBERS = {"BOOL": ">?", "INT8": ">b", "INT16": ">h", "UINT16": ">H", "INT32": ">i", "INT64": ">q", "FLOAT64": ">d"}
 STRINGS = ("STRING", "TEXT")
 NEVER = 1 << 15
 
@@ -37,7 +37,7 @@ class Closed(ConnectionError):
 @dataclass(eq=False)
 class Field:
     name: str
-    kind: str  # a type of the tables; INT32S, INT64S and STRINGS become ARRAY
+    kind: str  # a type of the tables; INT8S, INT32S, INT64S and STRINGS become ARRAY
     versions: range = range(NEVER)
     inner: object = None  # of an ARRAY, the Field of its items; of a STRUCT or POINTER, the list of its fields
     nullable_from: int = NEVER
@@ -63,7 +63,7 @@ def _parse_row(row, structs):
     field = Field(name, kind, versions[span], structs.get(inner))
     if kind == "ARRAY":
         field.inner = Field(name, "STRUCT", inner=field.inner)
-    elif kind in ("INT32S", "INT64S", "STRINGS"):
+    elif kind in ("INT8S", "INT32S", "INT64S", "STRINGS"):
         field.kind, field.inner = "ARRAY", Field(name, kind[:-1])
     options = dict(re.findall(r"(\w+)(?:\(([-\w]+)\))?", rest))
     field.nullable_from = 0 if "NULLABLE" in options else int(options.get("NULLABLE_FROM", NEVER))

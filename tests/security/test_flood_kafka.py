@@ -19,6 +19,7 @@ from test_authorization import PASSWORD  # noqa: E402
 from test_flood import LARGE_BATCH, MB, PARTITIONS, SMALL_BATCH, Flood, Plan, setUpModule, tearDownModule  # noqa: E402, F401
 
 INVALID, DENIED = {42}, {29, 30, 31, 53}  # error codes
+ALWAYS_INVALID = {"AlterReplicaLogDirs"}
 ITEMS_MAX = 100000 - 8  # in all arrays of a request, of which the other arrays need some
 SOME = 500  # rows: few enough for the broker's own limits
 STRANGER_BYTES_MAX = 64 << 10
@@ -50,6 +51,7 @@ VALUES = {
     "committed_metadata": lambda row: "m" * 4096 if row < PARTITIONS else None,
     "session_timeout_ms": 30000, "rebalance_timeout_ms": 30000, "protocol_type": "consumer", "protocols.metadata": bytes(100),
     "ConsumerGroupHeartbeat.member_id": "m", "ConsumerGroupHeartbeat.topic_partitions": [], "members.member_id": first("m", "m{}"),
+    "DescribeQuorum.topic_name": "__cluster_metadata", "resource_types": 2,
     "states_filter": "Empty", "types_filter": "classic",
     "num_partitions": 1, "replication_factor": 1, "CreateTopics.assignments": [], "CreatePartitions.assignments": None,
     "count": PARTITIONS, "DeleteTopics.topic_id": kafka_wire.NO_UUID, "broker_ids": 1, "replicas": 1,
@@ -178,7 +180,7 @@ class Target(test_flood.Target):
             with connect(self.node.kafka, user) as wire:
                 wire.socket.sendall(self.numbered(self.body(method, shape, 0)))
                 codes = error_codes(kafka_wire.decode_response(method.name, shape.version, wire.receive_frame())[1])
-            assert not codes & INVALID, f"the plain request of {method.name} is invalid: it needs a row in VALUES"
+            assert not codes & INVALID or method.name in ALWAYS_INVALID, f"the plain request of {method.name} is invalid: it needs a row in VALUES"
             if not codes & DENIED:
                 break
         return user

@@ -1,4 +1,8 @@
-/* metadata.c -- Metadata, DescribeCluster and DescribeLogDirs. */
+/* metadata.c -- Metadata, DescribeTopicPartitions, DescribeCluster, DescribeLogDirs and
+ * ListConfigResources. */
+#include <sys/param.h>
+
+#include "config_names.h"
 #include "snapshot.h"
 
 enum {
@@ -188,6 +192,132 @@ void kfk_handle_metadata(struct kfk_request *request)
     }
 }
 
+/* ---- DescribeTopicPartitions ----------------------------------------------------------------- */
+
+static bool page_partition(struct kfk_request *request, const struct sti_topology_partition *from,
+                           struct kfk_describe_topic_partitions_response_partitions *out)
+{
+    out->partition_index = from->partition;
+    out->leader_id = from->leader;
+    out->leader_epoch = from->leader_epoch;
+    return kfk_snapshot_nodes(request, from, UINT32_MAX, &out->replica_nodes,
+                              &out->replica_nodes_count) &&
+           kfk_snapshot_nodes(request, from, from->in_sync, &out->isr_nodes,
+                              &out->isr_nodes_count) &&
+           kfk_snapshot_nodes(request, from, from->eligible, &out->eligible_leader_replicas,
+                              &out->eligible_leader_replicas_count) &&
+           kfk_snapshot_nodes(request, from, from->doubtful, &out->last_known_elr,
+                              &out->last_known_elr_count) &&
+           kfk_snapshot_nodes(request, from, from->offline, &out->offline_replicas,
+                              &out->offline_replicas_count);
+}
+
+/* Add a topic to the response, with `count` partitions from the index `first` on. */
+static bool page_topic(struct kfk_request *request, const struct kfk_snapshot_topic *from,
+                       uint32_t first, uint32_t count)
+{
+    struct kfk_describe_topic_partitions_response *response = request->response;
+    struct kfk_describe_topic_partitions_response_topics *out =
+        &response->topics[response->topics_count++];
+    out->error_code = kfk_error(from->info.status, KFK_IN_METADATA);
+    out->name = from->info.name;
+    memcpy(out->topic_id, from->info.topic_id, sizeof out->topic_id);
+    if (from->info.status != STI_E_PERMISSION_DENIED) {
+        out->is_internal = sti_topic_is_internal(out->name);
+        out->topic_authorized_operations = operations_of(from->info.operations);
+    }
+    out->partitions = KFK_NEW(request, kfk_describe_topic_partitions_response_partitions, count);
+    out->partitions_count = count;
+    bool ok = out->partitions != NULL;
+    for (uint32_t i = 0; ok && i < count; i++) {
+        ok = page_partition(request, &from->partitions[first + i].info, &out->partitions[i]);
+    }
+    return ok;
+}
+
+static void answer_page(struct kfk_snapshot *s)
+{
+    const struct kfk_describe_topic_partitions_request *body = s->request->body;
+    struct kfk_describe_topic_partitions_response *response = s->request->response;
+    struct kfk_describe_topic_partitions_response_next_cursor *next =
+        KFK_NEW(s->request, kfk_describe_topic_partitions_response_next_cursor, 1);
+    uint32_t room = (uint32_t)MAX(body->response_partition_limit, 1);
+    response->topics =
+        KFK_NEW(s->request, kfk_describe_topic_partitions_response_topics, s->topic_count);
+    bool ok = response->topics != NULL && next != NULL;
+    for (uint32_t i = 0; ok && i < s->topic_count && response->next_cursor == NULL; i++) {
+        const struct sti_topology_topic *info = &s->topics[i].info;
+        int order = body->cursor == NULL ? 1 : strcmp(info->name, body->cursor->topic_name);
+        if (order < 0) {
+            continue;
+        }
+        uint32_t first =
+            order > 0 ? 0 : MIN((uint32_t)body->cursor->partition_index, info->partition_count);
+        uint32_t count = MIN(info->partition_count - first, room);
+        if (room == 0 || first + count < info->partition_count) {
+            next->topic_name = info->name;
+            next->partition_index = (int32_t)(first + count);
+            response->next_cursor = next;
+        }
+        ok = room == 0 || page_topic(s->request, &s->topics[i], first, count);
+        room -= count;
+    }
+    respond_if(s->request, ok);
+}
+
+/* A cursor must name a partition, and one of the topics if the request lists any. */
+static bool is_valid_cursor(const struct kfk_describe_topic_partitions_request *body)
+{
+    bool listed = body->topics_count == 0;
+    for (uint32_t i = 0; !listed && i < body->topics_count; i++) {
+        listed = strcmp(body->topics[i].name, body->cursor->topic_name) == 0;
+    }
+    return listed && body->cursor->partition_index >= 0;
+}
+
+static void refuse_page(struct kfk_request *request)
+{
+    const struct kfk_describe_topic_partitions_request *body = request->body;
+    struct kfk_describe_topic_partitions_response *response = request->response;
+    response->topics =
+        KFK_NEW(request, kfk_describe_topic_partitions_response_topics, body->topics_count);
+    response->topics_count = body->topics_count;
+    for (uint32_t i = 0; response->topics != NULL && i < body->topics_count; i++) {
+        response->topics[i].error_code = KFK_INVALID_REQUEST;
+        response->topics[i].name = body->topics[i].name;
+    }
+    respond_if(request, response->topics != NULL);
+}
+
+void kfk_handle_describe_topic_partitions(struct kfk_request *request)
+{
+    const struct kfk_describe_topic_partitions_request *body = request->body;
+    if (body->cursor != NULL && !is_valid_cursor(body)) {
+        if (kfk_reserve(request, (uint64_t)body->topics_count * REFUSED_TOPIC_BYTES,
+                        kfk_handle_describe_topic_partitions)) {
+            kfk_offload(request, refuse_page);
+        }
+        return;
+    }
+    const char **names = kfk_alloc(request, body->topics_count, sizeof *names);
+    if (names == NULL) {
+        kfk_disconnect(request, "out of memory");
+        return;
+    }
+    for (uint32_t i = 0; i < body->topics_count; i++) {
+        names[i] = body->topics[i].name;
+    }
+    struct kfk_snapshot *s = kfk_snapshot_new(request);
+    if (s != NULL) {
+        s->call.flags = body->topics_count == 0 ? STI_TOPOLOGY_ALL : 0;
+        s->call.names = names;
+        s->call.count = body->topics_count;
+        s->call.topic_operations = TOPIC_OPERATIONS;
+        s->sorted = true;
+        kfk_snapshot_take(s, answer_page);
+    }
+}
+
 /* ---- DescribeCluster ------------------------------------------------------------------------- */
 
 static void answer_cluster(struct kfk_snapshot *s)
@@ -202,8 +332,12 @@ static void answer_cluster(struct kfk_snapshot *s)
     response->brokers_count = s->node_count;
     for (uint32_t i = 0; response->brokers != NULL && i < s->node_count; i++) {
         const struct sti_topology_node *node = &s->nodes[i];
-        response->brokers[i] = (struct kfk_describe_cluster_response_brokers){
-            .broker_id = node->node_id, .host = node->host, .port = node->port, .rack = node->rack};
+        response->brokers[i] =
+            (struct kfk_describe_cluster_response_brokers){.broker_id = node->node_id,
+                                                           .host = node->host,
+                                                           .port = node->port,
+                                                           .rack = node->rack,
+                                                           .is_fenced = node->fenced != 0};
     }
     respond_if(s->request, response->brokers != NULL);
 }
@@ -224,6 +358,7 @@ void kfk_handle_describe_cluster(struct kfk_request *request)
     if (s != NULL) {
         s->call.cluster_operations =
             body->include_cluster_authorized_operations ? CLUSTER_OPERATIONS : 0;
+        s->call.flags = body->include_fenced_brokers ? STI_TOPOLOGY_FENCED : 0;
         kfk_snapshot_take(s, answer_cluster);
     }
 }
@@ -289,5 +424,70 @@ void kfk_handle_describe_log_dirs(struct kfk_request *request)
     if (s != NULL) {
         s->call.flags = STI_TOPOLOGY_ALL | STI_TOPOLOGY_OPERATOR | STI_TOPOLOGY_STORAGE;
         kfk_snapshot_take(s, answer_log_dirs);
+    }
+}
+
+/* ---- ListConfigResources --------------------------------------------------------------------- */
+
+/* Kafka's other types of resources. None of them has settings here, so their lists are empty. */
+enum { OF_BROKER_LOGGER = 8, OF_CLIENT_METRICS = 16, OF_GROUP = 32 };
+
+/* Version 0 lists only client metrics. Later, a request without types asks for all of them. */
+static bool asks_for(const struct kfk_request *request, int type)
+{
+    const struct kfk_list_config_resources_request *body = request->body;
+    return body->resource_types_count == 0
+               ? request->version > 0
+               : memchr(body->resource_types, type, body->resource_types_count) != NULL;
+}
+
+static void answer_resources(struct kfk_snapshot *s)
+{
+    struct kfk_list_config_resources_response *response = s->request->response;
+    uint32_t node_count = asks_for(s->request, KFK_CONFIG_OF_BROKER) ? s->node_count : 0;
+    response->config_resources_count = node_count + s->topic_count;
+    response->config_resources =
+        KFK_NEW(s->request, kfk_list_config_resources_response_config_resources,
+                response->config_resources_count);
+    struct kfk_list_config_resources_response_config_resources *out = response->config_resources;
+    bool ok = out != NULL;
+    for (uint32_t i = 0; ok && i < node_count; i++, out++) {
+        char id[sizeof "-2147483648"];
+        (void)snprintf(id, sizeof id, "%d", s->nodes[i].node_id);
+        out->resource_type = KFK_CONFIG_OF_BROKER;
+        out->resource_name = kfk_strdup(s->request, id);
+        ok = out->resource_name != NULL;
+    }
+    for (uint32_t i = 0; ok && i < s->topic_count; i++, out++) {
+        out->resource_type = KFK_CONFIG_OF_TOPIC;
+        out->resource_name = s->topics[i].info.name;
+    }
+    respond_if(s->request, ok);
+}
+
+void kfk_handle_list_config_resources(struct kfk_request *request)
+{
+    static const int8_t types[] = {KFK_CONFIG_OF_TOPIC, KFK_CONFIG_OF_BROKER, OF_BROKER_LOGGER,
+                                   OF_CLIENT_METRICS, OF_GROUP};
+    const struct kfk_list_config_resources_request *body = request->body;
+    struct kfk_list_config_resources_response *response = request->response;
+    struct sti_err err;
+    int rc =
+        kfk_broker(request)->authorize(kfk_broker_self(request), &request->context,
+                                       STI_OP_DESCRIBE_CONFIGS, STI_RESOURCE_CLUSTER, "", &err);
+    for (uint32_t i = 0; rc == STI_OK && i < body->resource_types_count; i++) {
+        rc = memchr(types, body->resource_types[i], sizeof types) != NULL ? STI_OK
+                                                                          : STI_E_UNSUPPORTED;
+    }
+    if (rc != STI_OK) {
+        response->error_code = kfk_error(rc, KFK_IN_CLUSTER);
+        kfk_respond(request);
+        return;
+    }
+    struct kfk_snapshot *s = kfk_snapshot_new(request);
+    if (s != NULL) {
+        s->call.flags =
+            STI_TOPOLOGY_FENCED | (asks_for(request, KFK_CONFIG_OF_TOPIC) ? STI_TOPOLOGY_ALL : 0);
+        kfk_snapshot_take(s, answer_resources);
     }
 }

@@ -101,6 +101,9 @@ static int16_t row_error(const struct sti_cluster_change *call, const struct sti
         return (call->flags & STI_CLUSTER_ACCEPT_LOSS) != 0 ? KFK_ELIGIBLE_LEADERS_NOT_AVAILABLE
                                                             : KFK_PREFERRED_LEADER_NOT_AVAILABLE;
     }
+    if (row->status == STI_E_PRECONDITION && (call->flags & STI_CLUSTER_KEEP_REPLICATION) != 0) {
+        return KFK_INVALID_REPLICATION_FACTOR;
+    }
     if (row->status == STI_E_INVALID_ARGUMENT && !elects) {
         return KFK_INVALID_REPLICA_ASSIGNMENT;
     }
@@ -247,6 +250,7 @@ static void on_reassigned(struct sti_cluster_change *call)
     }
     response->error_code = kfk_error(call->status, KFK_IN_CLUSTER);
     response->error_message = call->status == STI_OK ? NULL : call->err.msg;
+    response->allow_replication_factor_change = body->allow_replication_factor_change;
     response->responses = topics;
     response->responses_count = body->topics_count;
     for (uint32_t t = 0; t < body->topics_count; t++) {
@@ -284,6 +288,7 @@ static void reassign(struct kfk_request *request)
         }
     }
     change->call.operation = STI_CLUSTER_MOVE;
+    change->call.flags = body->allow_replication_factor_change ? 0 : STI_CLUSTER_KEEP_REPLICATION;
     change->call.done = on_reassigned;
     change_start(request);
 }

@@ -115,7 +115,7 @@ static void on_done(struct sti_topology *call)
     } else if (call->status != STI_OK && call->status != STI_E_PERMISSION_DENIED) {
         kfk_disconnect(request, call->err.msg);
     } else {
-        if ((call->flags & STI_TOPOLOGY_ALL) != 0 && s->topic_count > 1) {
+        if ((s->sorted || (call->flags & STI_TOPOLOGY_ALL) != 0) && s->topic_count > 1) {
             qsort(s->topics, s->topic_count, sizeof *s->topics, by_name);
         }
         charge_refused(s);

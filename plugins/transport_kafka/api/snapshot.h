@@ -21,6 +21,7 @@ struct kfk_snapshot_topic {
 
 struct kfk_snapshot {
     struct sti_topology call; /* the handler sets the flags, the topics and the operations */
+    bool sorted;              /* set it to get named topics in the order of their names */
     struct kfk_request *request;
 
     /* Results. The nodes have their final addresses, and a rack that is not set is NULL. */

@@ -19,7 +19,10 @@ const struct kfk_served kfk_served[] = {
     API(api_versions, KFK_API_PUBLIC),
     API(metadata, 0),
     API(describe_cluster, 0),
+    API(describe_quorum, KFK_API_QUERY),
+    API(describe_topic_partitions, KFK_API_QUERY),
     API(describe_log_dirs, KFK_API_QUERY),
+    API(alter_replica_log_dirs, 0),
     API(elect_leaders, 0),
     API(alter_partition_reassignments, 0),
     API(list_partition_reassignments, KFK_API_QUERY),
@@ -29,6 +32,7 @@ const struct kfk_served kfk_served[] = {
     API(delete_topics, 0),
     API(create_partitions, 0),
     API(describe_configs, KFK_API_QUERY),
+    API(list_config_resources, KFK_API_QUERY),
     API(alter_configs, 0),
     API(incremental_alter_configs, 0),
 
@@ -69,6 +73,10 @@ const struct kfk_served kfk_served[] = {
     API(alter_user_scram_credentials, 0),
     API(describe_client_quotas, KFK_API_QUERY),
     API(alter_client_quotas, 0),
+    API(create_delegation_token, 0),
+    API(renew_delegation_token, 0),
+    API(expire_delegation_token, 0),
+    API(describe_delegation_token, 0),
 };
 /* clang-format on */
 
@@ -94,20 +102,42 @@ static bool is_software_name(const char *text)
            strchr("-.", text[len - 1]) == NULL;
 }
 
-/* This feature makes clients use the new protocol of transactions (KIP-890). It never changes: below
- * the feature level that transactions need, the broker refuses both protocols. */
+/* Tools show metadata.version as the version of Kafka: 25 is 4.0. The other features announce the
+ * new protocols of groups (KIP-848) and transactions (KIP-890). They never change: below the feature
+ * level that a protocol needs, the broker refuses its requests. */
 static void add_features(struct kfk_request *request)
 {
-    enum { LEVEL = 2, LEVEL_0_VERSION = 4 /* older clients refuse a range that begins at 0 */ };
-    static const char name[] = "transaction.version";
-    static struct kfk_api_versions_response_supported_features supported = {name, 0, LEVEL};
-    static struct kfk_api_versions_response_finalized_features finalized = {name, LEVEL, LEVEL};
+    enum { METADATA = 25, GROUP = 1, TRANSACTION = 2, COUNT = 3 };
+    enum { LEVEL_0_VERSION = 4 }; /* older clients refuse a range that begins at 0 */
+    static struct kfk_api_versions_response_supported_features supported[COUNT] = {
+        {"metadata.version", METADATA, METADATA},
+        {"group.version", 0, GROUP},
+        {"transaction.version", 0, TRANSACTION}};
+    static struct kfk_api_versions_response_finalized_features finalized[COUNT] = {
+        {"metadata.version", METADATA, METADATA},
+        {"group.version", GROUP, GROUP},
+        {"transaction.version", TRANSACTION, TRANSACTION}};
     struct kfk_api_versions_response *response = request->response;
-    response->supported_features = &supported;
-    response->supported_features_count = request->version >= LEVEL_0_VERSION;
-    response->finalized_features = &finalized;
-    response->finalized_features_count = 1;
+    response->supported_features = supported;
+    response->supported_features_count = request->version >= LEVEL_0_VERSION ? COUNT : 1;
+    response->finalized_features = finalized;
+    response->finalized_features_count = COUNT;
     response->finalized_features_epoch = 1;
+}
+
+/* KIP-1242: a client may name the cluster and the node that it expects at this address. A node that
+ * has not joined its cluster yet can only compare its own id. */
+static bool is_misrouted(const struct kfk_request *request)
+{
+    const struct kfk_api_versions_request *body = request->body;
+    const struct sti_host *host = request->listener->host;
+    char cluster_id[STI_CLUSTER_ID_LEN + 1] = "";
+    if (body->cluster_id == NULL) {
+        return false;
+    }
+    host->cluster_id(host->ctx, cluster_id);
+    return body->node_id != host->node->node_id ||
+           (cluster_id[0] != '\0' && strcmp(body->cluster_id, cluster_id) != 0);
 }
 
 /* A request of an unknown version has no body here. Its response has version 0, and lists the
@@ -123,8 +153,12 @@ void kfk_handle_api_versions(struct kfk_request *request)
         apis = request->api;
         count = 1;
     } else if (request->version >= 3 && !(is_software_name(body->client_software_name) &&
-                                          is_software_name(body->client_software_version))) {
+                                          is_software_name(body->client_software_version) &&
+                                          (body->cluster_id == NULL) == (body->node_id == -1))) {
         response->error_code = KFK_INVALID_REQUEST;
+        count = 0;
+    } else if (is_misrouted(request)) {
+        response->error_code = KFK_REBOOTSTRAP_REQUIRED;
         count = 0;
     } else {
         add_features(request);

@@ -101,7 +101,7 @@ struct kfk_encoded {
 extern const struct kfk_schema *const kfk_schemas[];
 
 /* The items of arrays of numbers and of strings. */
-extern const struct kfk_type kfk_int32_type, kfk_int64_type, kfk_string_type;
+extern const struct kfk_type kfk_int8_type, kfk_int32_type, kfk_int64_type, kfk_string_type;
 
 /* @return NULL if there is no table for this API key */
 const struct kfk_schema *kfk_schema_find(int16_t key);

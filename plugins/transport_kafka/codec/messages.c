@@ -46,9 +46,11 @@ const struct kfk_schema *const kfk_schemas[] = {
 
 /* clang-format on */
 
+static const struct kfk_field int8_item = {.name = "", .versions = ALL, .kind = KFK_KIND_INT8};
 static const struct kfk_field int32_item = {.name = "", .versions = ALL, .kind = KFK_KIND_INT32};
 static const struct kfk_field int64_item = {.name = "", .versions = ALL, .kind = KFK_KIND_INT64};
 static const struct kfk_field string_item = {.name = "", .versions = ALL, .kind = KFK_KIND_STRING};
+const struct kfk_type kfk_int8_type = {&int8_item, 1, sizeof(int8_t), true};
 const struct kfk_type kfk_int32_type = {&int32_item, 1, sizeof(int32_t), true};
 const struct kfk_type kfk_int64_type = {&int64_item, 1, sizeof(int64_t), true};
 const struct kfk_type kfk_string_type = {&string_item, 1, sizeof(const char *), true};

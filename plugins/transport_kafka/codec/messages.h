@@ -14,6 +14,7 @@
 #define KFK_TYPE_BOOL       VALUE, bool,               KFK_KIND_BOOL,    NULL
 #define KFK_TYPE_INT8       VALUE, int8_t,             KFK_KIND_INT8,    NULL
 #define KFK_TYPE_INT16      VALUE, int16_t,            KFK_KIND_INT16,   NULL
+#define KFK_TYPE_UINT16     VALUE, uint16_t,           KFK_KIND_INT16,   NULL
 #define KFK_TYPE_INT32      VALUE, int32_t,            KFK_KIND_INT32,   NULL
 #define KFK_TYPE_INT64      VALUE, int64_t,            KFK_KIND_INT64,   NULL
 #define KFK_TYPE_FLOAT64    VALUE, double,             KFK_KIND_FLOAT64, NULL
@@ -25,6 +26,7 @@
 #define KFK_TYPE_STRUCT(s)  VALUE, struct kfk_##s,     KFK_KIND_STRUCT,  &kfk_##s##_type
 #define KFK_TYPE_POINTER(s) VALUE, struct kfk_##s *,   KFK_KIND_POINTER, &kfk_##s##_type
 #define KFK_TYPE_ARRAY(s)   ARRAY, struct kfk_##s,     KFK_KIND_ARRAY,   &kfk_##s##_type
+#define KFK_TYPE_INT8S      ARRAY, int8_t,             KFK_KIND_ARRAY,   &kfk_int8_type
 #define KFK_TYPE_INT32S     ARRAY, int32_t,            KFK_KIND_ARRAY,   &kfk_int32_type
 #define KFK_TYPE_INT64S     ARRAY, int64_t,            KFK_KIND_ARRAY,   &kfk_int64_type
 #define KFK_TYPE_STRINGS    ARRAY, const char *,       KFK_KIND_ARRAY,   &kfk_string_type

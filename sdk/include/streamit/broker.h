@@ -532,6 +532,8 @@ struct sti_cluster_info {
     int32_t partitions, offline, under_replicated, below_min_insync; /* offline: without a leader */
     int32_t moving;        /* partitions whose replicas are being moved */
     int32_t feature_level; /* the finalized one */
+    /* Of the metadata on this node: the controller's term, and the last applied command. */
+    uint64_t term, applied_index;
 };
 
 enum sti_cluster_operation {
@@ -552,6 +554,8 @@ enum sti_cluster_operation {
 
 #define STI_CLUSTER_ACCEPT_LOSS   0x1u /* ELECT: allow an unclean election */
 #define STI_CLUSTER_VALIDATE_ONLY 0x2u /* only count what would change */
+/* MOVE with `rows`: refuse a row that would change the number of replicas. */
+#define STI_CLUSTER_KEEP_REPLICATION 0x4u
 
 /* A partition in a change of the cluster. */
 struct sti_cluster_row {
@@ -562,7 +566,7 @@ struct sti_cluster_row {
     uint32_t replica_count;
     /* Result: STI_OK, UNKNOWN_TOPIC, UNKNOWN_PARTITION, INVALID_ARGUMENT (replicas), NOT_FOUND (no
      * election is needed, or no reassignment is in progress), PRECONDITION (no replica can be
-     * elected), or a status of the call. */
+     * elected, or STI_CLUSTER_KEEP_REPLICATION), or a status of the call. */
     int32_t status;
     struct sti_err err;
 };

@@ -30,6 +30,8 @@ extern "C" {
 #define STI_TOPOLOGY_OPERATOR 0x4u
 /* With STI_TOPOLOGY_OPERATOR: report the disks of this node, and the replicas on them. */
 #define STI_TOPOLOGY_STORAGE 0x8u
+/* Also list fenced nodes. They do not count as "among the nodes" below. */
+#define STI_TOPOLOGY_FENCED 0x10u
 
 /* A node that clients can use: it is not fenced, takes partitions, and has a listener with the name
  * of the requesting one. */
@@ -39,7 +41,7 @@ struct sti_topology_node {
     const char *host; /* as from find_node; "" for this node if the transport knows the address */
     const char *rack; /* "": none */
     int32_t port;
-    uint32_t reserved;
+    uint32_t fenced; /* 1 or 0; 1 only with STI_TOPOLOGY_FENCED */
 };
 
 /* A storage instance of this node. */
@@ -90,6 +92,8 @@ struct sti_topology_partition {
     int32_t disk; /* index into `disks`; -1: there is no replica that can be read */
     uint32_t reserved;
     uint64_t bytes;
+    /* Former in-sync replicas that have all acknowledged records, and that may have lost some. */
+    uint32_t eligible, doubtful;
 };
 
 /* The caller keeps the struct valid until `done`. What its functions get is borrowed until they

@@ -8,8 +8,11 @@ SPECIFIC = "gets a specific error"
 OWN_DEFAULTS = r".*\[(segment.bytes\].value|max.message.bytes\].value|min.insync.replicas\].config_source): "
 
 ACCEPTED = [
-    ("ApiVersions", r"unknown version: api_keys\[18\].max_version: Kafka 5, StreamIt 4", "Version 4 is the newest"),
-    ("ApiVersions", r"valid: (supported|finalized)_features(_epoch|\[(?!transaction)|: Kafka an)", "is the only feature"),
+    ("ApiVersions", r"valid: (supported|finalized)_features(_epoch|\[(?!transaction|group))", "The only features"),
+    ("DescribeQuorum", r"metadata: .*(_timestamp: .* StreamIt -1$|listeners\[CONTROLLER\]: Kafka an item)", "from its own state"),
+    ("DescribeQuorum", r"other topic: error_code: Kafka 0, StreamIt 3", "fails the whole request"),
+    ("AlterReplicaLogDirs", r"unknown directory: .* Kafka 57, StreamIt 42", "INVALID_REQUEST"),
+    ("ListConfigResources", r"loggers: .* Kafka an item", "only brokers"),
 
     ("Produce", r"(first|no rights, version [012]): connection: Kafka closed", SPECIFIC),
     ("Produce", r"(unknown codec|bad gzip): .*error_code: Kafka -1, StreamIt (76|2)$", SPECIFIC),

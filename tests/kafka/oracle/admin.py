@@ -35,6 +35,13 @@ def api_versions(peer, version):
     answer["api_keys"] = [name for name, api in kafka_wire.APIS.items() if set(api.versions) <= set(theirs.get(api.key, ()))]
     if version >= 3:
         peer.ask("invalid name", client_software_name="a b", client_software_version="1.0")
+    if version >= 5:
+        cluster = peer.call("DescribeCluster", 0)["cluster_id"]
+        for case, cluster_id, node_id in (("this node", cluster, 1), ("other node", cluster, 2), ("other cluster", "other", 1),
+                                          ("only a cluster", cluster, -1), ("only a node", None, 1)):
+            answer = peer.connect().call("ApiVersions", version, client_software_name="oracle", client_software_version="1.0",
+                                         cluster_id=cluster_id, node_id=node_id)
+            peer.record(case, {"error_code": answer["error_code"], "api_keys": bool(answer["api_keys"])})
     peer.ask("unknown version", "ApiVersions", 99)
     peer.ask("unknown version", "Metadata", 99)
     peer.wire.send_frame(b"\x7f\x00" + bytes(8))
@@ -75,9 +82,49 @@ def frames(peer, version):
 @scenario("DescribeCluster")
 def describe_cluster(peer, version):
     peer.ask("brokers")
+    peer.ask("also fenced", include_fenced_brokers=True)
     peer.ask("operations", include_cluster_authorized_operations=True)
     for endpoint_type in (0, 2, 9):
         peer.ask(f"endpoint type {endpoint_type}", endpoint_type=endpoint_type)
+
+
+@scenario("DescribeQuorum")
+def describe_quorum(peer, version):
+    (row,) = peer.ask("metadata", topics=[{"topic_name": "__cluster_metadata", "partitions": [{}]}])["topics"][0]["partitions"]
+    del row["leader_epoch"], row["high_watermark"], row["current_voters"][0]["log_end_offset"]
+    peer.ask("other topic", topics=[{"topic_name": "none", "partitions": [{}]}])
+    peer.ask("no topics")
+
+
+@scenario("DescribeTopicPartitions")
+def describe_topic_partitions(peer, version):
+    def ask(case, *names, limit=2000, cursor=None):
+        return peer.ask(case, topics=[{"name": name} for name in names], response_partition_limit=limit,
+                        cursor=cursor and {"topic_name": cursor[0], "partition_index": cursor[1]})
+
+    a, b = peer.topic("a")[0], peer.topic("b")[0]
+    own(peer, ask("all", cursor=(peer.prefix, 0)), "topics")
+    ask("repeated", b, a, b)
+    ask("unknown", peer.name("none"), "a b")
+    for limit in range(5):
+        ask(f"limit {limit}", b, a, limit=limit)
+    for case, cursor in {"first": (a, 1), "second": (b, 0), "at the end": (a, 2), "negative": (a, -1), "not listed": ("none", 0)}.items():
+        ask(f"cursor: {case}", a, b, cursor=cursor)
+
+
+@scenario("ListConfigResources")
+def list_config_resources(peer, version):
+    peer.topic()
+    own(peer, peer.ask("all"), "config_resources", "resource_name")
+    own(peer, peer.ask("topics", resource_types=[TOPIC]), "config_resources", "resource_name")
+    for case, kind in {"brokers": BROKER, "loggers": 8, "client metrics": 16, "unknown type": 99}.items():
+        peer.ask(case, resource_types=[kind])
+
+
+@scenario("AlterReplicaLogDirs")
+def alter_replica_log_dirs(peer, version):
+    peer.ask("unknown directory", dirs=[{"path": "/none", "topics": [{"name": peer.topic()[0], "partitions": [0]}]}])
+    peer.ask("none")
 
 
 @scenario("DescribeLogDirs")
@@ -111,6 +158,8 @@ def alter_partition_reassignments(peer, version):
                                         ("negative node", topic, 0, [-1]), ("unknown partition", topic, 2, [1]),
                                         ("unknown topic", peer.name("none"), 0, [1])):
         peer.ask(case, topics=[{"name": name, "partitions": [{"partition_index": index, "replicas": replicas}]}])
+        peer.ask(f"{case}, same number", topics=[{"name": name, "partitions": [{"partition_index": index, "replicas": replicas}]}],
+                 allow_replication_factor_change=False)
     peer.ask("no topics")
 
 

@@ -168,6 +168,14 @@ def describe_client_quotas(peer, version):
                 answer["entries"] = sorted((entry for entry in answer["entries"] if peer.prefix + "." in str(entry)), key=str)
 
 
+@scenario("CreateDelegationToken", secured=True)
+@scenario("RenewDelegationToken", secured=True)
+@scenario("ExpireDelegationToken", secured=True)
+@scenario("DescribeDelegationToken", secured=True)
+def delegation_tokens(peer, version):
+    peer.record("disabled", {"error_code": peer.call(peer.api, version)["error_code"]})
+
+
 def denied_requests(peer):
     """A valid request of each API that needs a right."""
     (topic, topic_id), group = peer.topic(), peer.group()
@@ -183,7 +191,10 @@ def denied_requests(peer):
         "Metadata": {"topics": [{"name": topic}, {"name": peer.name("none")}], "include_cluster_authorized_operations": True},
         "DescribeCluster": {"include_cluster_authorized_operations": True}, "DescribeLogDirs": {"topics": None},
         "ElectLeaders": {"topic_partitions": [{"topic": topic, "partitions": [0]}]},
-        "AlterPartitionReassignments": {"topics": rows}, "ListPartitionReassignments": {},
+        "AlterPartitionReassignments": {"topics": rows}, "ListPartitionReassignments": {}, "ListConfigResources": {},
+        "DescribeQuorum": {"topics": [{"topic_name": "__cluster_metadata", "partitions": [{}]}]},
+        "DescribeTopicPartitions": {"topics": [{"name": topic}, {"name": peer.name("none")}]},
+        "AlterReplicaLogDirs": {"dirs": [{"path": "/none", "topics": [{"name": topic, "partitions": [0]}]}]},
         "CreateTopics": {"timeout_ms": 60000, "topics": [{"name": peer.name("new"), "num_partitions": 1, "replication_factor": 1}]},
         "DeleteTopics": {"timeout_ms": 60000, "topic_names": [topic], "topics": [{"name": topic}]},
         "CreatePartitions": {"timeout_ms": 60000, "topics": [{"name": topic, "count": 3, "assignments": None}]},
