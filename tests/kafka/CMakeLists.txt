@@ -4,5 +4,5 @@ streamit_scripts(kafka connections metadata records record_clients topics offset
 
 # These download Kafka's jars and other clients.
 streamit_scripts(kafka tables LABELS kafka extra)
-streamit_scripts(kafka oracle java_clients streams applications exactly_once tools mirror_maker connect librdkafka libraries
+streamit_scripts(kafka oracle java_clients streams applications exactly_once tools mirror_maker connect librdkafka libraries rsyslog
   LABELS integration kafka extra TIMEOUT 3600)
