@@ -5,7 +5,7 @@ of docs/reference/KAFKA_DIFFERENCES.md that gives the reason.
 """
 
 SPECIFIC = "gets a specific error"
-OWN_DEFAULTS = r".*\[(segment.bytes\].value|max.message.bytes\].value|min.insync.replicas\].config_source): "
+OWN_DEFAULTS = r".*\[(segment.bytes\].value|local.retention.ms\].value|max.message.bytes\].value|min.insync.replicas\].config_source): "
 
 ACCEPTED = [
     ("ApiVersions", r"valid: (supported|finalized)_features(_epoch|\[(?!transaction|group))", "The only features"),
@@ -32,7 +32,7 @@ ACCEPTED = [
     ("CreateTopics", OWN_DEFAULTS, "Defaults and documentation are StreamIt's"),
     ("DescribeConfigs", OWN_DEFAULTS, "Defaults and documentation are StreamIt's"),
     ("DescribeConfigs", r"synonyms: .*\[log.retention.ms\]: Kafka nothing", "Defaults and documentation are StreamIt's"),
-    ("DescribeConfigs", r"all: .*\[(storage|flush.policy|flush.interval.ms|producers?\.[a-z.]+)\]: Kafka nothing", "Its own settings"),
+    ("DescribeConfigs", r"all: .*\[(storage|flush.policy|flush.interval.ms|remote.upload.ms|producers?\.[a-z.]+)\]: Kafka nothing", "Its own settings"),
     ("DescribeConfigs", r"all: .*\[errors.deadletterqueue.group.enable\]: Kafka an item", "share groups"),
     ("IncrementalAlterConfigs", r"unknown operation: .*error_code: Kafka -1, StreamIt 42", SPECIFIC),
     ("IncrementalAlterConfigs", r"one broker: .*error_code: Kafka 0, StreamIt 42", "A single broker accepts only the rates"),
