@@ -9,6 +9,7 @@
 
 #include "broker/cluster/cluster.h"
 #include "broker/options.h"
+#include "lib/base/address.h"
 #include "streamit/assignment.h"
 #include "streamit/objects.h"
 #include "streamit/transport.h"
@@ -18,6 +19,51 @@
 static void attach(void *self, struct reload_kernel kernel)
 {
     ((struct broker *)self)->kernel = kernel;
+}
+
+/* The kernel's list of instances, to which the broker adds the advertised addresses. */
+struct listing {
+    struct sti_plugins_call call; /* first; `user` is the client's call */
+    struct broker *broker;
+    struct sti_instance_info info;
+    char host[256];
+};
+
+static void address_add(void *arg, const struct sti_binding *binding)
+{
+    struct listing *list = arg;
+    const struct sti_transport *transport = (const void *)binding->vtable;
+    struct sti_endpoint at = {.struct_size = sizeof at};
+    if (strcmp(binding->name, list->info.name) != 0 ||
+        transport->endpoint(binding->self, &at, NULL) != STI_OK) {
+        return;
+    }
+    /* The nodes of a cluster register a name. Only a standalone node can do without one. */
+    const struct cat_image *image = cat_get(list->broker->catalog);
+    bool named = address_advertised_host(list->host, sizeof list->host, at.host, "");
+    list->info.host = named || image->nodes != NULL ? list->host : "";
+    list->info.port = at.port;
+    cat_unref(image);
+}
+
+static void listing_visit(struct sti_plugins_call *inner, const struct sti_instance_info *info)
+{
+    struct listing *list = STI_CONTAINER_OF(inner, struct listing, call);
+    const struct sti_host *host = list->broker->host;
+    struct sti_plugins_call *call = inner->user;
+    list->info = *info;
+    if (!list->broker->cluster->conf->controller_only) {
+        host->each(host->ctx, STI_TRANSPORT_ID, address_add, list);
+    }
+    call->visit(call, &list->info);
+}
+
+static void listing_done(struct sti_plugins_call *inner)
+{
+    struct sti_plugins_call *call = inner->user;
+    call->status = inner->status;
+    call->err = inner->err;
+    call->done(call);
 }
 
 int brk_plugins(void *self, struct sti_plugins_call *call, struct sti_err *err)
@@ -37,7 +83,12 @@ int brk_plugins(void *self, struct sti_plugins_call *call, struct sti_err *err)
     if (rc == STI_OK && broker->kernel.submit == NULL) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "the host of this broker has no plugins");
     }
-    return rc == STI_OK ? broker->kernel.submit(broker->kernel.ctx, call, err) : rc;
+    struct listing list = {.call = *call, .broker = broker};
+    list.call.visit = listing_visit;
+    list.call.done = listing_done;
+    list.call.user = call;
+    return rc == STI_OK ? broker->kernel.submit(broker->kernel.ctx, lists ? &list.call : call, err)
+                        : rc;
 }
 
 static void finish(void *self, struct sti_plugins_call *call)

@@ -2,6 +2,7 @@
  * coordinator; the list of groups is collected from all nodes.
  */
 #include "internal.h"
+#include "streamit/lag.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -94,11 +95,13 @@ void sti_admin_groups_free(struct sti_admin_groups *groups)
 
 /* The result, and the message that its strings point into. */
 struct group_block {
-    struct sti_admin_group_description group;
+    struct sti_admin_group_description group;         /* first */
     Streamit__V1__DescribeGroupResponse *description; /* either this message or `reset` is set */
     Streamit__V1__ResetOffsetsResponse *reset;
     struct sti_admin_member *members;
     struct sti_admin_group_offset *offsets;
+    struct sti_admin_lag_causes causes;
+    struct sti_admin_wait waits[];
 };
 
 struct group_request {
@@ -107,9 +110,9 @@ struct group_request {
     struct group_block *block;
 };
 
-static struct group_block *group_block_new(size_t members, size_t offsets)
+static struct group_block *group_block_new(size_t members, size_t offsets, size_t waits)
 {
-    struct group_block *block = calloc(1, sizeof *block);
+    struct group_block *block = calloc(1, sizeof *block + waits * sizeof *block->waits);
     if (block != NULL) {
         block->members = calloc(members + 1, sizeof *block->members);
         block->offsets = calloc(offsets + 1, sizeof *block->offsets);
@@ -136,6 +139,30 @@ static struct sti_admin_group_offset offset_of(const Streamit__V1__GroupPartitio
                                            .lag_ms = -1};
 }
 
+static void causes_fill(struct group_block *block, const Streamit__V1__DescribeGroupResponse *m)
+{
+    static const char *const kinds[] = {"records", "ahead", "offsets"};
+    for (size_t i = 0; i < m->n_waits; i++) {
+        const Streamit__V1__GroupWait *from = m->waits[i];
+        block->waits[i] = (struct sti_admin_wait){
+            .kind = (unsigned)from->kind > 2 ? "unknown" : kinds[from->kind],
+            .producer_id = from->producer_id,
+            .age_ms = from->age_ms,
+            .topic = from->topic,
+            .offset = from->offset,
+            .partition = from->partition,
+            .partition_count = from->partitions};
+    }
+    block->causes.waits = block->waits;
+    block->causes.wait_count = m->n_waits;
+    if (m->rebalances != NULL) {
+        block->causes.rebalances = m->rebalances->count;
+        block->causes.first_ms = m->rebalances->first_ms;
+        block->causes.last_ms = m->rebalances->last_ms;
+        block->causes.departure = m->rebalances->departure;
+    }
+}
+
 static int describe_parse(struct cl_request *req, const uint8_t *data, size_t len,
                           struct cl_failure *failure)
 {
@@ -146,7 +173,8 @@ static int describe_parse(struct cl_request *req, const uint8_t *data, size_t le
     for (size_t i = 0; good && i < m->n_partitions; i++) {
         good = m->partitions[i]->committed != NULL;
     }
-    struct group_block *block = good ? group_block_new(m->n_members, m->n_partitions) : NULL;
+    struct group_block *block =
+        good ? group_block_new(m->n_members, m->n_partitions, m->n_waits) : NULL;
     if (block == NULL) {
         if (m != NULL) {
             streamit__v1__describe_group_response__free_unpacked(m, NULL);
@@ -157,6 +185,7 @@ static int describe_parse(struct cl_request *req, const uint8_t *data, size_t le
     block->group.name = m->group;
     block->group.state = state_word(m->state);
     block->group.epoch = m->epoch;
+    causes_fill(block, m);
     for (size_t i = 0; i < m->n_members; i++) {
         block->members[i] = (struct sti_admin_member){.id = m->members[i]->member_id,
                                                       .instance_id = m->members[i]->instance_id,
@@ -196,6 +225,12 @@ int sti_admin_describe_group(struct sti_client *client, const char *group,
     return rc;
 }
 
+const struct sti_admin_lag_causes *
+sti_admin_group_lag_causes(const struct sti_admin_group_description *description)
+{
+    return &((const struct group_block *)(const void *)description)->causes;
+}
+
 void sti_admin_group_description_free(struct sti_admin_group_description *description)
 {
     if (description == NULL) {
@@ -219,7 +254,7 @@ static int reset_parse(struct cl_request *req, const uint8_t *data, size_t len,
     struct group_request *group = STI_CONTAINER_OF(req, struct group_request, req);
     Streamit__V1__ResetOffsetsResponse *m =
         streamit__v1__reset_offsets_response__unpack(NULL, len, data);
-    struct group_block *block = m == NULL ? NULL : group_block_new(0, m->n_partitions);
+    struct group_block *block = m == NULL ? NULL : group_block_new(0, m->n_partitions, 0);
     int rc = block == NULL ? malformed(failure, "ResetOffsets", m != NULL) : STI_OK;
     for (size_t i = 0; block != NULL && rc == STI_OK && i < m->n_partitions; i++) {
         block->offsets[i] = offset_of(m->partitions[i]);

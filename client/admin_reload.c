@@ -29,7 +29,9 @@ static struct sti_admin_plugins *plugins_of(struct cl_reply *reply)
                                                      .version = from->version,
                                                      .generation = from->generation,
                                                      .action = from->action,
-                                                     .reason = from->reason};
+                                                     .reason = from->reason,
+                                                     .host = from->host,
+                                                     .port = from->port};
         pointers[i] = &block->rows[i];
     }
     block->reply = reply;

@@ -65,7 +65,7 @@ FILE_ORDER = {
                        "maintenance", "describe", "producer_ids", "cluster"],
 
     # "broker/groups"
-    "broker/groups": ["charge", "pattern", "regex", "index", "topics", "group", "assign", "classic", "classic_records", "records", "state", "changes", "shares", "reply",
+    "broker/groups": ["charge", "churn", "pattern", "regex", "index", "topics", "group", "assign", "classic", "classic_records", "records", "state", "changes", "shares", "reply",
                       "shard matching writer staged log_offsets offset_reset lag cluster_lag classic_shard", "offsets", "heartbeat", "describe", "requests", "classic_requests", "groups"],
 
     "broker/tiering": ["format", "store", "cache", "read", "survey", "commit", "upload", "change", "sweep", "scan", "restore", "inspect", "tiering"],

@@ -29,6 +29,7 @@
 #include <unistd.h>
 
 #include "broker/cluster/cluster.h"
+#include "lib/base/address.h"
 #include "streamit/internal/control.pb-c.h"
 #include "streamit/transport.h"
 
@@ -314,9 +315,10 @@ static void endpoint_add(void *arg, const struct sti_binding *binding)
     const struct cat_listener *known = cat_node_listener(found->known, binding->name);
     struct sti_endpoint at = {.struct_size = sizeof at};
     if (transport->endpoint(binding->self, &at, NULL) == STI_OK) {
-        found->no_memory |= !listeners_add(&found->list, binding->name, at.host, at.port);
-        found->differs |=
-            known == NULL || known->port != at.port || strcmp(known->host, at.host) != 0;
+        char host[256] = "";
+        (void)address_advertised_host(host, sizeof host, at.host, "");
+        found->no_memory |= !listeners_add(&found->list, binding->name, host, at.port);
+        found->differs |= known == NULL || known->port != at.port || strcmp(known->host, host) != 0;
     }
 }
 

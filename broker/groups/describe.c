@@ -34,7 +34,7 @@ static int32_t state_of(const struct grp_group *group)
 }
 
 /* What a listing shows of a group. The strings are borrowed. */
-static struct sti_group_info info_of(const struct grp_group *group)
+static struct sti_group_info info_of(const struct grp_group *group, uint64_t now_us)
 {
     const struct grp_classic *classic = group->classic;
     return (struct sti_group_info){
@@ -43,6 +43,7 @@ static struct sti_group_info info_of(const struct grp_group *group)
         .epoch = classic == NULL ? group->epoch : classic->generation,
         .member_count = group->member_count,
         .name = group->name,
+        .keeps_rebalancing = grp_churn_is_high(&group->churn, now_us),
         .kind = classic != NULL || group->epoch == 0 ? STI_GROUP_CLASSIC : STI_GROUP_SERVER_DRIVEN,
         .joining = classic != NULL && classic->phase == GRP_JOINING,
         .protocol_type = classic == NULL ? "" : classic->protocol_type,
@@ -73,6 +74,73 @@ static struct sti_group_member member_of(const struct grp_group *group,
         info.assignment_len = member->classic->assignment_len;
     }
     return info;
+}
+
+/* ---- causes of lag ------------------------------------------------------------------------- */
+
+enum { WAITS_MAX = 16, WAIT_MIN_MS = 5000 /* shorter transactions are normal */ };
+
+/* The memory for the causes in a description. */
+struct causes {
+    uint32_t count;
+    struct sti_group_wait waits[WAITS_MAX];
+    const struct sti_group_wait *pointers[WAITS_MAX];
+    struct sti_group_rebalances rebalances;
+};
+
+/* Add a transaction if it is old, or count another partition of it. */
+static void wait_add(struct causes *causes, int32_t kind, struct brk_open_transaction open,
+                     const char *topic, int32_t partition)
+{
+    if (open.age_ms < WAIT_MIN_MS) {
+        return;
+    }
+    for (uint32_t i = 0; i < causes->count; i++) {
+        if (causes->waits[i].producer_id == open.producer_id && causes->waits[i].kind == kind) {
+            causes->waits[i].partition_count++;
+            return;
+        }
+    }
+    if (causes->count < WAITS_MAX) {
+        struct sti_group_wait *wait = &causes->waits[causes->count];
+        *wait = (struct sti_group_wait){.struct_size = sizeof *wait,
+                                        .kind = kind,
+                                        .producer_id = open.producer_id,
+                                        .age_ms = open.age_ms,
+                                        .topic = topic,
+                                        .offset = open.offset,
+                                        .partition = partition,
+                                        .partition_count = kind != STI_WAIT_OFFSETS};
+        causes->pointers[causes->count++] = wait;
+    }
+}
+
+/* A group that has passed the first record of a transaction reads uncommitted records, and does
+ * not wait. The query has only topics that the caller may describe. */
+static void causes_fill(const struct grp_offset_query *query, const struct grp_group *group,
+                        uint64_t now_us, struct causes *causes, struct sti_group_info *info)
+{
+    wait_add(causes, STI_WAIT_OFFSETS, grp_oldest_staged(group, now_us), "", 0);
+    for (int32_t kind = STI_WAIT_RECORDS; kind <= STI_WAIT_AHEAD; kind++) {
+        for (uint32_t i = 0; i < query->count; i++) {
+            const struct grp_log_offset *row = &query->rows[i];
+            bool ahead = row->from.offset >= 0 && row->offset < row->open.offset;
+            if (row->status == STI_OK && row->offset <= row->open.offset &&
+                ahead == (kind == STI_WAIT_AHEAD)) {
+                wait_add(causes, kind, row->open, row->topic, row->partition);
+            }
+        }
+    }
+    const struct grp_churn *churn = &group->churn;
+    causes->rebalances = (struct sti_group_rebalances){
+        .struct_size = sizeof causes->rebalances,
+        .count = churn->count,
+        .first_ms = (int64_t)(now_us - churn->first_us) / 1000,
+        .last_ms = (int64_t)(now_us - churn->last_us) / 1000,
+        .departure = churn->departure_us >= churn->first_us ? churn->departure : ""};
+    info->rebalances = info->keeps_rebalancing ? &causes->rebalances : NULL;
+    info->waits = causes->pointers;
+    info->wait_count = causes->count;
 }
 
 /* ---- one group ----------------------------------------------------------------------------- */
@@ -194,7 +262,10 @@ static void describe_resolved(struct grp_offset_query *query)
             member_ptrs[i] = &infos[i];
         }
         subscriptions_fill(shard->broker, call->request, group, infos, names);
-        struct sti_group_info info = info_of(group);
+        uint64_t now_us = sti_now_us(shard->broker->host);
+        struct sti_group_info info = info_of(group, now_us);
+        struct causes causes = {.count = 0};
+        causes_fill(query, group, now_us, &causes, &info);
         info.row_count = rows_fill(query, group, rows, row_ptrs);
         info.assignor = assignor_name(shard->broker->groups, group);
         info.members = member_ptrs;
@@ -320,7 +391,7 @@ static void list_add(struct listing *list, const struct grp_group *group)
             list->capacity = capacity;
         }
     }
-    struct sti_group_info info = info_of(group);
+    struct sti_group_info info = info_of(group, sti_now_us(list->broker->host));
     size_t name_len = strlen(info.name) + 1, type_len = strlen(info.protocol_type) + 1;
     char *name = list->count < list->capacity ? malloc(name_len + type_len) : NULL;
     if (name == NULL) {

@@ -21,6 +21,7 @@
 #include <stdint.h>
 
 #include "broker/groups/charge.h"
+#include "broker/groups/churn.h"
 #include "broker/groups/pattern.h"
 #include "lib/base/list.h"
 #include "streamit/assignment.h"
@@ -237,6 +238,7 @@ struct grp_group {
     /* lag.c */
     struct list_node lag_node; /* in a list of its owner */
     uint32_t lag_topic;        /* the index of the next topic to query */
+    struct grp_churn churn;
     /* staged.c */
     struct list staged;         /* commits in transactions that have not ended, the oldest first */
     struct list waiters;        /* calls that wait for the end of one of them */

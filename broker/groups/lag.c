@@ -330,7 +330,14 @@ void grp_lag_refresh(struct grp_shard *shard, uint64_t now_us)
 void grp_track_rebalance(struct grp_shard *shard, struct grp_group *group, uint64_t now_us)
 {
     struct brk_groups *groups = shard->broker->groups;
-    if (group->moving > 0 && group->rebalance_start_us == 0) {
+    bool starts = group->moving > 0 && group->rebalance_start_us == 0;
+    /* Rebalances can overlap, or take no time, so their starts alone do not count them. */
+    if (group->classic != NULL ? group->classic->generation != group->churn.generation
+                               : starts || group->member_count != group->churn.members) {
+        group->churn.generation = group->classic != NULL ? group->classic->generation : 0;
+        grp_churn_note(&group->churn, group->member_count, now_us);
+    }
+    if (starts) {
         group->rebalance_start_us = now_us;
         sti_metric_add(groups->rebalances, 1);
     } else if (group->moving == 0 && group->rebalance_start_us != 0) {

@@ -136,6 +136,7 @@ static void resolve_row(const struct lookup *lookup, struct grp_log_offset *row,
     }
     row->start = snapshot.log_start;
     row->end = snapshot.high_watermark;
+    row->open = brk_oldest_transaction(part);
     int32_t end_epoch = row->end == snapshot.written_end ? snapshot.last_epoch : -1;
     bool to_end = found != NULL ? found->offset < 0 : row->from.timestamp_ms == STI_OFFSET_LATEST;
     /* A group that starts at the end gets the transactions that are open now. */
@@ -267,6 +268,9 @@ static void peer_query_done(struct lookup *lookup)
         m.rows[i]->offset = row->offset;
         m.rows[i]->time_ms = row->time_ms;
         m.rows[i]->epoch = (uint32_t)row->last_epoch + 1u;
+        m.rows[i]->open_ms = row->open.age_ms;
+        m.rows[i]->open_producer_id = row->open.producer_id;
+        m.rows[i]->open_offset = row->open.offset;
     }
     brk_peer_reply(broker, peer_query->incoming, &m.base);
     free(m.rows);
@@ -380,6 +384,9 @@ static void peer_request_done(struct sti_peer_call *call, int status, const stru
         req->rows[i]->offset = from->offset;
         req->rows[i]->time_ms = from->time_ms;
         req->rows[i]->last_epoch = (int32_t)(from->epoch - 1u);
+        req->rows[i]->open = (struct brk_open_transaction){.producer_id = from->open_producer_id,
+                                                           .offset = from->open_offset,
+                                                           .age_ms = from->open_ms};
     }
     streamit__internal__positions_answer__free_unpacked(answer, NULL);
     free(req);

@@ -422,6 +422,8 @@ void grp_evict(struct grp_shard *shard, struct grp_group *group, struct grp_memb
             STI_F_STR("group", group->name), STI_F_STR("member", member->id),
             STI_F_STR("client_id", member->client_id), STI_F_STR("host", member->host),
             STI_F_STR("principal", request.principal));
+    grp_churn_depart(&group->churn, member->client_id, member->host, reason != NULL,
+                     sti_now_us(shard->broker->host));
     sti_err_set(&err, STI_E_UNKNOWN_MEMBER, "group %s: %s", group->name,
                 reason == NULL ? "the member has left" : reason);
     grp_classic_fail(shard, member, -1, &err);

@@ -500,6 +500,8 @@ void grp_settle(struct grp_shard *shard, bool all);
 void grp_staged_clear(struct grp_shard *shard);
 /* Abort the transactions that block the compaction of a long log. The shard must be serving. */
 void grp_evict_transactions(struct grp_shard *shard, uint64_t now);
+/* The oldest transaction that has committed offsets of a group; all zero: none. */
+struct brk_open_transaction grp_oldest_staged(const struct grp_group *group, uint64_t now_us);
 /* Apply the rule of STI_TRANSACTION_SAME_CONNECTION. @param leader  out, after a refusal by it
  * @return STI_OK, STI_E_UNAVAILABLE, STI_E_RESOURCE_EXHAUSTED */
 int grp_admit_caller(struct grp_shard *shard, struct grp_group *group,
@@ -524,6 +526,7 @@ struct grp_log_offset {
     int64_t offset;
     int64_t time_ms;    /* with `with_time`, the timestamp of the batch at `offset`, or -1 */
     int32_t last_epoch; /* leader epoch of the record before `offset`, or -1 */
+    struct brk_open_transaction open;
 };
 
 /* A query to the leaders of partitions. It sends one request to each node. */

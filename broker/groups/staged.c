@@ -38,6 +38,7 @@ struct grp_staged {
     struct grp_shard *shard;
     uint32_t generation;
     uint64_t serial;
+    uint64_t created_us;
     struct sti_transaction transaction; /* `id` is borrowed from `client` */
     struct sti_group_call *client;      /* NULL once it is answered */
     struct sti_group_call *copy;        /* has the rows */
@@ -105,6 +106,7 @@ static struct grp_staged *staged_new(struct grp_shard *shard, struct grp_group *
     staged->shard = shard;
     staged->generation = shard->generation;
     staged->serial = ++shard->staged_serial;
+    staged->created_us = sti_now_us(shard->broker->host);
     staged->copy = copy;
     staged->text = copy->user;
     copy->user = staged;
@@ -391,6 +393,18 @@ struct waiter {
     uint32_t generation;  /* of the shard, at the end of the wait */
     bool stable, refreshes;
 };
+
+struct brk_open_transaction grp_oldest_staged(const struct grp_group *group, uint64_t now_us)
+{
+    const struct grp_staged *staged =
+        LIST_OBJECT(list_first(&group->staged), struct grp_staged, in_group);
+    struct brk_open_transaction oldest = {.age_ms = 0};
+    if (staged != NULL) {
+        oldest.producer_id = staged->transaction.producer_id;
+        oldest.age_ms = (int64_t)(now_us - staged->created_us) / 1000;
+    }
+    return oldest;
+}
 
 static bool is_pending(const struct grp_group *group, const struct sti_group_row *row)
 {

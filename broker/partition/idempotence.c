@@ -54,6 +54,7 @@ static struct txlog_limits txlog_limits_of(const struct brk_partition *part)
                                  .ledger = &parts->producer_bytes,
                                  .shares = &parts->span_bytes,
                                  .owner = strand_owner(&part->strand),
+                                 .now_us = sti_now_us(part->broker->host),
                                  .high_watermark = atomic_load(&part->offsets.high_watermark)};
 }
 

@@ -907,6 +907,11 @@ int64_t brk_stable_offset(const struct brk_partition *part);
 /* Likewise, but -1 also starts the load, on a follower too. When that has ended on a leader,
  * fetches are woken and the callback transaction_ended runs. @locks takes part->mu */
 int64_t brk_stable_offset_load(struct brk_partition *part);
+/* The open transaction at the last stable offset; all zero: none is known. @locks takes part->mu */
+struct brk_open_transaction {
+    int64_t producer_id, offset, age_ms;
+};
+struct brk_open_transaction brk_oldest_transaction(struct brk_partition *part);
 /* Check that corruption does not keep the last stable offset unknown.
  * @return STI_OK, STI_E_DATA_LOSS @locks takes part->mu */
 int brk_stable_check(struct brk_partition *part, struct sti_err *err);

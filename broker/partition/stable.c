@@ -31,6 +31,21 @@ int64_t brk_stable_offset_load(struct brk_partition *part)
     return stable;
 }
 
+struct brk_open_transaction brk_oldest_transaction(struct brk_partition *part)
+{
+    struct brk_open_transaction oldest = {.age_ms = 0};
+    pthread_mutex_lock(&part->mu);
+    const struct txlog_spans *open = &part->transactions.log.open;
+    int64_t stable = brk_stable_offset(part);
+    if (open->count > 0 && open->rows->first <= stable) {
+        oldest.producer_id = open->rows->producer_id;
+        oldest.offset = stable;
+        oldest.age_ms = (int64_t)(sti_now_us(part->broker->host) - open->rows->since_us) / 1000;
+    }
+    pthread_mutex_unlock(&part->mu);
+    return oldest;
+}
+
 int brk_stable_check(struct brk_partition *part, struct sti_err *err)
 {
     pthread_mutex_lock(&part->mu);

@@ -134,8 +134,10 @@ void txlog_note(struct txlog *log, const struct txlog_limits *limits,
     const struct txlog_span *open = txlog_open(log, header->producer_id);
     bool is_marker = (header->attributes & STI_BATCH_CONTROL) != 0;
     if (!is_marker && open == NULL) {
-        log->open.rows[log->open.count++] = (struct txlog_span){
-            .producer_id = header->producer_id, .first = offset, .epoch = header->producer_epoch};
+        log->open.rows[log->open.count++] = (struct txlog_span){.producer_id = header->producer_id,
+                                                                .first = offset,
+                                                                .epoch = header->producer_epoch,
+                                                                .since_us = limits->now_us};
     } else if (is_marker && open != NULL) {
         const struct txlog_span span = {.producer_id = open->producer_id,
                                         .first = open->first,
@@ -237,7 +239,7 @@ uint8_t *txlog_save(const struct txlog *log, uint8_t *producers, size_t *len)
             buffer_put64(&buf, (uint64_t)lists[i]->rows[k].producer_id);
             buffer_put64(&buf, (uint64_t)lists[i]->rows[k].first);
             buffer_put64(&buf, (uint64_t)lists[i]->rows[k].last);
-            buffer_put64(&buf, (uint64_t)lists[i]->rows[k].stable);
+            buffer_put64(&buf, i == 0 ? 0 : (uint64_t)lists[i]->rows[k].stable);
         }
     }
     buffer_put(&buf, producers, *len);
@@ -280,6 +282,9 @@ int txlog_load(struct txlog *log, const struct txlog_limits *limits, const uint8
             }
             if (!grow(log, lists[i], limits, i == 0 ? UINT32_MAX : limits->spans_max)) {
                 return STI_E_NO_MEMORY;
+            }
+            if (i == 0) {
+                span.since_us = limits->now_us;
             }
             push(lists[i], span);
         }

@@ -19,7 +19,10 @@ struct txlog_span {
         int64_t last;  /* the offset of the marker */
         int64_t epoch; /* while it is open: that of the producer */
     };
-    int64_t stable; /* the lowest `first` of those that were open just before the marker */
+    union {
+        int64_t stable;    /* the lowest `first` of those that were open just before the marker */
+        uint64_t since_us; /* while it is open: when it was noted or loaded; not in snapshots */
+    };
 };
 
 struct txlog_spans {
@@ -42,6 +45,7 @@ struct txlog_limits {
     struct ledger *shares; /* likewise, by `owner`; it must be set if `ledger` is */
     uint64_t owner;
     int64_t high_watermark;
+    uint64_t now_us; /* monotonic */
 };
 
 /* Make room for one txlog_note. @return false if memory has run out */

@@ -134,6 +134,11 @@ static void called(struct sti_group_call *call)
         snprintf(o->name, sizeof o->name, "%s", info->name);
         o->state = info->state;
         o->members = info->member_count;
+        o->rebalances = info->rebalances == NULL ? 0 : info->rebalances->count;
+        o->waits = info->wait_count;
+        if (o->waits > 0) {
+            o->wait = *info->waits[0];
+        }
         for (uint32_t i = 0; i < info->row_count; i++) {
             o->out[o->count++] = *info->rows[i];
         }

@@ -37,6 +37,8 @@ struct offsets {
     char name[40];
     int32_t state;
     uint32_t members, count;
+    uint32_t waits, rebalances;
+    struct sti_group_wait wait; /* the first one */
     struct sti_group_row out[FIX_ROWS];
 };
 

@@ -2,6 +2,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "broker/groups/churn.h"
 #include "broker/groups/shard.h"
 #include "group_fixture.h"
 #include "streamit/broker_classic.h"
@@ -132,6 +133,52 @@ static void a_commit_in_a_transaction_needs_only_the_generation(void **state)
         o.call.member_epoch = a.call.generation - behind;
         o.call.transaction = &(struct sti_transaction){.id = "a", .producer_id = INT64_C(1) << 52};
         assert_int_equal(offsets_run(fix, &o), behind == 0 ? STI_OK : STI_E_STALE_EPOCH);
+    }
+}
+
+static void repeated_rebalances_are_reported_until_the_group_is_calm(void **state)
+{
+    struct fixture *fix = *state;
+    struct member a, b;
+    struct offsets o;
+    assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
+    member_init(&a, "");
+    member_init(&b, "");
+    form(fix, &a, &b);
+    for (uint32_t count = 2; count <= 6; count++) {
+        assert_int_equal(call(fix, &a, STI_CLASSIC_JOIN), STI_E_WOULD_BLOCK);
+        assert_int_equal(call(fix, &b, STI_CLASSIC_JOIN), STI_OK);
+        assert_int_equal(call(fix, &a, STI_CLASSIC_SYNC), STI_OK);
+        assert_int_equal(call(fix, &b, STI_CLASSIC_SYNC), STI_OK);
+        assert_int_equal(operate(fix, &o, STI_GROUP_DESCRIBE), STI_OK);
+        assert_int_equal(o.rebalances, count == 6 ? 6 : 0);
+    }
+    for (int i = 0; i < 31; i++) {
+        beat(fix, &a, 1, STI_OK);
+        beat(fix, &b, 1, STI_OK);
+    }
+    assert_int_equal(operate(fix, &o, STI_GROUP_DESCRIBE), STI_OK);
+    assert_int_equal(o.rebalances, 0);
+}
+
+static void scaling_is_no_repeated_rebalance_but_a_slow_loop_is(void **state)
+{
+    struct grp_churn churn = {.count = 0};
+    uint64_t now_us = 0;
+    (void)state;
+    for (uint32_t i = 2; i < 200; i++) { /* up to 50 members and down, each with two rebalances */
+        grp_churn_note(&churn, i < 100 ? i / 2 : 100 - i / 2, now_us += SECOND_US);
+        assert_false(grp_churn_is_high(&churn, now_us));
+    }
+    now_us += UINT64_C(601) * SECOND_US;
+    for (int i = 1; i <= 6; i++) { /* a member exceeds the default max.poll.interval.ms */
+        grp_churn_depart(&churn, "slow", "host", false, now_us);
+        if (i % 2 == 1) { /* otherwise it is back before the rebalance ends */
+            grp_churn_note(&churn, 0, now_us);
+        }
+        grp_churn_note(&churn, 1, now_us);
+        now_us += UINT64_C(310) * SECOND_US;
+        assert_int_equal(grp_churn_is_high(&churn, now_us), i >= 4);
     }
 }
 
@@ -548,6 +595,8 @@ int main(void)
     const struct CMUnitTest tests[] = {
         TEST(only_a_subscribed_topic_makes_a_group_parse_again),
         TEST(a_commit_in_a_transaction_needs_only_the_generation),
+        TEST(repeated_rebalances_are_reported_until_the_group_is_calm),
+        cmocka_unit_test(scaling_is_no_repeated_rebalance_but_a_slow_loop_is),
         TEST(a_restart_keeps_the_generation_and_gives_a_full_session),
         TEST(members_that_do_not_join_or_sync_are_removed),
         TEST(an_id_that_is_never_used_expires),

@@ -552,10 +552,48 @@ static void lag_skips_markers_and_aborted_batches(void **state)
     assert_int_equal(committed(fix, 0), 4);
 }
 
+/* Return the kind of the group's only wait, which must be for `p`; or -1. */
+static int32_t wait_kind(struct fixture *fix, const struct producer *p)
+{
+    struct offsets o;
+    assert_int_equal(operate(fix, &o, STI_GROUP_DESCRIBE), STI_OK);
+    assert_true(o.waits == 0 || (o.waits == 1 && o.wait.producer_id == p->t.producer_id));
+    return o.waits == 0 ? -1 : o.wait.kind;
+}
+
+static void a_description_has_only_old_transactions_that_delay_the_group(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0);
+    for (int i = 0; i < 3; i++) { /* one is always open, but each is short */
+        SEND(&p, 0);
+        assert_int_equal(commit(fix, NULL, 0, 2 * i), STI_OK);
+        virtual_host_run(vh, 4000000);
+        assert_int_equal(wait_kind(fix, &p), -1);
+        END(&p, true);
+    }
+    SEND(&p, 0);
+    virtual_host_run(vh, 5100000);
+    const int32_t kinds[] = {STI_WAIT_AHEAD, STI_WAIT_RECORDS, STI_WAIT_RECORDS, -1};
+    for (int i = 0; i < 4; i++) { /* at a record, a marker, the transaction, and behind it */
+        assert_int_equal(commit(fix, NULL, 0, 4 + i), STI_OK);
+        assert_int_equal(wait_kind(fix, &p), kinds[i]);
+    }
+    END(&p, false);
+    STAGE(&p, NULL, 1, 0);
+    assert_int_equal(wait_kind(fix, &p), -1);
+    virtual_host_run(vh, 5100000);
+    assert_int_equal(wait_kind(fix, &p), STI_WAIT_OFFSETS);
+    END(&p, true);
+    virtual_host_run(vh, MOMENT_US);
+    assert_int_equal(wait_kind(fix, &p), -1);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(offsets_count_with_the_commit_marker),
+        TEST(a_description_has_only_old_transactions_that_delay_the_group),
         TEST(the_later_record_wins),
         TEST(a_commit_overtakes_no_earlier_one),
         TEST(a_refused_commit_changes_nothing),

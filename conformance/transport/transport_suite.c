@@ -122,7 +122,8 @@ static void case_endpoint(struct cfm *cfm)
     CFM_CHECK(endpoint.host != NULL && endpoint.port > 0 && endpoint.port <= UINT16_MAX);
     CFM_EXPECT(tra_broker.listener_calls == 1, "start has called the broker's `listener` %u times",
                tra_broker.listener_calls);
-    CFM_EXPECT(strcmp(tra_broker.host, endpoint.host) == 0 && tra_broker.port == endpoint.port,
+    CFM_EXPECT((endpoint.host[0] == '\0' || strcmp(tra_broker.host, endpoint.host) == 0) &&
+                   tra_broker.port == endpoint.port,
                "the broker has got %s:%d, but the endpoint is %s:%d", tra_broker.host,
                tra_broker.port, endpoint.host, endpoint.port);
     tra_end(cfm);

@@ -16,7 +16,8 @@ enum { RELOAD_MAJOR = 1 };
 
 /* The kernel's side of sti_broker.plugins, for a call that the broker has authorized. */
 struct reload_kernel {
-    /* Run a call, which ends in `finish`. Any thread. @return STI_OK, STI_E_UNAVAILABLE */
+    /* Run a call, which ends in `finish`; a list ends before this returns. Any thread.
+     * @return STI_OK, STI_E_UNAVAILABLE */
     int (*submit)(void *ctx, struct sti_plugins_call *call, struct sti_err *err);
     void *ctx;
 };

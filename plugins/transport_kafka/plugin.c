@@ -98,8 +98,10 @@ static uint32_t offers(void *self)
 static int endpoint(void *self, struct sti_endpoint *out, struct sti_err *err)
 {
     struct kfk_listener *listener = self;
-    out->host = listener->advertised_host;
     out->port = atomic_load(&listener->advertised_port);
+    bool dialed = out->port != 0 && listener->advertise_local &&
+                  listener->broker.vtable->minor >= STI_BROKER_MINOR_DIALED;
+    out->host = dialed ? "" : listener->advertised_host;
     return out->port != 0 ? STI_OK
                           : sti_err_set(err, STI_E_PRECONDITION, "%s has not started",
                                         listener->host->instance);

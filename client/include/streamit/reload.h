@@ -19,6 +19,9 @@ struct sti_admin_instance {
      * restart. A list has only the last two. */
     const char *action;
     const char *reason; /* a sentence, or "" */
+    /* In a list: the address that a transport advertises. "" is the host that a client has dialed. */
+    const char *host;
+    int32_t port; /* 0: it is no transport, or the node is controller-only or too old */
 };
 
 /* The result of the next two functions. Free it with sti_admin_plugins_free. */

@@ -581,13 +581,49 @@ static bool offsets_out(struct gsv_rpc *rpc, const struct sti_group_info *from,
     return true;
 }
 
+_Static_assert((int)STREAMIT__V1__GROUP_WAIT_KIND__WAIT_OFFSETS == (int)STI_WAIT_OFFSETS,
+               "the kinds of waits have the same numbers");
+
+static bool waits_out(struct gsv_rpc *rpc, const struct sti_group_info *from,
+                      Streamit__V1__DescribeGroupResponse *response)
+{
+    struct gsv_list list = {.arena = &rpc->arena};
+    for (uint32_t i = 0; STI_HAS(from, waits) && i < from->wait_count; i++) {
+        const struct sti_group_wait *wait = from->waits[i];
+        Streamit__V1__GroupWait *row = gsv_list_add(&list, sizeof *row);
+        if (row == NULL) {
+            return false;
+        }
+        streamit__v1__group_wait__init(row);
+        row->kind = (Streamit__V1__GroupWaitKind)wait->kind;
+        row->producer_id = wait->producer_id;
+        row->age_ms = wait->age_ms;
+        row->topic = text(rpc, wait->topic);
+        row->partition = wait->partition;
+        row->offset = wait->offset;
+        row->partitions = wait->partition_count;
+    }
+    response->waits = (Streamit__V1__GroupWait **)list.rows;
+    response->n_waits = list.count;
+    return true;
+}
+
 static void reply_description(struct gsv_rpc *rpc, const struct sti_group_info *from)
 {
     Streamit__V1__DescribeGroupResponse response = STREAMIT__V1__DESCRIBE_GROUP_RESPONSE__INIT;
     response.group = (char *)from->name;
     response.state = (Streamit__V1__GroupState)from->state;
     response.epoch = from->epoch;
-    if (members_out(rpc, from, &response) && offsets_out(rpc, from, &response)) {
+    Streamit__V1__GroupRebalances rebalances = STREAMIT__V1__GROUP_REBALANCES__INIT;
+    if (STI_HAS(from, rebalances)) {
+        rebalances.count = from->rebalances->count;
+        rebalances.first_ms = from->rebalances->first_ms;
+        rebalances.last_ms = from->rebalances->last_ms;
+        rebalances.departure = text(rpc, from->rebalances->departure);
+        response.rebalances = &rebalances;
+    }
+    if (members_out(rpc, from, &response) && offsets_out(rpc, from, &response) &&
+        waits_out(rpc, from, &response)) {
         gsv_rpc_reply(rpc, &response.base);
     } else {
         gsv_rpc_no_memory(rpc);

@@ -19,6 +19,10 @@ static void visit(struct sti_plugins_call *call, const struct sti_instance_info 
         row->generation = info->generation;
         row->action = gsv_list_text(rows, info->action);
         row->reason = gsv_list_text(rows, info->reason);
+        if (STI_HAS(info, host)) {
+            row->host = gsv_list_text(rows, info->host);
+            row->port = info->port;
+        }
     }
 }
 

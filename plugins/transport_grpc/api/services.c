@@ -168,7 +168,8 @@ static int endpoint(void *self, struct sti_endpoint *out, struct sti_err *err)
     if (port == 0) {
         return sti_err_set(err, STI_E_PRECONDITION, "%s has not started", gsv->host->instance);
     }
-    out->host = gsv->advertised_host;
+    bool dialed = gsv->advertise_dialed && gsv->broker.vtable->minor >= STI_BROKER_MINOR_DIALED;
+    out->host = dialed ? "" : gsv->advertised_host;
     out->port = port;
     return STI_OK;
 }

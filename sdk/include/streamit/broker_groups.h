@@ -155,6 +155,34 @@ enum sti_group_kind {
     STI_GROUP_CLASSIC = 1
 };
 
+/* How an open transaction delays a group. */
+enum sti_group_wait_kind {
+    STI_WAIT_RECORDS = 0, /* the group has reached its first record, or has no committed offset */
+    STI_WAIT_AHEAD = 1,   /* the committed offset is still before its first record */
+    STI_WAIT_OFFSETS = 2  /* it has committed offsets of the group, which new members wait for */
+};
+
+/* A transaction that has been open for at least 5 s, and delays a group. */
+struct sti_group_wait {
+    uint32_t struct_size;
+    int32_t kind; /* enum sti_group_wait_kind */
+    int64_t producer_id;
+    int64_t age_ms; /* a lower bound: it starts again when a node loads the partition */
+    /* Its first record in the first of `partition_count` partitions. "" and 0 with OFFSETS. */
+    const char *topic;
+    int64_t offset;
+    int32_t partition;
+    uint32_t partition_count;
+};
+
+/* The latest rebalances of a group that rebalances again and again. */
+struct sti_group_rebalances {
+    uint32_t struct_size;
+    uint32_t count;
+    int64_t first_ms, last_ms; /* time since the first and the last of them */
+    const char *departure;     /* which member has left last, as a clause; or "" */
+};
+
 struct sti_group_info {
     uint32_t struct_size;
     int32_t kind; /* enum sti_group_kind */
@@ -167,6 +195,11 @@ struct sti_group_info {
     uint32_t member_count, row_count;
     const struct sti_group_member *const *members; /* NULL with STI_GROUP_LIST, like `rows` */
     const struct sti_group_row *const *rows;       /* by topic and partition */
+    /* Causes of lag, since 0.21. Only DESCRIBE has `waits` and `rebalances`. */
+    const struct sti_group_wait *const *waits;
+    const struct sti_group_rebalances *rebalances; /* NULL unless `keeps_rebalancing` */
+    uint32_t wait_count;
+    bool keeps_rebalancing;
 };
 
 #define STI_GROUP_VALIDATE_ONLY 0x1u /* RESET: change nothing */

@@ -21,6 +21,10 @@ enum sti_plugins_operation {
     STI_PLUGINS_DRY_RUN = 3
 };
 
+/* From this minor of the broker on, the `endpoint` of a transport may return the host "". It means
+ * the host that a client has dialed on a standalone node, and the machine's name in a cluster. */
+#define STI_BROKER_MINOR_DIALED 21
+
 /* One instance, or the group "node" if its options have changed. Borrowed for the visit. */
 struct sti_instance_info {
     uint32_t struct_size;
@@ -32,6 +36,10 @@ struct sti_instance_info {
      * restart. A list has only the last two. */
     const char *action;
     const char *reason; /* a sentence, or "" */
+    /* Since 0.21, in a list: the address that a transport advertises. "" is the host that the client
+     * has connected to. NULL and 0 for other instances, and on a controller-only node. */
+    const char *host;
+    int32_t port;
 };
 
 /* The caller keeps a call valid until `done`. `visit` runs before `done`, on the same thread, and
