@@ -305,6 +305,22 @@ const char *cli_no_effect(const struct sti_admin_config *config);
  * sees it. An error, an interrupt or the timeout ends the wait; the outcome stands anyway. */
 void cli_await_markers(const struct cli *cli, const char *id);
 
+/* ---- lag.c ---- */
+
+/* Return the causes of a group's lag as a new array. Each has "cause" (open_transaction,
+ * transaction_ahead or repeated_rebalances), the sentence "what", and its figures.
+ * @param open  the transactions that the user may see; NULL: they could not be listed */
+json_t *cli_lag_causes(const struct sti_admin_group_description *group,
+                       const struct sti_admin_transactions *open);
+
+/* ---- probe.c ---- */
+
+/* Connect to each address that a node advertises to Kafka clients. Returns a new array of objects
+ * with "node", "listener" and "address". A failure adds "error", and "certain" unless a firewall
+ * or an unpublished port may be the cause. The array is empty if the node does not answer.
+ * @param client  its first server is `node` */
+json_t *cli_probe_kafka(struct sti_client *client, const struct sti_admin_node *node);
+
 /* ---- reading.c ---- */
 
 /* The topic that a command reads. */

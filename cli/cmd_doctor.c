@@ -29,6 +29,7 @@ enum {
     OPT_CONFIG = CLI_OPT_OWN,
     NODE_WAIT_MS = 5000,
     FENCED_WAIT_MS = 1000,
+    GROUPS_US = 20000000, /* for all groups together */
     CLOCK_CALLS = 5,
     CLOCK_MS = 1000, /* time synchronisation keeps clocks within some milliseconds */
     NAMES_SHOWN = 5,
@@ -48,6 +49,10 @@ static const char free_disk[] =
     "free their space as soon as they can upload. If nothing is freed, end old transactions with "
     "`streamit abort-transaction`, and set min.insync.replicas=1 on topics that are below it, "
     "until their replicas are in sync. `streamit delete-topic` always frees space.";
+
+static const char fix_address[] =
+    "Set advertised_host and advertised_port of this listener to an address that clients can "
+    "reach, and open or publish that port. Run this command where the clients run.";
 
 /* The rows "condition" and "risk" cover node conditions that have no row of their own. */
 static const struct advice advice[] = {
@@ -83,6 +88,9 @@ static const struct advice advice[] = {
      "advertised_port of its transport."},
     {"wrong_address", true, "Clients talk to the wrong node.",
      "Give each node an advertised_host and advertised_port of its own."},
+    {"advertised_address", true,
+     "Kafka clients on this machine are sent to this address, so they cannot produce or consume.",
+     fix_address},
     {"listeners_differ", true,
      "Clients of this listener get no address of that node, and may fail with NOT_LEADER.",
      "Give each transport instance the same name on all nodes. To swap its plugin, change only "
@@ -156,6 +164,14 @@ static const struct advice advice[] = {
      "`streamit doctor --json` shows the name of the finding. Search for it in "
      "docs/reference/OPERATIONS.md."},
 
+    {"kafka_unreachable", false, "Kafka clients on this machine cannot use the node.", fix_address},
+    {"open_transaction", false,
+     "The lag grows until the transaction ends. More members do not help.",
+     "Make its producer commit more often. If the producer will not return, use `streamit "
+     "abort-transaction`. See StreamItTransactionOpenTooLong in docs/reference/OPERATIONS.md."},
+    {"repeated_rebalances", false, "Members pause at each rebalance, and may read records twice.",
+     "Unless a deployment is running, look for a member that crashes, or exceeds "
+     "max.poll.interval.ms. See StreamItLagGrowing in docs/reference/OPERATIONS.md."},
     {"old_transaction", false,
      "In its partitions, consumers of committed records wait, and so do retention and compaction.",
      "`streamit describe-transaction` shows its partitions. If its producer will not return, end "
@@ -239,6 +255,7 @@ struct doctor {
     struct cli *cli;
     json_t *found[ADVICE_COUNT]; /* findings by their row; NULL: none */
     json_t *clocks;
+    json_t *kafka;   /* the results of cli_probe_kafka for all nodes */
     json_t *holders; /* the client that holds most of each resource, for each node */
     json_t *oldest;  /* the oldest open transaction; NULL: none */
     int32_t node;    /* the node that new findings concern; -1: the cluster */
@@ -378,6 +395,40 @@ static void check_impairment(struct doctor *d, const char *name)
     }
 }
 
+static const char *text_of(const json_t *object, const char *key)
+{
+    return json_string_value(json_object_get(object, key));
+}
+
+/* Report the Kafka addresses of a node if none works. Otherwise the rest may be for other networks.
+ * @param rows  from cli_probe_kafka; given */
+static void check_kafka(struct doctor *d, json_t *rows)
+{
+    const json_t *row, *other;
+    size_t i, k;
+    bool works = false;
+    json_array_foreach(rows, i, row)
+    {
+        works = works || text_of(row, "error") == NULL;
+        json_array_foreach(d->kafka, k, other)
+        {
+            if (strcmp(text_of(row, "address"), text_of(other, "address")) == 0) {
+                (void)add(d, "wrong_address", "%s advertises %s, as node %lld does",
+                          text_of(row, "listener"), text_of(row, "address"),
+                          (long long)json_integer_value(json_object_get(other, "node")));
+            }
+        }
+    }
+    for (i = 0; !works && (row = json_array_get(rows, i)) != NULL; i++) {
+        (void)add(
+            d, json_object_get(row, "certain") != NULL ? "advertised_address" : "kafka_unreachable",
+            "%s advertises %s, which this machine cannot connect to: %s", text_of(row, "listener"),
+            text_of(row, "address"), text_of(row, "error"));
+    }
+    json_array_extend(d->kafka, rows);
+    json_decref(rows);
+}
+
 /* Collect the conditions and the clock of one node. Returns true if *out is valid. */
 static bool query_node(struct doctor *d, const struct sti_admin_node *node, struct clock *out)
 {
@@ -411,6 +462,7 @@ static bool query_node(struct doctor *d, const struct sti_admin_node *node, stru
     bool valid = rc == STI_OK && answer->time_us != 0 && answer->node_id == node->node_id;
     if (valid) {
         add_conditions(d, answer);
+        check_kafka(d, cli_probe_kafka(cli.client, node));
     }
     sti_admin_cluster_free(answer);
     sti_client_free(cli.client);
@@ -646,7 +698,7 @@ static int check_topics(struct doctor *d, const struct sti_admin_cluster *c)
     return rc == STI_OK ? CLI_OK : cli_error(rc, &err);
 }
 
-/* ---- transactions ---- */
+/* ---- transactions and groups ---- */
 
 static void note_oldest(struct doctor *d, const struct sti_admin_transactions *all)
 {
@@ -669,7 +721,48 @@ static void note_oldest(struct doctor *d, const struct sti_admin_transactions *a
     }
 }
 
-static void check_transactions(struct doctor *d)
+/* Report those causes of a group's lag that have a row in `advice`. */
+static void check_group(struct doctor *d, const struct sti_admin_group_description *group,
+                        const struct sti_admin_transactions *open)
+{
+    json_t *causes = cli_lag_causes(group, open), *cause;
+    size_t i;
+    json_array_foreach(causes, i, cause)
+    {
+        size_t row = row_of(text_of(cause, "cause"));
+        if (row < ADVICE_COUNT) {
+            json_t *finding = add_row(d, row, advice[row].name, text_of(cause, "what"));
+            json_object_set_new(finding, "group", cli_json_name(group->name));
+        }
+    }
+    json_decref(causes);
+}
+
+static void check_groups(struct doctor *d, struct sti_client *client,
+                         const struct sti_admin_transactions *open)
+{
+    struct sti_admin_groups *groups;
+    struct sti_err err;
+    uint64_t due_us = cli_now_us() + GROUPS_US;
+    int rc = sti_admin_list_groups(client, &groups, &err);
+    for (size_t i = 0; rc == STI_OK && i < groups->count; i++) {
+        struct sti_admin_group_description *group = NULL;
+        rc = cli_now_us() < due_us
+                 ? sti_admin_describe_group(client, groups->groups[i].name, &group, &err)
+                 : sti_err_set(&err, STI_E_TIMED_OUT, "timed out after %zu groups", i);
+        if (group != NULL) {
+            check_group(d, group, open);
+            sti_admin_group_description_free(group);
+        }
+        rc = rc == STI_E_NOT_FOUND ? STI_OK : rc; /* it was deleted meanwhile */
+    }
+    if (rc != STI_OK && rc != STI_E_UNSUPPORTED) {
+        cli_line(stderr, "warning: not all groups are checked: %s", err.msg);
+    }
+    sti_admin_groups_free(groups);
+}
+
+static void check_coordinators(struct doctor *d)
 {
     struct cli cli = *d->cli;
     struct sti_admin_transactions *all;
@@ -681,10 +774,11 @@ static void check_transactions(struct doctor *d)
     int rc = sti_admin_list_transactions(cli.client, NULL, 0, false, &all, &err);
     if (rc == STI_OK) {
         note_oldest(d, all);
-        sti_admin_transactions_free(all);
     } else if (rc != STI_E_UNSUPPORTED) {
         cli_line(stderr, "warning: transactions are not checked: %s", err.msg);
     }
+    check_groups(d, cli.client, all);
+    sti_admin_transactions_free(all);
     sti_client_free(cli.client);
 }
 
@@ -710,7 +804,7 @@ static int check_cluster(struct doctor *d)
     }
     int status = answers ? check_topics(d, cluster) : CLI_OK;
     if (answers && status == CLI_OK) {
-        check_transactions(d);
+        check_coordinators(d);
     }
     check_partitions(d, cluster);
     sti_admin_cluster_free(cluster);
@@ -800,18 +894,16 @@ static void print_findings(const json_t *findings, const struct advice *a)
     cli_print_wrapped(text, INDENT);
 }
 
-static void print_holders(const json_t *holders)
+static void print_kafka(const json_t *rows)
 {
-    enum { INDENT = 9 };
-    const json_t *h;
+    const json_t *row;
     size_t i;
-    json_array_foreach(holders, i, h)
+    json_array_foreach(rows, i, row)
     {
-        char text[600];
-        snprintf(text, sizeof text, "%-*snode %lld: %s", INDENT, i > 0 ? "" : "largest",
-                 (long long)json_integer_value(json_object_get(h, "node")),
-                 json_string_value(json_object_get(h, "what")));
-        cli_print_wrapped(text, INDENT);
+        cli_line(stdout, "node %lld: %s advertises %s%s",
+                 (long long)json_integer_value(json_object_get(row, "node")),
+                 text_of(row, "listener"), text_of(row, "address"),
+                 text_of(row, "error") == NULL ? "" : ", which is unreachable from this machine");
     }
 }
 
@@ -826,12 +918,12 @@ static void print_all(const struct doctor *d)
         }
     }
     if (d->cli->json) {
-        cli_print_json(json_pack("{s:I,s:I,s:O,s:O,s:O,s:O?}", "problems", (json_int_t)d->problems,
-                                 "warnings", (json_int_t)d->warnings, "findings", all, "clocks",
-                                 d->clocks, "holders", d->holders, "oldest_transaction",
-                                 d->oldest));
+        cli_print_json(json_pack("{s:I,s:I,s:O,s:O,s:O,s:O,s:O?}", "problems",
+                                 (json_int_t)d->problems, "warnings", (json_int_t)d->warnings,
+                                 "findings", all, "clocks", d->clocks, "holders", d->holders,
+                                 "kafka", d->kafka, "oldest_transaction", d->oldest));
     } else {
-        print_holders(d->holders);
+        print_kafka(d->kafka);
         if (d->oldest != NULL) {
             cli_line(stdout, "oldest open transaction: %s, %.1f s",
                      json_string_value(json_object_get(d->oldest, "id")),
@@ -861,6 +953,7 @@ static int run_doctor(struct cli *cli, int argc, char **argv)
     }
     d.clocks = json_array();
     d.holders = json_array();
+    d.kafka = json_array();
     status = config != NULL ? check_machine(&d, config) : check_cluster(&d);
     if (status == CLI_OK) {
         print_all(&d);
@@ -871,6 +964,7 @@ static int run_doctor(struct cli *cli, int argc, char **argv)
     }
     json_decref(d.clocks);
     json_decref(d.holders);
+    json_decref(d.kafka);
     json_decref(d.oldest);
     return status;
 }
@@ -879,11 +973,11 @@ const struct cli_command cli_doctor = {
     "doctor", "Cluster", "find problems, risky settings, low limits and wrong clocks",
     "  --config FILE         check the machine for a node that does not run: limits of this\n"
     "                        shell, memory, and the disk of the data folder\n\n"
-    "Checks all nodes, topics and open transactions. Findings are listed with the worst first: "
-    "what is wrong, why it "
+    "Checks all nodes, topics, groups and open transactions, and connects to the advertised "
+    "addresses. Findings are listed with the worst first: what is wrong, why it "
     "matters, and what to do. A problem fails now or will fail under load. A warning is a risk "
     "that you may accept. The exit status is 1 if there are problems, and 0 if there are only "
-    "warnings. The lines after \"largest\" name the client that holds most of each resource.\n\n"
+    "warnings. In JSON, \"holders\" names the client that holds most of each resource.\n\n"
     "Example:\n"
     "  streamit doctor\n",
     run_doctor};

@@ -1,7 +1,9 @@
 /* cmd_groups.c -- consumer groups: list-groups, describe-group, reset-offsets, delete-group. */
 #include <string.h>
+#include <sys/param.h>
 
 #include "cli.h"
+#include "streamit/lag.h"
 
 enum { OPT_GROUP = CLI_OPT_OWN, OPT_PARTITION, OPT_TO, OPT_DRY_RUN, OPT_ONLY_TOPIC };
 
@@ -136,9 +138,27 @@ static void describe_text(const struct sti_admin_group_description *g, const jso
     }
 }
 
+/* Return the causes of the lag. An offline transaction coordinator costs only the names. */
+static json_t *causes_of(const struct cli *cli, const struct sti_admin_group_description *g)
+{
+    enum { NAMES_WAIT_MS = 5000 };
+    struct sti_admin_transactions *open = NULL;
+    struct cli impatient = *cli;
+    impatient.timeout_ms = MIN(cli->timeout_ms, NAMES_WAIT_MS);
+    if (sti_admin_group_lag_causes(g)->wait_count > 0 &&
+        cli_client_new(&impatient, &impatient.client) == CLI_OK) {
+        (void)sti_admin_list_transactions(impatient.client, NULL, 0, false, &open,
+                                          &(struct sti_err){0});
+        sti_client_free(impatient.client);
+    }
+    json_t *causes = cli_lag_causes(g, open);
+    sti_admin_transactions_free(open);
+    return causes;
+}
+
 static void describe_print(const struct cli *cli, const struct sti_admin_group_description *g)
 {
-    json_t *members = json_array(), *partitions = json_array();
+    json_t *members = json_array(), *partitions = json_array(), *causes = causes_of(cli, g);
     for (size_t i = 0; i < g->member_count; i++) {
         const struct sti_admin_member *m = &g->members[i];
         json_array_append_new(members,
@@ -158,11 +178,18 @@ static void describe_print(const struct cli *cli, const struct sti_admin_group_d
                       error));
     }
     if (cli->json) {
-        cli_print_json(json_pack("{s:s,s:s,s:i,s:O,s:O}", "group", g->name, "state", g->state,
-                                 "epoch", g->epoch, "members", members, "partitions", partitions));
+        cli_print_json(json_pack("{s:s,s:s,s:i,s:O,s:O,s:O*}", "group", g->name, "state", g->state,
+                                 "epoch", g->epoch, "members", members, "partitions", partitions,
+                                 "causes", json_array_size(causes) > 0 ? causes : NULL));
     } else {
         describe_text(g, members, partitions);
+        for (size_t i = 0; i < json_array_size(causes); i++) {
+            fputs(i == 0 ? "\n" : "", stdout);
+            cli_line(stdout, "%s",
+                     json_string_value(json_object_get(json_array_get(causes, i), "what")));
+        }
     }
+    json_decref(causes);
     json_decref(members);
     json_decref(partitions);
 }
@@ -318,7 +345,9 @@ const struct cli_command cli_describe_group = {
     "seconds.\n"
     "Unknown values are \"-\", and null in JSON.\n"
     "A group is stalled if a member cannot read a partition; in JSON that partition has "
-    "\"error\".\n\n"
+    "\"error\".\n"
+    "The last lines say if a transaction that has been open for 5 s delays the group, or if the "
+    "group rebalances again and again; in JSON they are \"causes\".\n\n"
     "Example:\n"
     "  streamit describe-group billing\n",
     run_describe};

@@ -164,8 +164,13 @@ static void row_report(const struct row *row, system_limits_visit *visit, void *
                    : share ? "share_nearly_used"
                            : "largest_holder",
                    row->name);
-    (void)snprintf(detail, sizeof detail, "%s of the %" PRIu64 " %s in use%s", holder, usage->used,
-                   row->what, limit);
+    if (total || share) {
+        (void)snprintf(detail, sizeof detail, "%s of the %" PRIu64 " %s in use%s", holder,
+                       usage->used, row->what, limit);
+    } else { /* "7 of the 7" would read like a limit that is reached */
+        (void)snprintf(detail, sizeof detail, "%s in use: %" PRIu64 ", of which %s%s", row->what,
+                       usage->used, holder, limit);
+    }
     visit(arg, row->instance, name, total || share ? STI_HEALTH_ADVICE : STI_HEALTH_OK, detail);
 }
 

@@ -124,8 +124,8 @@ static void test_conditions(void **state)
     ledger_force(node, 79);
     assert_string_equal(health(), "");
     ledger_force(bob, 1);
-    assert_string_equal(health(),
-                        "a largest_holder:seats 0: User:bob holds 1 of the 80 seats in use (a)");
+    assert_string_equal(
+        health(), "a largest_holder:seats 0: seats in use: 80, of which User:bob holds 1 (a)");
     ledger_force(bob, 79);
     assert_string_equal(health(), "a share_nearly_used:seats -1: User:bob holds 80 of the 159 "
                                   "seats in use (seats_per_client_max = 100)");

@@ -55,6 +55,51 @@ class Doctor(ClusterCase):
         self.assertIn("alter-topic orders --config", found["not_synced"]["remedy"])
         self.assertIn("warning  topic orders: ", self.cli(node, "doctor", status=None).out)
 
+    def test_advertised_kafka_addresses(self):
+        node = self.node(sets=["plugins.transport_kafka.host=0.0.0.0"]).start()
+        self.assertNotIn("advertised_address", self.doctor(node))
+        self.assertEqual(self.report["kafka"], [{"node": 1, "listener": "transport_kafka", "address": node.kafka}], "as it was dialed")
+        self.assertNotIn("holds", self.cli(node, "doctor", status=None).out)
+        closed = harness.reserve_port()
+        for options, name, text in (({"advertised_host": "x" * 64}, "advertised_address", "cannot be resolved"),  # too long to send to DNS
+                                    ({"advertised_host": "127.0.0.1", "advertised_port": closed}, "advertised_address", "Connection refused"),
+                                    ({"advertised_port": closed}, "kafka_unreachable", f"transport_kafka advertises 127.0.0.1:{closed},")):
+            node.stop()
+            node.kafka_options = {"port": 0, **options}
+            self.assertIn(text, self.doctor(node.start())[name]["what"])
+        node.stop()
+        node.config = self.path("two.cfg")
+        with open(node.config, "w", encoding="utf-8") as file:
+            file.write(harness.read(harness.CONFIG).decode().replace("plugins: {", 'plugins: { other: { file = "transport_kafka.so"; port = 0; };', 1))
+        self.assertNotIn("kafka_unreachable", self.doctor(node.start()), "one listener works")
+        self.assertEqual(["error" in row for row in self.report["kafka"]], [False, True])
+
+    def test_causes_of_lag_and_a_copied_address(self):
+        cluster = self.cluster()
+        cluster[3].kafka_options["advertised_host"] = cluster[1].host
+        cluster.start().wait_formed()
+        self.cli(cluster.servers, "create-topic", "t", "--partitions", 3)  # one on each node
+        self.cli(cluster.servers, "reset-offsets", "--group", "ledger", "--topic", "t", "--to", "beginning")
+        producer = harness.spawn([harness.CLI, "--server", cluster.servers, "produce", "t", "--key-separator", ":", "--transactional-id", "pay",
+                                  "--transaction-timeout", "1h"], stdin=subprocess.PIPE, stderr=subprocess.PIPE, bufsize=0)
+        producer.stdin.write(b"".join(b"%d:x\n" % key for key in range(30)))
+
+        def causes(group):
+            return self.cli(cluster.servers, "describe-group", group, options=["--json"]).json.get("causes", [])
+
+        harness.until("the group waits", lambda: [(c["transaction"], c["partitions"]) for c in causes("ledger")] == [("pay", 3)])
+        self.assertRegex(self.cli(cluster.servers, "describe-group", "ledger").out,
+                         r"\ngroup ledger waits for the open transaction pay, .* blocks t-0 from offset 0, and 2 more partitions\n$")
+        found = self.doctor(cluster.servers)
+        self.assertIn("group ledger waits for the open transaction pay", found["open_transaction"]["what"])
+        self.assertEqual(found["wrong_address"]["what"], f"transport_kafka advertises {cluster[1].kafka}, as node 1 does")
+        producer.communicate(timeout=harness.WAIT_S)
+        harness.until("the transaction has ended", lambda: not causes("ledger"))
+        for _ in range(5):
+            self.cli(cluster.servers, "consume", "t", "--group", "loop", "--from", "beginning", "--until-end", options=["--client-id", "crashy"])
+        self.assertEqual([c["cause"] for c in causes("loop")], ["repeated_rebalances"])
+        self.assertRegex(self.doctor(cluster.servers)["repeated_rebalances"]["what"], r'^group loop rebalances .* client "crashy" at .* left$')
+
     def test_low_limits(self):
         node = self.node(sets=["plugins.transport_grpc.host=0.0.0.0"])
         node.prefix = ["prlimit", "--nofile=600:600", "--"]

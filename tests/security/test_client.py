@@ -72,11 +72,11 @@ class Commands(Case):
         self.assertIn("User:eve would exceed its share of partitions", self.refused("RESOURCE_EXHAUSTED", node, "--user", "eve", "create-topic", "t2",
                                                                                     "--partitions", "2"))
         report = self.cli(node, "doctor", "--json", status=None).json
-        self.assertIn({"node": 1, "resource": "topics", "what": "User:eve holds 1 of the 1 topics in use"}, report["holders"])
-        self.assertRegex(" ".join(h["what"] for h in report["holders"] if h["resource"] == "calls"), r"\w holds \d+ of the \d+ calls in use")
+        self.assertIn({"node": 1, "resource": "topics", "what": "topics in use: 1, of which User:eve holds 1"}, report["holders"])
+        self.assertRegex(" ".join(h["what"] for h in report["holders"] if h["resource"] == "calls"), r"calls in use: \d+, of which \S+ holds \d")
         self.assertEqual([f["what"] for f in report["findings"] if f["name"] == "share_nearly_used:partitions"],
                          ["User:eve holds 4 of the 4 partitions in use (broker.partitions_per_client_max = 5)"])
-        self.assertIn("node 1: User:eve holds 1 of the 1 topics in use", self.cli(node, "doctor", status=None).out)
+        self.assertNotIn("topics in use", self.cli(node, "doctor", status=None).out)
         self.assertNotIn("User:", node.get("/ready")[1])
 
     def test_a_secret_is_never_an_argument(self):
