@@ -334,3 +334,51 @@ void con_node(struct con_query *q)
                             (json_int_t)sti_now_us(host), "conditions", conditions, "metrics",
                             metrics, "events", events, "options", options, "samples", samples));
 }
+
+/* ---- plugins ------------------------------------------------------------------------------- */
+
+static void on_instance(struct sti_plugins_call *call, const struct sti_instance_info *info)
+{
+    const struct con_query *q = call->user;
+    bool listens = STI_HAS(info, host);
+    (void)json_array_append_new(
+        q->work, json_pack("{s:o,s:o,s:o,s:o,s:o,s:i}", "name", con_text(info->name), "plugin",
+                           con_text(info->plugin), "version", con_text(info->version), "restart",
+                           con_text(info->reason), "host", con_text(listens ? info->host : ""),
+                           "port", listens ? info->port : 0));
+}
+
+static void on_plugins(struct sti_plugins_call *call)
+{
+    struct con_query *q = call->user;
+    if (call->status == STI_OK) {
+        con_finish(q, json_pack("{s:o}", "plugins", q->work));
+    } else {
+        json_decref(q->work);
+        con_fail(q, call->status, &call->err);
+    }
+    free(call);
+}
+
+void con_plugins(struct con_query *q)
+{
+    struct sti_plugins_call *call = malloc(sizeof *call);
+    struct sti_err err = {0};
+    if (call == NULL) {
+        con_fail(q, STI_E_NO_MEMORY, NULL);
+        return;
+    }
+    *call = (struct sti_plugins_call){.struct_size = sizeof *call,
+                                      .operation = STI_PLUGINS_LIST,
+                                      .request = &q->request,
+                                      .visit = on_instance,
+                                      .done = on_plugins,
+                                      .user = q};
+    q->work = json_array();
+    int rc = con_broker(q)->plugins(q->con->broker.self, call, &err);
+    if (rc != STI_OK) {
+        call->status = rc;
+        call->err = err;
+        on_plugins(call);
+    }
+}

@@ -22,6 +22,7 @@ async function pollNode(id, down) {
     node.samples = new Map([...node.samples].slice(-SAMPLES));
     having(node, {answer, error: null, options: options ? answer.options : node.options,
       after: answer.events.at(-1)?.[0] ?? node.after, since: answer.samples.at(-1)?.[0] ?? node.since});
+    if (first || state.turn % (5 * SLOW) === 0) node.plugins = (await ask('plugins', {node: id}).catch(() => node)).plugins;
   } catch (error) {
     if (!error.unanswered) node.error = error.message; // behind a load balancer, another node may have failed
   }
@@ -53,17 +54,18 @@ function disk(metrics) {
 
 const NODE_STATES = {up: ['up', 'good'], fenced: ['down', 'bad'], draining: ['draining', 'warn']};
 
-const NODE_COLUMNS = ['Node:nowrap', 'State:nowrap', 'Role:wide', 'Address:wide', 'Leads:n', 'Replicas:n wide', 'In:n', 'Out:n', 'p99:n wide',
+const NODE_COLUMNS = ['Node:nowrap', 'State:nowrap', 'Role:wide', 'gRPC:wide', 'Kafka:wide', 'Leads:n', 'Replicas:n wide', 'In:n', 'Out:n', 'p99:n wide',
   'Disk free:n', 'Up:n wide', 'Version:wide'];
 
 function nodeRow(info) {
-  const {answer, error, samples} = state.nodes.get(info.id) ?? {};
+  const {answer, error, samples, plugins = []} = state.nodes.get(info.id) ?? {};
+  const kafka = plugins.filter(one => one.plugin === 'transport_kafka' && one.port).map(one => address({...one, id: info.id}));
   const [word, cls] = error ? ['no answer', 'bad'] : NODE_STATES[info.state] ?? [info.state, 'warn'];
   const live = answer && !error && info.state !== 'fenced', [free, total] = live && disk(answer.metrics) || [];
   const now = live ? [...samples.values()].at(-1) : null;
   const roles = [info.id === state.cluster.controller ? 'controller' : info.voter ? 'voter' : '', isControllerOnly(info.id) ? 'controller-only' : 'broker'];
   return [info.id, [{text: `Node ${info.id}`, href: {node: info.id}}, {text: word, cls, title: error ?? ''}, roles.reverse().filter(Boolean).join(', '),
-    {text: address(info), more: info.rack}, figure(info.leads), figure(info.replicas), figure(now?.in, rate), figure(now?.out, rate),
+    {text: address(info), more: info.rack}, kafka.join(', '), figure(info.leads), figure(info.replicas), figure(now?.in, rate), figure(now?.out, rate),
     figure(now && quantile(now.latency, 0.99), time),
     {...figure(total && Math.floor(100 * free / total), n => `${n}%`), more: total && bytes(free), cls: free / total < 0.1 ? 'bad' : ''},
     figure(live ? (answer.now_us - answer.started_us) / 1e6 : null, duration), info.version]];
@@ -200,14 +202,45 @@ function labels(text) {
     [name, value.replace(/\\(.)/g, '$1')]));
 }
 
-// All groups by name: {name, word, members, lag: topic -> [records, seconds]}.
+// All groups by name: {name, word, members, keepsRebalancing, lag: topic -> [records, seconds]}.
 async function loadGroups() {
   const groups = new Map();
   for (const answer of await askAll('groups', {})) {
-    for (const [name, word, members] of answer.groups) groups.set(name, {name, word, members, lag: new Map()});
+    for (const [name, word, members, keepsRebalancing] of answer.groups) groups.set(name, {name, word, members, keepsRebalancing, lag: new Map()});
     for (const [text, lag] of Object.entries(answer.lag)) groups.get(labels(text).group)?.lag.set(labels(text).topic, lag);
   }
   return [...groups.values()].sort((x, y) => x.name < y.name ? -1 : 1);
+}
+
+// The transactions of all nodes, oldest first: {found, rows}. transactions.c describes a row.
+async function loadTransactions() {
+  const answers = await askAll('transactions', {});
+  return {found: sum(answers, answer => answer.found), rows: answers.flatMap(answer => answer.rows).sort((x, y) => y[0] - x[0])};
+}
+
+// Show why groups fall behind, in the words of cli/lag.c. `groups` are answers to the query `group`.
+async function showCauses(box, groups) {
+  const open = groups.some(group => group.waits?.length) ? (await loadTransactions().catch(() => ({rows: []}))).rows : [];
+  const ofWait = ({ahead, producer, ms, topic, partition, offset, partitions}) => {
+    const [age = 0, id] = open.find(row => row[3] === producer) ?? [];
+    return [ahead ? ' has not committed up to ' : ' waits for ', ...id ? ['the open transaction ', link(id, {transactions: 1})] : ['an open transaction'],
+      `, which began ${duration(Math.max(ms, age) / 1000)} ago and `,
+      !partitions ? 'has uncommitted offsets of the group.' : `blocks ${topic}-${partition} from offset ${offset}${partitions > 1 ? `, and ${plural(partitions - 1, 'more partition')}` : ''}.`];
+  };
+  const ofRebalances = ([n, first, last, departure]) =>
+    [` rebalances again and again: ${count(n)} times in ${duration(first / 1000)}, last ${duration(last / 1000)} ago.`, departure && ` Most recently, ${departure}.`];
+  const lines = groups.flatMap(({name, waits = [], rebalances}) => [...waits.map(ofWait), ...rebalances ? [ofRebalances(rebalances)] : []]
+    .map(parts => element('p', 'notice', 'Group ', link(name, {group: name}), ...parts)));
+  sync(box, lines.map(p => ({key: p.textContent, p})), ({p}) => p);
+}
+
+// Describe the five groups that most likely have a cause of lag. A group without commits has no known lag.
+async function describeSuspects(groups) {
+  const behindS = group => Math.max(0, ...[...group.lag.values()].map(([, s]) => s ?? 0)), answers = [];
+  const suspects = groups.filter(group => group.keepsRebalancing || behindS(group) >= 5 || group.members && !group.lag.size)
+    .sort((x, y) => !x.keepsRebalancing - !y.keepsRebalancing || !x.members - !y.members || behindS(y) - behindS(x));
+  for (const {name} of suspects.slice(0, 5)) answers.push(await ask('group', {name}).catch(() => null));
+  return answers.filter(Boolean).map(answer => ({...answer, waits: answer.waits?.filter(wait => !wait.ahead)}));
 }
 
 const GROUP_COLUMNS = ['Group', 'State:nowrap', 'Members:n wide', 'Lag:n', 'Behind:n'];

@@ -282,10 +282,11 @@ static void con_access(struct con_query *q)
 static const struct {
     const char *what;
     void (*answer)(struct con_query *q);
-} answers[] = {{"cluster", con_cluster}, {"topics", con_topics},  {"topic", con_topic},
-               {"node", con_node},       {"groups", con_groups},  {"group", con_group},
-               {"records", con_records}, {"record", con_records}, {"users", con_users},
-               {"acls", con_users}};
+} answers[] = {
+    {"cluster", con_cluster}, {"topics", con_topics},   {"topic", con_topic},
+    {"node", con_node},       {"groups", con_groups},   {"group", con_group},
+    {"records", con_records}, {"record", con_records},  {"users", con_users},
+    {"acls", con_users},      {"plugins", con_plugins}, {"transactions", con_transactions}};
 
 /* Look up the broker. It is available from when the node is ready until it drains. */
 static int find_broker(struct con *con, struct sti_err *err)

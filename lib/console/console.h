@@ -13,7 +13,9 @@
  *     node     after, since, options      state, health, disks, the log lines after number `after`,
  *                                         and the samples of the load after number `since`
  *     groups                              the groups that the node coordinates, with their lag
- *     group    name                       members, and the offset of each partition
+ *     group    name                       members, the offset of each partition, and causes of lag
+ *     transactions                        the open ones that the node coordinates, oldest first
+ *     plugins                             the node's instances, with their advertised addresses
  *     records  topic, partition, from,    one step of a search, see records.c
  *              time, to, key, text,
  *              limit, last

@@ -12,6 +12,12 @@ static const char *state_of(const struct sti_group_info *group)
                                                : "rebalancing";
 }
 
+static bool keeps_rebalancing(const struct sti_group_info *group)
+{
+    return group->struct_size > offsetof(struct sti_group_info, keeps_rebalancing) &&
+           group->keeps_rebalancing;
+}
+
 /* Start a group call. `done` frees it. */
 static void call(struct con_query *q, int operation, const char *group,
                  void (*done)(struct sti_group_call *call))
@@ -125,8 +131,9 @@ static void on_groups(struct sti_group_call *call)
     json_t *rows = json_array();
     for (uint32_t i = 0; i < call->group_count && i < CON_ROWS_MAX; i++) {
         const struct sti_group_info *group = call->groups[i];
-        (void)json_array_append_new(rows, json_pack("[o,s,i]", con_text(group->name),
-                                                    state_of(group), (int)group->member_count));
+        (void)json_array_append_new(rows, json_pack("[o,s,i,o*]", con_text(group->name),
+                                                    state_of(group), (int)group->member_count,
+                                                    keeps_rebalancing(group) ? json_true() : NULL));
     }
     q->work =
         json_pack("{s:I,s:o,s:{}}", "count", (json_int_t)call->group_count, "groups", rows, "lag");
@@ -153,6 +160,31 @@ static json_t *members_of(const struct sti_group_info *group)
     return out;
 }
 
+static json_t *waits_of(const struct sti_group_info *group)
+{
+    json_t *out = json_array();
+    for (uint32_t i = 0; STI_HAS(group, waits) && i < group->wait_count; i++) {
+        const struct sti_group_wait *wait = group->waits[i];
+        (void)json_array_append_new(
+            out, json_pack("{s:b,s:o,s:I,s:o,s:i,s:I,s:i}", "ahead", wait->kind == STI_WAIT_AHEAD,
+                           "producer", con_producer_id(wait->producer_id), "ms",
+                           (json_int_t)wait->age_ms, "topic", con_text(wait->topic), "partition",
+                           wait->partition, "offset", (json_int_t)wait->offset, "partitions",
+                           (int)wait->partition_count));
+    }
+    return out;
+}
+
+static json_t *rebalances_of(const struct sti_group_info *group)
+{
+    if (!STI_HAS(group, rebalances)) {
+        return json_null();
+    }
+    const struct sti_group_rebalances *from = group->rebalances;
+    return json_pack("[I,I,I,o]", (json_int_t)from->count, (json_int_t)from->first_ms,
+                     (json_int_t)from->last_ms, con_text(from->departure));
+}
+
 static void on_group(struct sti_group_call *call)
 {
     struct con_query *q = call->user;
@@ -170,9 +202,10 @@ static void on_group(struct sti_group_call *call)
                           (json_int_t)row->offset, (json_int_t)row->end, (json_int_t)row->lag_ms,
                           con_text(row->member_id), (json_int_t)row->start));
         }
-        out = json_pack("{s:o,s:s,s:i,s:o,s:O}", "name", con_text(group->name), "state",
+        out = json_pack("{s:o,s:s,s:i,s:o,s:O,s:o,s:o}", "name", con_text(group->name), "state",
                         state_of(group), "count", (int)group->row_count, "members",
-                        members_of(group), "partitions", rows);
+                        members_of(group), "partitions", rows, "waits", waits_of(group),
+                        "rebalances", rebalances_of(group));
     }
     json_decref(rows);
     free(call);

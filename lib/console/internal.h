@@ -103,6 +103,12 @@ const char *con_arg(const struct con_query *q, const char *name);
 /* Get an argument as a number. @return `otherwise` if it is missing or not a number */
 int64_t con_number(const struct con_query *q, const char *name, int64_t otherwise);
 
+/* A producer id as a JSON string, because a number of JavaScript has only 53 bits. */
+static inline json_t *con_producer_id(int64_t id)
+{
+    return json_sprintf("%lld", (long long)id);
+}
+
 /* Start and stop serving other nodes. con_peers_hang_up closes the connections to them; call it
  * when no query is running. */
 int con_peers_serve(struct con *con, struct sti_err *err);
@@ -132,6 +138,8 @@ void con_topic(struct con_query *q);
 void con_node(struct con_query *q);
 void con_groups(struct con_query *q);
 void con_group(struct con_query *q);
+void con_transactions(struct con_query *q);
+void con_plugins(struct con_query *q);
 void con_records(struct con_query *q); /* also for `record` */
 void con_users(struct con_query *q);   /* also for `acls` */
 

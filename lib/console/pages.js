@@ -9,8 +9,10 @@ function overview() {
   const nodes = table('nodes', NODE_COLUMNS), load = charts(), topics = topicList(), list = table('groups', GROUP_COLUMNS), events = eventList(10);
   const nodeBox = section('Nodes', [], nodes), groups = section('Consumer groups', [], list);
   const denied = element('p', 'dim', 'Nodes, charts and events need the permission to describe the cluster.');
+  const causes = having(element('div'), {id: 'causes'});
+  let explaining; // it may wait for a leader that hangs, so the page does not wait for it
   return {
-    content: [denied, nodeBox, load, element('div', 'pair lists', topics, groups), events,
+    content: [causes, denied, nodeBox, load, element('div', 'pair lists', topics, groups), events,
       commands(['Create a topic', 'create-topic --name NAME --partitions 6'], ['Look for problems', 'doctor'])],
     async refresh(slow) {
       denied.hidden = !state.denied;
@@ -21,6 +23,7 @@ function overview() {
       await Promise.all([topics.isDue(slow) && topics.load(), slow && loadGroups().then(all => {
         say(groups.note, all.length ? count(all.length) : '');
         list.show(all.slice(0, ROWS_MAX).map(group => groupRow(group, [...group.lag.values()])), 'There are no consumer groups.');
+        explaining ??= describeSuspects(all).then(answers => showCauses(causes, answers)).finally(() => { explaining = null; });
       })]);
     }};
 }
@@ -82,7 +85,8 @@ function topicPage(args, closed) {
 function groupPage({group}) {
   const summary = element('p', 'dim', '\u00a0'), actions = element('div'), members = table('members', ['Id', 'Client', 'Address:wide', 'Partitions:n']);
   const partitions = table('partitions', ['Topic', 'Partition:n', 'Committed:n', 'End:n wide', 'Lag:n', 'Behind:n', 'Member:wide']);
-  return {title: group, content: [heading('Group', group), summary, section('Partitions', [], partitions), section('Members', [], members), actions],
+  const causes = having(element('div'), {id: 'causes'});
+  return {title: group, content: [heading('Group', group), summary, causes, section('Partitions', [], partitions), section('Members', [], members), actions],
     async refresh() {
       const answer = await ask('group', {name: group}), rows = answer.partitions, topics = [...new Set(rows.map(row => row[0]))].slice(0, 5);
       say(summary, `${answer.state} · ${plural(answer.members.length, 'member')} · lag ${plural(sum(rows, row => lagOf(row) ?? 0), 'record')}${
@@ -96,14 +100,29 @@ function groupPage({group}) {
       sync(actions, [{key: topics.join()}], () => commands(
         ...topics.map(topic => [`Reset offsets in ${topic} (dry run)`, `reset-offsets --group ${quoted(group)} --topic ${quoted(topic)} --to beginning --dry-run`]),
         ['Delete the group', `delete-group --group ${quoted(group)}`]));
+      await showCauses(causes, [answer]);
+    }};
+}
+
+function transactionsPage() {
+  const list = table('transactions', ['Transactional id', 'State:nowrap', 'Age:n', 'Timeout:n wide', 'Partitions']), box = section('Transactions that have not ended', [], list);
+  return {title: 'Transactions', content: [box, commands(['Describe one', 'describe-transaction --id ID'], ['Abort one', 'abort-transaction --id ID'])],
+    async refresh() {
+      const {found, rows} = await loadTransactions();
+      say(box.note, `${found > ROWS_MAX ? `the oldest ${count(ROWS_MAX)} of ` : ''}${count(found)}${state.denied ? ' on this node' : ''}`);
+      list.show(rows.slice(0, ROWS_MAX).map(([ms, id, word, , timeout, n, first]) => [id, [id, word, {...figure(ms / 1000, duration), cls: ms >= 60000 ? 'warn' : ''},
+        figure(timeout / 1000, duration), {text: first.map(row => row.join('-')).join(', '), more: n > first.length && `and ${count(n - first.length)} more`}]]),
+      'There are none that you may see.');
     }};
 }
 
 function nodePage(args) {
   const id = Number(args.node), row = table('nodes', NODE_COLUMNS), load = charts(), events = eventList(10, id);
   const topics = table('topics', ['Topic', 'Partitions:n', 'Records:n', 'Size:n']), options = table('options', ['Option', 'Value']), led = section('Partitions that it leads', [], topics);
+  const plugins = table('plugins', ['Instance', 'Plugin:wide', 'Version:nowrap', 'Advertised address', 'Needs a restart']);
   return {title: `Node ${id}`,
-    content: [heading('Node', `${id}`), element('section', '', row), load, element('div', 'pair', led, section('Options that are set', [], options)), events,
+    content: [heading('Node', `${id}`), element('section', '', row), load, element('div', 'pair', led, section('Options that are set', [], options)),
+      section('Plugins', [], plugins), events,
       commands(['Prepare for maintenance', `drain ${id}`], ['End the maintenance', `undrain ${id}`], ['Remove it permanently', `remove-broker ${id}`])],
     async refresh(slow) {
       const info = state.cluster?.nodes.find(node => node.id === id), node = state.nodes.get(id);
@@ -111,6 +130,7 @@ function nodePage(args) {
       row.show([nodeRow(info)]);
       load.show([id]);
       events.show();
+      plugins.show((node?.plugins ?? []).map(one => [one.name, [one.name, one.plugin, one.version, address({...one, id}), {text: one.restart, cls: 'warn'}]]), 'Not known.');
       options.show(Object.entries(node?.options ?? {}).map(([name, value]) => [name, [`broker.${name}`, value]]), node?.options ? 'All options of the broker have their defaults.' : 'Not known.');
       if (!slow) return;
       const answer = node?.down ? {topics: []} : await ask('topics', {node: id, limit: FIRST_ROWS, sizes: 1});
@@ -166,7 +186,8 @@ async function refresh(page, slow) {
 // The part of the address behind # says what is shown, so that links, history and bookmarks work.
 function route() {
   const args = Object.fromEntries(new URLSearchParams(location.hash.slice(1))), closing = new AbortController(), focus = document.activeElement?.id;
-  const make = args.group ? groupPage : args.topic ? topicPage : args.node ? nodePage : 'users' in args ? usersPage : 'events' in args ? eventsPage : overview;
+  const make = args.group ? groupPage : args.topic ? topicPage : args.node ? nodePage : 'users' in args ? usersPage : 'events' in args ? eventsPage
+    : 'transactions' in args ? transactionsPage : overview;
   state.page?.closing.abort();
   const page = state.page = make(args, closing.signal);
   having(page, {closing, error: having(element('p', 'problem'), {id: 'error', hidden: true}), body: element('div', '', ...page.content)});

@@ -11,7 +11,7 @@ class Search {
   constructor(args, ranges, backward, time) {
     having(this, {args, backward, skipped: 0, limit: Math.min(PAGE, Math.max(5, Math.ceil(2 * PAGE / ranges.length)))});
     const window = args.key || args.text ? FIRST_WINDOW : this.limit;
-    this.cursors = ranges.map(range => ({...range, time, size: range.high - range.low, window, found: [], used: 0, steps: 0, failures: 0}));
+    this.cursors = ranges.map(range => ({...range, end: range.high, time, size: range.high - range.low, window, found: [], used: 0, steps: 0, failures: 0}));
   }
 
   get total() { return sum(this.cursors, c => c.size); }
@@ -220,6 +220,7 @@ function searchForm(args) {
 function recordList(args, loading, closed) {
   const {topic, key, text, follow} = args, filtered = key || text, backward = !!follow || !(args.time || args.offset || args.start === 'oldest');
   const [list, status, gaps, progress] = [['div', 'records'], ['span', 'status'], ['div', 'gaps'], ['progress', 'progress']].map(([tag, id]) => having(element(tag), {id}));
+  const uncommitted = having(element('p', 'dim', '', link('open transaction', {transactions: 1}), '.'), {id: 'uncommitted', hidden: true});
   let search, running, want = PAGE;
   const cancel = having(button('Cancel', () => running.abort()), {id: 'cancel'}), more = having(button('', () => run()), {id: 'more'});
   const show = records => sync(list, records, record => having(recordLine(topic, record), {open: !!args.open && record.key === `${args.partition} ${args.offset}`}));
@@ -231,6 +232,10 @@ function recordList(args, loading, closed) {
     const texts = [...errors].slice(0, 5).map(([error, ids]) => `${ids.length > 1 ? 'Partitions' : 'Partition'} ${ids.slice(0, 20).join(', ')}${ids.length > 20 ? ' and more' : ''} could not be read: ${error}`);
     if (search.skipped) texts.push('Some records are left out: the console does not read compressed batches of more than 16 MiB. Use streamit consume.');
     sync(gaps, texts.map(line => ({key: line})), ({key: line}) => element('p', 'problem', line));
+    const held = search.cursors.filter(c => c.stable < c.end);
+    uncommitted.hidden = !held.length;
+    uncommitted.firstChild.data = `Uncommitted records and all later ones are left out: up to ${count(sum(held, c => c.end - c.stable))} in ${held.length > 1
+      ? plural(held.length, 'partition') : `partition ${held[0]?.id}`}. They wait for an `;
   };
 
   async function run() {
@@ -278,6 +283,6 @@ function recordList(args, loading, closed) {
     search = new Search({topic, key, text}, rangesOf(loaded, () => Number(args.offset) || 0), backward, backward || !args.time ? null : Math.max(0, Number(args.time) || 0));
     return !search.cursors.length ? say(status, `The topic has only ${plural(loaded.count, 'partition')}, counted from 0.`) : follow ? keepFollowing(loaded) : run();
   }, () => {});
-  return element('section', '', searchForm(args), element('div', 'status', progress, cancel, having(status, {className: 'dim'})), gaps,
+  return element('section', '', searchForm(args), element('div', 'status', progress, cancel, having(status, {className: 'dim'})), gaps, uncommitted,
     element('div', 'columns', ...['Time', 'Partition', 'Offset', 'Key', 'Value', 'Size'].map(name => element('span', /Part|Off|Size/.test(name) ? 'n' : '', name))), list, more);
 }

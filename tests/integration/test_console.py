@@ -118,7 +118,7 @@ class Data(harness.TestCase):
 
     def test_a_foreign_web_page_reads_nothing(self):
         node = self.node(sets=["plugins.metrics_prom.host_names=ops.example"]).start()
-        for what in ("cluster", "topics", "topic", "node", "groups", "group", "records", "record", "users", "acls"):
+        for what in ("cluster", "topics", "topic", "node", "groups", "group", "records", "record", "transactions", "plugins", "users", "acls"):
             status, answer = self.get(node, what, {"Host": "page.example"})
             self.assertEqual(status, 403, what)
             self.assertIn("host_names", answer["error"])
@@ -406,14 +406,57 @@ class Page(InBrowser, harness.TestCase):
         self.assertEqual([(row[0], row[2], row[3]) for row in page.run(rows("#topics"))], [("t", "3", "301 kB"), ("a", "0", "0 B")])
         self.assertEqual(page.complaints(), [])
 
-    def test_users_and_rules(self):
+    def secured(self):
+        """A node with the superuser admin, and the file with its password."""
         password = self.path("password")
         with open(password, "w", encoding="utf-8") as file:
             file.write("a long password\n")
         plugin = f'plugins: {{ auth_acl: {{ superusers = [ "admin" ]; superuser_password_file = "{password}"; allow_plaintext = true; }};'
         with open(self.path("node.cfg"), "w", encoding="utf-8") as file:
             file.write(harness.read(harness.CONFIG).decode().replace("plugins: {", plugin, 1).replace("broker: {", 'broker: { auth = "auth_acl";', 1))
-        node = self.node(config=self.path("node.cfg")).start()
+        return self.node(config=self.path("node.cfg")).start(), password
+
+    def test_causes_of_lag_respect_rights(self):
+        node, password = self.secured()
+        login = ["--password-file", password, "--allow-plaintext", "--user"]
+        admin, eve = ({"Authorization": "Basic " + base64.b64encode(b"%s:a long password" % name).decode()} for name in (b"admin", b"eve"))
+
+        def run(*words, user="admin"):
+            return self.cli(node, *words, data=b"first\n", options=[*login, user]).out
+
+        run("user", "create", "eve", "--new-password-file", password)
+        run("acl", "add", "--principal", "eve", "--allow", "describe", "--group", "g")
+        run("create-topic", "t")
+        run("produce", "t")
+        producer = harness.spawn([harness.CLI, "--server", node.server, *login, "admin", "produce", "t", "--transactional-id", "<b>pay",
+                                  "--transaction-timeout", "1h"], stdin=subprocess.PIPE, stderr=subprocess.PIPE, bufsize=0)
+        producer.stdin.write(b"open\n")
+        page = self.page(node, "", admin)
+        for _ in range(5):
+            run("consume", "t", "--group", "g", "--from", "beginning", "--until-end")
+        page.wait("$('causes').innerText.includes('Group g rebalances again and again')")
+        page.wait("$('causes').innerText.includes('Group g waits for the open transaction <b>pay')")
+        self.go(page, transactions=1)
+        page.wait(f"{rows('#transactions')}.some(row => row[0] === '<b>pay' && row[1] === 'open' && row[4] === 't-0')")
+        self.go(page, topic="t")
+        self.assertEqual(self.shown(page, "1 record."), ["first"])
+        page.wait("!$('uncommitted').hidden && $('uncommitted').innerText.includes('up to 1 in partition 0')")
+        self.go(page, node=1)
+        page.wait(f"{rows('#plugins')}.some(row => row[0] === 'transport_kafka' && row[3] === '{node.kafka}')")
+        self.assertEqual(page.complaints(), [])
+
+        self.assertNotIn("transaction", run("describe-group", "g", user="eve"), "she may not describe the topic")
+        run("acl", "add", "--principal", "eve", "--allow", "describe", "--topic", "t")
+        self.assertIn("waits for an open transaction, which", run("describe-group", "g", user="eve"))
+        page = self.page(node, "group=g", eve)
+        page.wait("$('causes').innerText.includes('waits for an open transaction, which')")
+        self.assertEqual(page.run("ask('transactions')"), {"found": 0, "rows": []})
+        self.assertEqual(page.run("ask('plugins').catch(error => error.status)"), 403)
+        producer.communicate(timeout=harness.WAIT_S)
+        page.wait("!$('causes').innerText.includes('transaction')")
+
+    def test_users_and_rules(self):
+        node, password = self.secured()
         for words in (["user", "create", "eve", "--new-password-file", password], ["create-topic", "own"], ["create-topic", "secret"], ["produce", "own"],
                       ["acl", "add", "--principal", "eve", "--allow", "read", "--topic", "own"]):
             self.cli(node, *words, data=b"hello\n", options=["--user", "admin", "--password-file", password, "--allow-plaintext"])
@@ -446,6 +489,8 @@ class OfACluster(InBrowser, ClusterCase):
         page.wait(f"{rows('#groups')}.length === 4 && {rows('#nodes')}.filter(row => row[1] === 'up').length === 3")
         page.wait("document.querySelector('#state').innerText === 'healthy'")
         self.assertEqual([row[3] for row in page.run(rows("#nodes"))], [node.server for node in cluster.running])
+        page.wait(f"{rows('#nodes')}.map(row => row[4]).join() === '{cluster.kafka}'")
+        harness.until("all nodes list transactions", lambda: len(page.run("askAll('transactions', {})")) == 3)
         page.wait(f"{rows('#topics')}.some(row => row[0] === 'orders' && row[2] === '6' && row[4] === '0')")
         self.go(page, topic="orders", tab="partitions")
         page.wait(f"{rows('#partitions')}.filter(row => row[4] === '1').length === 6")

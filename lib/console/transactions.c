@@ -1,0 +1,83 @@
+/* transactions.c -- the query that lists the transactions that have not ended. */
+#include "internal.h"
+
+#include <stdlib.h>
+
+enum { PARTITIONS_SHOWN = 5 };
+
+struct listing {
+    struct sti_transaction_call call;
+    json_int_t found;
+    json_t *rows; /* [age_ms, id, state, producer id, timeout_ms, partitions, the first of them] */
+};
+
+/* Keep the oldest transactions, in the order of their age. */
+static void on_transaction(struct sti_transaction_call *call,
+                           const struct sti_transaction_info *info)
+{
+    struct listing *listing = STI_CONTAINER_OF(call, struct listing, call);
+    size_t at = json_array_size(listing->rows);
+    while (at > 0 && json_integer_value(json_array_get(json_array_get(listing->rows, at - 1), 0)) <
+                         info->age_ms) {
+        at--;
+    }
+    listing->found++;
+    if (at == CON_ROWS_MAX) {
+        return;
+    }
+    json_t *partitions = json_array();
+    for (uint32_t i = 0; i < info->row_count && i < PARTITIONS_SHOWN; i++) {
+        (void)json_array_append_new(partitions, json_pack("[o,i]", con_text(info->rows[i]->topic),
+                                                          info->rows[i]->partition));
+    }
+    const char *state = info->state == STI_TRANSACTION_OPEN         ? "open"
+                        : info->state == STI_TRANSACTION_COMMITTING ? "committing"
+                                                                    : "aborting";
+    (void)json_array_insert_new(
+        listing->rows, at,
+        json_pack("[I,o,s,o,I,i,o]", (json_int_t)info->age_ms, con_text(info->id), state,
+                  con_producer_id(info->producer_id), (json_int_t)info->timeout_ms,
+                  (int)info->row_count, partitions));
+    (void)json_array_remove(listing->rows, CON_ROWS_MAX);
+}
+
+static void respond(struct con_query *q)
+{
+    struct listing *listing = q->work;
+    if (listing->call.status == STI_OK) {
+        con_finish(q, json_pack("{s:I,s:O}", "found", listing->found, "rows", listing->rows));
+    } else {
+        con_fail(q, listing->call.status, &listing->call.err);
+    }
+    json_decref(listing->rows);
+    free(listing);
+}
+
+static void on_listed(struct sti_transaction_call *call)
+{
+    con_continue(call->user, respond);
+}
+
+void con_transactions(struct con_query *q)
+{
+    struct listing *listing = malloc(sizeof *listing);
+    struct sti_err err = {0};
+    if (listing == NULL) {
+        con_fail(q, STI_E_NO_MEMORY, NULL);
+        return;
+    }
+    *listing = (struct listing){.call = {.struct_size = sizeof listing->call,
+                                         .operation = STI_TRANSACTION_LIST,
+                                         .request = &q->request,
+                                         .visit = on_transaction,
+                                         .done = on_listed,
+                                         .user = q},
+                                .rows = json_array()};
+    q->work = listing;
+    int rc = con_broker(q)->transaction(q->con->broker.self, &listing->call, &err);
+    if (rc != STI_OK) {
+        listing->call.status = rc;
+        listing->call.err = err;
+        respond(q);
+    }
+}
