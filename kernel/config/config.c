@@ -171,6 +171,9 @@ static int fill_value(struct krn_config *config, apr_pool_t *pool, const struct 
                       const char *path, config_setting_t *at, void *conf, struct sti_err *err)
 {
     const char *where = place(config, pool, at, path);
+    if (at->type == CONFIG_TYPE_STRING && krn_option_is_scalar_reference(opt, at->value.sval)) {
+        return krn_option_store_text(pool, opt, where, at->value.sval, conf, err);
+    }
     switch (opt->type) {
     case STI_OPT_INT:
         return fill_int(config, pool, opt, path, at, conf, err);

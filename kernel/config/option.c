@@ -210,9 +210,29 @@ static struct sti_option_strings split(apr_pool_t *pool, const char *text)
     return out;
 }
 
+bool krn_option_is_scalar_reference(const struct sti_option *opt, const char *text)
+{
+    return (opt->type == STI_OPT_INT || opt->type == STI_OPT_BOOL || opt->type == STI_OPT_ENUM) &&
+           secret_is_reference(text);
+}
+
 int krn_option_store_text(apr_pool_t *pool, const struct sti_option *opt, const char *where,
                           const char *text, void *conf, struct sti_err *err)
 {
+    /* A mistaken reference may lead to a password, so only a number is quoted. Such values are not
+     * masked like strings: that would replace every "1" or "true" in the log. */
+    struct sti_option hidden = *opt;
+    hidden.flags |= STI_OPT_SECRET;
+    if (krn_option_is_scalar_reference(opt, text)) {
+        const char *reference = text;
+        int64_t number;
+        int status = secret_resolve(pool, &hidden, where, reference, &text, err);
+        if (status != STI_OK) {
+            return status;
+        }
+        where = apr_psprintf(pool, "%s (%.120s)", where, reference);
+        opt = opt->type == STI_OPT_INT && units_parse(opt->unit, text, &number) ? opt : &hidden;
+    }
     switch (opt->type) {
     case STI_OPT_INT:
         return krn_option_store_number(opt, where, text, conf, err);

@@ -22,7 +22,9 @@ enum { KRN_OPTION_DEPTH_MAX = 4 }; /* tables within tables */
 int krn_option_check_table(apr_pool_t *scratch, const struct sti_option *const *table,
                            uint64_t conf_size, struct sti_err *err);
 
-/* Store a value given as text (a default, or the right side of --set) in conf. */
+/* True if `text` is `file:PATH` or `env:NAME`, and the option takes a number, a bool or a word. */
+bool krn_option_is_scalar_reference(const struct sti_option *opt, const char *text);
+/* Store a value given as text (a default, a reference, or the right side of --set) in conf. */
 int krn_option_store_text(apr_pool_t *pool, const struct sti_option *opt, const char *where,
                           const char *text, void *conf, struct sti_err *err);
 /* Store an integer from the file. */

@@ -147,10 +147,16 @@ static apr_status_t wipe(void *text)
     return APR_SUCCESS;
 }
 
+static const char file[] = "file:", env[] = "env:";
+
+bool secret_is_reference(const char *text)
+{
+    return strncmp(text, file, strlen(file)) == 0 || strncmp(text, env, strlen(env)) == 0;
+}
+
 int secret_resolve(apr_pool_t *pool, const struct sti_option *opt, const char *where,
                    const char *text, const char **out, struct sti_err *err)
 {
-    static const char file[] = "file:", env[] = "env:";
     const char *value = text, *why = "the environment variable is not set";
     char *content = NULL;
     if (strncmp(text, file, strlen(file)) == 0) {

@@ -27,6 +27,8 @@ const char *secret_read(int fd, char **out);
 /* Overwrite and free. NULL is allowed. */
 void secret_free(char *secret);
 
+/* True if `text` has the form `file:PATH` or `env:NAME`. */
+bool secret_is_reference(const char *text);
 /* Get the value that `text` refers to, or a copy of `text` if it is no reference. The value is
  * overwritten when the pool is destroyed.
  * @return STI_OK; STI_E_CONFIG, with `where` and the reference in the message */

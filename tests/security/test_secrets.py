@@ -39,6 +39,19 @@ class Secrets(harness.TestCase):
         self.assertNotIn(SECRET, node.log_text())
         self.assertNotIn("orders", node.log_text())
 
+    def test_numbers_booleans_and_words(self):
+        port = harness.reserve_port()
+        config = self.config('topics = ( { name = "t"; partitions = "env:COUNT"; } );')
+        with mock.patch.dict(os.environ, COUNT="3", PORT=str(port), NO="false", VALUE=SECRET):
+            node = self.node(config=config, sets=["plugins.metrics_prom.port=env:PORT", "plugins.metrics_prom.console=env:NO",
+                                                  f"node.log_level=file:{self.file('level', 'debug')}"]).start()
+            for option in "node.node_id", "node.log_level", "broker.auto_create_topics":
+                self.assertIn(f"{option} (env:VALUE): expected", self.refused(f"{option}=env:VALUE"))
+            self.assertIn("(env:COUNT): 3 is out of range", self.refused("node.metrics_max=env:COUNT"))
+        self.assertEqual(len(self.cli(node, "--json", "describe-topic", "t").json["partitions"]), 3)
+        self.assertEqual((node.http, node.get("/console/topics")[0]), (f"127.0.0.1:{port}", 404))
+        node.wait_log("start_stages")
+
     def test_a_reload_reads_the_file_again(self):
         level = self.file("level", "broker=info\r\n")
         node = self.node(sets=[f"node.log_levels=storage_mmap=info,file:{level}"]).start()
@@ -58,7 +71,7 @@ class Secrets(harness.TestCase):
                                (f"file:{self.file('huge', SECRET.ljust(65537))}", "the file is larger than 64 KiB"),
                                (f"file:{self.file('nul', SECRET + chr(0))}", "the file contains a NUL byte"),
                                ("env:STREAMIT_NOT_SET", "the environment variable is not set")]:
-            for option in "node.data_dir", "node.log_levels":
+            for option in "node.data_dir", "node.log_levels", "node.node_id":
                 self.assertIn(f"{option}: cannot read {reference}: {why}", self.refused(f"{option}={reference}"))
 
     def test_a_refused_value_is_not_quoted(self):
