@@ -393,7 +393,8 @@ static int find_ends(struct con_query *q, struct ends *ends, struct sti_err *err
                               ? "log in to see records"
                               : "without authentication, records are shown only to clients on "
                                 "the node's own machine: use a tunnel, such as "
-                                "ssh -L 9090:localhost:9090 HOST");
+                                "ssh -L 9090:localhost:9090 HOST, or see the options "
+                                "remote_records and host_names of metrics_prom");
         return con_refused(q, "read", "topic", topic, err);
     }
     if (topic == NULL || topic[0] == '\0') {

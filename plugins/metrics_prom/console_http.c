@@ -97,7 +97,7 @@ static void on_done(struct con_query *console)
 }
 
 struct mpr_query *mpr_query_start(struct con *con, struct MHD_Connection *connection,
-                                  const char *url, bool foreign)
+                                  const char *url, bool foreign, bool as_local)
 {
     struct mpr_query *q = calloc(1, sizeof *q);
     if (q == NULL) {
@@ -114,7 +114,8 @@ struct mpr_query *mpr_query_start(struct con *con, struct MHD_Connection *connec
     credentials_fill(q, url);
     q->console.what = mpr_page_is_private(url) ? "access" : strrchr(url, '/') + 1;
     q->console.args = json_object();
-    q->console.local = mpr_is_local(from, header_of(connection, MHD_HTTP_HEADER_HOST), forwarded);
+    q->console.local =
+        as_local || mpr_is_local(from, header_of(connection, MHD_HTTP_HEADER_HOST), forwarded);
     q->console.foreign = foreign;
     q->console.is_gone = is_gone;
     q->console.done = on_done;

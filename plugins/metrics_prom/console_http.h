@@ -16,9 +16,10 @@ struct mpr_query;
 /* Suspend the connection and start a query. The connection resumes when the result is ready.
  * @param url      begins with `/console/`, or is a private page
  * @param foreign  as in struct con_query
+ * @param as_local treat the client as if it were on this machine
  * @return NULL if memory has run out; the connection is then not suspended */
 struct mpr_query *mpr_query_start(struct con *con, struct MHD_Connection *connection,
-                                  const char *url, bool foreign);
+                                  const char *url, bool foreign, bool as_local);
 bool mpr_query_succeeded(const struct mpr_query *query);
 /* The principal of a query that has ended, or NULL if its caller has not authenticated. */
 const char *mpr_query_principal(const struct mpr_query *query);

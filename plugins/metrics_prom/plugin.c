@@ -166,7 +166,12 @@ static const struct sti_option *const prom_options[] = {
                "idle connection is closed after the same time."),
     OPTION_BOOL(CONF, "console", console, "true",
                 "Serve the web console at / : nodes, topics, groups, events. It is read-only. "
-                "Without authentication, records are shown to clients on this machine only."),
+                "Without authentication, records are shown to clients on this machine only, unless "
+                "remote_records is set."),
+    OPTION_BOOL(CONF, "remote_records", remote_records, "false",
+                "On a node without authentication, the console also shows records to other "
+                "machines, such as the host of a container. They must use an IP address, "
+                "localhost, the name of this machine or one of host_names."),
     TLS_CLIENT_OPTION_ROWS(CONF),
     NULL};
 

@@ -36,6 +36,7 @@ struct mpr_server {
     const struct sti_host *host;
     struct con *con;
     unsigned flags; /* MPR_* for clients that were not authorized */
+    bool remote_records;
     struct mpr_names names;
     struct MHD_Daemon *daemon;
     struct mpr_proxy *proxy; /* NULL: without TLS */
@@ -311,6 +312,17 @@ static bool is_foreign(const struct mpr_server *server, struct MHD_Connection *c
                              !sender.browser && !mpr_is_loopback(from));
 }
 
+/* True if the option remote_records applies to a request. Records need one of the names that a port
+ * on 127.0.0.1 accepts, so their protection does not depend on recognizing a browser. */
+static bool counts_as_local(const struct mpr_server *server, struct MHD_Connection *connection)
+{
+    struct sender sender = {0};
+    struct mpr_names strict = server->names;
+    strict.loopback = true;
+    (void)MHD_get_connection_values(connection, MHD_HEADER_KIND, on_header, &sender);
+    return server->remote_records && mpr_names_accept(&strict, sender.host, false);
+}
+
 /* True if a page of another origin makes the browser ask for data. That page cannot read the
  * response, but it can measure its time. Another port of this host ("same-site") is another origin
  * too. A link may lead to everything but a query. */
@@ -379,7 +391,8 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
         }
         flags = 0;
     } else if (needs_broker(server, method, url)) {
-        request->query = mpr_query_start(server->con, connection, url, foreign);
+        request->query = mpr_query_start(server->con, connection, url, foreign,
+                                         counts_as_local(server, connection));
         return request->query != NULL ? MHD_YES : MHD_NO;
     }
     bool allowed = (flags & (MPR_UNAUTHORIZED | MPR_FOREIGN)) == 0;
@@ -482,6 +495,7 @@ int mpr_server_start(struct mpr_server **out, const struct sti_host *host,
     if (con != NULL) {
         server->flags =
             (conf->console ? MPR_CONSOLE : 0) | (con_authenticates(con) ? MPR_UNAUTHORIZED : 0);
+        server->remote_records = conf->remote_records && !con_authenticates(con);
     }
     server->requests = host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_http_requests_total",
                                     NULL, "Requests answered by the HTTP server.");

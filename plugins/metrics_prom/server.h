@@ -21,7 +21,7 @@ struct mpr_conf {
     int64_t answer_bytes_max, answer_bytes_per_client_max;
     int64_t queries_max, queries_per_client_max;
     int64_t timeout_ms;
-    bool console;
+    bool console, remote_records;
     struct tls_conf tls;
 };
 
