@@ -233,7 +233,7 @@ static void serve(struct krn_node *node, const sigset_t *waited)
         if (sig > 0 || unfed_ms >= WATCHDOG_MS) { /* a signal restarts the wait */
             unfed_ms = 0;
             if (notify_wanted() && krn_node_responds(node)) {
-                notify("WATCHDOG=1");
+                notify_healthy("WATCHDOG=1");
             }
         }
     }
@@ -274,7 +274,7 @@ static int run(struct krn_node *node, const struct args *args, struct krn_log *l
         return status;
     }
     heap_keep_free_memory();
-    notify("READY=1");
+    notify_healthy("READY=1");
     if (args->first_steps) {
         print_first_steps(node, args->program);
     }

@@ -1,19 +1,36 @@
 /* notify.c -- the protocol of sd_notify(3): one datagram for each state, to the socket that
  * $NOTIFY_SOCKET names. A datagram that cannot be sent is lost: the service manager has timeouts.
+ *
+ * Docker has no such socket. Its health check reads the age of the file $STREAMIT_HEALTH_FILE, and
+ * so needs no port, certificate or password.
  */
 #include "notify.h"
 
+#include <fcntl.h>
 #include <stddef.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
+#include <sys/stat.h>
 #include <sys/un.h>
 #include <unistd.h>
 
 bool notify_wanted(void)
 {
     const char *path = getenv("NOTIFY_SOCKET");
-    return path != NULL && path[0] != '\0';
+    return (path != NULL && path[0] != '\0') || getenv("STREAMIT_HEALTH_FILE") != NULL;
+}
+
+void notify_healthy(const char *state)
+{
+    const char *path = getenv("STREAMIT_HEALTH_FILE");
+    int flags = O_WRONLY | O_CREAT | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC;
+    int fd = path == NULL ? -1 : open(path, flags, 0644);
+    if (fd >= 0) {
+        (void)futimens(fd, NULL);
+        (void)close(fd);
+    }
+    notify(state);
 }
 
 void notify(const char *state)
