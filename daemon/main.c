@@ -20,6 +20,7 @@
 
 #include "broker/broker_plugin.h"
 #include "heap.h"
+#include "kafka_variables.h"
 #include "kernel/node.h"
 #include "lib/base/secret.h"
 #include "lib/base/stdfds.h"
@@ -302,6 +303,7 @@ static int run_mode(const struct args *args, struct krn_log *log, const sigset_t
                                             .missed = deadline_missed,
                                             .missed_arg = log,
                                             .precheck = precheck,
+                                            .kafka_variables = kafka_variables,
                                             .wake = wake_main_thread};
     struct krn_node *node;
     struct sti_err err = {0};

@@ -27,6 +27,8 @@
 
 enum { PATH_BYTES_MAX = 4000, THREADS_MIN = 16, THREADS_PER_CORE = 2, THREADS_MAX = 1024 };
 
+static const char *const variables_words[] = {"ignore", "report", "apply", NULL};
+
 #define CONF struct krn_node_conf
 const struct sti_option *const krn_node_options[] = {
     OPTION_ROW(CONF, "cluster", cluster, STRINGS,
@@ -42,6 +44,11 @@ const struct sti_option *const krn_node_options[] = {
     OPTION_STRING(CONF, "plugin_dir", plugin_dir, NULL, 1, PATH_BYTES_MAX,
                   "Folder of the plugins whose `file` is a bare name. Default: ../lib/streamit, "
                   "relative to the folder of the program."),
+    OPTION_ENUM(CONF, "kafka_variables", kafka_variables, "ignore", variables_words,
+                "What to do with the environment variables of Kafka's container images, such as "
+                "KAFKA_LISTENERS. report: log the options to use instead, and do not start if they "
+                "ask for TLS, SASL or ACLs. apply: also turn the common ones into options of a "
+                "single node."),
     OPTION_INT(CONF, "drain_timeout_ms", drain_timeout_ms, "10000", 100, 3600000, "ms",
                "Timeout of a shutdown. After it the process ends with exit status 1. An instance "
                "that a reload removes or replaces gets the same time, but at most 10 s.",
@@ -289,6 +296,15 @@ static int load_all(struct krn_node *node, struct krn_config *config, struct sti
     return status;
 }
 
+int krn_node_variables(const struct krn_node *node, struct krn_config *config, struct krn_log *log,
+                       struct sti_err *err)
+{
+    int32_t mode = node->conf.kafka_variables;
+    return mode == KRN_VARIABLES_IGNORE || node->args.kafka_variables == NULL
+               ? STI_OK
+               : node->args.kafka_variables(config, mode == KRN_VARIABLES_APPLY, log, err);
+}
+
 static int open_inner(struct krn_node *node, struct sti_err *err)
 {
     struct krn_config *config;
@@ -300,6 +316,9 @@ static int open_inner(struct krn_node *node, struct sti_err *err)
     }
     if (status == STI_OK) {
         status = read_node_group(node, config, err);
+    }
+    if (status == STI_OK) {
+        status = krn_node_variables(node, config, node->args.log, err);
     }
     stage_end(node, KRN_STAGE_CONFIG);
     if (status == STI_OK) {

@@ -20,6 +20,7 @@
 #include "kernel/services/log.h"
 #include "streamit/plugin.h"
 
+struct krn_config;
 struct krn_node;
 
 struct krn_node_args {
@@ -34,6 +35,11 @@ struct krn_node_args {
     /* Optional. Tell whether a start with the present files would be refused. A reload begins with
      * this. @return STI_OK; STI_E_UNAVAILABLE (it could not be checked); else the reason */
     int (*precheck)(const struct krn_node_args *args, struct sti_err *err);
+    /* Optional. Called for each reading of the file, unless node.kafka_variables is "ignore". It
+     * checks the environment. With `apply` it may change `config`, except for the group `node`.
+     * `log` is NULL in a reload. @return STI_OK, STI_E_CONFIG */
+    int (*kafka_variables)(struct krn_config *config, bool apply, struct krn_log *log,
+                           struct sti_err *err);
     /* Optional. Make the main thread call krn_node_serve_call soon. Any thread. */
     void (*wake)(void);
 };

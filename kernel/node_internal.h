@@ -18,11 +18,14 @@
 #include "lib/datadir/identity.h"
 #include "lib/datadir/plugin_marker.h"
 
+enum krn_variables { KRN_VARIABLES_IGNORE, KRN_VARIABLES_REPORT, KRN_VARIABLES_APPLY };
+
 /* The values of krn_node_options. */
 struct krn_node_conf {
     int64_t node_id, drain_timeout_ms, executor_threads, metrics_max;
     const char *data_dir, *plugin_dir;
-    int32_t log_level; /* enum sti_log_level */
+    int32_t log_level;       /* enum sti_log_level */
+    int32_t kafka_variables; /* enum krn_variables */
     struct sti_option_strings log_levels, cluster;
     struct krn_audit_conf audit;
 };
@@ -94,6 +97,9 @@ struct krn_node {
 };
 
 /* node.c */
+/* Call args.kafka_variables, as the option of that name says. */
+int krn_node_variables(const struct krn_node *node, struct krn_config *config, struct krn_log *log,
+                       struct sti_err *err);
 /* Make an instance without a plugin, in `pool`. It is in no registry yet. */
 struct krn_instance *krn_instance_new(struct krn_node *node, apr_pool_t *pool, const char *name,
                                       const char *section);

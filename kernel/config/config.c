@@ -11,10 +11,11 @@
 #include "kernel/config/config_text.h"
 #include "kernel/config/option.h"
 
-/* One --set. */
+/* One --set, or one call of krn_config_override. */
 struct set {
     const char *path;  /* left of the '=' */
     const char *value; /* right of it */
+    const char *where; /* for messages */
     bool used;
 };
 
@@ -25,6 +26,7 @@ struct krn_config {
     const char *path;
     struct set *sets;
     size_t set_count;
+    size_t override_count; /* the first of `sets` are from krn_config_override */
     const char *const *builtins, *const *roots;
     config_setting_t *plugins; /* NULL: none */
 };
@@ -230,7 +232,7 @@ static int apply_sets(struct krn_config *config, apr_pool_t *pool, const char *p
             continue;
         }
         const char *key = set->path + len + 1;
-        const char *where = apr_psprintf(pool, "--set %s", set->path);
+        const char *where = set->where;
         const struct sti_option *opt = find_option(table, key);
         set->used = true;
         if (opt == NULL && has_file && strcmp(key, file_key) == 0) {
@@ -334,7 +336,8 @@ static int parse_sets(struct krn_config *config, const char *const *sets, size_t
         }
         config->sets[i] = (struct set){
             .path = apr_pstrndup(config->pool, sets[i], (apr_size_t)(equals - sets[i])),
-            .value = equals + 1};
+            .value = equals + 1,
+            .where = apr_psprintf(config->pool, "--set %.*s", (int)len, sets[i])};
     }
     config->set_count = count;
     return STI_OK;
@@ -481,6 +484,38 @@ int krn_config_instance_file(struct krn_config *config, apr_pool_t *pool, const 
     return STI_OK;
 }
 
+apr_pool_t *krn_config_pool(const struct krn_config *config)
+{
+    return config->pool;
+}
+
+void krn_config_override(struct krn_config *config, const char *path, const char *value,
+                         const char *origin)
+{
+    struct set *sets = apr_pcalloc(config->pool, (config->set_count + 1) * sizeof *sets);
+    size_t at = config->override_count++;
+    memcpy(sets, config->sets, at * sizeof *sets);
+    memcpy(sets + at + 1, config->sets + at, (config->set_count - at) * sizeof *sets);
+    sets[at] = (struct set){
+        .path = path, .value = value, .where = apr_pstrcat(config->pool, origin, ": ", path, NULL)};
+    config->sets = sets;
+    config->set_count++;
+}
+
+void krn_config_instance_add(struct krn_config *config, const char *instance, const char *file)
+{
+    config_setting_t *group = config_setting_add(config->plugins, instance, CONFIG_TYPE_GROUP);
+    if (group != NULL) {
+        (void)config_setting_set_string(config_setting_add(group, file_key, CONFIG_TYPE_STRING),
+                                        file);
+    }
+}
+
+void krn_config_instance_remove(struct krn_config *config, size_t i)
+{
+    (void)config_setting_remove_elem(config->plugins, (unsigned)i);
+}
+
 int krn_config_section(struct krn_config *config, apr_pool_t *pool, const char *section,
                        const struct sti_option *const *table, uint64_t conf_size, void **conf,
                        struct sti_err *err)
@@ -531,7 +566,7 @@ int krn_config_finish(struct krn_config *config, struct sti_err *err)
         if (set->used) {
             continue;
         }
-        const char *where = apr_psprintf(config->pool, "--set %s", set->path);
+        const char *where = set->where;
         char *head = apr_pstrdup(config->pool, set->path);
         char *dot = strchr(head, '.');
         *dot = '\0';

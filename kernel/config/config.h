@@ -37,6 +37,17 @@ const char *krn_config_instance(const struct krn_config *config, size_t i);
 int krn_config_instance_file(struct krn_config *config, apr_pool_t *pool, const char *instance,
                              const char **file, const char **where, struct sti_err *err);
 
+/* The pool that was given to krn_config_read. */
+apr_pool_t *krn_config_pool(const struct krn_config *config);
+/* Set an option of a section that has not been read yet. This overrides the file and earlier calls,
+ * but not --set. Errors in the value name `origin`. The texts are borrowed while the pool lives. */
+void krn_config_override(struct krn_config *config, const char *path, const char *value,
+                         const char *origin);
+/* Append an instance with a valid name, unless it exists or the file has no group `plugins`. */
+void krn_config_instance_add(struct krn_config *config, const char *instance, const char *file);
+/* Remove the i-th instance. */
+void krn_config_instance_remove(struct krn_config *config, size_t i);
+
 /* Fill a struct of `conf_size` bytes from a section ("node", "plugins.storage_mmap"). A missing
  * section gives the defaults. *conf is NULL if `table` is NULL. */
 int krn_config_section(struct krn_config *config, apr_pool_t *pool, const char *section,

@@ -359,6 +359,9 @@ int krn_plan_make(struct krn_plan *plan, struct sti_err *err)
                                  node->args.set_count, node->builtin_names, node->root_keys,
                                  &plan->config, err);
     if (status == STI_OK) {
+        status = krn_node_variables(node, plan->config, NULL, err);
+    }
+    if (status == STI_OK) {
         status = compare_all(plan, err);
     }
     if (status == STI_OK) {

@@ -1,6 +1,7 @@
 # Real daemons and the Kafka protocol.
 streamit_scripts(kafka connections metadata records record_clients topics offsets classic consumer_groups transactions security
   LABELS integration kafka)
+streamit_scripts(kafka variables LABELS integration kafka deploy)
 
 # These download Kafka's jars and other clients.
 streamit_scripts(kafka tables LABELS kafka extra)

@@ -1,0 +1,407 @@
+/* kafka_variables.c -- turns the variables of Kafka's container images into options.
+ *
+ * The images of Apache and Confluent read Kafka's setting a.b from KAFKA_A_B, and Bitnami's from
+ * KAFKA_CFG_A_B. Each such variable has one of three outcomes:
+ *
+ *   - It becomes an option. Its value is checked like that of --set.
+ *   - It stops the start, if the node would otherwise be less than it appears to be: open instead
+ *     of protected, or alone instead of a part of a cluster.
+ *   - The log says that it is ignored. Its value is not logged, because it may be a password.
+ */
+#include "kafka_variables.h"
+
+#include <ctype.h>
+#include <fnmatch.h>
+#include <stdlib.h>
+#include <string.h>
+#include <strings.h>
+#include <unistd.h>
+
+#include <apr_strings.h>
+#include <apr_tables.h>
+
+#include "kernel/config/config.h"
+
+enum { LISTENERS_MAX = 16, LISTENER_NAME_MAX = 40 };
+
+#define INSTANCE "transport_kafka"
+
+/* Variables that become one option. Of several for the same option, the last one wins, as in Kafka.
+ * `unit` is appended to a number. */
+static const struct setting {
+    const char *key, *option, *unit;
+} settings[] = {{"ADVERTISED_HOST_NAME", "plugins." INSTANCE ".advertised_host", ""},
+                {"ADVERTISED_PORT", "plugins." INSTANCE ".advertised_port", ""},
+                {"AUTO_CREATE_TOPICS_ENABLE", "broker.auto_create_topics", ""},
+                {"NUM_PARTITIONS", "broker.default_partitions", ""},
+                {"MESSAGE_MAX_BYTES", "broker.max_message_bytes", ""},
+                {"LOG_CLEANUP_POLICY", "broker.cleanup_policy", ""},
+                {"LOG_MESSAGE_TIMESTAMP_TYPE", "broker.message_timestamp_type", ""},
+                {"LOG_RETENTION_BYTES", "broker.retention_bytes", ""},
+                {"LOG_RETENTION_HOURS", "broker.retention_ms", "h"},
+                {"LOG_RETENTION_MINUTES", "broker.retention_ms", "m"},
+                {"LOG_RETENTION_MS", "broker.retention_ms", ""},
+                {"LOG_RETENTION_CHECK_INTERVAL_MS", "broker.retention_check_interval_ms", ""},
+                {"LOG_ROLL_HOURS", "broker.segment_ms", "h"},
+                {"LOG_ROLL_MS", "broker.segment_ms", ""},
+                {"LOG_SEGMENT_BYTES", "broker.segment_bytes", ""},
+                {"GROUP_INITIAL_REBALANCE_DELAY_MS", "broker.group_initial_rebalance_delay_ms", ""},
+                {"OFFSETS_RETENTION_MINUTES", "broker.offsets_retention_ms", "m"},
+                {"TRANSACTION_MAX_TIMEOUT_MS", "broker.transaction_timeout_max_ms", ""},
+                {NULL, NULL, NULL}};
+
+/* What to use instead of a variable that is ignored. NULL: nothing is needed. */
+static const struct hint {
+    const char *pattern, *instead;
+} hints[] = {
+    {"LISTENERS", "plugins." INSTANCE ".host and port"},
+    {"ADVERTISED_LISTENERS", "plugins." INSTANCE ".advertised_host and advertised_port"},
+    {"@(NODE|BROKER)_ID", "node.node_id"},
+    {"LOG_DIR?(S)", "a volume at node.data_dir"},
+    {"CREATE_TOPICS", "the list `topics` in a configuration file"},
+    {"@(ZOOKEEPER_CONNECT|CONTROLLER_QUORUM_*)", "node.cluster, if there are several nodes"},
+    {"DEFAULT_REPLICATION_FACTOR", "broker.default_replication"},
+    {"*LOG4J_*", "node.log_level"},
+    {"@(PROCESS_ROLES|*_LISTENER_NAME?(S)|*_PROTOCOL_MAP|*CLUSTER_ID|ENABLE_KRAFT)", NULL},
+    {"@(*_REPLICATION_FACTOR|*_MIN_ISR|JMX_*|*_OPTS)", NULL},
+    {"*", "the option that \"Broker settings\" in docs/guides/kafka.md names, if there is one"}};
+
+struct variable {
+    const char *name, *value;
+    const char *key;    /* the name without its prefix */
+    const char *option; /* what it has set; NULL: nothing */
+};
+
+struct listener {
+    const char *name, *host, *port; /* `host` may be empty */
+};
+
+/* The listeners for clients that a variable names. */
+struct listeners {
+    struct variable *from; /* NULL: it is not set */
+    struct listener items[LISTENERS_MAX];
+    size_t count;
+};
+
+struct environment {
+    apr_pool_t *pool;
+    struct variable *variables; /* ends with a name NULL */
+    struct listeners bound, advertised;
+};
+
+/* ---- reading ------------------------------------------------------------------------------- */
+
+static bool matches(const char *text, const char *pattern)
+{
+    return fnmatch(pattern, text, FNM_EXTMATCH) == 0;
+}
+
+/* Collect the variables that have a value, without blanks. Those that Kubernetes sets for a service
+ * with a name such as "kafka-ssl" are no settings. */
+static struct variable *variables_read(apr_pool_t *pool)
+{
+    apr_array_header_t *all = apr_array_make(pool, 16, sizeof(struct variable));
+    for (char **at = environ; *at != NULL; at++) {
+        if (!matches(*at, "KAFKA_*=*")) {
+            continue;
+        }
+        char *name = apr_pstrdup(pool, *at), *value = name + strcspn(name, "=");
+        *value++ = '\0';
+        (void)apr_collapse_spaces(value, value);
+        bool is_service = matches(name, "*_@(SERVICE_HOST|SERVICE_PORT*|PORT_*_TCP*)") ||
+                          matches(*at, "*_PORT=tcp://*");
+        if (*value != '\0' && !is_service) {
+            const char *prefix = matches(name, "KAFKA_CFG_*") ? "KAFKA_CFG_" : "KAFKA_";
+            APR_ARRAY_PUSH(all, struct variable) =
+                (struct variable){.name = name, .value = value, .key = name + strlen(prefix)};
+        }
+    }
+    APR_ARRAY_PUSH(all, struct variable) = (struct variable){0};
+    return (struct variable *)(void *)all->elts;
+}
+
+/* Find a variable by its key. Bitnami's prefix wins, as in its image. NULL: it is not set. */
+static struct variable *find(const struct environment *env, const char *key)
+{
+    struct variable *found = NULL;
+    for (struct variable *var = env->variables; var->name != NULL; var++) {
+        if (strcmp(var->key, key) == 0 && (found == NULL || matches(var->name, "KAFKA_CFG_*"))) {
+            found = var;
+        }
+    }
+    return found;
+}
+
+/* The value of a variable between two commas, so that ",ITEM," finds any item of a list. */
+static const char *list_of(const struct environment *env, const char *key, const char *otherwise)
+{
+    const struct variable *var = find(env, key);
+    return apr_pstrcat(env->pool, ",", var == NULL ? otherwise : var->value, ",", NULL);
+}
+
+/* Split NAME://HOST:PORT in place. @return false, with `text` unchanged, if it is malformed */
+static bool listener_parse(char *text, struct listener *out)
+{
+    size_t len = strspn(text, "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_-");
+    if (len == 0 || len > LISTENER_NAME_MAX || !matches(text + len, "://*:?*")) {
+        return false;
+    }
+    char *host = text + len + strlen("://"), *colon = strrchr(host, ':');
+    text[len] = *colon = '\0';
+    if (host[0] == '[' && colon[-1] == ']') {
+        host++;
+        colon[-1] = '\0';
+    }
+    *out = (struct listener){.name = text, .host = host, .port = colon + 1};
+    return true;
+}
+
+static const struct listener *listener_find(const struct listeners *list, const char *name)
+{
+    for (size_t i = 0; i < list->count; i++) {
+        if (strcasecmp(list->items[i].name, name) == 0) {
+            return &list->items[i];
+        }
+    }
+    return NULL;
+}
+
+static int refuse_security(const struct variable *var, struct sti_err *err)
+{
+    return sti_err_set(err, STI_E_CONFIG,
+                       "%.80s asks for TLS, SASL or ACLs, which variables cannot switch on: remove "
+                       "it, and mount a configuration file as docs/guides/deploy.md describes",
+                       var->name);
+}
+
+/* Accept only a listener whose protocol is PLAINTEXT. Without an entry in the map, its name is its
+ * protocol. `from` is the variable that names it. */
+static int protocol_check(const struct environment *env, const struct variable *from,
+                          const char *name, struct sti_err *err)
+{
+    static const char key[] = "LISTENER_SECURITY_PROTOCOL_MAP", plain[] = "PLAINTEXT,";
+    const char *entry = apr_pstrcat(env->pool, ",", name, ":", NULL);
+    const char *at = strcasestr(list_of(env, key, ""), entry);
+    if (at == NULL && strcasecmp(name, "PLAINTEXT") != 0) {
+        return strcasestr(name, "SSL") != NULL || strcasestr(name, "SASL") != NULL
+                   ? refuse_security(from, err)
+                   : sti_err_set(err, STI_E_CONFIG,
+                                 "%s: the listener %s has no protocol: add it to KAFKA_%s",
+                                 from->name, name, key);
+    }
+    for (; at != NULL; at = strcasestr(at + 1, entry)) {
+        if (strncasecmp(at + strlen(entry), plain, strlen(plain)) != 0) {
+            return refuse_security(find(env, key), err);
+        }
+    }
+    return STI_OK;
+}
+
+static int listeners_read(const struct environment *env, const char *key, struct listeners *out,
+                          struct sti_err *err)
+{
+    const char *controllers = list_of(env, "CONTROLLER_LISTENER_NAMES", "CONTROLLER");
+    out->from = find(env, key);
+    if (out->from == NULL) {
+        return STI_OK;
+    }
+    char *rest, *text = apr_strtok(apr_pstrdup(env->pool, out->from->value), ",", &rest);
+    for (; text != NULL; text = apr_strtok(NULL, ",", &rest)) {
+        struct listener one;
+        if (!listener_parse(text, &one)) {
+            return sti_err_set(err, STI_E_CONFIG, "%s: expected NAME://HOST:PORT, found '%.80s'",
+                               out->from->name, text);
+        }
+        if (strcasestr(controllers, apr_pstrcat(env->pool, ",", one.name, ",", NULL)) != NULL) {
+            continue;
+        }
+        if (out->count == LISTENERS_MAX || listener_find(out, one.name) != NULL) {
+            return sti_err_set(err, STI_E_CONFIG,
+                               "%s: %s: expected at most %d listeners, with different names",
+                               out->from->name, one.name, LISTENERS_MAX);
+        }
+        int status = protocol_check(env, out->from, one.name, err);
+        if (status != STI_OK) {
+            return status;
+        }
+        out->items[out->count++] = one;
+    }
+    return out->count > 0 ? STI_OK
+                          : sti_err_set(err, STI_E_CONFIG, "%s: expected a listener for clients",
+                                        out->from->name);
+}
+
+/* ---- what must not be ignored -------------------------------------------------------------- */
+
+/* Keys and passwords are harmless if the variables name the listeners, which are all plain then:
+ * Kafka would not use them either. So is an authorizer that admits everyone. */
+static int security_check(const struct environment *env, struct sti_err *err)
+{
+    bool listed = env->bound.count + env->advertised.count > 0;
+    bool open = strcasecmp(list_of(env, "ALLOW_EVERYONE_IF_NO_ACL_FOUND", ""), ",true,") == 0;
+    for (const struct variable *var = env->variables; var->name != NULL; var++) {
+        bool protects = matches(var->name, "*_@(SSL_*|TLS_*|SASL_*|CLIENT_USERS)") ||
+                        strstr(var->value, "java.security.auth.login.config") != NULL ||
+                        (matches(var->key, "*SECURITY*") && matches(var->value, "*@(SSL|SASL)*"));
+        if ((protects && !listed) || (matches(var->key, "AUTHORIZER_CLASS_NAME") && !open)) {
+            return refuse_security(var, err);
+        }
+    }
+    return STI_OK;
+}
+
+/* The brokers of a Kafka cluster would become separate nodes, each with topics of its own. */
+static int single_node_check(const struct environment *env, struct sti_err *err)
+{
+    for (const struct variable *var = env->variables; var->name != NULL; var++) {
+        bool several = strchr(var->value, ',') != NULL;
+        if ((matches(var->key, "CONTROLLER_QUORUM_@(VOTERS|BOOTSTRAP_SERVERS)") && several) ||
+            (matches(var->key, "PROCESS_ROLES") && !several) ||
+            (matches(var->key, "@(DEFAULT|OFFSETS_TOPIC)_REPLICATION_FACTOR") &&
+             strtol(var->value, NULL, 10) > 1)) {
+            return sti_err_set(err, STI_E_CONFIG,
+                               "%s describes several nodes, but variables configure only a single "
+                               "one: remove it, or use node.cluster as docker-compose.yml of "
+                               "StreamIt does",
+                               var->name);
+        }
+    }
+    return STI_OK;
+}
+
+/* ---- options ------------------------------------------------------------------------------- */
+
+static void settings_apply(const struct environment *env, struct krn_config *config)
+{
+    for (const struct setting *row = settings; row->key != NULL; row++) {
+        struct variable *var = find(env, row->key);
+        if (var == NULL) {
+            continue;
+        }
+        const char *value = var->value;
+        if (strcasecmp(value, "true") == 0 || strcasecmp(value, "false") == 0) {
+            value = strcasecmp(value, "true") == 0 ? "true" : "false";
+        } else if (isdigit((unsigned char)value[0])) {
+            value = apr_pstrcat(env->pool, value, row->unit, NULL);
+        }
+        krn_config_override(config, row->option, value, var->name);
+        var->option = row->option;
+    }
+}
+
+/* Set `host` and `port` of an instance, or with a prefix `advertised_host` and `advertised_port`. */
+static void address_apply(struct krn_config *config, const char *instance, const char *prefix,
+                          const struct listener *address, struct variable *from)
+{
+    apr_pool_t *pool = krn_config_pool(config);
+    const char *path = apr_pstrcat(pool, "plugins.", instance, ".", prefix, NULL);
+    krn_config_override(config, apr_pstrcat(pool, path, "host", NULL), address->host, from->name);
+    krn_config_override(config, apr_pstrcat(pool, path, "port", NULL), address->port, from->name);
+    from->option = "plugins." INSTANCE "*";
+}
+
+static void listener_apply(const struct environment *env, struct krn_config *config,
+                           const struct listeners *list, size_t index, bool is_main)
+{
+    struct listener bound = list->items[index];
+    const struct listener *advertised = listener_find(&env->advertised, bound.name);
+    char *instance = apr_pstrcat(env->pool, INSTANCE, is_main ? NULL : "_", bound.name, NULL);
+    for (char *c = instance; *c != '\0'; c++) {
+        *c = (char)tolower((unsigned char)*c);
+    }
+    if (list == &env->advertised || bound.host[0] == '\0') {
+        bound.host = "0.0.0.0";
+    }
+    krn_config_instance_add(config, instance, INSTANCE ".so");
+    address_apply(config, instance, "", &bound, list->from);
+    if (advertised != NULL) {
+        address_apply(config, instance, "advertised_", advertised, env->advertised.from);
+    } else if (!is_main || find(env, "ADVERTISED_HOST_NAME") == NULL) {
+        const struct listener as_bound = {.host = "", .port = "0"};
+        address_apply(config, instance, "advertised_", &as_bound, list->from);
+    }
+}
+
+/* Replace the Kafka listeners of the file. As in Kafka's image, the advertised ports are also the
+ * ones to listen on, unless others are given. The listener on port 9092, or else the first one,
+ * takes the instance without a suffix. */
+static int listeners_apply(const struct environment *env, struct krn_config *config,
+                           struct sti_err *err)
+{
+    const struct listeners *list = env->bound.count > 0 ? &env->bound : &env->advertised;
+    size_t main_index = 0;
+    for (size_t i = 0; i < env->advertised.count; i++) {
+        const char *name = env->advertised.items[i].name;
+        if (listener_find(list, name) == NULL) {
+            return sti_err_set(err, STI_E_CONFIG, "%s: %s has no listener %s",
+                               env->advertised.from->name, list->from->name, name);
+        }
+    }
+    for (size_t i = krn_config_instance_count(config); list->count > 0 && i-- > 0;) {
+        if (matches(krn_config_instance(config, i), INSTANCE "_*")) {
+            krn_config_instance_remove(config, i);
+        }
+    }
+    for (size_t i = 0; i < list->count; i++) {
+        main_index = strcmp(list->items[i].port, "9092") == 0 ? i : main_index;
+    }
+    for (size_t i = 0; i < list->count; i++) {
+        listener_apply(env, config, list, i, i == main_index);
+    }
+    return STI_OK;
+}
+
+/* ---- the log ------------------------------------------------------------------------------- */
+
+static const char *instead_of(const char *key)
+{
+    for (const struct setting *row = settings; row->key != NULL; row++) {
+        if (strcmp(row->key, key) == 0) {
+            return row->option;
+        }
+    }
+    const struct hint *hint = hints;
+    while (!matches(key, hint->pattern)) {
+        hint++;
+    }
+    return hint->instead;
+}
+
+static void report(const struct variable *var, struct krn_log *log)
+{
+    const char *instead = instead_of(var->key);
+    if (var->option != NULL) {
+        krn_log_event(log, STI_LOG_INFO, "variable_applied", "a variable of Kafka sets an option",
+                      STI_F_STR("variable", var->name), STI_F_STR("option", var->option));
+    } else if (instead == NULL) {
+        krn_log_event(log, STI_LOG_INFO, "variable_ignored", "a variable of Kafka is not needed",
+                      STI_F_STR("variable", var->name));
+    } else {
+        krn_log_event(log, STI_LOG_WARN, "variable_ignored", "a variable of Kafka has no effect",
+                      STI_F_STR("variable", var->name), STI_F_STR("use", instead));
+    }
+}
+
+int kafka_variables(struct krn_config *config, bool apply, struct krn_log *log, struct sti_err *err)
+{
+    struct environment env = {.pool = krn_config_pool(config)};
+    env.variables = variables_read(env.pool);
+    int status = apply ? single_node_check(&env, err) : STI_OK;
+    if (status == STI_OK) {
+        status = listeners_read(&env, "LISTENERS", &env.bound, err);
+    }
+    if (status == STI_OK) {
+        status = listeners_read(&env, "ADVERTISED_LISTENERS", &env.advertised, err);
+    }
+    if (status == STI_OK) {
+        status = security_check(&env, err);
+    }
+    if (status == STI_OK && apply) {
+        settings_apply(&env, config);
+        status = listeners_apply(&env, config, err);
+    }
+    for (size_t i = 0; status == STI_OK && log != NULL && env.variables[i].name != NULL; i++) {
+        report(&env.variables[i], log);
+    }
+    return status;
+}

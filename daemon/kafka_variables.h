@@ -1,0 +1,11 @@
+/* kafka_variables.h -- reads the environment variables of Kafka's container images. */
+#ifndef STREAMIT_DAEMON_KAFKA_VARIABLES_H
+#define STREAMIT_DAEMON_KAFKA_VARIABLES_H
+
+#include "kernel/node.h"
+
+/* The function krn_node_args.kafka_variables. Main thread. */
+int kafka_variables(struct krn_config *config, bool apply, struct krn_log *log,
+                    struct sti_err *err);
+
+#endif /* STREAMIT_DAEMON_KAFKA_VARIABLES_H */
