@@ -1,7 +1,8 @@
 # The image of a StreamIt node:
 #   docker build -t streamit .
-#   docker run -p 8080:8080 -p 9092:9092 -v streamit:/var/lib/streamit streamit
-# Arguments of `docker run` go to streamitd: --set PATH=VALUE. docs/guides/deploy.md tells more.
+#   docker run -p 9092:9092 -p 9090:9090 streamit
+# Kafka clients on the host connect to localhost:9092, those in other containers to port 29092. The console is at http://localhost:9090/.
+# It reads Kafka's KAFKA_* variables. Arguments go to streamitd: --set PATH=VALUE. See docs/guides/deploy.md.
 
 FROM debian:bookworm-slim AS build
 WORKDIR /src
@@ -21,13 +22,17 @@ RUN /tmp/install-deps.sh image \
  && install -d -o streamit -g streamit -m 750 /var/lib/streamit
 COPY --from=build /image/usr/bin/streamit /image/usr/bin/streamitd /usr/bin/
 COPY --from=build /image/usr/lib/ /usr/lib/
-COPY deploy/docker/streamit.cfg /etc/streamit/
+COPY deploy/docker/dev.cfg deploy/docker/streamit.cfg /etc/streamit/
+COPY deploy/docker/entrypoint.sh deploy/docker/streamit.cfg /usr/share/streamit/
 
 # A number, so that Kubernetes can check that it is not root.
 USER 10001:10001
+# The build leaves out a plugin whose library is missing. The image must not lack one that it needs.
+RUN streamitd --config /etc/streamit/dev.cfg --check && streamitd --config /etc/streamit/streamit.cfg --check
 VOLUME /var/lib/streamit
-EXPOSE 8080 8081 8082 9090 9092 9094
-# The process works. Whether the cluster does is /ready, which must not restart a container.
-HEALTHCHECK --interval=2s --timeout=5s --retries=10 --start-period=30s CMD ["bash", "-c", \
-    "exec 3<>/dev/tcp/127.0.0.1/9090 && printf 'GET /live HTTP/1.0\\r\\n\\r\\n' >&3 && grep -q '^HTTP/1.. 200 ' <&3"]
-ENTRYPOINT ["streamitd", "--config", "/etc/streamit/streamit.cfg"]
+EXPOSE 8080 8081 8082 9090 9092 9094 29092
+# From when its listeners accept, a working node touches this file every 2 s. That does not depend on ports, TLS or other nodes.
+ENV STREAMIT_HEALTH_FILE=/dev/shm/streamit-health
+HEALTHCHECK --interval=2s --timeout=5s --retries=10 --start-period=10m CMD ["sh", "-c", \
+    "find \"$STREAMIT_HEALTH_FILE\" -newermt '10 seconds ago' | grep -q ."]
+ENTRYPOINT ["sh", "/usr/share/streamit/entrypoint.sh"]

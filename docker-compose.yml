@@ -1,6 +1,8 @@
 # A cluster on one machine: three brokers, a controller, Prometheus and Grafana. docs/guides/deploy.md tells how to use it.
 #   docker compose up --build -d        (or docker-compose)
-#   export STREAMIT_SERVER=localhost:8080,localhost:8081,localhost:8082
+#   docker compose exec controller1 streamit cluster
+# Nothing asks for a password, so the ports are published on 127.0.0.1 only.
+# gRPC clients on the host connect to localhost:8080,localhost:8081,localhost:8082.
 # Other containers of this network connect to broker1:8080, broker2:8080 and broker3:8080.
 # Kafka clients connect to localhost:9092,localhost:9192,localhost:9292, or in this network to broker1:9092 and so on.
 # localhost:9090/metrics has the state of the cluster and the lag of all groups; 9101, 9102 and 9103 have the traffic of each broker.
@@ -15,12 +17,14 @@ services:
     <<: *node
     container_name: streamit-broker1
     hostname: broker1         # what a node tells others to connect to
-    ports: [ "8080:8082", "9092:9094", "9101:9090" ]
+    ports: [ "127.0.0.1:8080:8082", "127.0.0.1:9092:9094", "127.0.0.1:9101:9090" ]
     volumes: [ "broker1:/var/lib/streamit" ]
     command:
+      - --config=/etc/streamit/streamit.cfg
       - --set=node.node_id=1
       - --set=node.cluster=controller1:8081,broker2:8081,broker3:8081
       - --set=broker.default_replication=3
+      - --set=plugins.metrics_prom.remote_records=true
       - --set=plugins.transport_host.advertised_host=localhost
       - --set=plugins.transport_host.advertised_port=8080
       - --set=plugins.transport_kafka_host.advertised_host=localhost
@@ -30,12 +34,14 @@ services:
     <<: *node
     container_name: streamit-broker2
     hostname: broker2
-    ports: [ "8081:8082", "9192:9094", "9102:9090" ]
+    ports: [ "127.0.0.1:8081:8082", "127.0.0.1:9192:9094", "127.0.0.1:9102:9090" ]
     volumes: [ "broker2:/var/lib/streamit" ]
     command:
+      - --config=/etc/streamit/streamit.cfg
       - --set=node.node_id=2
       - --set=node.cluster=controller1:8081,broker2:8081,broker3:8081
       - --set=broker.default_replication=3
+      - --set=plugins.metrics_prom.remote_records=true
       - --set=plugins.transport_host.advertised_host=localhost
       - --set=plugins.transport_host.advertised_port=8081
       - --set=plugins.transport_kafka_host.advertised_host=localhost
@@ -45,12 +51,14 @@ services:
     <<: *node
     container_name: streamit-broker3
     hostname: broker3
-    ports: [ "8082:8082", "9292:9094", "9103:9090" ]
+    ports: [ "127.0.0.1:8082:8082", "127.0.0.1:9292:9094", "127.0.0.1:9103:9090" ]
     volumes: [ "broker3:/var/lib/streamit" ]
     command:
+      - --config=/etc/streamit/streamit.cfg
       - --set=node.node_id=3
       - --set=node.cluster=controller1:8081,broker2:8081,broker3:8081
       - --set=broker.default_replication=3
+      - --set=plugins.metrics_prom.remote_records=true
       - --set=plugins.transport_host.advertised_host=localhost
       - --set=plugins.transport_host.advertised_port=8082
       - --set=plugins.transport_kafka_host.advertised_host=localhost
@@ -60,12 +68,14 @@ services:
     <<: *node
     container_name: streamit-controller1
     hostname: controller1
-    ports: [ "8083:8082", "9090:9090" ]
+    ports: [ "127.0.0.1:8083:8082", "127.0.0.1:9090:9090" ]
     volumes: [ "controller1:/var/lib/streamit" ]
     command:
+      - --config=/etc/streamit/streamit.cfg
       - --set=node.node_id=4
       - --set=node.cluster=controller1:8081,broker2:8081,broker3:8081
       - --set=broker.default_replication=3
+      - --set=plugins.metrics_prom.remote_records=true
       - --set=broker.controller_only=true
       - --set=plugins.transport_host.advertised_host=localhost
       - --set=plugins.transport_host.advertised_port=8083
@@ -77,7 +87,7 @@ services:
       broker1: { condition: service_healthy }
       broker2: { condition: service_healthy }
       broker3: { condition: service_healthy }
-    ports: [ "9091:9090" ]
+    ports: [ "127.0.0.1:9091:9090" ]
     volumes: [ "./deploy/prometheus:/etc/prometheus:ro", "./docs/reference:/docs:ro", "prometheus:/prometheus" ]
     command:
       - --config.file=/etc/prometheus/prometheus.yml
@@ -88,7 +98,7 @@ services:
   grafana:                    # opens on the dashboard, without a login
     image: grafana/grafana:11.2.0
     container_name: streamit-grafana
-    ports: [ "3000:3000" ]
+    ports: [ "127.0.0.1:3000:3000" ]
     volumes: [ "./deploy/grafana/provisioning:/etc/grafana/provisioning:ro", "./deploy/grafana/dashboards:/etc/grafana/dashboards:ro" ]
     environment:
       GF_AUTH_ANONYMOUS_ENABLED: "true"

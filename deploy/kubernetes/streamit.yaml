@@ -1,4 +1,5 @@
 # Three StreamIt nodes. Clients in the cluster connect to streamit:8080, Kafka clients to streamit:9092.
+# In other namespaces, the name is streamit.NAMESPACE.
 #   kubectl apply -f deploy/kubernetes/streamit.yaml
 # Set `image` to where you have pushed yours, and `storageClassName` if the default class is not a local or fast disk.
 apiVersion: v1
@@ -59,17 +60,25 @@ spec:
       containers:
         - name: streamit
           image: streamit:latest
+          env:
+            - name: NAMESPACE
+              valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
+            - { name: CLUSTER_DOMAIN, value: cluster.local }
+          # Clients are told the full name of a pod, which resolves in every namespace.
           # The pods are streamit-0, -1 and -2, the nodes 1, 2 and 3.
           command:
             - bash
             - -c
             - >-
+              name=$HOSTNAME.streamit.$NAMESPACE.svc.$CLUSTER_DOMAIN;
               exec streamitd --config /etc/streamit/streamit.cfg
               --set node.node_id=$((${HOSTNAME##*-} + 1))
               --set node.cluster=streamit-0.streamit:8081,streamit-1.streamit:8081,streamit-2.streamit:8081
               --set plugins.peer_grpc.advertised_host=$HOSTNAME.streamit
-              --set plugins.transport_grpc.advertised_host=$HOSTNAME.streamit
-              --set plugins.transport_kafka.advertised_host=$HOSTNAME.streamit
+              --set plugins.transport_grpc.advertised_host=$name
+              --set plugins.transport_host.advertised_host=$name
+              --set plugins.transport_kafka.advertised_host=$name
+              --set plugins.transport_kafka_host.advertised_host=$name
           ports:
             - { name: clients, containerPort: 8080 }
             - { name: kafka, containerPort: 9092 }

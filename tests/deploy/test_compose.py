@@ -33,8 +33,8 @@ def services():
         return yaml.safe_load(file)["services"]
 
 
-def kafka_brokers():
-    with contextlib.suppress(ConnectionError), kafka_wire.Connection("localhost:9092") as connection:
+def kafka_brokers(server="localhost:9092"):
+    with contextlib.suppress(ConnectionError), kafka_wire.Connection(server) as connection:
         return {f"{row['host']}:{row['port']}" for row in connection.call("Metadata", 1, topics=[])["brokers"]}
     return None
 
@@ -57,9 +57,10 @@ class File(unittest.TestCase):
     def test_names_and_ports(self):
         found = services()
         self.assertEqual({name: service["container_name"] for name, service in found.items()}, {name: f"streamit-{name}" for name in found})
-        ports = {name: [port.partition(":")[0] for port in service["ports"]] for name, service in found.items()}
+        ports = {name: [port.split(":")[1] for port in service["ports"]] for name, service in found.items()}
         self.assertEqual(ports, {"broker1": ["8080", "9092", "9101"], "broker2": ["8081", "9192", "9102"], "broker3": ["8082", "9292", "9103"],
                                  "controller1": ["8083", "9090"], "prometheus": ["9091"], "grafana": ["3000"]})
+        self.assertEqual({port.split(":")[0] for service in found.values() for port in service["ports"]}, {"127.0.0.1"})
 
 
 @unittest.skipIf(harness.SANITIZED, "the options of the sanitizers do not reach a container")
@@ -77,19 +78,64 @@ class Case(harness.TestCase):
 
 
 class Single(Case):
-    def test_docker_run(self):
-        """Each `docker run` gives the container another name; the volume stays."""
-        service = {"hostname": "4c01db0b339c", "ports": ["8080:8080"], "volumes": ["streamit:/var/lib/streamit"]}
-        self.start_project({"node": service})
-        node = self.project["node"].start()
+    def docker_run(self, *volumes, **more):
+        self.start_project({"kafka": {"hostname": "4c01db0b339c", "ports": ["8080:8080", "9090:9090", "9092:9092"],
+                                      "volumes": ["streamit:/var/lib/streamit", *volumes], **more}})
+        node = self.project["kafka"].start()
         harness.until("the node is healthy", node.is_healthy)
-        self.cli("localhost:8080", "create-topic", "--name", "t")
-        self.cli("localhost:8080", "produce", "--topic", "t", data=b"hello\n")
+        return node
+
+    def produce(self, server):
+        subprocess.run(["kcat", "-b", server, "-P", "-t", "t"], input=b"hello\n", check=True, timeout=harness.WAIT_S)
+
+    def replace_and_read(self, node):
+        """Each `docker run` gives the container another name; the volume stays."""
         node.signal(signal.SIGTERM)
         self.assertEqual(node.wait(), 0)
-        service["hostname"] = "d1a5ca2fe3d8"
+        node.service.update(hostname="d1a5ca2fe3d8", command=[])
         harness.until("the node is healthy again", node.start().is_healthy)
-        self.assertEqual(self.cli("localhost:8080", "consume", "--topic", "t", "--from", "beginning", "--until-end").out, "hello\n")
+        return self.cli("localhost:8080", "consume", "--topic", "t", "--from", "beginning", "--until-end").out
+
+    def test_without_options(self):
+        node = self.docker_run()
+        for server in "localhost:9092", f"{containers.NETWORK}2:29092":
+            self.assertEqual(kafka_brokers(server), {server})
+            self.produce(server)
+        self.assertIn("hello", curl("http://localhost:9090/console/records?topic=t"))
+        self.assertEqual(self.replace_and_read(node), "hello\n" * 2)
+
+    def test_a_volume_of_streamit_cfg_needs_no_argument(self):
+        node = self.docker_run(command=["--config", "/etc/streamit/streamit.cfg"])
+        self.cli("localhost:8080", "create-topic", "--name", "t")
+        self.cli("localhost:8080", "produce", "--topic", "t", data=b"hello\n")
+        self.assertEqual(self.replace_and_read(node), "hello\n")
+
+    def test_in_place_of_kafka(self):
+        node = self.docker_run("old:/var/lib/kafka/data", environment={
+            "KAFKA_NODE_ID": 1, "KAFKA_PROCESS_ROLES": "broker,controller", "KAFKA_CONTROLLER_QUORUM_VOTERS": "1@kafka:29093",
+            "KAFKA_LISTENERS": "INSIDE://kafka:29092,CONTROLLER://kafka:29093,HOST://0.0.0.0:9092",
+            "KAFKA_ADVERTISED_LISTENERS": "INSIDE://kafka:29092,HOST://localhost:9092", "KAFKA_GROUP_INITIAL_REBALANCE_DELAY_MS": 0,
+            "KAFKA_LISTENER_SECURITY_PROTOCOL_MAP": "CONTROLLER:PLAINTEXT,INSIDE:PLAINTEXT,HOST:PLAINTEXT"})
+        self.produce("localhost:9092")
+        self.assertEqual(kafka_brokers(f"{containers.NETWORK}2:29092"), {"kafka:29092"})
+        self.assertIn("the volume in /var/lib/kafka is not used", node.log_text())
+
+    def test_a_mounted_file_with_mutual_tls_is_used_and_healthy(self):
+        folder = self.path("tls")
+        subprocess.run([os.path.join(harness.ROOT, "cli/streamit-certificates"), "--dir", folder, "node", "1=localhost"], check=True, capture_output=True)
+        tls = '''tls = "require"; tls_client_certificate = "require";
+                 tls_certificate = "/tls/node-1.pem"; tls_key = "/tls/node-1.key"; tls_ca = "/tls/ca.pem";'''
+        with open(f"{folder}/own.cfg", "w", encoding="utf-8") as file:
+            file.write(harness.read(os.path.join(harness.ROOT, "deploy/docker/dev.cfg")).decode().replace("port = 9090;", tls))
+        containers.sh("chown", "-R", "10001", folder)
+        node = self.docker_run(f"{folder}:/tls", f"{folder}/own.cfg:/etc/streamit/streamit.cfg")
+        self.assertRaises(subprocess.CalledProcessError, curl, "http://localhost:9090/version")
+
+        node.signal(signal.SIGSTOP)
+        age = ("sh", "-c", "touch -d '1 minute ago' $STREAMIT_HEALTH_FILE")
+        harness.until("a node that hangs is not healthy", lambda: node.run(*age)[0] == 0 and not node.is_healthy())
+        node.signal(signal.SIGCONT)
+        harness.until("it is healthy again", node.is_healthy)
 
 
 class Kubernetes(Case):
@@ -97,15 +143,17 @@ class Kubernetes(Case):
         with open(os.path.join(harness.ROOT, "deploy/kubernetes/streamit.yaml"), encoding="utf-8") as file:
             pods = next(part["spec"] for part in yaml.safe_load_all(file) if part["kind"] == "StatefulSet")
         container, = pods["template"]["spec"]["containers"]
+        names = [f"streamit-{i}.streamit.shop.svc.cluster.local" for i in range(pods["replicas"])]
         self.start_project({f"streamit-{i}.{pods['serviceName']}": {
-            "hostname": f"streamit-{i}", "entrypoint": container["command"], "ports": [],
+            "hostname": f"streamit-{i}", "entrypoint": container["command"], "ports": [], "alias": names[i],
+            "environment": {row["name"]: row.get("value", "shop") for row in container["env"]},
             "volumes": [f"data{i}:{container['volumeMounts'][0]['mountPath']}"]} for i in range(pods["replicas"])})
         for pod in self.project.containers.values():
             pod.start()
-        harness.until("a pod is healthy and listens", lambda: pod.is_healthy() and '"event":"ready"' in pod.log_text())
-        streamit = ("streamit", "--server", "localhost:8080")  # STREAMIT_SERVER has the ports of docker-compose.yml
-        self.assertEqual(pod.run(*streamit, "create-topic", "--name", "t", "--partitions", "6", "--replication", "3")[0], 0)
-        self.assertEqual(pod.run(*streamit, "produce", "--topic", "t", "--size", "100", "--count", "1000")[0], 0)
+        harness.until("a pod is healthy", pod.is_healthy)
+        self.assertEqual(pod.run("streamit", "create-topic", "--name", "t", "--partitions", "6", "--replication", "3")[0], 0)
+        self.assertEqual(pod.run("streamit", "produce", "--topic", "t", "--size", "100", "--count", "1000")[0], 0)
+        harness.until("full names are advertised", lambda: kafka_brokers(f"{containers.NETWORK}2:9092") == {f"{name}:9092" for name in names})
 
 
 class Compose(Case):
@@ -184,6 +232,16 @@ class Compose(Case):
                           {node for node, count in self.panel("Leaders by node").items() if count > 0} == {"node 2", "node 3"})
             harness.until("the dashboard has the lag", lambda: "g1: orders" in self.panel("Consumer groups: lag in records"))
 
+    def only_docker_is_needed(self):
+        """The commands of the guide work in the controller's container, and the console works from the host. Broker 1 is dead."""
+        for words in ("create-topic --name inside --replication 2", "produce --topic inside --size 10 --count 5",
+                      "consume --topic inside --group g2 --from beginning --count 5 --quiet", "describe-group --name g1", "cluster"):
+            status, output = self.project["controller1"].run("streamit", *words.split())
+            self.assertEqual(status, 0, output)
+        self.assertEqual(len(json.loads(curl("http://localhost:9090/console/records?topic=inside"))["records"]), 5)
+        nodes = json.loads(curl("http://localhost:9090/console/cluster"))["nodes"]
+        self.assertIn(("localhost", 8081), [(node["host"], node["port"]) for node in nodes])
+
     def test_the_guide(self):
         self.start_project(services())
         self.start_all()
@@ -207,6 +265,7 @@ class Compose(Case):
         consumer.send_signal(signal.SIGINT)
         self.end(consumer)
         self.assertGreaterEqual(self.summary("consume")["records"], produced["records"])
+        self.only_docker_is_needed()
         self.come_back(killed)
         for name in ("broker2", "broker3", "controller1"):
             self.project[name].signal(signal.SIGKILL)

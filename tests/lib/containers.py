@@ -19,6 +19,7 @@ import sys
 
 import harness
 
+DOCKERFILE = os.path.join(harness.ROOT, "Dockerfile")
 NETWORK = "10.99.0."
 RUN = "/run/streamit-containers"  # a file system of our own, see enter()
 # The entry point of an image that is not built here, as its documentation says. Taken from this machine.
@@ -32,6 +33,7 @@ Signed-By: /usr/share/keyrings/debian-archive-keyring.gpg
 START = """set -e
 mount -t overlay overlay -o "lowerdir=$LOWER,upperdir=$UPPER,workdir=$UPPER.work" "$ROOT"
 mount --rbind /dev "$ROOT/dev"
+mount -t tmpfs tmpfs "$ROOT/dev/shm"
 mount -t proc proc "$ROOT/proc"
 for volume in $VOLUMES; do mount --bind "${volume%%:*}" "$ROOT${volume#*:}"; done
 hostname "$NAME"
@@ -111,14 +113,14 @@ class Container:
         sh("ip", "-n", name, "link", "set", "eth0", "up")
         sh("ip", "-n", name, "link", "set", "lo", "up")
         for port in service["ports"]:
-            outside, _, inside = port.partition(":")
+            outside, inside = port.split(":")[-2:]
             sh("nft", f"add rule ip ports out ip daddr 127.0.0.1 tcp dport {outside} dnat to {NETWORK}{number}:{inside}")
 
     def _volumes(self):
-        """Folders beside the compose file, and named volumes, which stay when the container starts again."""
+        """Files and folders of the host, and named volumes, which stay when the container starts again."""
         for volume in self.service.get("volumes", []):
             source, target = volume.split(":")[:2]
-            if not source.startswith("."):
+            if not source.startswith((".", "/")):
                 source = os.path.join(self.project.folder, source)
                 if not os.path.isdir(source):
                     os.mkdir(source)
@@ -131,17 +133,20 @@ class Container:
         for folder in (root, f"{upper}.work", f"{upper}/etc"):
             os.makedirs(folder)
         volumes = list(self._volumes())
-        for _, target in volumes:
-            os.makedirs(upper + target, exist_ok=True)
+        for source, target in volumes:
+            if os.path.isdir(source):  # a file is mounted over one of the image
+                os.makedirs(upper + target, exist_ok=True)
         with open(f"{upper}/etc/hosts", "w", encoding="ascii") as file:
-            file.write("127.0.0.1 localhost\n" + "".join(f"{NETWORK}{c.number} {c.name}\n" for c in self.project.containers.values()))
+            file.write("127.0.0.1 localhost\n" + "".join(f"{NETWORK}{c.number} {c.name} {c.service.get('alias', '')}\n"
+                                                         for c in self.project.containers.values()))
         environment = {**os.environ, "LOWER": "/" if "image" in self.service else self.project.root, "UPPER": upper, "ROOT": root, "OWNER": self.owner,
                        "NAME": self.service.get("hostname", self.name), "VOLUMES": " ".join(":".join(pair) for pair in volumes)}
         own = [f"{key}={value}" for key, value in self.service.get("environment", {}).items()]
         with open(self.log, "ab") as log:
             self.process = harness.spawn(
                 ["ip", "netns", "exec", self.name, "unshare", "--mount", "--uts", "--pid", "--fork", "--kill-child", "sh", "-c", START, "sh",
-                 *own, *self.command, *self.service.get("command", [])], stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment)
+                 self.project.image["ENV"], *own, *self.command, *self.service.get("command", [])],
+                stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment)
         return self
 
     def _pid(self):
@@ -152,9 +157,10 @@ class Container:
             return 0
 
     def run(self, *words):
-        """Run a command in the container. @return its exit status and output"""
+        """Run a command in the container, like `docker exec`. @return its exit status and output"""
         user, group = self.owner.split(":")
         enter = ["nsenter", "--target", str(self._pid()), "--net", "--mount", "--pid", "--root", "--setuid", user, "--setgid", group, "--"]
+        enter += ["env", "-i", "PATH=/usr/bin:/bin", self.project.image["ENV"]]
         done = subprocess.run([*enter, *words], stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, timeout=120)
         return done.returncode, done.stdout + done.stderr
 
@@ -177,16 +183,18 @@ class Container:
 
 class Project:
     def __init__(self, folder, services):
-        """@param services  of the compose file, as parsed"""
+        """@param services  of the compose file, as parsed. `alias` is a second name of a service."""
         self.folder = folder
-        self.image = instructions(os.path.join(harness.ROOT, "Dockerfile"))
+        self.image = instructions(DOCKERFILE)
         self.root = os.environ.get("STREAMIT_IMAGE")
         if not self.root:
             made = os.path.join(RUN, f"image-{len(os.listdir(RUN))}")
             subprocess.run(["cmake", "--install", harness.BUILD, "--prefix", "/usr"], env={**os.environ, "DESTDIR": made}, check=True,
                            stdout=subprocess.DEVNULL)
-            os.makedirs(f"{made}/etc/streamit")
-            shutil.copy(os.path.join(harness.ROOT, "deploy/docker/streamit.cfg"), f"{made}/etc/streamit")
+            for sources, target in re.findall(r"^COPY (deploy/.*) (\S+)$", harness.read(DOCKERFILE).decode(), re.M):
+                os.makedirs(made + target, exist_ok=True)
+                for source in sources.split():
+                    shutil.copy(os.path.join(harness.ROOT, source), made + target)
             self.root = f"{made}:/"
         self.containers = {}
         for number, (name, service) in enumerate(services.items(), 2):
