@@ -102,6 +102,7 @@ class Single(Case):
             self.assertEqual(kafka_brokers(server), {server})
             self.produce(server)
         self.assertIn("hello", curl("http://localhost:9090/console/records?topic=t"))
+        self.assertIn("UNKNOWN_TOPIC", node.run("streamit", "produce", "--topic", "mistyped", "--size", "1", "--count", "1")[1])
         self.assertEqual(self.replace_and_read(node), "hello\n" * 2)
 
     def test_a_volume_of_streamit_cfg_needs_no_argument(self):
