@@ -24,6 +24,8 @@ set(CMAKE_LIBRARY_OUTPUT_DIRECTORY "${CMAKE_BINARY_DIR}/lib")
 set(STREAMIT_PLUGIN_DIR "${CMAKE_BINARY_DIR}/lib/streamit")
 set(STREAMIT_TEST_DIR "${CMAKE_BINARY_DIR}/tests")
 
+# The programs look for plugins in ../lib/streamit, also where the system's libraries are in lib64.
+set(CMAKE_INSTALL_LIBDIR lib)
 include(GNUInstallDirs)
 # From the folder of the pkg-config files to the prefix.
 file(RELATIVE_PATH STREAMIT_PC_TO_PREFIX "/prefix/${CMAKE_INSTALL_LIBDIR}/pkgconfig" "/prefix")
@@ -31,8 +33,7 @@ string(REGEX REPLACE "/$" "" STREAMIT_PC_TO_PREFIX "${STREAMIT_PC_TO_PREFIX}")
 # The build folder has the layout of an installation, and uses the same RUNPATH. A RUNPATH that CMake rewrites during
 # installation is padded with empty entries, and the loader takes an empty entry for the working directory.
 set(CMAKE_BUILD_WITH_INSTALL_RPATH ON)
-set(CMAKE_INSTALL_RPATH "$ORIGIN/../${CMAKE_INSTALL_LIBDIR}" "$ORIGIN/../lib")
-list(REMOVE_DUPLICATES CMAKE_INSTALL_RPATH)
+set(CMAKE_INSTALL_RPATH "$ORIGIN/../lib")
 
 find_package(PkgConfig REQUIRED)
 find_package(Threads REQUIRED)
@@ -104,6 +105,13 @@ else()
   target_compile_definitions(streamit_flags INTERFACE STREAMIT_FAULTS=0)
 endif()
 
+# streamit_module(NAME SOURCES...): a file that a node loads. The loader refuses it if the group may write to it or to its folder,
+# which the umask 002 of ordinary users would allow.
+function(streamit_module name)
+  add_library(${name} MODULE ${ARGN})
+  add_custom_command(TARGET ${name} POST_BUILD COMMAND chmod go-w "$<TARGET_FILE:${name}>" "$<TARGET_FILE_DIR:${name}>" VERBATIM)
+endfunction()
+
 # streamit_plugin(NAME plugin.c SOURCES... [LINK libraries...]): build/lib/streamit/NAME.so, which exports one symbol.
 #
 # Tests share its objects through two more targets. NAME_code has all sources except plugin.c. NAME_linked adds plugin.c with the
@@ -121,7 +129,7 @@ function(streamit_plugin name)
   target_link_libraries(${name}_linked PUBLIC ${code})
   target_compile_definitions(${name}_linked PRIVATE sti_plugin=sti_plugin_${name})
 
-  add_library(${name} MODULE plugin.c)
+  streamit_module(${name} plugin.c)
   target_link_libraries(${name} PRIVATE ${code})
   set_target_properties(${name} PROPERTIES PREFIX "" LIBRARY_OUTPUT_DIRECTORY "${STREAMIT_PLUGIN_DIR}"
     INSTALL_RPATH "$ORIGIN/..")

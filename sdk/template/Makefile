@@ -13,10 +13,10 @@ LINK     = $(if $(filter %.cc,$(SOURCES)),$(CXX),$(CC))
 override CPPFLAGS += -D_GNU_SOURCE -fPIC -fvisibility=hidden $(shell $(SDK) --cflags)
 
 # -z,defs reports a missing function at link time instead of load time.
-# chmod: the daemon refuses to load a file that other users can write.
+# chmod: the daemon refuses to load a file if other users can write to it or to its folder.
 $(NAME).so: $(OBJECTS)
 	$(LINK) -shared -pthread -Wl,-z,defs -Wl,-z,now -Wl,--as-needed -o $@ $^ $(shell $(SDK) streamit-batch --libs)
-	chmod go-w $@
+	chmod go-w $@ .
 
 $(OBJECTS): Makefile
 

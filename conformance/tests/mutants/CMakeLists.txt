@@ -4,7 +4,7 @@
 # An engine of another kind, for each way to sync its files.
 foreach(sync fdatasync dsync msync stdio unseen elsewhere never)
   string(TOUPPER ${sync} value)
-  add_library(mutant_journal_${sync} MODULE journal_engine.c)
+  streamit_module(mutant_journal_${sync} journal_engine.c)
   target_link_libraries(mutant_journal_${sync} PRIVATE streamit_flags streamit_sdk streamit_batch ${CMAKE_DL_LIBS}
     Threads::Threads)
   target_compile_definitions(mutant_journal_${sync} PRIVATE SYNC=${value} ENGINE="${STREAMIT_PLUGIN_DIR}/storage_memory.so")
@@ -21,11 +21,11 @@ set(bugs none answer_lost_on_error answer_twice blob_not_replaced blob_put_in_tw
 
 function(streamit_mutant name bug engine)
   if(engine MATCHES "^(peer|metadata|objects|replication|transport)_")
-    add_library(mutant_${name} MODULE ${CMAKE_MATCH_1}_mutant.c)
+    streamit_module(mutant_${name} ${CMAKE_MATCH_1}_mutant.c)
   elseif(engine MATCHES "^coordinator_")
-    add_library(mutant_${name} MODULE assignment_mutant.c)
+    streamit_module(mutant_${name} assignment_mutant.c)
   else()
-    add_library(mutant_${name} MODULE mutant.c)
+    streamit_module(mutant_${name} mutant.c)
   endif()
   target_link_libraries(mutant_${name} PRIVATE streamit_flags streamit_sdk streamit_batch lib_base ${CMAKE_DL_LIBS} Threads::Threads)
   target_compile_definitions(mutant_${name} PRIVATE BUG=BUG_${bug} ENGINE="${STREAMIT_PLUGIN_DIR}/${engine}.so")
@@ -40,7 +40,7 @@ streamit_mutant(none_memory none storage_memory)
 
 # storage_mmap itself, with its syncs replaced.
 foreach(bug blob_not_synced folder_not_synced never_syncs sync_not_awaited)
-  add_library(mutant_${bug} MODULE sync_mutant.c)
+  streamit_module(mutant_${bug} sync_mutant.c)
   target_link_libraries(mutant_${bug} PRIVATE streamit_flags storage_mmap_tested)
   target_link_options(mutant_${bug} PRIVATE -Wl,-u,sti_plugin,--wrap=fsync,--wrap=fdatasync)
   target_compile_definitions(mutant_${bug} PRIVATE BUG=BUG_${bug})
