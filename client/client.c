@@ -5,6 +5,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "lib/base/localhost.h"
+
 static _Thread_local const struct sti_client *polling;
 
 bool cl_on_poll_thread(const struct sti_client *client)
@@ -153,7 +155,18 @@ static grpc_channel *channel_create(const struct sti_client *client, const char 
     uint64_t receive = client->config.receive_bytes_max;
     int receive_max = receive > INT32_MAX ? INT32_MAX : (int)receive;
     uint32_t window = client->config.receive_window_bytes;
+    static char name_key[] = "grpc.ssl_target_name_override", localhost[] = "localhost";
+    char loopback[32];
+    bool by_number =
+        strncmp(address, "localhost:", sizeof localhost) == 0 && localhost_is_undefined();
+    if (by_number) {
+        (void)snprintf(loopback, sizeof loopback, "127.0.0.1:%s", address + sizeof localhost);
+        address = loopback;
+    }
     grpc_arg args[] = {
+        /* This argument must be first: it is left out unless `by_number` has hidden the name that
+         * the certificate must have. */
+        {.type = GRPC_ARG_STRING, .key = name_key, .value.string = localhost},
         int_arg("grpc.max_receive_message_length", receive_max),
         int_arg("grpc.max_send_message_length", -1),
         int_arg("grpc.http2.max_frame_size", 1 << 20),
@@ -177,8 +190,8 @@ static grpc_channel *channel_create(const struct sti_client *client, const char 
          * network under load, gRPC chooses a window that is too large for the CPU caches. */
         int_arg("grpc.http2.lookahead_bytes", window > INT32_MAX ? INT32_MAX : (int)window),
     };
-    size_t count = sizeof args / sizeof *args - (window == 0);
-    grpc_channel_args channel_args = {.num_args = count, .args = args};
+    size_t count = sizeof args / sizeof *args - (window == 0) - !by_number;
+    grpc_channel_args channel_args = {.num_args = count, .args = args + !by_number};
     return grpc_channel_create(address, client->credentials, &channel_args);
 }
 

@@ -9,6 +9,7 @@
 #include <unistd.h>
 
 #include "lib/base/address.h"
+#include "lib/base/localhost.h"
 
 enum { BACKLOG = 1024 };
 
@@ -20,7 +21,7 @@ int listen_resolve(const char *name, uint16_t port, union listen_address *out, s
     char service[8];
     (void)snprintf(service, sizeof service, "%u", port);
     memset(out, 0, sizeof *out);
-    int rc = getaddrinfo(name, service, &hints, &found);
+    int rc = getaddrinfo(localhost_resolve(name), service, &hints, &found);
     if (rc != 0) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "cannot listen on %.100s:%u: %s", name,
                            port, gai_strerror(rc));

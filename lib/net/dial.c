@@ -12,6 +12,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "lib/base/localhost.h"
 #include "net_internal.h"
 
 struct net_dial {
@@ -119,7 +120,7 @@ uint64_t net_dial_check(struct net_conn *conn)
 static int look_up(struct net_dial *dial, int flags)
 {
     struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = flags};
-    int rc = getaddrinfo(dial->host, dial->port, &hints, &dial->addresses);
+    int rc = getaddrinfo(localhost_resolve(dial->host), dial->port, &hints, &dial->addresses);
     dial->next = dial->addresses;
     return rc;
 }
