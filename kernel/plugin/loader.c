@@ -374,6 +374,12 @@ int krn_loader_open(apr_pool_t *pool, const char *dir, const char *file, struct 
     if (slash == NULL) {
         out->path = apr_pstrcat(pool, dir, "/", file, NULL);
     }
+    if (slash == NULL && access(out->path, F_OK) != 0 && errno == ENOENT) {
+        return sti_err_set(err, STI_E_PLUGIN_REFUSED,
+                           "%s: file %s: %s: check the name, install the plugin's package, or see "
+                           "if the build has left it out",
+                           file, out->path, strerror(ENOENT));
+    }
     size_t known = 0;
     int status = check_rights(pool, &out->path, err);
     if (status == STI_OK) {

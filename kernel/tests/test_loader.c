@@ -200,7 +200,7 @@ static void test_names(void **state)
     assert_string_equal(err.msg, "file 'sub/x.so': expected a bare name or an absolute path");
     assert_int_equal(krn_loader_open(pool, dir, "gone.so", &plugin, &err), STI_E_PLUGIN_REFUSED);
     assert_non_null(strstr(err.msg, "gone.so: file "));
-    assert_non_null(strstr(err.msg, "No such file or directory"));
+    assert_non_null(strstr(err.msg, "No such file or directory: check the name"));
     char path[512];
     snprintf(path, sizeof path, "%s/text.so", dir);
     FILE *out = fopen(path, "w");
