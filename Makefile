@@ -9,6 +9,8 @@ JOBS      ?= $(shell nproc 2>/dev/null || echo 2)
 TEST_JOBS ?= $(shell echo $$((3 * $(JOBS))))
 # Extra arguments for cmake, e.g. CMAKE_ARGS=-DSTREAMIT_ASAN=ON (give BUILD a folder of its own then).
 CMAKE_ARGS ?=
+# STRICT=ON, as in the gates: warnings are errors, and no plugin may be left out. A build folder keeps the value until it gets another.
+STRICT    ?=
 # Seconds of each fuzzer.
 FUZZ_S    ?= 60
 # Seeds of `make chaos`.
@@ -21,31 +23,27 @@ BENCH_ARGS ?=
 # Extra arguments for ctest, e.g. CTEST_ARGS='-R roundtrip'.
 CTEST_ARGS ?=
 
-# A CMakeLists.txt that appears is picked up by a new configure run, even before the build system knows of it.
-LISTS := $(shell find CMakeLists.txt cmake sdk lib kernel conformance proto broker plugins daemon client cli bench tests \
-           \( -name CMakeLists.txt -o -name '*.cmake' \) 2>/dev/null)
-
 # Without this, ctest would first build what any of the tests needs.
 export STREAMIT_TESTS_BUILT := 1
 
 .DEFAULT_GOAL := help
 .PHONY: help build build-all build-asan build-faults run test test-slow test-tsan test-full test-extra fuzz demo chaos bench bench-storage \
-        lint analyze format install deb clean deps-build deps-deb deps-python deps-test deps-slow deps-bench deps-lint
+        lint analyze format install dist deb clean configure deps-build deps-deb deps-python deps-test deps-slow deps-bench deps-lint
+
+CMAKE := cmake -S . -G Ninja --log-level=WARNING $(if $(STRICT),-DSTREAMIT_STRICT=$(STRICT))
 
 # $(call variant,NAME,OPTIONS,TARGET): configure the folder build-NAME with these options of CMake, and build the target in it.
-variant = { test -e $(BUILD)-$(1)/build.ninja || cmake -S . -B $(BUILD)-$(1) -G Ninja $(2) > /dev/null; } && \
-          ninja -C $(BUILD)-$(1) -j $(JOBS) $(3)
+variant = $(CMAKE) -B $(BUILD)-$(1) $(2) > /dev/null && ninja -C $(BUILD)-$(1) -j $(JOBS) $(3)
 
 help: ## this list
 	@echo "StreamIt: make TARGET"
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)$$/  \1\t\2/p' Makefile | expand -t 17
 
-build: deps-build $(BUILD)/build.ninja ## build the programs and plugins into build/
+build: configure ## build the programs and plugins into build/
 	@ninja -C $(BUILD) -j $(JOBS) programs
+	@cat $(BUILD)/left-out.txt
 
-# CMake runs again because it looks for a C++ compiler, which only tests need.
 build-all: deps-test build ## also build the tests and benchmarks (part of `make test`)
-	@cmake $(BUILD) > /dev/null
 	@ninja -C $(BUILD) -j $(JOBS)
 
 build-asan: deps-test ## build everything with AddressSanitizer, UBSan and fault points (part of `make test-slow`)
@@ -55,8 +53,9 @@ build-asan: deps-test ## build everything with AddressSanitizer, UBSan and fault
 build-faults: deps-build ## build a daemon with fault points (part of `make test-full`)
 	@$(call variant,faults,-DSTREAMIT_FAULTS=ON,node)
 
-run: deps-build $(BUILD)/build.ninja ## build and run a node (CONFIG=etc/standalone.cfg)
+run: configure ## build and run a node (CONFIG=etc/standalone.cfg)
 	@ninja -C $(BUILD) -j $(JOBS) node streamit
+	@cat $(BUILD)/left-out.txt
 	@exec $(BUILD)/bin/streamitd --config $(CONFIG) --first-steps
 
 test: build-all ## build everything, and run the quick tests (2 min)
@@ -81,8 +80,9 @@ ifeq ($(CTEST_ARGS),)
 	@$(MAKE) --no-print-directory fuzz
 endif
 
-test-extra: build-all deps-slow deps-deb ## run the tests of images, packages, Go, Kafka's tools, S3 servers
+test-extra: build-all deps-slow deps-deb ## run the tests of images, packages, Debian 13, arm64, Go, Kafka's tools, S3 servers
 	@tools/install-deps.sh extra
+	@tools/install-deps.sh arm64 || echo "test-extra: continues without arm64"
 	@ctest --test-dir $(BUILD) -C extra -L '^extra$$' --output-on-failure -V $(CTEST_ARGS)
 
 # Built with clang, libFuzzer, AddressSanitizer and UBSan.
@@ -121,7 +121,7 @@ deb: deps-deb build ## build Debian packages into build/deb/
 	@tools/deb.sh $(BUILD)
 
 clean: ## remove the build folders
-	rm -rf $(BUILD) $(addprefix $(BUILD)-,asan faults fuzz tsan)
+	rm -rf $(BUILD) $(addprefix $(BUILD)-,arm64 asan faults fuzz tsan)
 
 deps-build:
 	@tools/install-deps.sh build
@@ -136,7 +136,7 @@ deps-test:
 	@tools/install-deps.sh build test
 
 deps-slow:
-	@tools/install-deps.sh slow
+	@tools/install-deps.sh slow dist
 
 deps-bench:
 	@tools/install-deps.sh bench || echo "bench: continues without them"
@@ -144,6 +144,6 @@ deps-bench:
 deps-lint:
 	@tools/install-deps.sh lint
 
-$(BUILD)/build.ninja: $(LISTS) | deps-build
-	@cmake -S . -B $(BUILD) -G Ninja $(CMAKE_ARGS)
-	@touch $@
+# CMake runs each time, so that it finds a library or compiler that was installed since its last run.
+configure: deps-build
+	@$(CMAKE) -B $(BUILD) $(CMAKE_ARGS) > /dev/null

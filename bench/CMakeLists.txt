@@ -26,8 +26,6 @@ streamit_bench_program(raw_call streamit_client)
 streamit_bench_program(raw_produce streamit_batch streamit_proto streamit_grpc)
 streamit_bench_program(raw_transactions streamit_client)
 target_sources(raw_transactions PRIVATE ../cli/histogram.c)
-pkg_check_modules(CURL REQUIRED IMPORTED_TARGET libcurl)
-streamit_bench_program(raw_s3 streamit_batch PkgConfig::CURL PkgConfig::CRYPTO)
 streamit_bench_program(groups streamit_client)
 streamit_bench_program(assign ${CMAKE_DL_LIBS})
 streamit_bench_program(storage streamit_batch streamit_test_host ${CMAKE_DL_LIBS})
@@ -35,7 +33,11 @@ streamit_bench_program(storage streamit_batch streamit_test_host ${CMAKE_DL_LIBS
 # All that run.py and tiering.py need besides `programs`.
 add_custom_target(bench_tools)
 add_dependencies(bench_tools fill raw_call raw_cpu raw_disk raw_grpc raw_kafka raw_open raw_paced raw_peer raw_replicas
-                 raw_s3 raw_sleep raw_tcp raw_transactions raw_write raw_zstd)
+                 raw_sleep raw_tcp raw_transactions raw_write raw_zstd)
+if(TARGET objects_s3)
+  streamit_bench_program(raw_s3 streamit_batch PkgConfig::CURL PkgConfig::CRYPTO)
+  add_dependencies(bench_tools raw_s3)
+endif()
 
 streamit_test(bench_programs LABELS unit release COMMAND tests/test_run.py)
 streamit_test(bench_round LABELS integration release bench COMMAND tests/test_run.py --round)

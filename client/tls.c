@@ -96,20 +96,42 @@ static int files_check(const struct sti_client_config *config, struct sti_err *e
     return rc;
 }
 
-static grpc_channel_credentials *credentials_create(const struct sti_client_config *config)
+/* Let gRPC read the CA, the certificate and the key from their files. At least one file is set.
+ * cmake/libraries.cmake finds out which form of this API the installed gRPC has. */
+static void files_watch(grpc_tls_credentials_options *options,
+                        const struct sti_client_config *config)
 {
-    grpc_tls_credentials_options *options = grpc_tls_credentials_options_create();
-    if (config->tls_ca != NULL || config->tls_key != NULL) {
-        grpc_tls_certificate_provider *files = grpc_tls_certificate_provider_file_watcher_create(
-            config->tls_key, config->tls_certificate, config->tls_ca, REFRESH_S);
-        grpc_tls_credentials_options_set_certificate_provider(options, files);
-        grpc_tls_certificate_provider_release(files);
+#ifdef GRPC_HAS_SPIFFE_ARGUMENT
+    grpc_tls_certificate_provider *files = grpc_tls_certificate_provider_file_watcher_create(
+        config->tls_key, config->tls_certificate, config->tls_ca, NULL, REFRESH_S);
+#else
+    grpc_tls_certificate_provider *files = grpc_tls_certificate_provider_file_watcher_create(
+        config->tls_key, config->tls_certificate, config->tls_ca, REFRESH_S);
+#endif
+#ifdef GRPC_HAS_ROOT_PROVIDER
+    if (config->tls_ca != NULL) {
+        grpc_tls_credentials_options_set_root_certificate_provider(options, files);
     }
+    if (config->tls_key != NULL) {
+        grpc_tls_credentials_options_set_identity_certificate_provider(options, files);
+    }
+#else
+    grpc_tls_credentials_options_set_certificate_provider(options, files);
     if (config->tls_ca != NULL) {
         grpc_tls_credentials_options_watch_root_certs(options);
     }
     if (config->tls_key != NULL) {
         grpc_tls_credentials_options_watch_identity_key_cert_pairs(options);
+    }
+#endif
+    grpc_tls_certificate_provider_release(files);
+}
+
+static grpc_channel_credentials *credentials_create(const struct sti_client_config *config)
+{
+    grpc_tls_credentials_options *options = grpc_tls_credentials_options_create();
+    if (config->tls_ca != NULL || config->tls_key != NULL) {
+        files_watch(options, config);
     }
     grpc_tls_certificate_verifier *names = grpc_tls_certificate_verifier_host_name_create();
     grpc_tls_credentials_options_set_certificate_verifier(options, names);
@@ -135,9 +157,11 @@ int cl_tls_init(struct sti_client *client, const struct sti_client_config *confi
     if (rc != STI_OK) {
         return rc;
     }
+#ifdef GRPC_HAS_LOG_FUNCTION
     if (getenv("GRPC_VERBOSITY") == NULL) { /* gRPC would log each handshake that fails */
         gpr_set_log_verbosity((gpr_log_severity)(GPR_LOG_SEVERITY_ERROR + 1));
     }
+#endif
     client->credentials = credentials_create(config);
     return client->credentials != NULL
                ? STI_OK

@@ -6,8 +6,8 @@ add_library(streamit_conform_suites STATIC storage/suite.c storage/support.c sto
   assignment/assignment_suite.c auth/auth_suite.c objects/objects_suite.c objects/support.c
   replication/replication_suite.c replication/replicas.c replication/cluster.c replication/broker.c
   transport/transport_suite.c transport/broker.c transport/clients.c)
-pkg_check_modules(CONFORM_NETTLE REQUIRED IMPORTED_TARGET nettle) # for the client side of SCRAM
-target_link_libraries(streamit_conform_suites PRIVATE streamit_flags PUBLIC lib_base streamit_batch PkgConfig::CONFORM_NETTLE)
+# Nettle computes the client side of SCRAM.
+target_link_libraries(streamit_conform_suites PRIVATE streamit_flags PUBLIC lib_base streamit_batch PkgConfig::NETTLE)
 
 # ThreadSanitizer calls what file_calls.c replaces before it can watch it. Without that file `power_loss` is skipped.
 add_executable(streamit-conform main.c runner.c host.c power.c $<$<NOT:$<BOOL:${STREAMIT_TSAN}>>:file_calls.c>)
@@ -17,6 +17,9 @@ install(TARGETS streamit-conform RUNTIME DESTINATION "${CMAKE_INSTALL_BINDIR}")
 # conformance_test(PLUGIN [FULL] [LABELS labels...] [ARGS arguments...] [QUICK_ARGS arguments...]): a quick run with a fixed seed.
 # FULL adds a long run, which takes a new seed each time and prints it.
 function(conformance_test plugin)
+  if(plugin IN_LIST STREAMIT_LEFT_OUT)
+    return()
+  endif()
   cmake_parse_arguments(ARG "FULL" "" "LABELS;ARGS;QUICK_ARGS" ${ARGN})
   set(command streamit-conform "${STREAMIT_PLUGIN_DIR}/${plugin}.so" ${ARG_ARGS})
   streamit_test(conformance_${plugin} LABELS conformance ${ARG_LABELS} COMMAND ${command} ${ARG_QUICK_ARGS} --seed 1)
@@ -55,7 +58,9 @@ function(transport_test plugin protocol)
 endfunction()
 transport_test(transport_kafka kafka)
 transport_test(transport_http2 grpc)
-transport_test(transport_grpc grpc slow)
+if(TARGET transport_grpc)
+  transport_test(transport_grpc grpc slow)
+endif()
 
 streamit_test(conformance_tool LABELS conformance COMMAND tests/test_conform.py)
 add_subdirectory(tests/mutants)

@@ -7,7 +7,7 @@ function(streamit_protobuf_c target)
   foreach(file ${ARGN})
     string(REGEX REPLACE "\\.proto$" "" stem "${file}")
     add_custom_command(OUTPUT "${gen_dir}/${stem}.pb-c.c" "${gen_dir}/${stem}.pb-c.h"
-      COMMAND ${PROTOC_C} -I "${proto_dir}" --c_out=${gen_dir} "${proto_dir}/${file}"
+      COMMAND ${PROTOC} --plugin=${PROTOC_GEN_C} -I "${proto_dir}" --c_out=${gen_dir} "${proto_dir}/${file}"
       DEPENDS "${proto_dir}/${file}" VERBATIM)
     list(APPEND generated "${gen_dir}/${stem}.pb-c.c")
   endforeach()

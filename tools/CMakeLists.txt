@@ -18,10 +18,14 @@ add_custom_target(docs
 get_property(plugin_targets GLOBAL PROPERTY STREAMIT_PLUGINS)
 add_dependencies(docs ${plugin_targets})
 
-streamit_test(config_doc_markdown LABELS unit release
-  COMMAND config_doc markdown "${STREAMIT_PLUGIN_DIR}" --check "${config_md}")
-streamit_test(config_doc_reference LABELS unit release
-  COMMAND config_doc reference "${STREAMIT_PLUGIN_DIR}" --check "${reference_cfg}")
+# The documents describe all plugins.
+if(NOT STREAMIT_LEFT_OUT)
+  streamit_test(config_doc_markdown LABELS unit release
+    COMMAND config_doc markdown "${STREAMIT_PLUGIN_DIR}" --check "${config_md}")
+  streamit_test(config_doc_reference LABELS unit release
+    COMMAND config_doc reference "${STREAMIT_PLUGIN_DIR}" --check "${reference_cfg}")
+endif()
 
 streamit_test(build_hardening LABELS unit release COMMAND tests/test_hardening.py)
+streamit_test(build_systems LABELS unit slow release COMMAND tests/test_systems.py)
 streamit_test(build_selection LABELS unit release COMMAND tests/test_selection.py)

@@ -1,12 +1,14 @@
 #!/bin/sh
 # Install the Debian packages that a purpose needs, and only those that are missing.
 #
-#   tools/install-deps.sh PURPOSE...        purposes: build, python, deb, image, test, slow, extra, bench, lint (see tools/packages.txt)
+#   tools/install-deps.sh PURPOSE...        tools/packages.txt lists the purposes, such as build and test
 #   tools/install-deps.sh --print PURPOSE... print the packages of a purpose, install nothing
 #
-# Runs on a bare Debian 12: needs /bin/sh, apt and dpkg only. When nothing is missing it is one dpkg-query.
+# Runs on a bare Debian or Ubuntu: needs /bin/sh, apt and dpkg only. When nothing is missing it is one dpkg-query.
 # A package from another suite (PACKAGE/SUITE in the list) is installed from there by name, because apt prefers the older one in
 # main. If no source of this machine has that suite, one is added, with the mirror that Debian's own packages come from.
+# It installs what it can get, and names the rest. Its status is 0 if only packages of the purpose `build` are then missing, because
+# CMake knows which of them the build can do without.
 # STREAMIT_SKIP_DEPS=1 skips it, for systems whose packages are managed in another way.
 set -eu
 
@@ -17,17 +19,23 @@ if [ "${1:-}" = --print ]; then
     shift
 fi
 if [ $# -eq 0 ]; then
-    echo "usage: tools/install-deps.sh [--print] PURPOSE...    (build, python, deb, image, test, slow, extra, bench, lint)" >&2
+    echo "usage: tools/install-deps.sh [--print] PURPOSE...    (see tools/packages.txt)" >&2
     exit 2
 fi
 
+release=$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release 2> /dev/null || true)
 wanted=
+required= # those of them that are not for the build
 services= # " PACKAGE=UNIT,... "
 least= # " PACKAGE=VERSION ", for packages that must have at least that version
 for purpose in "$@"; do
     found=
     while read -r kind package mark; do
         if [ "$kind" = "$purpose" ]; then
+            case $package in
+            */"$release"-*) ;;
+            */*) package=${package%/*} mark= ;;
+            esac
             found="$found $package"
             case $mark in
             no-service) services="$services $package=$package.service " ;;
@@ -41,6 +49,9 @@ for purpose in "$@"; do
         exit 2
     fi
     wanted="$wanted$found"
+    if [ "$purpose" != build ]; then
+        required="$required$found"
+    fi
 done
 
 if [ "$print_only" = yes ]; then
@@ -53,7 +64,15 @@ if [ "${STREAMIT_SKIP_DEPS:-0}" = 1 ]; then
     exit 0
 fi
 if ! command -v dpkg-query > /dev/null || ! command -v apt-get > /dev/null; then
-    echo "install-deps: no apt here; make sure that you have what these Debian packages hold:$wanted" >&2
+    for program in cc cmake ninja pkg-config; do # CMake then names the libraries that are missing
+        if ! command -v "$program" > /dev/null; then
+            echo "install-deps: install a C compiler, CMake, Ninja and pkg-config. On Fedora: sudo dnf install gcc cmake ninja-build pkgconf" >&2
+            exit 1
+        fi
+    done
+    if [ -n "$required" ]; then
+        echo "install-deps: this system has no apt; install its equivalents of these Debian packages:$required" >&2
+    fi
     exit 0
 fi
 
@@ -97,12 +116,26 @@ if [ -z "$missing" ]; then
     exit 0
 fi
 
+status=0
+# give_up REASON PACKAGE...: report that these packages stay missing
+give_up()
+{
+    reason=$1
+    shift
+    echo "install-deps: cannot install $*: $reason" >&2
+    for package in "$@"; do
+        case "$required " in
+        *" $package "*) status=1 ;;
+        esac
+    done
+}
+
 as_root=
 if [ "$(id -u)" -ne 0 ]; then
-    if ! command -v sudo > /dev/null; then
-        echo "install-deps: missing packages, and neither root nor sudo to install them:$missing" >&2
-        echo "install-deps: run this as root: $0 $*" >&2
-        exit 1
+    if ! command -v sudo > /dev/null || ! sudo apt-get --version > /dev/null; then
+        # shellcheck disable=SC2086 # a list of words
+        give_up "this user has no sudo. Run this as root: $0 $*" $missing
+        exit $status
     fi
     as_root=sudo
 fi
@@ -128,8 +161,7 @@ add_suite()
         base=$(source_of "${1%-*}")
     fi
     if [ -z "$base" ]; then
-        echo "install-deps: cannot reach Debian's suite ${1%-*}, whose mirror should give $1 as well; needed for:$missing" >&2
-        exit 1
+        return
     fi
     entry=${base##* }
     mirror=${base% *}
@@ -145,22 +177,25 @@ add_suite()
 }" | $as_root tee "$suite_file" > /dev/null
 }
 
-# refresh: get new package lists, and check that the named suites are in them
+# refresh: get new package lists, and keep only those missing packages that are in them
 refresh()
 {
     echo "install-deps: refreshing the package lists first"
-    refreshed=yes
-    $as_root apt-get update < /dev/null || refreshed=no
-    for suite in $suites; do
-        if ! apt-cache policy | grep -q "n=$suite,"; then
-            if [ -n "$suite_file" ]; then
-                $as_root rm -f "$suite_file"
-            fi
-            echo "install-deps: cannot reach Debian's suite $suite (see apt's message above); needed for:$missing" >&2
-            exit 1
+    $as_root apt-get update < /dev/null || true
+    offered=
+    for package in $missing; do
+        if apt-cache show "$package" 2> /dev/null | grep -q '^Filename:'; then
+            offered="$offered $package"
+        else
+            give_up "no package source of this system offers it" "$package"
         fi
     done
-    [ "$refreshed" = yes ]
+    missing=$offered
+    for suite in $suites; do
+        if [ -n "$suite_file" ] && [ -z "$(source_of "$suite")" ]; then
+            $as_root rm -f "$suite_file" # each later apt-get update would fail on it
+        fi
+    done
 }
 
 # Services of packages that are installed now: kept from starting by Debian's own switch, and switched off afterwards.
@@ -219,3 +254,4 @@ for service in $new_services; do
         $as_root update-rc.d "$service" disable > /dev/null 2>&1 || true
     fi
 done
+[ "$status" -eq 0 ]

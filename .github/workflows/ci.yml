@@ -9,12 +9,15 @@ permissions:
 jobs:
   check:
     runs-on: ubuntu-latest
-    container: debian:12
+    container: ${{ matrix.system }}
     timeout-minutes: 60
     strategy:
       fail-fast: false
       matrix:
         target: [test, lint, test-slow, test-tsan, analyze, fuzz FUZZ_S=10 FUZZ_SEED=1]
+        system: ["debian:12"]
+        include:
+          - {target: test, system: "debian:13"}
     steps:
       - name: make and git, all that a bare machine is expected to have
         run: apt-get update && apt-get install -y --no-install-recommends make git ca-certificates
@@ -23,4 +26,4 @@ jobs:
           fetch-depth: 0 # lint compares with the commit in tools/lint-baseline.txt
       - name: the checkout belongs to another user than the container's
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: make ${{ matrix.target }}
+      - run: make ${{ matrix.target }} STRICT=ON

@@ -12,6 +12,7 @@ permissions:
 jobs:
   codeql:
     runs-on: ubuntu-latest
+    container: debian:12 # it has the libraries of all plugins
     timeout-minutes: 45
     strategy:
       fail-fast: false
@@ -22,6 +23,7 @@ jobs:
           - language: python
             build: none
     steps:
+      - run: apt-get update && apt-get install -y --no-install-recommends make git ca-certificates python3
       - uses: actions/checkout@v4
       - uses: github/codeql-action/init@v3
         with:

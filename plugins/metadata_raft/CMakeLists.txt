@@ -1,8 +1,5 @@
-# C-Raft before 0.22.1 loses data in clusters; Debian 12 has a newer one in bookworm-backports.
-pkg_check_modules(RAFT REQUIRED IMPORTED_TARGET raft)
-if(RAFT_VERSION VERSION_LESS 0.22.1)
-  message(FATAL_ERROR "metadata_raft needs C-Raft 0.22.1 or later, and found ${RAFT_VERSION}: install libraft-dev from "
-    "bookworm-backports (tools/install-deps.sh does)")
+if(metadata_raft IN_LIST STREAMIT_LEFT_OUT)
+  return()
 endif()
 
 streamit_plugin(metadata_raft plugin.c engine.c bootstrap.c io.c journal.c links.c fsm.c members.c message.c proposals.c recover.c

@@ -23,7 +23,7 @@
 #include "streamit/engine.h"
 
 #if !defined(RAFT_VERSION_NUMBER) || RAFT_VERSION_NUMBER < 2201
-#error "C-Raft before 0.22.1 loses data in clusters: install libraft-dev from bookworm-backports"
+#error "C-Raft before 0.22.1 loses data in clusters"
 #endif
 
 struct mra_op;

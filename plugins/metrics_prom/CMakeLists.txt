@@ -1,3 +1,7 @@
+if(metrics_prom IN_LIST STREAMIT_LEFT_OUT)
+  return()
+endif()
+
 set(console_dir "${PROJECT_SOURCE_DIR}/lib/console")
 set_source_files_properties(pages.c PROPERTIES COMPILE_DEFINITIONS "MPR_CONSOLE_DIR=\"${console_dir}\""
   OBJECT_DEPENDS "${console_dir}/console.html;${console_dir}/console.css;${console_dir}/console.js;\

@@ -63,6 +63,8 @@ WAIT_S = 240 if SANITIZED else 120  # a wait that takes this long is a hang
 # A timeout that a test lets expire, and that must not expire in the steps before, even on an overloaded machine.
 EXPIRY_MS = 8000 if SANITIZED else 3000
 
+os.umask(0o022)  # tests copy and build plugins, and a node refuses those that the group may write to
+
 _running = {}
 
 
@@ -146,6 +148,13 @@ def read(path):
         return file.read()
 
 
+def need_plugins(*names):
+    """Skip the test if the build has left one of these plugins out. The gates leave none out."""
+    for line in read(os.path.join(BUILD, "left-out.txt")).decode().splitlines():
+        if line.split()[0] in names:
+            raise unittest.SkipTest(line)
+
+
 def spawn(args, **kwargs):
     """A process that dies with this one. setpriv asks for that and becomes the program; a preexec_fn would make Python
     fork for real, which gRPC's threads in this process do not always survive."""
@@ -217,6 +226,7 @@ class Node:
 
     def wait_ready(self):
         if not self.wait_started():
+            need_plugins(*re.findall(r"/(\w+)\.so: No such file", self.log_text()))
             raise AssertionError(f"{self.name} ended with {self.process.wait(WAIT_S)} before it was ready:\n{self.log_text()}")
 
     @property

@@ -36,6 +36,9 @@ streamit_test(sim_loaded LABELS sim release COMMAND test_loaded.py)
 # sim_test(NAME QUICK SEEDS [OPTION...]): the first SEEDS seeds of a scenario. A seed takes 0.2 to 1 s of a core, and five times as
 # long with sanitizers. So only the first QUICK seeds run in `make test` and with sanitizers; NAME_slow has the others.
 function(sim_test name quick seeds)
+  if(ARGN AND NOT SIM_CLUSTER)
+    return()
+  endif()
   math(EXPR next "${quick} + 1")
   streamit_test(${name} LABELS sim COMMAND sim_cluster ${ARGN} --seeds 1-${quick})
   streamit_test(${name}_slow LABELS sim slow release COMMAND sim_cluster ${ARGN} --seeds ${next}-${seeds})

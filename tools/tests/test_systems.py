@@ -1,0 +1,75 @@
+#!/usr/bin/python3
+"""The build on other systems: with libraries that are missing or old, and with the umask of an ordinary user."""
+
+import glob
+import os
+import pathlib
+import re
+import shutil
+import subprocess
+import tempfile
+import unittest
+
+ROOT = pathlib.Path(__file__).resolve().parents[2]
+BUILD = os.path.abspath(os.environ["STREAMIT_BUILD"])
+
+
+class Systems(unittest.TestCase):
+    def setUp(self):
+        self.folder = pathlib.Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.build = self.folder / "build"
+        self.modules = self.folder / "pkgconfig"  # a copy of what pkg-config knows, which a test changes
+        self.modules.mkdir()
+        for folder in reversed(subprocess.check_output(["pkg-config", "--variable=pc_path", "pkg-config"], text=True).strip().split(":")):
+            for path in filter(os.path.exists, glob.glob(f"{folder}/*.pc")):
+                shutil.copy(path, self.modules)
+
+    def call(self, *command, status=0):
+        done = subprocess.run(command, env={**os.environ, "PKG_CONFIG_LIBDIR": str(self.modules)}, umask=0o002, check=False,
+                              stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+        self.assertEqual(done.returncode, status, done.stdout)
+        return " ".join(done.stdout.split())
+
+    def configure(self, *options, status=0):
+        return self.call("cmake", "-S", ROOT, "-B", self.build, "-G", "Ninja", *options, status=status)
+
+    def hide(self, *modules):
+        for module in modules:
+            (self.modules / f"{module}.pc").unlink()
+
+    def test_plugins_are_left_out_until_their_libraries_appear(self):
+        raft = self.modules / "raft.pc"
+        current = raft.read_text()
+        raft.write_text(re.sub(r"(?m)^Version:.*", "Version: 0.22.0", current))
+        self.hide("libcurl", "libmicrohttpd", "cmocka")
+        out = self.configure("-DGRPC_HAS_LOG_FUNCTION=")
+        self.assertIn("metadata_raft is left out, because this system lacks raft>=0.22.1. A single node works.", out)
+        commands = self.call("ninja", "-C", self.build, "-t", "commands", "programs")
+        self.assertIn("transport_kafka.so", commands)
+        for plugin in ("metadata_raft", "objects_s3", "metrics_prom", "transport_grpc"):
+            self.assertIn(f"{plugin} is left out", out)
+            self.assertNotIn(f"{plugin}.so", commands)
+        raft.write_text(current)
+        self.assertNotIn("metadata_raft", self.configure())
+        self.assertIn("STREAMIT_STRICT needs all parts", self.configure("-DSTREAMIT_STRICT=ON", status=1))
+
+    def test_one_error_names_all_required_libraries(self):
+        self.hide("libisal", "jansson")
+        self.assertIn("dnf install 'pkgconfig(libisal)' 'pkgconfig(jansson)'", self.configure(status=1))
+
+    def test_warnings_are_errors_only_in_the_gates(self):
+        self.configure()
+        self.assertFalse("-Werror" in (self.build / "build.ninja").read_text())
+        self.configure("-DSTREAMIT_STRICT=ON")
+        self.assertTrue("-Werror" in (self.build / "build.ninja").read_text())
+
+    def test_built_and_installed_plugins_load(self):
+        self.configure()
+        self.call("ninja", "-C", self.build, "coordinator_range")
+        self.call("cmake", "--install", BUILD, "--prefix", self.folder / "home")
+        for prefix in (self.build, self.folder / "home"):
+            self.call(f"{BUILD}/bin/streamit", "plugin", "check", prefix / "lib/streamit/coordinator_range.so")
+
+
+if __name__ == "__main__":
+    unittest.main(verbosity=2)
