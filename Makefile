@@ -117,6 +117,10 @@ format: deps-lint ## format the C files
 install: build ## install to PREFIX (/usr/local), below DESTDIR
 	@DESTDIR='$(DESTDIR)' cmake --install $(BUILD) --prefix '$(PREFIX)'
 
+dist: build ## build an archive that runs without installation, into build/dist/
+	@tools/install-deps.sh dist
+	@tools/dist.sh $(BUILD)
+
 deb: deps-deb build ## build Debian packages into build/deb/
 	@tools/deb.sh $(BUILD)
 

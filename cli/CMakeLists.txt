@@ -15,7 +15,8 @@ foreach(page "streamit;1;work with a StreamIt node or cluster" "streamitd;8;run 
   list(GET page 2 summary)
   set(manual "${CMAKE_CURRENT_BINARY_DIR}/${program}.${section}")
   add_custom_command(OUTPUT "${manual}"
-    COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/man/generate.sh" "$<TARGET_FILE:${program}>" ${section} "${summary}" > "${manual}.new"
+    COMMAND "${CMAKE_CURRENT_SOURCE_DIR}/man/generate.sh" "$<TARGET_FILE:${program}>" ${section} "${summary}"
+      ${CMAKE_CROSSCOMPILING_EMULATOR} > "${manual}.new"
     COMMAND ${CMAKE_COMMAND} -E rename "${manual}.new" "${manual}"
     DEPENDS ${program} man/generate.sh VERBATIM)
   list(APPEND manuals "${manual}")

@@ -1,6 +1,9 @@
 # Containers and packages.
 streamit_scripts(deploy alerts LABELS integration deploy release)
 streamit_scripts(deploy compose LABELS integration deploy release)
+streamit_test(deploy_archive LABELS integration deploy release COMMAND test_archive.py Unpacked)
 # These download from Debian.
 streamit_scripts(deploy image LABELS integration deploy release extra TIMEOUT 5400)
 streamit_scripts(deploy packages LABELS integration deploy release extra TIMEOUT 3600)
+streamit_scripts(deploy debian arm64 LABELS integration deploy release extra TIMEOUT 7200)
+streamit_test(deploy_archive_bare LABELS integration deploy release extra COMMAND test_archive.py BareDebian)

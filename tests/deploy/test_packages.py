@@ -94,12 +94,6 @@ class Packages(harness.TestCase):
                         file.write("# changed by the new version\n")
                 containers.sh("dpkg-deb", "-b", "--root-owner-group", "-Znone", tree, f"{self.root}/packages/new")
 
-    def run_inside(self, script):
-        mounts = f"mount -t proc proc {self.root}/proc; mount --rbind /dev {self.root}/dev; exec chroot {self.root} sh -exc \"$0\""
-        done = subprocess.run(["unshare", "--mount", "--propagation", "private", "sh", "-ec", mounts, script], stdin=subprocess.DEVNULL,
-                              capture_output=True, text=True, env={"PATH": os.environ["PATH"], "DEBIAN_FRONTEND": "noninteractive"}, check=False)
-        self.assertEqual(done.returncode, 0, done.stdout[-3000:] + done.stderr[-3000:])
-
     def write(self, path, text):
         with open(f"{self.root}/{path}", "w", encoding="ascii") as file:
             file.write(text)
@@ -109,8 +103,8 @@ class Packages(harness.TestCase):
         containers.bare_debian(self.root)
         shutil.copy("/etc/resolv.conf", f"{self.root}/etc/resolv.conf")
         self.make_packages()
-        self.run_inside(f"apt-get update; cd /packages; {commands()}")
-        self.run_inside("apt-get install -y --no-install-recommends systemd-sysv /packages/streamit-s3_*.deb")
+        containers.run_inside(self.root, f"apt-get update; cd /packages; {commands()}")
+        containers.run_inside(self.root, "apt-get install -y --no-install-recommends systemd-sysv /packages/streamit-s3_*.deb")
         self.write("steps", STEPS)
         self.write("etc/hosts", "127.0.0.1 localhost\n")
         self.write("etc/systemd/system/steps.service", SERVICE)

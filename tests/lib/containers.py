@@ -12,6 +12,7 @@ what the Dockerfile copies, over the file system of this machine, or the folder 
 import glob
 import json
 import os
+import platform
 import re
 import shutil
 import subprocess
@@ -26,7 +27,7 @@ RUN = "/run/streamit-containers"  # a file system of our own, see enter()
 FOREIGN = {"prom/prometheus": ["prometheus"], "grafana/grafana": ["grafana-server"]}
 SOURCES = """Types: deb
 URIs: {mirror}
-Suites: bookworm bookworm-updates
+Suites: {release} {release}-updates
 Components: main
 Signed-By: /usr/share/keyrings/debian-archive-keyring.gpg
 """
@@ -73,20 +74,39 @@ def enter():
               "add chain ip ports back { type nat hook postrouting priority 100; }; add rule ip ports back ip saddr 127.0.0.0/8 masquerade")
 
 
-def bare_debian(folder):
-    """A new Debian 12 with as few packages as possible. $STREAMIT_BARE_DEBIAN is a folder with one, which is copied: this saves minutes."""
-    made = os.environ.get("STREAMIT_BARE_DEBIAN")
-    if made:
+def debian_source():
+    """The code name of this machine's Debian, and the mirror that its packages come from."""
+    release = platform.freedesktop_os_release().get("VERSION_CODENAME")
+    mirrors = subprocess.check_output(["apt-get", "indextargets", "--format", "$(REPO_URI)", f"Codename: {release}", "Label: Debian"], text=True).split()
+    assert mirrors, f"apt has no package lists of Debian {release}: run apt-get update"
+    return release, mirrors[0]
+
+
+def bare_debian(folder, release="bookworm"):
+    """A new Debian with as few packages as possible. If the folder $STREAMIT_BARE_DEBIAN/RELEASE has one, it is copied: this saves minutes."""
+    made = os.path.join(os.environ.get("STREAMIT_BARE_DEBIAN", "/nonexistent"), release)
+    _, mirror = debian_source()
+    if os.path.isdir(made):
         sh("cp", "-a", made, folder)
-        return
-    mirrors = subprocess.check_output(["apt-get", "indextargets", "--format", "$(REPO_URI)", "Codename: bookworm", "Label: Debian"], text=True).split()
-    assert mirrors, "apt has no package lists of bookworm: run apt-get update"
-    sh("debootstrap", "--variant=minbase", "bookworm", folder, mirrors[0])
+    else:
+        sh("debootstrap", "--variant=minbase", release, folder, mirror)
     for path in glob.glob(f"{folder}/var/lib/apt/lists/*_*") + glob.glob(f"{folder}/var/cache/apt/archives/*.deb"):
         os.unlink(path)
     os.unlink(f"{folder}/etc/apt/sources.list")
     with open(f"{folder}/etc/apt/sources.list.d/debian.sources", "w", encoding="ascii") as file:
-        file.write(SOURCES.format(mirror=mirrors[0]))
+        file.write(SOURCES.format(mirror=mirror, release=release))
+
+
+def run_inside(root, script, user="0", network=True):
+    """Run a bash script in the file system `root`, and fail with its output unless all its commands succeed. Its processes end with it.
+    Without `network` it has only a loopback interface of its own."""
+    start = ('mount --bind "$0" "$0"; mount -t proc proc "$0/proc"; mount --rbind /dev "$0/dev"; mount --rbind /sys "$0/sys"; '
+             + ("" if network else "ip link set lo up; ") + 'chroot --userspec="$1:$1" --groups= "$0" bash -exc "$2"')
+    done = subprocess.run(["unshare", "--mount", "--pid", "--fork", "--kill-child", *([] if network else ["--net"]), "sh", "-ec", start, root, user, script],
+                          stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, errors="replace",
+                          env={"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "DEBIAN_FRONTEND": "noninteractive"}, check=False)
+    assert done.returncode == 0, done.stdout[-20000:]
+    return done.stdout
 
 
 def instructions(path):

@@ -1,0 +1,49 @@
+#!/usr/bin/python3
+"""An ordinary user with the umask 002 runs the two commands of the README on a bare Debian 13, with the files of the last commit.
+
+`make run` listens on the ports of etc/standalone.cfg, so they must be free on this machine.
+"""
+
+import os
+import shutil
+import sys
+import unittest
+
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
+
+import containers  # noqa: E402
+import harness  # noqa: E402
+
+PREPARE = """apt-get update
+apt-get install -y --no-install-recommends make sudo
+useradd --create-home --uid 1234 user
+echo 'user ALL=(ALL) NOPASSWD: ALL' > /etc/sudoers.d/user
+"""
+STEPS = """umask 002
+export HOME=/home/user PATH=/usr/bin:/bin
+cd; tar -xf /source.tar; cd streamit
+make run > run.log 2>&1 &
+until grep -q 'The node is ready' run.log; do
+    kill -0 $! || { tail -n 50 run.log; false; }
+    sleep 1
+done 2> /dev/null
+build/bin/streamit create-topic --name t
+kill $!; wait $! || true
+test ! -s build/left-out.txt
+make test
+"""
+
+
+@unittest.skipIf(containers.missing(), f"this needs {containers.missing()}")
+class Debian13(harness.TestCase):
+    def test_run_and_test(self):
+        root = self.path("machine")
+        containers.bare_debian(root, "trixie")
+        shutil.copy("/etc/resolv.conf", f"{root}/etc/resolv.conf")
+        containers.sh("git", "-C", harness.ROOT, "archive", "--prefix=streamit/", "--output", f"{root}/source.tar", "HEAD")
+        containers.run_inside(root, PREPARE)
+        self.assertIn("100% tests passed", containers.run_inside(root, STEPS, user="1234"))
+
+
+if __name__ == "__main__":
+    harness.main()

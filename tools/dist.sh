@@ -1,0 +1,70 @@
+#!/bin/sh
+# Make the archive of what is in a build folder: BUILD/dist/streamit-VERSION-linux-ARCHITECTURE.tar.gz.
+#
+#   tools/dist.sh BUILD [FOLDER]        FOLDER replaces BUILD/dist
+#
+# The archive has an installation, the files of etc/, and every library that these need except glibc. It runs wherever it is unpacked,
+# because each file finds the others relative to itself. The licences of the libraries come from their packages, so this needs dpkg.
+set -eu
+umask 022
+export LC_ALL=C
+
+fail()
+{
+    echo "dist: $*" >&2
+    exit 1
+}
+
+root=$(CDPATH='' cd -- "$(dirname -- "$0")/.." && pwd)
+build=$(CDPATH='' cd -- "$1" && pwd)
+out=${2:-$build/dist}
+command -v dpkg-query > /dev/null || fail "the archive can be made only on Debian or a system that is based on it"
+test ! -s "$build/left-out.txt" || fail "the archive needs all plugins, but $(cat "$build/left-out.txt")"
+version=$(sed -n 's/^CMAKE_PROJECT_VERSION:STATIC=//p' "$build/CMakeCache.txt")
+name=streamit-$version-linux-$(dpkg --print-architecture)
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+trap 'exit 1' HUP INT TERM
+top=$work/$name
+
+DESTDIR='' cmake --install "$build" --prefix "$top" --strip > /dev/null
+rm -r "$top/share/streamit/etc"
+install -D -m 644 -t "$top/etc" "$root"/etc/*.cfg
+install -m 644 -t "$top" "$root/LICENSE" "$root/CHANGELOG.md"
+# The copyright files of the packages refer to these texts.
+install -D -m 644 -t "$top/licenses/common-licenses" /usr/share/common-licenses/*
+
+# for_binaries COMMAND...: run the command with all programs, libraries and plugins of the archive
+for_binaries()
+{
+    find "$top/bin" "$top/lib" -type f \( -name '*.so*' -o -perm -100 \) ! -name streamit-certificates -exec "$@" {} +
+}
+
+for_binaries ldd > "$work/needed"
+! grep 'not found' "$work/needed" || fail "these libraries are not installed"
+grep -vF "$top/" "$work/needed" | awk '$2 == "=>" { print $3 }' | sort -u > "$work/libraries"
+while read -r library; do
+    # dpkg may know a file of /usr/lib by its name in /lib.
+    file=$(realpath "$library")
+    package=$(dpkg-query -S "$file" "${file#/usr}" 2> /dev/null | sed -n '/^diversion /d; s/: .*//p' | head -n 1)
+    case $package in
+    '') fail "$library belongs to no package, so its licence is unknown" ;;
+    libc6:*) continue ;;
+    esac
+    copy=$top/lib/${library##*/}
+    install -m 644 "$file" "$copy"
+    # A RUNPATH applies only to the file that has it, so each library needs its own.
+    # shellcheck disable=SC2016 # the loader expands it
+    patchelf --set-rpath '$ORIGIN' "$copy"
+    install -m 644 "/usr/share/doc/${package%:*}/copyright" "$top/licenses/${package%:*}.txt"
+    dpkg-query -W -f="${library##*/}"'\t${Package}\t${source:Package}=${source:Version}\n' "$package"
+done < "$work/libraries" > "$top/licenses/libraries.tsv"
+
+glibc=$(for_binaries readelf --version-info | sed -n 's/.*Name: GLIBC_\([0-9.]\{3,\}\) .*/\1/p' | sort -V | tail -n 1)
+system=$(sed -n 's/^PRETTY_NAME="\(.*\)"/\1/p' /etc/os-release)
+sed "s|@VERSION@|$version|; s|@GLIBC@|$glibc|; s|@SYSTEM@|$system|" "$root/deploy/archive/README.md.in" > "$top/README.md"
+
+mkdir -p "$out"
+tar -C "$work" --sort=name --owner=0 --group=0 --numeric-owner -czf "$work/archive" "$name"
+mv "$work/archive" "$out/$name.tar.gz"
+echo "$out/$name.tar.gz (needs glibc $glibc or later)"
