@@ -1,0 +1,65 @@
+# A tag vVERSION builds and tests the archive, the Debian packages and the image, for amd64 and arm64. It then drafts a release
+# with these files and their checksums. `docker load` reads the file of an image.
+name: release
+on:
+  push:
+    tags: ["v[0-9]*"]
+permissions:
+  contents: read
+jobs:
+  programs:
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    container: debian:12 # the archive needs the glibc that it was built with, or a later one
+    timeout-minutes: 60
+    steps:
+      - run: apt-get update && apt-get install -y --no-install-recommends make git ca-certificates
+      - uses: actions/checkout@v4
+      - name: the checkout belongs to another user than the container's
+        run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - name: the tag names the version of the source
+        run: grep -F "project(streamit VERSION ${GITHUB_REF_NAME#v} " CMakeLists.txt
+      - run: make test dist deb STRICT=ON
+      - run: tests/deploy/test_archive.py Unpacked
+      - run: mkdir release && cp build/dist/*.tar.gz build/deb/*.deb release
+      - uses: actions/upload-artifact@v4
+        with:
+          name: programs-${{ matrix.runner }}
+          path: release
+  image:
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - name: build, try and save the image
+        shell: bash
+        run: |
+          version=${GITHUB_REF_NAME#v}
+          docker build --tag "streamit:$version" .
+          docker run --detach --publish 127.0.0.1:9090:9090 "streamit:$version"
+          curl --fail --retry 30 --retry-delay 1 --retry-all-errors http://127.0.0.1:9090/ready
+          mkdir release
+          docker save "streamit:$version" | gzip > "release/streamit-$version-image-$(dpkg --print-architecture).tar.gz"
+      - uses: actions/upload-artifact@v4
+        with:
+          name: image-${{ matrix.runner }}
+          path: release
+  draft:
+    needs: [programs, image]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          merge-multiple: true
+      - run: sha256sum -- *.tar.gz *.deb > SHA256SUMS
+      - run: gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --draft --verify-tag --notes "See CHANGELOG.md." ./*
+        env:
+          GH_TOKEN: ${{ github.token }}
