@@ -164,7 +164,8 @@ static const struct advice advice[] = {
      "`streamit doctor --json` shows the name of the finding. Search for it in "
      "docs/reference/OPERATIONS.md."},
 
-    {"kafka_unreachable", false, "Kafka clients on this machine cannot use the node.", fix_address},
+    {"kafka_unreachable", false, "Kafka clients on this machine cannot use this listener.",
+     fix_address},
     {"open_transaction", false,
      "The lag grows until the transaction ends. More members do not help.",
      "Make its producer commit more often. If the producer will not return, use `streamit "
@@ -400,16 +401,20 @@ static const char *text_of(const json_t *object, const char *key)
     return json_string_value(json_object_get(object, key));
 }
 
-/* Report the Kafka addresses of a node if none works. Otherwise the rest may be for other networks.
+/* Report the Kafka addresses of a node that fail. If a named one works, the rest are taken to be for
+ * other networks. If only the dialed host works, which proves little, they get a warning.
  * @param rows  from cli_probe_kafka; given */
 static void check_kafka(struct doctor *d, json_t *rows)
 {
     const json_t *row, *other;
     size_t i, k;
-    bool works = false;
+    bool works = false, name_works = false;
     json_array_foreach(rows, i, row)
     {
-        works = works || text_of(row, "error") == NULL;
+        if (text_of(row, "error") == NULL) {
+            works = true;
+            name_works = name_works || json_is_true(json_object_get(row, "named"));
+        }
         json_array_foreach(d->kafka, k, other)
         {
             if (strcmp(text_of(row, "address"), text_of(other, "address")) == 0) {
@@ -419,11 +424,13 @@ static void check_kafka(struct doctor *d, json_t *rows)
             }
         }
     }
-    for (i = 0; !works && (row = json_array_get(rows, i)) != NULL; i++) {
-        (void)add(
-            d, json_object_get(row, "certain") != NULL ? "advertised_address" : "kafka_unreachable",
-            "%s advertises %s, which this machine cannot connect to: %s", text_of(row, "listener"),
-            text_of(row, "address"), text_of(row, "error"));
+    for (i = 0; !name_works && (row = json_array_get(rows, i)) != NULL; i++) {
+        bool certain = json_object_get(row, "certain") != NULL;
+        if (certain || !works) {
+            (void)add(d, certain && !works ? "advertised_address" : "kafka_unreachable",
+                      "%s advertises %s, which this machine cannot connect to: %s",
+                      text_of(row, "listener"), text_of(row, "address"), text_of(row, "error"));
+        }
     }
     json_array_extend(d->kafka, rows);
     json_decref(rows);

@@ -11,6 +11,7 @@
 
 #include "cli.h"
 #include "lib/base/address.h"
+#include "lib/base/localhost.h"
 #include "streamit/reload.h"
 
 enum { CONNECT_S = 2 };
@@ -41,7 +42,7 @@ static const char *probe(const char *host, int32_t port, bool *timed_out)
     snprintf(name, sizeof name, "%.*s", (int)strcspn(host, "]"), host);
     snprintf(service, sizeof service, "%d", port);
     *timed_out = false;
-    if (getaddrinfo(name, service, &hints, &all) != 0) {
+    if (getaddrinfo(localhost_resolve(name), service, &hints, &all) != 0) {
         return "the name cannot be resolved";
     }
     int error = EHOSTUNREACH;
@@ -76,9 +77,9 @@ json_t *cli_probe_kafka(struct sti_client *client, const struct sti_admin_node *
         char address[CLI_ADDRESS_SIZE];
         address_format(address, sizeof address, host, listener->port);
         json_array_append_new(
-            rows, json_pack("{s:i,s:s,s:s,s:s*,s:o*}", "node", node->node_id, "listener",
-                            listener->name, "address", address, "error", error, "certain",
-                            error != NULL && named && !timed_out ? json_true() : NULL));
+            rows, json_pack("{s:i,s:s,s:s,s:b,s:s*,s:o*}", "node", node->node_id, "listener",
+                            listener->name, "address", address, "named", named, "error", error,
+                            "certain", error != NULL && named && !timed_out ? json_true() : NULL));
     }
     sti_admin_plugins_free(plugins);
     return rows;

@@ -58,7 +58,7 @@ class Doctor(ClusterCase):
     def test_advertised_kafka_addresses(self):
         node = self.node(sets=["plugins.transport_kafka.host=0.0.0.0"]).start()
         self.assertNotIn("advertised_address", self.doctor(node))
-        self.assertEqual(self.report["kafka"], [{"node": 1, "listener": "transport_kafka", "address": node.kafka}], "as it was dialed")
+        self.assertEqual(self.report["kafka"], [{"node": 1, "listener": "transport_kafka", "address": node.kafka, "named": False}], "as it was dialed")
         self.assertNotIn("holds", self.cli(node, "doctor", status=None).out)
         closed = harness.reserve_port()
         for options, name, text in (({"advertised_host": "x" * 64}, "advertised_address", "cannot be resolved"),  # too long to send to DNS
@@ -73,6 +73,8 @@ class Doctor(ClusterCase):
             file.write(harness.read(harness.CONFIG).decode().replace("plugins: {", 'plugins: { other: { file = "transport_kafka.so"; port = 0; };', 1))
         self.assertNotIn("kafka_unreachable", self.doctor(node.start()), "one listener works")
         self.assertEqual(["error" in row for row in self.report["kafka"]], [False, True])
+        node.kafka_options["advertised_host"] = "x" * 64
+        self.assertIn("cannot be resolved", self.doctor(node.restart())["kafka_unreachable"]["what"], "as in the image")
 
     def test_causes_of_lag_and_a_copied_address(self):
         cluster = self.cluster()
