@@ -170,7 +170,7 @@ static int refuse_security(const struct variable *var, struct sti_err *err)
 {
     return sti_err_set(err, STI_E_CONFIG,
                        "%.80s asks for TLS, SASL or ACLs, which variables cannot switch on: remove "
-                       "it, and mount a configuration file as docs/guides/deploy.md describes",
+                       "it, and set these in a configuration file (docs/guides/deploy.md)",
                        var->name);
 }
 
@@ -317,7 +317,8 @@ static void listener_apply(const struct environment *env, struct krn_config *con
     if (advertised != NULL) {
         address_apply(config, instance, "advertised_", advertised, env->advertised.from);
     } else if (!is_main || find(env, "ADVERTISED_HOST_NAME") == NULL) {
-        const struct listener as_bound = {.host = "", .port = "0"};
+        const struct variable *port = is_main ? find(env, "ADVERTISED_PORT") : NULL;
+        const struct listener as_bound = {.host = "", .port = port == NULL ? "0" : port->value};
         address_apply(config, instance, "advertised_", &as_bound, list->from);
     }
 }

@@ -55,6 +55,11 @@ class Variables(harness.TestCase):
         self.start(ADVERTISED_LISTENERS=f"PLAINTEXT://kafka:{port}")
         self.assertEqual(advertised(port), ("kafka", port))
 
+    def test_an_advertised_port_beside_listeners(self):
+        port = harness.reserve_port()
+        self.start(LISTENERS=f"PLAINTEXT://:{port}", ADVERTISED_PORT="19092")
+        self.assertEqual(advertised(port), ("127.0.0.1", 19092))
+
     def test_settings_with_the_prefix_of_bitnami(self):
         port = harness.reserve_port()
         node = self.start("broker.max_message_bytes=7777", prefix="KAFKA_CFG_", LISTENERS=f"PLAINTEXT://:{port},CONTROLLER://:9093", NODE_ID="0",
