@@ -181,7 +181,7 @@ static void markdown_head(FILE *out)
         "`\"env:NAME\"`. The node then uses the content of that file\n"
         "  (at most 64 KiB; one trailing newline is removed) or environment variable. A relative "
         "path starts at the working directory. SIGHUP reads\n"
-        "  the file again. Errors in the configuration show the reference instead of the value. A "
+        "  the file again. Errors in the configuration show the reference instead of a string. A "
         "name or an address can still appear in the log\n"
         "  where it is used; options marked \"Never printed\" cannot.\n"
         "- **Mistakes**: an unknown option is an error. `streamitd --config FILE --check` checks a "

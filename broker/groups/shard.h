@@ -29,8 +29,7 @@ enum {
     GRP_SLICE_STEPS = 1 << 19,  /* about 2 ms: see grp_slice_is_over */
     GRP_FIND_STEPS = 64,        /* to find a topic by name, or visit a commit */
     GRP_METADATA_MAX = 4096,    /* bytes of metadata for one committed offset */
-    /* Bytes of members that a group writes at once, and of the offsets of a commit or reset. A batch
-     * must fit into one message between nodes, or replication of its partition stops. */
+    /* Bytes of members that a group writes at once, and of the offsets of a commit or reset. */
     GRP_WRITE_MAX = 8 << 20,
     /* Bytes of the record of a classic group. New members fill only GRP_WRITE_MAX of it. The rest is
      * for the assignments, and for metadata that grows with them. */

@@ -203,7 +203,7 @@ struct sti_group_info {
 };
 
 #define STI_GROUP_VALIDATE_ONLY 0x1u /* RESET: change nothing */
-/* Kafka's rules apply. While the group is being loaded, or classic consumers must leave first, leader_hint is this node.
+/* Kafka's rules apply. While the group is being loaded, leader_hint is this node.
  * COMMIT: a member with its current epoch may commit any partition; a newer epoch is UNKNOWN_EPOCH.
  * With an older one, rows of partitions that it has not had since then get STALE_EPOCH. A negative
  * offset deletes the stored one. Too much metadata is MESSAGE_TOO_LARGE. With a negative

@@ -45,7 +45,7 @@ extern "C" {
 struct sti_endpoint {
     uint32_t struct_size;
     int32_t port;
-    const char *host; /* advertised */
+    const char *host; /* advertised; for "", see STI_BROKER_MINOR_DIALED in broker_plugins.h */
 };
 
 struct sti_transport {
