@@ -170,6 +170,9 @@ static const struct advice advice[] = {
      "The lag grows until the transaction ends. More members do not help.",
      "Make its producer commit more often. If the producer will not return, use `streamit "
      "abort-transaction`. See StreamItTransactionOpenTooLong in docs/reference/OPERATIONS.md."},
+    {"member_waits", false, "That consumer reads nothing.",
+     "Finish the deployment, or take it back. The log event group_member_waits names the "
+     "consumer."},
     {"repeated_rebalances", false, "Members pause at each rebalance, and may read records twice.",
      "Unless a deployment is running, look for a member that crashes, or exceeds "
      "max.poll.interval.ms. See StreamItLagGrowing in docs/reference/OPERATIONS.md."},

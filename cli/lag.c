@@ -56,9 +56,17 @@ json_t *cli_lag_causes(const struct sti_admin_group_description *group,
     for (size_t i = 0; i < causes->wait_count; i++) {
         json_array_append_new(rows, wait_json(group->name, &causes->waits[i], open));
     }
+    char what[600];
+    if (causes->member_waits) {
+        snprintf(what, sizeof what,
+                 "group %s has a consumer with another group.protocol, which waits until all "
+                 "members have left",
+                 group->name);
+        json_array_append_new(
+            rows, json_pack("{s:s,s:o}", "cause", "member_waits", "what", cli_json_name(what)));
+    }
     if (causes->rebalances > 0) {
         double first_s = (double)causes->first_ms / 1000, last_s = (double)causes->last_ms / 1000;
-        char what[600];
         snprintf(what, sizeof what,
                  "group %s rebalances again and again: %u times in %.0f s, last %.0f s ago%s%s",
                  group->name, causes->rebalances, first_s, last_s,

@@ -44,6 +44,8 @@ static struct sti_group_info info_of(const struct grp_group *group, uint64_t now
         .member_count = group->member_count,
         .name = group->name,
         .keeps_rebalancing = grp_churn_is_high(&group->churn, now_us),
+        .member_waits = group->waiter_logged_us != 0 &&
+                        now_us < group->waiter_logged_us + 2 * (uint64_t)GRP_WAITER_LOG_US,
         .kind = classic != NULL || group->epoch == 0 ? STI_GROUP_CLASSIC : STI_GROUP_SERVER_DRIVEN,
         .joining = classic != NULL && classic->phase == GRP_JOINING,
         .protocol_type = classic == NULL ? "" : classic->protocol_type,

@@ -712,6 +712,9 @@ void grp_remove_released(struct grp_group *group, struct grp_member *member)
     struct grp_member *last = group->members[--group->member_count];
     group->members[member->index] = last;
     last->index = member->index;
+    if (group->member_count == 0) {
+        group->waiter_logged_us = 0;
+    }
     grp_index_remove(group, member);
     (void)grp_index_fit(group);
     group->stale = true;

@@ -239,6 +239,8 @@ struct grp_group {
     struct list_node lag_node; /* in a list of its owner */
     uint32_t lag_topic;        /* the index of the next topic to query */
     struct grp_churn churn;
+    /* When the log has last named a consumer that waits to join with Kafka's other protocol; or 0. */
+    uint64_t waiter_logged_us;
     /* staged.c */
     struct list staged;         /* commits in transactions that have not ended, the oldest first */
     struct list waiters;        /* calls that wait for the end of one of them */

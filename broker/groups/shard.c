@@ -460,10 +460,16 @@ int grp_change_protocol(struct grp_shard *shard, struct grp_group *group,
         return STI_OK;
     }
     const char *protocol = group->classic != NULL ? "classic" : "consumer";
-    sti_log(shard->broker->host, STI_LOG_WARN, "group_member_waits",
+    uint64_t now_us = sti_now_us(shard->broker->host);
+    if (group->waiter_logged_us == 0 || now_us >= group->waiter_logged_us + GRP_WAITER_LOG_US) {
+        group->waiter_logged_us = now_us;
+        sti_log(
+            shard->broker->host, STI_LOG_WARN, "group_member_waits",
             "a consumer with another group.protocol waits until all members have left its group",
             STI_F_STR("group", group->name), STI_F_STR("protocol", protocol),
-            STI_F_UINT("members", group->member_count));
+            STI_F_UINT("members", group->member_count), STI_F_STR("client_id", request->client_id),
+            STI_F_STR("peer", request->peer));
+    }
     return sti_err_set(err, STI_E_UNAVAILABLE,
                        "group %.80s still has members with group.protocol=%s; try again",
                        group->name, protocol);

@@ -33,7 +33,8 @@ enum {
     GRP_WRITE_MAX = 8 << 20,
     /* Bytes of the record of a classic group. New members fill only GRP_WRITE_MAX of it. The rest is
      * for the assignments, and for metadata that grows with them. */
-    GRP_CLASSIC_RECORD_MAX = 12 << 20
+    GRP_CLASSIC_RECORD_MAX = 12 << 20,
+    GRP_WAITER_LOG_US = 15000000 /* between the log lines on a group's waiting consumers */
 };
 
 enum grp_shard_state { GRP_UNLOADED = 0, GRP_LOADING = 1, GRP_SERVING = 2 };

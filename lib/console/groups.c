@@ -12,10 +12,9 @@ static const char *state_of(const struct sti_group_info *group)
                                                : "rebalancing";
 }
 
-static bool keeps_rebalancing(const struct sti_group_info *group)
+static bool has_causes(const struct sti_group_info *group)
 {
-    return group->struct_size > offsetof(struct sti_group_info, keeps_rebalancing) &&
-           group->keeps_rebalancing;
+    return group->struct_size > offsetof(struct sti_group_info, member_waits);
 }
 
 /* Start a group call. `done` frees it. */
@@ -131,9 +130,10 @@ static void on_groups(struct sti_group_call *call)
     json_t *rows = json_array();
     for (uint32_t i = 0; i < call->group_count && i < CON_ROWS_MAX; i++) {
         const struct sti_group_info *group = call->groups[i];
-        (void)json_array_append_new(rows, json_pack("[o,s,i,o*]", con_text(group->name),
-                                                    state_of(group), (int)group->member_count,
-                                                    keeps_rebalancing(group) ? json_true() : NULL));
+        (void)json_array_append_new(
+            rows, json_pack("[o,s,i,o*]", con_text(group->name), state_of(group),
+                            (int)group->member_count,
+                            has_causes(group) && group->keeps_rebalancing ? json_true() : NULL));
     }
     q->work =
         json_pack("{s:I,s:o,s:{}}", "count", (json_int_t)call->group_count, "groups", rows, "lag");
@@ -202,10 +202,11 @@ static void on_group(struct sti_group_call *call)
                           (json_int_t)row->offset, (json_int_t)row->end, (json_int_t)row->lag_ms,
                           con_text(row->member_id), (json_int_t)row->start));
         }
-        out = json_pack("{s:o,s:s,s:i,s:o,s:O,s:o,s:o}", "name", con_text(group->name), "state",
-                        state_of(group), "count", (int)group->row_count, "members",
+        out = json_pack("{s:o,s:s,s:i,s:o,s:O,s:o,s:o,s:o*}", "name", con_text(group->name),
+                        "state", state_of(group), "count", (int)group->row_count, "members",
                         members_of(group), "partitions", rows, "waits", waits_of(group),
-                        "rebalances", rebalances_of(group));
+                        "rebalances", rebalances_of(group), "memberWaits",
+                        has_causes(group) && group->member_waits ? json_true() : NULL);
     }
     json_decref(rows);
     free(call);

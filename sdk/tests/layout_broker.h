@@ -496,6 +496,7 @@ LAYOUT_FIELD(sti_group_info, waits, 80, 8);
 LAYOUT_FIELD(sti_group_info, rebalances, 88, 8);
 LAYOUT_FIELD(sti_group_info, wait_count, 96, 4);
 LAYOUT_FIELD(sti_group_info, keeps_rebalancing, 100, 1);
+LAYOUT_FIELD(sti_group_info, member_waits, 101, 1);
 
 LAYOUT_SIZE(sti_group_call, 424);
 LAYOUT_FIELD(sti_group_call, struct_size, 0, 4);

@@ -614,6 +614,8 @@ static void reply_description(struct gsv_rpc *rpc, const struct sti_group_info *
     response.group = (char *)from->name;
     response.state = (Streamit__V1__GroupState)from->state;
     response.epoch = from->epoch;
+    response.member_waits =
+        from->struct_size > offsetof(struct sti_group_info, member_waits) && from->member_waits;
     Streamit__V1__GroupRebalances rebalances = STREAMIT__V1__GROUP_REBALANCES__INIT;
     if (STI_HAS(from, rebalances)) {
         rebalances.count = from->rebalances->count;

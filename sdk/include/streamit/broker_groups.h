@@ -200,6 +200,8 @@ struct sti_group_info {
     const struct sti_group_rebalances *rebalances; /* NULL unless `keeps_rebalancing` */
     uint32_t wait_count;
     bool keeps_rebalancing;
+    /* In the last 30 s, a consumer with Kafka's other protocol has waited for the members to leave. */
+    bool member_waits;
 };
 
 #define STI_GROUP_VALIDATE_ONLY 0x1u /* RESET: change nothing */
