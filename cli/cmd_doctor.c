@@ -167,7 +167,7 @@ static const struct advice advice[] = {
     {"kafka_unreachable", false, "Kafka clients on this machine cannot use this listener.",
      fix_address},
     {"open_transaction", false,
-     "The lag grows until the transaction ends. More members do not help.",
+     "Consumers of committed records wait until the transaction ends. More members do not help.",
      "Make its producer commit more often. If the producer will not return, use `streamit "
      "abort-transaction`. See StreamItTransactionOpenTooLong in docs/reference/OPERATIONS.md."},
     {"member_waits", false, "That consumer reads nothing.",

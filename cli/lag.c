@@ -10,7 +10,22 @@
 
 #include "cli.h"
 
-static json_t *wait_json(const char *group, const struct sti_admin_wait *wait,
+/* True if the group has no offset in the partition of `wait`. It may then read uncommitted records,
+ * and have passed the transaction. */
+static bool position_is_unknown(const struct sti_admin_group_description *group,
+                                const struct sti_admin_wait *wait)
+{
+    for (size_t i = 0; i < group->offset_count; i++) {
+        const struct sti_admin_group_offset *row = &group->offsets[i];
+        if (row->partition == wait->partition && strcmp(row->topic, wait->topic) == 0) {
+            return row->committed < 0;
+        }
+    }
+    return false;
+}
+
+static json_t *wait_json(const struct sti_admin_group_description *group,
+                         const struct sti_admin_wait *wait,
                          const struct sti_admin_transactions *open)
 {
     const struct sti_admin_transaction *t = NULL;
@@ -28,10 +43,11 @@ static json_t *wait_json(const char *group, const struct sti_admin_wait *wait,
         snprintf(where, sizeof where, "blocks %s-%d from offset %lld%s", wait->topic,
                  wait->partition, (long long)wait->offset, more);
     }
-    snprintf(what, sizeof what, "group %s %s %s%s, which began %.0f s ago and %s%s", group,
+    snprintf(what, sizeof what, "group %s %s %s%s, which began %.0f s ago and %s%s%s", group->name,
              ahead ? "has not committed up to" : "waits for",
              t == NULL ? "an open transaction" : "the open transaction ", t == NULL ? "" : t->id,
              age_s, where,
+             position_is_unknown(group, wait) ? ", unless the group reads uncommitted records" : "",
              t != NULL      ? ""
              : open == NULL ? "; its id could not be looked up"
                             : "; its id is not among those that you may describe");
@@ -54,7 +70,7 @@ json_t *cli_lag_causes(const struct sti_admin_group_description *group,
     const struct sti_admin_lag_causes *causes = sti_admin_group_lag_causes(group);
     json_t *rows = json_array();
     for (size_t i = 0; i < causes->wait_count; i++) {
-        json_array_append_new(rows, wait_json(group->name, &causes->waits[i], open));
+        json_array_append_new(rows, wait_json(group, &causes->waits[i], open));
     }
     char what[600];
     if (causes->member_waits) {

@@ -54,6 +54,18 @@ static const char *probe(const char *host, int32_t port, bool *timed_out)
     return error == 0 ? NULL : strerror(error);
 }
 
+/* True if a listener for another protocol advertises this port. */
+static bool is_foreign_port(const struct sti_admin_plugins *plugins, int32_t port)
+{
+    for (size_t i = 0; i < plugins->count; i++) {
+        const struct sti_admin_instance *other = plugins->instances[i];
+        if (other->port == port && strcmp(other->plugin, "transport_kafka") != 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
 json_t *cli_probe_kafka(struct sti_client *client, const struct sti_admin_node *node)
 {
     struct sti_admin_plugins *plugins;
@@ -74,6 +86,10 @@ json_t *cli_probe_kafka(struct sti_client *client, const struct sti_admin_node *
         bool named = listener->host[0] != '\0', timed_out;
         const char *host = named ? listener->host : node->host;
         const char *error = probe(host, listener->port, &timed_out);
+        if (error == NULL && strcmp(host, node->host) == 0 &&
+            is_foreign_port(plugins, listener->port)) {
+            error = "that port does not speak Kafka's protocol";
+        }
         char address[CLI_ADDRESS_SIZE];
         address_format(address, sizeof address, host, listener->port);
         json_array_append_new(

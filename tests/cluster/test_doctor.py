@@ -67,6 +67,9 @@ class Doctor(ClusterCase):
             node.stop()
             node.kafka_options = {"port": 0, **options}
             self.assertIn(text, self.doctor(node.start())[name]["what"])
+        grpc = harness.reserve_port()
+        confused = self.node("confused", sets=[f"plugins.transport_grpc.port={grpc}", f"plugins.transport_kafka.advertised_port={grpc}"])
+        self.assertIn("does not speak Kafka's protocol", self.doctor(confused.start())["advertised_address"]["what"])
         node.stop()
         node.config = self.path("two.cfg")
         with open(node.config, "w", encoding="utf-8") as file:
