@@ -278,6 +278,13 @@ class Running(harness.TestCase):
         self.assertIn(f"cannot listen on [::1]:{port}: another process uses the port", node.log_text())
         self.assertIn("change plugins.transport_grpc.port", node.log_text())
 
+    def test_two_listeners_on_one_port(self):
+        port = harness.reserve_port()
+        node = self.node(sets=[f"plugins.{name}.port={port}" for name in ("transport_kafka", "metrics_prom")]).start(wait=False)
+        self.assertFalse(node.wait_started())
+        self.assertEqual(node._ended(), 1)
+        self.assertIn("this node uses it already; change plugins.transport_kafka.port or plugins.metrics_prom.port", node.log_text())
+
     def test_a_second_daemon_on_the_same_data_folder(self):
         node = self.node().start()
         second = self.node("node")
