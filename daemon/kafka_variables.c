@@ -46,6 +46,7 @@ static const struct setting {
                 {"LOG_ROLL_MS", "broker.segment_ms", ""},
                 {"LOG_SEGMENT_BYTES", "broker.segment_bytes", ""},
                 {"GROUP_INITIAL_REBALANCE_DELAY_MS", "broker.group_initial_rebalance_delay_ms", ""},
+                {"GROUP_CONSUMER_SESSION_TIMEOUT_MS", "broker.group_session_timeout_ms", ""},
                 {"OFFSETS_RETENTION_MINUTES", "broker.offsets_retention_ms", "m"},
                 {"TRANSACTION_MAX_TIMEOUT_MS", "broker.transaction_timeout_max_ms", ""},
                 {NULL, NULL, NULL}};
@@ -54,8 +55,9 @@ static const struct setting {
 static const struct hint {
     const char *pattern, *instead;
 } hints[] = {
-    {"LISTENERS", "plugins." INSTANCE ".host and port"},
+    {"@(LISTENERS|PORT)", "plugins." INSTANCE ".host and port"},
     {"ADVERTISED_LISTENERS", "plugins." INSTANCE ".advertised_host and advertised_port"},
+    {"SOCKET_REQUEST_MAX_BYTES", "plugins." INSTANCE ".max_message_bytes"},
     {"@(NODE|BROKER)_ID", "node.node_id"},
     {"LOG_DIR?(S)", "a volume at node.data_dir"},
     {"CREATE_TOPICS", "the list `topics` in a configuration file"},
@@ -281,6 +283,9 @@ static void settings_apply(const struct environment *env, struct krn_config *con
         const char *value = var->value;
         if (strcasecmp(value, "true") == 0 || strcasecmp(value, "false") == 0) {
             value = strcasecmp(value, "true") == 0 ? "true" : "false";
+        } else if (strcmp(row->key, "MESSAGE_MAX_BYTES") == 0 &&
+                   strtoll(value, NULL, 10) > 1 << 30) {
+            value = "1G"; /* the most that the option takes; users write 2^31 - 1 for no limit */
         } else if (isdigit((unsigned char)value[0])) {
             value = apr_pstrcat(env->pool, value, row->unit, NULL);
         }

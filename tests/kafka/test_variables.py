@@ -75,6 +75,10 @@ class Variables(harness.TestCase):
         self.assertEqual(len(self.cli(node, "--json", "describe-topic", "t").json["partitions"]), 3)
         self.assertEqual([(line["variable"], line["use"]) for line in node.events("variable_ignored")], [("KAFKA_CFG_NODE_ID", "node.node_id")])
 
+    def test_the_largest_message_size_of_kafka(self):
+        log = self.check(0, MESSAGE_MAX_BYTES="2147483647", SOCKET_REQUEST_MAX_BYTES="2147483647")
+        self.assertIn('"use":"plugins.transport_kafka.max_message_bytes"', log)
+
     def test_security_is_never_dropped(self):
         for variables in ({"LISTENERS": "PLAINTEXT://:9092,SSL://:9093"}, {"CFG_ADVERTISED_LISTENERS": "sasl_plaintext://a:9092"},
                           {"LISTENER_SECURITY_PROTOCOL_MAP": "XA:PLAINTEXT,A:SASL_PLAINTEXT", "LISTENERS": "A://:9092"},
