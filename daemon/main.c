@@ -252,7 +252,7 @@ static void print_first_steps(struct krn_node *node, const char *program)
     printf("  %.*s create-topic --name greetings\n"
            "  echo hello | %.*s produce --topic greetings\n"
            "  %.*s consume --topic greetings --from beginning --until-end\n\n"
-           "README.md has more under \"First five minutes\". Ctrl-C stops the node.\n",
+           "README.md has more. Ctrl-C stops the node.\n",
            len, program, len, program, len, program);
     port = strrchr(krn_node_address(node, "transport_kafka"), ':');
     if (port != NULL) {

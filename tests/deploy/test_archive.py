@@ -14,7 +14,7 @@ import containers  # noqa: E402
 import harness  # noqa: E402
 
 GLIBC = re.compile(r"lib(c|m|dl|pthread|resolv|rt)\.so")
-# {node} and {cluster} are the commands of the archive's README.
+# {node}, {cluster} and {show} are the commands of the archive's README.
 STEPS = """umask 002
 cd /tmp; tar -xf /streamit-*.tar.gz; cd streamit-*/
 trap 'tail -n 5 *.log' EXIT
@@ -27,6 +27,7 @@ kill $!; wait $!
 {cluster}
 export STREAMIT_SERVER=localhost:8080,localhost:8180,localhost:8280
 retry bin/streamit create-topic --name t --partitions 3 --replication 3
+{show}
 seq 1 5000 | bin/streamit produce --topic t --acks quorum
 kill -9 $!
 for p in 0 1 2; do echo $((5001 + p)) | bin/streamit produce --topic t --partition $p --acks quorum; done
@@ -71,7 +72,8 @@ class BareDebian(harness.TestCase):
         make_archive(root)
         readme = harness.read(os.path.join(harness.ROOT, "deploy/archive/README.md.in")).decode()
         node, cluster = re.findall(r"^```sh\n(.*)\n```", readme, re.M)
-        containers.run_inside(root, STEPS.format(node=node, cluster=cluster), user="1234", network=False)
+        show, = re.findall(r"`(.*?)` shows it", readme)
+        containers.run_inside(root, STEPS.format(show=show, node=node, cluster=cluster), user="1234", network=False)
 
 
 if __name__ == "__main__":
