@@ -181,9 +181,12 @@ static const struct advice advice[] = {
      "`streamit describe-transaction` shows its partitions. If its producer will not return, end "
      "it with `streamit abort-transaction`. See StreamItTransactionOpenTooLong in "
      "docs/reference/OPERATIONS.md."},
+    {"limit_reached", false,
+     "In the last five minutes, this client got less, waited, or was refused.",
+     "Find out whether it needs so much. Raise the option, or give each application its own user."},
     {"limit_nearly_used", false, "Beyond the limit, clients wait or are refused.",
      "Find out whether this client needs so much. Raise the option if the node has room, or lower "
-     "the share of each client. SECURITY.md lists the limits."},
+     "the share of each client. See docs/guides/limits.md."},
     {"share_nearly_used", false, "Beyond its share, this client waits or is refused.",
      "Find out whether it needs so much. Raise the option, or give each application its own user."},
     {"unclean_elections", false,

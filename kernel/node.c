@@ -21,11 +21,13 @@
 #include "lib/base/option_row.h"
 #include "lib/datadir/clean_shutdown.h"
 #include "lib/datadir/plugin_marker.h"
+#include "lib/datadir/system_limits.h"
 #include "streamit/auth.h"
 
 /* ---- options of group `node` --------------------------------------------------------------- */
 
 enum { PATH_BYTES_MAX = 4000, THREADS_MIN = 16, THREADS_PER_CORE = 2, THREADS_MAX = 1024 };
+enum { MEMORY_BYTES_MIN = 32 << 20 };
 
 static const char *const variables_words[] = {"ignore", "report", "apply", NULL};
 
@@ -56,6 +58,12 @@ const struct sti_option *const krn_node_options[] = {
     OPTION_INT(CONF, "executor_threads", executor_threads, "0", 0, THREADS_MAX, NULL,
                "Limit on the threads that run appends, disk reads and other work; threads are "
                "started as needed. 0: two per core, at least 16."),
+    OPTION_INT(CONF, "memory_bytes_max", memory_bytes_max, "0", 0, INT64_C(1) << 50, "bytes",
+               "Memory that is divided among the memory pools, at least 32M. 0: half of the memory "
+               "of the cgroup, or of the machine."),
+    OPTION_INT(CONF, "client_share_percent", client_share_percent, "50", 1, 100, "%",
+               "The part of each pool that one client may hold. A client is a principal, or an "
+               "address without authentication."),
     OPTION_INT(CONF, "metrics_max", metrics_max, "16384", 64, 1048576, NULL,
                "Limit on the values in the metrics registry. Further metrics are not counted."),
     OPTION_ENUM(CONF, "log_level", log_level, "info", krn_level_words,
@@ -164,6 +172,12 @@ static int read_node_group(struct krn_node *node, struct krn_config *config, str
         return status;
     }
     node->conf = *(struct krn_node_conf *)conf;
+    if (node->conf.memory_bytes_max != 0 && node->conf.memory_bytes_max < MEMORY_BYTES_MIN) {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "node.memory_bytes_max: %" PRId64
+                           " bytes are too few: set at least 32M, or 0 for the default",
+                           node->conf.memory_bytes_max);
+    }
     krn_log_level_set(node->args.log, node->conf.log_level);
     status = absolute(node->pool, node->conf.data_dir, &node->data_dir, err);
     if (status == STI_OK && node->conf.plugin_dir == NULL) {
@@ -391,6 +405,10 @@ int krn_node_open(const struct krn_node_args *args, struct krn_node **out, struc
         return status;
     }
     node->services.node.node_id = (int32_t)node->conf.node_id;
+    node->services.node.memory_bytes_max = node->conf.memory_bytes_max != 0
+                                               ? (uint64_t)node->conf.memory_bytes_max
+                                               : system_limits_memory() / 2;
+    node->services.node.client_share_percent = (uint64_t)node->conf.client_share_percent;
     node->services.node.data_dir = node->data_dir;
     node->services.node.cluster = node->conf.cluster.items;
     node->services.node.cluster_count = (uint32_t)node->conf.cluster.count;

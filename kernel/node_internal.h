@@ -23,6 +23,7 @@ enum krn_variables { KRN_VARIABLES_IGNORE, KRN_VARIABLES_REPORT, KRN_VARIABLES_A
 /* The values of krn_node_options. */
 struct krn_node_conf {
     int64_t node_id, drain_timeout_ms, executor_threads, metrics_max;
+    int64_t memory_bytes_max, client_share_percent;
     const char *data_dir, *plugin_dir;
     int32_t log_level;       /* enum sti_log_level */
     int32_t kafka_variables; /* enum krn_variables */

@@ -211,6 +211,17 @@ static void host_resource_remove(void *ctx, struct sti_meter *resource)
     krn_resources_remove(&services_of(ctx)->resources, resource);
 }
 
+static void host_limit_reached(void *ctx, const char *option, const char *client)
+{
+    const struct krn_instance *instance = ctx;
+    if (krn_resources_limit_reached(&instance->services->resources, instance->name, option, client,
+                                    krn_clock_us(STI_CLOCK_MONOTONIC))) {
+        sti_log(&instance->host, STI_LOG_WARN, "limit_reached",
+                "a client has reached a limit: it gets less, waits, or is refused",
+                STI_F_STR("client", client), STI_F_STR("option", option));
+    }
+}
+
 static void host_collector_add(void *ctx, struct sti_collector *collector)
 {
     krn_metrics_collector_add(services_of(ctx)->metrics, collector, ctx);
@@ -240,6 +251,16 @@ static void host_each(void *ctx, const char *iface,
                       void (*visit)(void *arg, const struct sti_binding *binding), void *arg)
 {
     krn_registry_each(registry_of(ctx), ctx, iface, visit, arg);
+}
+
+static uint32_t host_provider_count(void *ctx, const char *iface)
+{
+    const struct krn_registry *registry = registry_of(ctx);
+    uint32_t count = 0;
+    for (size_t i = 0; i < registry->count; i++) {
+        count += krn_registry_provides(registry->items[i], iface) != NULL;
+    }
+    return count;
 }
 
 /* ---- listeners, health, state -------------------------------------------------------------- */
@@ -428,7 +449,7 @@ static void host_health_visit(void *ctx,
     system_limits_measure(s->node.data_dir, &machine);
     system_limits_check(&machine, visit, arg);
     visit_open_listener(s, visit, arg);
-    krn_resources_visit_health(&s->resources, visit, arg);
+    krn_resources_visit_health(&s->resources, krn_clock_us(STI_CLOCK_MONOTONIC), visit, arg);
 }
 
 static int host_node_state(void *ctx)
@@ -446,6 +467,7 @@ int krn_services_init(struct krn_services *s, struct sti_err *err)
     }
     pthread_mutex_init(&s->mu, NULL);
     pthread_mutex_init(&s->resources.mu, NULL);
+    pthread_mutex_init(&s->resources.limits_mu, NULL);
     return STI_OK;
 }
 
@@ -454,6 +476,7 @@ void krn_services_fini(struct krn_services *s)
     if (s->conditions != NULL) {
         pthread_mutex_destroy(&s->mu);
         pthread_mutex_destroy(&s->resources.mu);
+        pthread_mutex_destroy(&s->resources.limits_mu);
         free(s->conditions);
         s->conditions = NULL;
     }
@@ -497,7 +520,9 @@ void krn_host_fill(struct krn_services *services, struct krn_instance *instance)
                                        .log_visit = host_log_visit,
                                        .audit = host_audit,
                                        .resource_add = host_resource_add,
-                                       .resource_remove = host_resource_remove};
+                                       .resource_remove = host_resource_remove,
+                                       .limit_reached = host_limit_reached,
+                                       .provider_count = host_provider_count};
 }
 
 void krn_host_forget(struct krn_services *s, struct krn_instance *instance)

@@ -7,13 +7,18 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum { WARN_PERCENT = 80, OWNER_SIZE = 128 };
+enum {
+    WARN_PERCENT = 80,
+    SECOND_US = 1000000,
+    LOG_AGAIN_US = 60 * SECOND_US,
+    RECENT_US = 300 * SECOND_US
+};
 
 /* One measurement. It borrows nothing, because the resource may be removed during a visit. */
 struct row {
     struct sti_meter_reading usage; /* its pointers are not used */
     char instance[72], name[48], what[96], total_option[128], share_option[128];
-    char owner[OWNER_SIZE];
+    char owner[KRN_CLIENT_SIZE];
 };
 
 void krn_resources_add(struct krn_resources *all, struct sti_meter *resource,
@@ -43,10 +48,10 @@ void krn_resources_remove(struct krn_resources *all, struct sti_meter *resource)
 }
 
 /* Copy the name of a client. Bytes that are unsafe in a label or a terminal are written as %XX. */
-static void owner_copy(char to[OWNER_SIZE], const char *from)
+static void owner_copy(char to[KRN_CLIENT_SIZE], const char *from)
 {
     size_t len = 0;
-    for (; *from != '\0' && len + sizeof "%XX" <= OWNER_SIZE; from++) {
+    for (; *from != '\0' && len + sizeof "%XX" <= KRN_CLIENT_SIZE; from++) {
         unsigned char c = (unsigned char)*from;
         if (c >= ' ' && c <= '~' && strchr("\"\\%", c) == NULL) {
             to[len++] = *from;
@@ -60,6 +65,60 @@ static void owner_copy(char to[OWNER_SIZE], const char *from)
 static const char *or_empty(const char *text)
 {
     return text == NULL ? "" : text;
+}
+
+/* Find or add a limit. @return NULL if the table is full  @locks all->limits_mu held */
+static struct krn_limit *limit_find(struct krn_resources *all, const char *instance,
+                                    const char *option)
+{
+    struct krn_limit *limit = all->limits;
+    for (; limit < all->limits + all->limit_count; limit++) {
+        if (strcmp(limit->instance, instance) == 0 &&
+            strncmp(limit->option, option, sizeof limit->option - 1) == 0) {
+            return limit;
+        }
+    }
+    if (all->limit_count == KRN_LIMITS_MAX) {
+        return NULL;
+    }
+    all->limit_count++;
+    limit->instance = instance;
+    (void)snprintf(limit->option, sizeof limit->option, "%s", option);
+    return limit;
+}
+
+bool krn_resources_limit_reached(struct krn_resources *all, const char *instance,
+                                 const char *option, const char *client, uint64_t now_us)
+{
+    bool is_due = true;
+    pthread_mutex_lock(&all->limits_mu);
+    struct krn_limit *limit = limit_find(all, instance, or_empty(option));
+    if (limit != NULL) {
+        owner_copy(limit->client, or_empty(client));
+        bool is_same = strcmp(limit->client, limit->logged_client) == 0;
+        is_due =
+            limit->count == 0 || now_us >= limit->logged_us + (is_same ? LOG_AGAIN_US : SECOND_US);
+        limit->count++;
+        limit->acted_us = now_us;
+        if (is_due) {
+            limit->logged_us = now_us;
+            memcpy(limit->logged_client, limit->client, sizeof limit->client);
+        }
+    }
+    pthread_mutex_unlock(&all->limits_mu);
+    return is_due;
+}
+
+/* Copy a limit, so that no visitor runs under the lock. @return false after the last one */
+static bool limit_copy(struct krn_resources *all, size_t index, struct krn_limit *out)
+{
+    pthread_mutex_lock(&all->limits_mu);
+    bool exists = index < all->limit_count;
+    if (exists) {
+        *out = all->limits[index];
+    }
+    pthread_mutex_unlock(&all->limits_mu);
+    return exists;
 }
 
 static void row_fill(struct row *row, struct sti_meter *resource)
@@ -134,6 +193,15 @@ void krn_resources_visit_metrics(struct krn_resources *all,
     }
     free(rows);
 #undef AT
+    struct krn_limit limit;
+    for (size_t i = 0; limit_copy(all, i, &limit); i++) {
+        char labels[320];
+        (void)snprintf(labels, sizeof labels, "plugin=\"%.100s\",option=\"%s\"", limit.instance,
+                       limit.option);
+        visitor->value(arg, STI_METRIC_COUNTER, "streamit_limit_reached_total", labels,
+                       "Times that a client got less, waited, or was refused because of an option.",
+                       (double)limit.count);
+    }
 }
 
 static bool is_nearly_used(uint64_t used, uint64_t limit)
@@ -146,7 +214,8 @@ static void row_report(const struct row *row, system_limits_visit *visit, void *
     const struct sti_meter_reading *usage = &row->usage;
     bool total = is_nearly_used(usage->used, usage->total);
     bool share = is_nearly_used(usage->top_used, usage->share);
-    char name[80], holder[OWNER_SIZE + 32] = "no client holds any", limit[160] = "", detail[512];
+    char name[80], holder[KRN_CLIENT_SIZE + 32] = "no client holds any", limit[160] = "",
+                                            detail[512];
     if (usage->top_used > 0) {
         (void)snprintf(holder, sizeof holder, "%s holds %" PRIu64, row->owner, usage->top_used);
     } else if (!total) {
@@ -174,8 +243,19 @@ static void row_report(const struct row *row, system_limits_visit *visit, void *
     visit(arg, row->instance, name, total || share ? STI_HEALTH_ADVICE : STI_HEALTH_OK, detail);
 }
 
-void krn_resources_visit_health(struct krn_resources *all, system_limits_visit *visit, void *arg)
+void krn_resources_visit_health(struct krn_resources *all, uint64_t now_us,
+                                system_limits_visit *visit, void *arg)
 {
+    struct krn_limit limit;
+    for (size_t i = 0; limit_copy(all, i, &limit); i++) {
+        if (now_us < limit.acted_us + RECENT_US) {
+            char detail[512];
+            (void)snprintf(detail, sizeof detail,
+                           "%s was limited by %s (%.100s; count for all clients: %" PRIu64 ")",
+                           limit.client, limit.option, limit.instance, limit.count);
+            visit(arg, limit.instance, "limit_reached", STI_HEALTH_ADVICE, detail);
+        }
+    }
     size_t count;
     struct row *rows = measure_all(all, &count);
     for (size_t i = 0; i < count; i++) {

@@ -11,7 +11,10 @@
 #include "kernel/services/resources.h"
 #include "lib/base/ledger.h"
 
-static struct krn_resources all = {.mu = PTHREAD_MUTEX_INITIALIZER};
+static struct krn_resources all = {.mu = PTHREAD_MUTEX_INITIALIZER,
+                                   .limits_mu = PTHREAD_MUTEX_INITIALIZER};
+static uint64_t now_us;
+static int logged;
 static char seen[2048];
 
 static void on_add(void *ctx, struct sti_meter *resource)
@@ -53,7 +56,7 @@ static void note_value(void *arg, int type, const char *name, const char *labels
     (void)type;
     (void)help;
     (void)snprintf(seen + len, sizeof seen - len, "%s{%s} %g\n",
-                   name + strlen("streamit_resource_"), labels, value);
+                   strchr(name + strlen("streamit_"), '_') + 1, labels, value);
 }
 
 static void note_condition(void *arg, const char *instance, const char *name, int level,
@@ -75,7 +78,7 @@ static const char *metrics(void)
 static const char *health(void)
 {
     seen[0] = '\0';
-    krn_resources_visit_health(&all, note_condition, NULL);
+    krn_resources_visit_health(&all, now_us, note_condition, NULL);
     return seen;
 }
 
@@ -137,9 +140,73 @@ static void test_conditions(void **state)
     ledger_fini(&ledger);
 }
 
+static void on_limit(void *ctx, const char *option, const char *client)
+{
+    const struct krn_instance *instance = ctx;
+    logged += krn_resources_limit_reached(&all, instance->name, option, client, now_us);
+}
+
+static void test_a_limit_that_acts_is_visible(void **state)
+{
+    struct sti_host host;
+    struct ledger ledger;
+    (void)state;
+    publish(&ledger, &host, "a");
+    host.limit_reached = on_limit;
+    struct ledger_account *bob = ledger_open(&ledger, "bob"), *eve = ledger_open(&ledger, "eve\n");
+    assert_int_equal(ledger_take(bob, 101), LEDGER_OVER_SHARE);
+    assert_int_equal(ledger_take(eve, 101), LEDGER_OVER_SHARE);
+    now_us += 1000000;
+    assert_int_equal(ledger_take(bob, 101), LEDGER_OVER_SHARE);
+    assert_int_equal(logged, 1);
+    assert_int_equal(ledger_take(eve, 101), LEDGER_OVER_SHARE);
+    assert_int_equal(logged, 2);
+    assert_string_equal(health(), "a limit_reached -1: eve%0A was limited by seats_per_client_max "
+                                  "(a; count for all clients: 4)");
+    assert_int_equal(ledger_overdraw(eve, 201), LEDGER_OVER_TOTAL);
+    assert_int_equal(logged, 3);
+    ledger_close(bob);
+    ledger_close(eve);
+    ledger_fini(&ledger);
+    now_us += 300000000;
+    assert_string_equal(health(), "");
+    assert_string_equal(metrics(), "reached_total{plugin=\"a\",option=\"seats_per_client_max\"} 4\n"
+                                   "reached_total{plugin=\"a\",option=\"seats_max\"} 1\n");
+}
+
+static uint32_t four_providers(void *ctx, const char *iface)
+{
+    (void)ctx;
+    (void)iface;
+    return 4;
+}
+
+static void test_pool_sizes(void **state)
+{
+    const struct sti_node node = {.memory_bytes_max = 100 << 20, .client_share_percent = 10};
+    struct sti_host host = {.struct_size = sizeof host,
+                            .abi_minor = 1,
+                            .node = &node,
+                            .provider_count = four_providers};
+    uint64_t sum = 0;
+    (void)state;
+    for (enum memory_pool pool = 0; pool < MEMORY_POOLS; pool++) {
+        sum += pool_total(&host, pool, -1) * (pool_sizes[pool].divided_by != NULL ? 4 : 1);
+    }
+    assert_in_range(sum - pool_total(&host, POOL_INFLIGHT, -1), 50 << 20, 75 << 20);
+    assert_int_equal(pool_total(&host, POOL_REQUESTS, 7), 7);
+    assert_int_equal(pool_client_limit(&host, 0), 0);
+    assert_int_equal(pool_client_limit(&host, 1), 1);
+    assert_int_equal(pool_client_limit(&host, INT64_MAX), INT64_MAX / 10 + 1);
+    host.abi_minor = 0;
+    assert_int_equal(pool_total(&host, POOL_REQUESTS, -1), 1 << 30);
+    assert_int_equal(pool_client_limit(&host, 100), 50);
+}
+
 int main(void)
 {
-    const struct CMUnitTest tests[] = {cmocka_unit_test(test_families_span_instances),
-                                       cmocka_unit_test(test_conditions)};
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_families_span_instances), cmocka_unit_test(test_conditions),
+        cmocka_unit_test(test_a_limit_that_acts_is_visible), cmocka_unit_test(test_pool_sizes)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

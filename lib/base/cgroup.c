@@ -8,13 +8,13 @@
 #include <string.h>
 #include <sys/param.h>
 
-/* Read the first line that starts with `prefix`, without its newline. @return false if there is none */
-static bool read_line(const char *path, const char *prefix, char line[PATH_MAX])
+/* Read the first line that contains `part`, without its newline. @return false if there is none */
+static bool read_line(const char *path, const char *part, char line[PATH_MAX])
 {
     FILE *file = fopen(path, "re");
     bool found = false;
     while (file != NULL && !found && fgets(line, PATH_MAX, file) != NULL) {
-        found = strncmp(line, prefix, strlen(prefix)) == 0;
+        found = strstr(line, part) != NULL;
         line[strcspn(line, "\n")] = '\0';
     }
     if (file != NULL) {
@@ -48,11 +48,21 @@ uint64_t cgroup_limit_at(const char *root, const char *cgroup, const char *name)
     return lowest;
 }
 
+/* @param hierarchy  what precedes the cgroup in its line of /proc/self/cgroup */
+static uint64_t own_limit(const char *hierarchy, const char *root, const char *name)
+{
+    char line[PATH_MAX];
+    const char *cgroup = read_line("/proc/self/cgroup", hierarchy, line) ? strchr(line, '/') : NULL;
+    return cgroup != NULL ? cgroup_limit_at(root, cgroup, name) : UINT64_MAX;
+}
+
 uint64_t cgroup_limit(const char *name)
 {
-    static const char unified[] = "0::";
-    char line[PATH_MAX];
-    return read_line("/proc/self/cgroup", unified, line)
-               ? cgroup_limit_at("/sys/fs/cgroup", line + strlen(unified), name)
-               : UINT64_MAX;
+    return own_limit("0::", "/sys/fs/cgroup", name);
+}
+
+uint64_t cgroup_memory_limit(void)
+{
+    uint64_t v1 = own_limit(":memory:", "/sys/fs/cgroup/memory", "memory.limit_in_bytes");
+    return v1 != UINT64_MAX ? v1 : cgroup_limit("memory.max");
 }

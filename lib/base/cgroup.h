@@ -1,14 +1,17 @@
-/* cgroup.h -- the limits that a container or a service manager sets with a cgroup (version 2). */
+/* cgroup.h -- the limits that a container or a service manager sets with a cgroup. */
 #ifndef STREAMIT_LIB_BASE_CGROUP_H
 #define STREAMIT_LIB_BASE_CGROUP_H
 
 #include <stdint.h>
 
-/* The lowest limit of the process's cgroup and of its ancestors.
+/* The lowest limit of the process's cgroup (version 2) and of its ancestors.
  * @param name  "memory.max" for bytes, or "cpu.max" for cores, which are rounded up
  * @return UINT64_MAX if there is no limit, or none can be read
  * @thread any */
 uint64_t cgroup_limit(const char *name);
+
+/* Like cgroup_limit("memory.max"), for cgroups of version 1 or 2. */
+uint64_t cgroup_memory_limit(void);
 
 /* Like cgroup_limit, for any cgroup.
  * @param root  the folder of the cgroup file system

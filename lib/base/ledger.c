@@ -24,6 +24,17 @@ void ledger_init(struct ledger *ledger, const struct ledger_limits *limits)
     pthread_mutex_init(&ledger->mu, NULL);
 }
 
+void ledger_init_shared(struct ledger *ledger, const struct sti_host *host,
+                        const struct ledger_limits *limits)
+{
+    struct ledger_limits shared = *limits;
+    shared.share = limits->share != 0 ? limits->share : pool_client_limit(host, limits->total);
+    shared.share_option = ledger->share_option;
+    ledger_init(ledger, &shared);
+    (void)snprintf(ledger->share_option, sizeof ledger->share_option,
+                   "node.client_share_percent of %.128s", limits->total_option);
+}
+
 void ledger_fini(struct ledger *ledger)
 {
     ledger_unpublish(ledger);
@@ -205,8 +216,7 @@ static enum ledger_verdict take(struct ledger_account *account, uint64_t amount,
         account_sub(account, amount);
         verdict = LEDGER_OVER_TOTAL;
     }
-    atomic_fetch_add_explicit(&ledger->refusals, 1, memory_order_relaxed);
-    return verdict;
+    return ledger_report(account, verdict);
 }
 
 enum ledger_verdict ledger_take(struct ledger_account *account, uint64_t amount)
@@ -236,8 +246,7 @@ enum ledger_verdict ledger_check(struct ledger_account *account, uint64_t amount
                         fits_firm_reserve(ledger, wanted, amount))) {
         return LEDGER_OK;
     }
-    atomic_fetch_add_explicit(&ledger->refusals, 1, memory_order_relaxed);
-    return over_share ? LEDGER_OVER_SHARE : LEDGER_OVER_TOTAL;
+    return ledger_report(account, over_share ? LEDGER_OVER_SHARE : LEDGER_OVER_TOTAL);
 }
 
 void ledger_force(struct ledger_account *account, uint64_t amount)
@@ -261,6 +270,17 @@ bool ledger_is_crowded(const struct ledger_account *account)
     return (limits->share != 0 && held > limits->share / 2) ||
            (limits->total != 0 && used > limits->total - limits->total / 4 &&
             held > limits->share / LEDGER_SMALL_PART);
+}
+
+enum ledger_verdict ledger_report(const struct ledger_account *account, enum ledger_verdict verdict)
+{
+    struct ledger *ledger = account->ledger;
+    const struct ledger_limits *limits = &ledger->limits;
+    atomic_fetch_add_explicit(&ledger->refusals, 1, memory_order_relaxed);
+    sti_limit_reached(ledger->host,
+                      verdict == LEDGER_OVER_SHARE ? limits->share_option : limits->total_option,
+                      account->owner);
+    return verdict;
 }
 
 int ledger_refusal(const struct ledger_account *account, enum ledger_verdict verdict, int code,
@@ -321,8 +341,8 @@ void ledger_publish(struct ledger *ledger, const struct sti_host *host)
 
 void ledger_unpublish(struct ledger *ledger)
 {
-    if (ledger->host != NULL) {
-        ledger->host->resource_remove(ledger->host->ctx, &ledger->resource);
-        ledger->host = NULL;
+    const struct sti_host *host = atomic_exchange(&ledger->host, NULL);
+    if (host != NULL) {
+        host->resource_remove(host->ctx, &ledger->resource);
     }
 }

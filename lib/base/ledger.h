@@ -8,7 +8,7 @@
  * whole shares do not stop the others. Forced charges can fill it too, unless it is a firm reserve.
  *
  * Threads. Any thread may call any function, except ledger_init and ledger_fini. Opening, closing
- * and ledger_usage take one leaf lock. Charges use only atomic operations.
+ * and ledger_usage take one leaf lock. Charges use only atomic operations, unless they are refused.
  */
 #ifndef STREAMIT_LIB_BASE_LEDGER_H
 #define STREAMIT_LIB_BASE_LEDGER_H
@@ -19,6 +19,7 @@
 #include <stdint.h>
 
 #include "lib/base/list.h"
+#include "lib/base/pool_sizes.h"
 #include "streamit/auth.h"
 #include "streamit/plugin.h"
 #include "streamit/request.h"
@@ -35,7 +36,7 @@ struct ledger_limits {
     const char *resource;     /* for metrics: "group_bytes" */
     const char *what;         /* for sentences: "bytes of consumer groups" */
     const char *total_option; /* "broker.group_bytes_max" */
-    const char *share_option; /* "broker.group_bytes_per_client_max" */
+    const char *share_option; /* "broker.topics_per_client_max" */
     uint64_t total, share;    /* 0: no limit */
     /* Forced charges of large owners do not fill the reserve, so small owners may exceed the total.
      * Each large owner still uses as much of the reserve as one small owner can. */
@@ -50,8 +51,9 @@ struct ledger {
     _Atomic uint64_t excess; /* the sum of what each owner holds beyond small_max */
     pthread_mutex_t mu;
     struct list buckets[LEDGER_BUCKETS]; /* of struct ledger_account. @locks mu */
-    const struct sti_host *host;         /* NULL unless the ledger is published */
+    const struct sti_host *_Atomic host; /* NULL unless the ledger is published */
     struct sti_meter resource;
+    char share_option[160]; /* for ledger_init_shared */
 };
 
 /* What one owner holds. The caller may read `ledger` and `owner`, and may use `large`. */
@@ -74,6 +76,10 @@ struct ledger_usage {
 };
 
 void ledger_init(struct ledger *ledger, const struct ledger_limits *limits);
+
+/* Like ledger_init, but node.client_share_percent gives `share_option`, and `share` if it is 0. */
+void ledger_init_shared(struct ledger *ledger, const struct sti_host *host,
+                        const struct ledger_limits *limits);
 
 /* Every account must have been closed. */
 void ledger_fini(struct ledger *ledger);
@@ -130,6 +136,11 @@ static inline uint64_t ledger_held(const struct ledger_account *account)
 /* True if the owner should free what it can spare: it holds more than half of its share, or it is
  * not small and the total is three quarters used. */
 bool ledger_is_crowded(const struct ledger_account *account);
+
+/* Count that a limit has acted on a client, and call sti_limit_reached if the ledger is published.
+ * ledger_take, ledger_overdraw and ledger_check do this themselves. @return `verdict` */
+enum ledger_verdict ledger_report(const struct ledger_account *account,
+                                  enum ledger_verdict verdict);
 
 /* Describe a refusal. The sentence names the owner, the resource, the option and its value, but no
  * other owner. @return `code` */

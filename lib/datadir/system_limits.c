@@ -12,6 +12,7 @@
 #include <sys/param.h>
 #include <sys/resource.h>
 #include <sys/vfs.h>
+#include <unistd.h>
 
 #include "lib/base/cgroup.h"
 #include "streamit/plugin.h"
@@ -64,20 +65,25 @@ static uint64_t limit_of(int resource)
                : limit.rlim_max;
 }
 
+uint64_t system_limits_memory(void)
+{
+    uint64_t machine = (uint64_t)sysconf(_SC_PHYS_PAGES) * (uint64_t)sysconf(_SC_PAGESIZE);
+    uint64_t group = cgroup_memory_limit();
+    return MIN(machine, group);
+}
+
 void system_limits_measure(const char *data_dir, struct system_limits *out)
 {
     struct statfs disk;
-    uint64_t group = cgroup_limit("memory.max");
     *out = (struct system_limits){
         .files_max = limit_of(RLIMIT_NOFILE),
         .file_bytes_max = limit_of(RLIMIT_FSIZE),
         .address_bytes_max = limit_of(RLIMIT_AS),
         .maps_max = number_in("/proc/sys/vm/max_map_count", "", SYSTEM_LIMITS_UNLIMITED),
-        .memory_bytes = kib_in("/proc/meminfo", "MemTotal:", SYSTEM_LIMITS_UNLIMITED),
+        .memory_bytes = system_limits_memory(),
         .swapped_bytes = kib_in("/proc/self/status", "VmSwap:", 0),
         .disk_bytes = SYSTEM_LIMITS_UNLIMITED,
         .disk_free_bytes = SYSTEM_LIMITS_UNLIMITED};
-    out->memory_bytes = MIN(group, out->memory_bytes);
     if (statfs(data_dir, &disk) == 0) {
         out->disk_type = (uint32_t)disk.f_type;
         out->disk_bytes = (uint64_t)disk.f_blocks * (uint64_t)disk.f_bsize;

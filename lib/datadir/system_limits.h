@@ -27,6 +27,9 @@ typedef void system_limits_visit(void *arg, const char *instance, const char *co
                                  const char *detail);
 
 void system_limits_measure(const char *data_dir, struct system_limits *out);
+
+/* The bytes of memory of the process's cgroup, or of the machine if that is less. */
+uint64_t system_limits_memory(void);
 /* Report a condition of level STI_HEALTH_ADVICE for each limit that is too low. */
 void system_limits_check(const struct system_limits *machine, system_limits_visit *visit,
                          void *arg);

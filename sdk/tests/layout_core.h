@@ -129,7 +129,7 @@ LAYOUT_VALUE(STI_HEALTH_DEGRADED, 1);
 LAYOUT_VALUE(STI_HEALTH_NOT_READY, 2);
 LAYOUT_VALUE(STI_PLUGIN_MAGIC, 0x49545331);
 LAYOUT_VALUE(STI_ABI_MAJOR, 1);
-LAYOUT_VALUE(STI_ABI_MINOR, 0);
+LAYOUT_VALUE(STI_ABI_MINOR, 1);
 LAYOUT_VALUE(STI_PLUGIN_RESIDENT, 1);
 LAYOUT_VALUE(STI_PLUGIN_OPTIONAL, 2);
 LAYOUT_VALUE(STI_PLUGIN_LIVE, 4);
@@ -199,7 +199,7 @@ LAYOUT_FIELD(sti_histogram_totals, count, 0, 8);
 LAYOUT_FIELD(sti_histogram_totals, sum, 8, 8);
 LAYOUT_FIELD(sti_histogram_totals, buckets, 16, 224);
 
-LAYOUT_SIZE(sti_node, 72);
+LAYOUT_SIZE(sti_node, 88);
 LAYOUT_FIELD(sti_node, struct_size, 0, 4);
 LAYOUT_FIELD(sti_node, node_id, 4, 4);
 LAYOUT_FIELD(sti_node, version, 8, 8);
@@ -211,6 +211,8 @@ LAYOUT_FIELD(sti_node, started_us, 48, 8);
 LAYOUT_FIELD(sti_node, last_end, 56, 4);
 LAYOUT_FIELD(sti_node, cluster_count, 60, 4);
 LAYOUT_FIELD(sti_node, cluster, 64, 8);
+LAYOUT_FIELD(sti_node, memory_bytes_max, 72, 8);
+LAYOUT_FIELD(sti_node, client_share_percent, 80, 8);
 
 LAYOUT_SIZE(sti_metrics_visitor, 24);
 LAYOUT_FIELD(sti_metrics_visitor, struct_size, 0, 4);
@@ -242,7 +244,7 @@ LAYOUT_FIELD(sti_meter, next, 0, 8);
 LAYOUT_FIELD(sti_meter, owner, 8, 8);
 LAYOUT_FIELD(sti_meter, measure, 16, 8);
 
-LAYOUT_SIZE(sti_host, 272);
+LAYOUT_SIZE(sti_host, 288);
 LAYOUT_FIELD(sti_host, struct_size, 0, 4);
 LAYOUT_FIELD(sti_host, abi_major, 4, 2);
 LAYOUT_FIELD(sti_host, abi_minor, 6, 2);
@@ -279,6 +281,8 @@ LAYOUT_FIELD(sti_host, metrics_visit, 240, 8);
 LAYOUT_FIELD(sti_host, health_visit, 248, 8);
 LAYOUT_FIELD(sti_host, cluster_id, 256, 8);
 LAYOUT_FIELD(sti_host, cluster_join, 264, 8);
+LAYOUT_FIELD(sti_host, limit_reached, 272, 8);
+LAYOUT_FIELD(sti_host, provider_count, 280, 8);
 
 LAYOUT_SIZE(sti_audit, 64);
 LAYOUT_FIELD(sti_audit, struct_size, 0, 4);

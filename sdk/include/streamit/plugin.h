@@ -74,7 +74,7 @@ extern "C" {
 
 #define STI_PLUGIN_MAGIC 0x49545331u /* identifies a plugin and its byte order */
 #define STI_ABI_MAJOR    1           /* grows when a layout or a meaning changes */
-#define STI_ABI_MINOR    0           /* grows when something is appended */
+#define STI_ABI_MINOR    1           /* grows when something is appended */
 
 #define STI_PLUGIN_RESIDENT 0x1u /* stays mapped until the process ends                */
 #define STI_PLUGIN_OPTIONAL 0x2u /* may fail to load or start without stopping the node */
@@ -341,6 +341,9 @@ struct sti_node {
     int32_t last_end;           /* enum sti_last_end; known from `start` on */
     uint32_t cluster_count;     /* 0: a standalone node */
     const char *const *cluster; /* node.cluster: peer addresses of the nodes that form a cluster */
+    /* Since ABI 1.1. 0: not stated. */
+    uint64_t memory_bytes_max;     /* the memory for all pools of the node together */
+    uint64_t client_share_percent; /* the part of each pool that one client may hold */
 };
 
 #define STI_CLUSTER_ID_LEN 32u /* hex digits */
@@ -525,6 +528,17 @@ struct sti_host {
      * @return STI_OK, also if it already belonged to this cluster; STI_E_PRECONDITION (it belongs
      * to another one), STI_E_DISK_FULL, STI_E_IO */
     int (*cluster_join)(void *ctx, const char *id, struct sti_err *err);
+
+    /* Since ABI 1.1: test with STI_HAS. */
+
+    /* Report that a limit has acted: a client got less, waits, or was refused or disconnected. The
+     * kernel counts it in a metric, logs it at a limited rate, and shows it in `streamit doctor`.
+     * The strings are borrowed. Any thread; the caller may hold locks, but not in `measure`.
+     * @param option  what sets the limit, one of a few fixed texts: "broker.topics_max"
+     * @param client  a principal, an address or a client ID */
+    void (*limit_reached)(void *ctx, const char *option, const char *client);
+    /* The number of configured instances that provide an interface, started or not. Any thread. */
+    uint32_t (*provider_count)(void *ctx, const char *iface);
 };
 
 /* ---- the descriptor: plugin -> kernel */
@@ -622,6 +636,15 @@ static inline void sti_log(const sti_host *host, int level, const char *event, c
 
 extern "C" {
 #endif
+
+/* Call host->limit_reached, if there is a host and it has this service. */
+static inline void sti_limit_reached(const struct sti_host *host, const char *option,
+                                     const char *client)
+{
+    if (host != NULL && STI_HAS(host, limit_reached)) {
+        host->limit_reached(host->ctx, option, client);
+    }
+}
 
 /* The monotonic clock, in microseconds. */
 static inline uint64_t sti_now_us(const struct sti_host *host)
