@@ -12,11 +12,6 @@
 
 enum { LEADERS_WAIT_MS = 2000 };
 
-static int malformed(struct cl_failure *failure, const char *what)
-{
-    return sti_err_set(&failure->err, STI_E_INTERNAL, "%s: malformed response", what);
-}
-
 /* Convert settings to protobuf rows, in one block that the caller frees. Returns NULL if memory
  * runs out. */
 static Streamit__V1__ConfigEntry **settings_rows(const struct sti_admin_setting *settings,
@@ -36,35 +31,19 @@ static Streamit__V1__ConfigEntry **settings_rows(const struct sti_admin_setting 
     return rows;
 }
 
-static int no_memory(struct sti_err *err)
-{
-    return sti_err_set(err, STI_E_NO_MEMORY, "client: out of memory");
-}
-
 /* ---- create, alter, delete ----------------------------------------------------------------- */
 
-struct create_request {
-    struct cl_request req;
-    struct sti_admin_created *out;
-};
-
-static int create_parse(struct cl_request *req, const uint8_t *data, size_t len,
-                        struct cl_failure *failure)
+static int create_parse(struct cl_request *req)
 {
-    struct create_request *create = STI_CONTAINER_OF(req, struct create_request, req);
-    Streamit__V1__CreateTopicResponse *m =
-        streamit__v1__create_topic_response__unpack(NULL, len, data);
-    if (m == NULL) {
-        return malformed(failure, "CreateTopic");
-    }
-    if (create->out != NULL) {
-        create->out->partitions = m->partitions;
-        create->out->replication = m->replication;
-        if (m->topic_id.len == sizeof create->out->topic_id) {
-            memcpy(create->out->topic_id, m->topic_id.data, sizeof create->out->topic_id);
+    const Streamit__V1__CreateTopicResponse *m = req->response;
+    struct sti_admin_created *out = req->result;
+    if (out != NULL) {
+        out->partitions = m->partitions;
+        out->replication = m->replication;
+        if (m->topic_id.len == sizeof out->topic_id) {
+            memcpy(out->topic_id, m->topic_id.data, sizeof out->topic_id);
         }
     }
-    streamit__v1__create_topic_response__free_unpacked(m, NULL);
     return STI_OK;
 }
 
@@ -78,12 +57,11 @@ int sti_admin_create_topic(struct sti_client *client, const char *name, int32_t 
     bool repeatable = getentropy(id, sizeof id) == 0;
     id[6] = (uint8_t)((id[6] & 0x0f) | 0x40); /* RFC 4122 version 4 */
     id[8] = (uint8_t)((id[8] & 0x3f) | 0x80);
-    struct create_request create = {.req = {.method = CL_CREATE_TOPIC,
-                                            .message = &request.base,
-                                            .idempotent = repeatable,
-                                            .due_us = cl_due_us(client->config.timeout_ms),
-                                            .parse = create_parse},
-                                    .out = out};
+    struct cl_request req = {.method = CL_CREATE_TOPIC,
+                             .message = &request.base,
+                             .idempotent = repeatable,
+                             .parse = create_parse,
+                             .result = out};
     request.name = (char *)(uintptr_t)name;
     request.topic_id = (ProtobufCBinaryData){.len = repeatable ? sizeof id : 0, .data = id};
     request.partitions = partitions;
@@ -91,7 +69,7 @@ int sti_admin_create_topic(struct sti_client *client, const char *name, int32_t 
     request.timeout_ms = client->config.timeout_ms;
     request.n_config = count;
     request.config = settings_rows(settings, count);
-    int rc = request.config == NULL ? no_memory(err) : cl_request_run(client, &create.req, err);
+    int rc = request.config == NULL ? cl_no_memory(err) : cl_request_run(client, &req, err);
     free(request.config);
     return rc;
 }
@@ -108,11 +86,8 @@ int sti_admin_alter_topic_with(struct sti_client *client, const char *name, int3
                                uint32_t flags, struct sti_err *err)
 {
     Streamit__V1__AlterTopicRequest request = STREAMIT__V1__ALTER_TOPIC_REQUEST__INIT;
-    struct cl_request req = {.method = CL_ALTER_TOPIC,
-                             .message = &request.base,
-                             .idempotent = true,
-                             .due_us = cl_due_us(client->config.timeout_ms),
-                             .parse = cl_parse_nothing};
+    struct cl_request req = {
+        .method = CL_ALTER_TOPIC, .message = &request.base, .idempotent = true};
     if (name != NULL) {
         request.name = (char *)(uintptr_t)name;
     }
@@ -122,7 +97,7 @@ int sti_admin_alter_topic_with(struct sti_client *client, const char *name, int3
     request.timeout_ms = client->config.timeout_ms;
     request.n_config = count;
     request.config = settings_rows(settings, count);
-    int rc = request.config == NULL ? no_memory(err) : cl_request_run(client, &req, err);
+    int rc = request.config == NULL ? cl_no_memory(err) : cl_request_run(client, &req, err);
     free(request.config);
     return rc;
 }
@@ -130,10 +105,7 @@ int sti_admin_alter_topic_with(struct sti_client *client, const char *name, int3
 int sti_admin_delete_topic(struct sti_client *client, const char *name, struct sti_err *err)
 {
     Streamit__V1__DeleteTopicRequest request = STREAMIT__V1__DELETE_TOPIC_REQUEST__INIT;
-    struct cl_request req = {.method = CL_DELETE_TOPIC,
-                             .message = &request.base,
-                             .due_us = cl_due_us(client->config.timeout_ms),
-                             .parse = cl_parse_nothing};
+    struct cl_request req = {.method = CL_DELETE_TOPIC, .message = &request.base};
     request.name = (char *)(uintptr_t)name;
     request.timeout_ms = client->config.timeout_ms;
     return cl_request_run(client, &req, err);
@@ -141,31 +113,18 @@ int sti_admin_delete_topic(struct sti_client *client, const char *name, struct s
 
 /* ---- list ---------------------------------------------------------------------------------- */
 
-struct list_request {
-    struct cl_request req;
-    struct sti_admin_topics *topics;
-};
-
-/* The result, and the message that its strings point into. */
 struct topics_block {
-    struct sti_admin_topics topics;
-    Streamit__V1__ListTopicsResponse *message;
+    struct sti_admin_topics topics; /* first */
     struct sti_admin_topic rows[];
 };
 
-static int list_parse(struct cl_request *req, const uint8_t *data, size_t len,
-                      struct cl_failure *failure)
+static int list_parse(struct cl_request *req)
 {
-    struct list_request *list = STI_CONTAINER_OF(req, struct list_request, req);
-    Streamit__V1__ListTopicsResponse *m =
-        streamit__v1__list_topics_response__unpack(NULL, len, data);
-    if (m == NULL) {
-        return malformed(failure, "ListTopics");
-    }
-    struct topics_block *block = calloc(1, sizeof *block + m->n_topics * sizeof *block->rows);
+    const Streamit__V1__ListTopicsResponse *m = req->response;
+    struct topics_block *block =
+        cl_result_new(req, sizeof *block + m->n_topics * sizeof *block->rows);
     if (block == NULL) {
-        streamit__v1__list_topics_response__free_unpacked(m, NULL);
-        return no_memory(&failure->err);
+        return STI_E_NO_MEMORY;
     }
     for (size_t i = 0; i < m->n_topics; i++) {
         const Streamit__V1__TopicSummary *t = m->topics[i];
@@ -175,10 +134,8 @@ static int list_parse(struct cl_request *req, const uint8_t *data, size_t len,
             memcpy(block->rows[i].topic_id, t->topic_id.data, 16);
         }
     }
-    block->message = m;
     block->topics.count = m->n_topics;
     block->topics.topics = block->rows;
-    list->topics = &block->topics;
     return STI_OK;
 }
 
@@ -186,39 +143,29 @@ int sti_admin_list_topics(struct sti_client *client, struct sti_admin_topics **o
                           struct sti_err *err)
 {
     Streamit__V1__ListTopicsRequest request = STREAMIT__V1__LIST_TOPICS_REQUEST__INIT;
-    struct list_request list = {.req = {.method = CL_LIST_TOPICS,
-                                        .message = &request.base,
-                                        .idempotent = true,
-                                        .due_us = cl_due_us(client->config.timeout_ms),
-                                        .parse = list_parse}};
-    int rc = cl_request_run(client, &list.req, err);
-    *out = list.topics;
+    struct cl_request req = {.method = CL_LIST_TOPICS,
+                             .message = &request.base,
+                             .idempotent = true,
+                             .parse = list_parse};
+    int rc = cl_request_run(client, &req, err);
+    *out = req.result;
     return rc;
 }
 
 void sti_admin_topics_free(struct sti_admin_topics *topics)
 {
-    if (topics != NULL) {
-        struct topics_block *block = STI_CONTAINER_OF(topics, struct topics_block, topics);
-        streamit__v1__list_topics_response__free_unpacked(block->message, NULL);
-        free(block);
-    }
+    cl_result_free(topics);
 }
 
 /* ---- describe ------------------------------------------------------------------------------ */
 
-struct describe_request {
-    struct cl_request req;
-    struct sti_admin_description *description;
-};
-
 struct description_block {
-    struct sti_admin_description description;
+    struct sti_admin_description description; /* first */
     struct description_block *next; /* responses of other nodes, which some rows point into */
-    Streamit__V1__DescribeTopicResponse *message;
-    struct sti_admin_partition *partitions;
-    struct sti_admin_tiers *tiers; /* one for each partition */
-    struct sti_admin_config *config;
+    const Streamit__V1__DescribeTopicResponse *message;
+    struct sti_admin_tiers *tiers;   /* one for each partition; they follow the partitions */
+    struct sti_admin_config *config; /* they follow the tiers */
+    struct sti_admin_partition partitions[];
 };
 
 static void partition_fill(struct sti_admin_partition *out, struct sti_admin_tiers *tiers,
@@ -248,28 +195,23 @@ static void partition_fill(struct sti_admin_partition *out, struct sti_admin_tie
         .remote_bytes = p->remote_bytes};
 }
 
-static int describe_parse(struct cl_request *req, const uint8_t *data, size_t len,
-                          struct cl_failure *failure)
+static int describe_parse(struct cl_request *req)
 {
     static const char *const sources[] = {"default", "node", "topic", "cluster"};
-    struct describe_request *describe = STI_CONTAINER_OF(req, struct describe_request, req);
-    struct description_block *block = calloc(1, sizeof *block);
-    if (block == NULL) {
-        return no_memory(&failure->err);
-    }
-    block->message = streamit__v1__describe_topic_response__unpack(NULL, len, data);
-    const Streamit__V1__TopicDescription *t = block->message == NULL ? NULL : block->message->topic;
+    const Streamit__V1__DescribeTopicResponse *m = req->response;
+    const Streamit__V1__TopicDescription *t = m->topic;
     if (t == NULL) {
-        sti_admin_description_free(&block->description);
-        return malformed(failure, "DescribeTopic");
+        return cl_malformed(req);
     }
-    block->partitions = calloc(t->n_partitions + 1, sizeof *block->partitions);
-    block->config = calloc(t->n_config + 1, sizeof *block->config);
-    block->tiers = calloc(t->n_partitions + 1, sizeof *block->tiers);
-    if (block->partitions == NULL || block->tiers == NULL || block->config == NULL) {
-        sti_admin_description_free(&block->description);
-        return no_memory(&failure->err);
+    struct description_block *block = cl_result_new(
+        req, sizeof *block + t->n_partitions * (sizeof *block->partitions + sizeof *block->tiers) +
+                 t->n_config * sizeof *block->config);
+    if (block == NULL) {
+        return STI_E_NO_MEMORY;
     }
+    block->message = m;
+    block->tiers = (void *)(block->partitions + t->n_partitions);
+    block->config = (void *)(block->tiers + t->n_partitions);
     for (size_t i = 0; i < t->n_partitions; i++) {
         partition_fill(&block->partitions[i], &block->tiers[i], t->partitions[i]);
     }
@@ -289,7 +231,6 @@ static int describe_parse(struct cl_request *req, const uint8_t *data, size_t le
     if (t->topic_id.len == 16) {
         memcpy(block->description.topic_id, t->topic_id.data, 16);
     }
-    describe->description = &block->description;
     return STI_OK;
 }
 
@@ -298,17 +239,16 @@ static int describe(struct sti_client *client, const char *name, int32_t leader_
                     struct sti_admin_description **out, struct sti_err *err)
 {
     Streamit__V1__DescribeTopicRequest request = STREAMIT__V1__DESCRIBE_TOPIC_REQUEST__INIT;
-    struct describe_request op = {
-        .req = {.method = CL_DESCRIBE_TOPIC,
-                .message = &request.base,
-                .idempotent = true,
-                .due_us = due_us,
-                .topic = leader_of < 0 ? NULL : cl_topic_get(client, name),
-                .partition = leader_of,
-                .parse = describe_parse}};
+    struct cl_request req = {.method = CL_DESCRIBE_TOPIC,
+                             .message = &request.base,
+                             .idempotent = true,
+                             .due_us = due_us,
+                             .topic = leader_of < 0 ? NULL : cl_topic_get(client, name),
+                             .partition = leader_of,
+                             .parse = describe_parse};
     request.name = (char *)(uintptr_t)name;
-    int rc = cl_request_run(client, &op.req, err);
-    *out = op.description;
+    int rc = cl_request_run(client, &req, err);
+    *out = req.result;
     return rc;
 }
 
@@ -402,19 +342,19 @@ void sti_admin_ask_replicas(struct sti_client *client, struct sti_admin_descript
     request.name = (char *)(uintptr_t)topic->name;
     for (size_t i = 0; i < block->message->n_nodes && cl_now_us() < due; i++) {
         const Streamit__V1__NodeAddress *node = block->message->nodes[i];
-        struct describe_request op = {.req = {.method = CL_DESCRIBE_TOPIC,
-                                              .message = &request.base,
-                                              .due_us = MIN(due, cl_due_us(LEADERS_WAIT_MS / 2)),
-                                              .fixed = true,
-                                              .once = true,
-                                              .parse = describe_parse}};
+        struct cl_request req = {.method = CL_DESCRIBE_TOPIC,
+                                 .message = &request.base,
+                                 .due_us = MIN(due, cl_due_us(LEADERS_WAIT_MS / 2)),
+                                 .fixed = true,
+                                 .once = true,
+                                 .parse = describe_parse};
         char address[CL_ADDRESS_SIZE];
         cl_address_format(address, node->host, node->port);
         if (said_by(block, node->node_id) == NULL && is_in_sync(topic, node->node_id) &&
-            (op.req.conn = cl_conn_get(client, address)) != NULL &&
-            cl_request_run(client, &op.req, NULL) == STI_OK) {
-            block_of(op.description)->next = block->next;
-            block->next = block_of(op.description);
+            (req.conn = cl_conn_get(client, address)) != NULL &&
+            cl_request_run(client, &req, NULL) == STI_OK) {
+            block_of(req.result)->next = block->next;
+            block->next = block_of(req.result);
         }
     }
 }
@@ -437,13 +377,7 @@ void sti_admin_description_free(struct sti_admin_description *description)
     while (description != NULL) {
         struct description_block *block = block_of(description);
         description = block->next == NULL ? NULL : &block->next->description;
-        if (block->message != NULL) {
-            streamit__v1__describe_topic_response__free_unpacked(block->message, NULL);
-        }
-        free(block->partitions);
-        free(block->tiers);
-        free(block->config);
-        free(block);
+        cl_result_free(block);
     }
 }
 
@@ -507,25 +441,14 @@ int sti_admin_await_topic(struct sti_client *client, const char *name, uint32_t 
 
 /* ---- leaders and offsets ------------------------------------------------------------------- */
 
-struct leader_request {
-    struct cl_request req;
-    struct sti_admin_leader *out;
-};
-
-static int leader_parse(struct cl_request *req, const uint8_t *data, size_t len,
-                        struct cl_failure *failure)
+static int leader_parse(struct cl_request *req)
 {
-    struct leader_request *leader = STI_CONTAINER_OF(req, struct leader_request, req);
-    Streamit__V1__FindLeaderResponse *m =
-        streamit__v1__find_leader_response__unpack(NULL, len, data);
-    if (m == NULL) {
-        return malformed(failure, "FindLeader");
-    }
-    leader->out->node_id = m->node_id;
-    leader->out->port = m->port;
-    leader->out->leader_epoch = m->leader_epoch;
-    snprintf(leader->out->host, sizeof leader->out->host, "%s", m->host);
-    streamit__v1__find_leader_response__free_unpacked(m, NULL);
+    const Streamit__V1__FindLeaderResponse *m = req->response;
+    struct sti_admin_leader *out = req->result;
+    out->node_id = m->node_id;
+    out->port = m->port;
+    out->leader_epoch = m->leader_epoch;
+    snprintf(out->host, sizeof out->host, "%s", m->host);
     return STI_OK;
 }
 
@@ -533,42 +456,29 @@ int sti_admin_find_leader(struct sti_client *client, const char *topic, int32_t 
                           struct sti_admin_leader *out, struct sti_err *err)
 {
     Streamit__V1__FindLeaderRequest request = STREAMIT__V1__FIND_LEADER_REQUEST__INIT;
-    struct leader_request leader = {.req = {.method = CL_FIND_LEADER,
-                                            .message = &request.base,
-                                            .idempotent = true,
-                                            .due_us = cl_due_us(client->config.timeout_ms),
-                                            .parse = leader_parse},
-                                    .out = out};
+    struct cl_request req = {.method = CL_FIND_LEADER,
+                             .message = &request.base,
+                             .idempotent = true,
+                             .parse = leader_parse,
+                             .result = out};
     request.topic = (char *)(uintptr_t)topic;
     request.partition = partition;
-    return cl_request_run(client, &leader.req, err);
+    return cl_request_run(client, &req, err);
 }
 
-struct offset_request {
-    struct cl_request req;
-    int64_t offset;
-};
-
-static int offset_parse(struct cl_request *req, const uint8_t *data, size_t len,
-                        struct cl_failure *failure)
+static int offset_parse(struct cl_request *req)
 {
-    struct offset_request *offset = STI_CONTAINER_OF(req, struct offset_request, req);
-    Streamit__V1__ListOffsetsResponse *m =
-        streamit__v1__list_offsets_response__unpack(NULL, len, data);
-    int rc = STI_OK;
-    if (m == NULL || m->n_partitions != 1) {
-        rc = malformed(failure, "ListOffsets");
-    } else if (m->partitions[0]->error != NULL &&
-               m->partitions[0]->error->code != STREAMIT__V1__ERROR_CODE__OK) {
-        cl_failure_from_error(failure, m->partitions[0]->error);
-        rc = failure->err.code;
-    } else {
-        offset->offset = m->partitions[0]->offset;
+    const Streamit__V1__ListOffsetsResponse *m = req->response;
+    if (m->n_partitions != 1) {
+        return cl_malformed(req);
     }
-    if (m != NULL) {
-        streamit__v1__list_offsets_response__free_unpacked(m, NULL);
+    const Streamit__V1__Error *error = m->partitions[0]->error;
+    if (error != NULL && error->code != STREAMIT__V1__ERROR_CODE__OK) {
+        cl_failure_from_error(&req->failure, error);
+        return req->failure.err.code;
     }
-    return rc;
+    *(int64_t *)req->result = m->partitions[0]->offset;
+    return STI_OK;
 }
 
 /* Send a request for an offset to the leader of a partition. */
@@ -576,17 +486,15 @@ static int offset_request_run(struct sti_client *client, enum cl_method method,
                               const ProtobufCMessage *request, const char *topic, int32_t partition,
                               int64_t *offset, struct sti_err *err)
 {
-    struct offset_request op = {.req = {.method = method,
-                                        .message = request,
-                                        .idempotent = true,
-                                        .due_us = cl_due_us(client->config.timeout_ms),
-                                        .topic = cl_topic_get(client, topic),
-                                        .partition = partition,
-                                        .parse = offset_parse},
-                                .offset = -1};
-    int rc = cl_request_run(client, &op.req, err);
-    *offset = op.offset;
-    return rc;
+    struct cl_request req = {.method = method,
+                             .message = request,
+                             .idempotent = true,
+                             .topic = cl_topic_get(client, topic),
+                             .partition = partition,
+                             .parse = offset_parse,
+                             .result = offset};
+    *offset = -1;
+    return cl_request_run(client, &req, err);
 }
 
 int cl_list_offset(struct sti_client *client, const char *topic, int32_t partition,

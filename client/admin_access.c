@@ -17,9 +17,7 @@ static int change(struct sti_client *client, enum cl_method method, const Protob
     struct cl_request req = {.method = method,
                              .message = request,
                              .idempotent = method == CL_ADD_ACLS,
-                             .secret = method == CL_CREATE_USER,
-                             .due_us = cl_due_us(client->config.timeout_ms),
-                             .parse = cl_parse_nothing};
+                             .secret = method == CL_CREATE_USER};
     return cl_request_run(client, &req, err);
 }
 
@@ -58,8 +56,7 @@ static int acls_change(struct sti_client *client, enum cl_method method,
         rows[i].deny = acls[i].deny;
         request.acls[i] = &rows[i];
     }
-    int rc = made ? change(client, method, &request.base, err)
-                  : sti_err_set(err, STI_E_NO_MEMORY, "client: out of memory");
+    int rc = made ? change(client, method, &request.base, err) : cl_no_memory(err);
     free(request.acls);
     free(rows);
     return rc;
@@ -79,31 +76,19 @@ int sti_admin_remove_acls(struct sti_client *client, const struct sti_admin_acl 
 
 /* ---- lists ---- */
 
-/* The result, and the message that its strings point into. */
 struct access_block {
-    struct sti_admin_access access;
-    Streamit__V1__AccessResponse *message;
-    struct sti_admin_acl acls[]; /* the users follow in the same block */
+    struct sti_admin_access access; /* first */
+    struct sti_admin_acl acls[];    /* the users follow in the same block */
 };
 
-struct list_request {
-    struct cl_request req;
-    struct sti_admin_access *access;
-};
-
-static int list_parse(struct cl_request *req, const uint8_t *data, size_t len,
-                      struct cl_failure *failure)
+static int list_parse(struct cl_request *req)
 {
-    Streamit__V1__AccessResponse *m = streamit__v1__access_response__unpack(NULL, len, data);
-    if (m == NULL) {
-        return sti_err_set(&failure->err, STI_E_INTERNAL, "%s: malformed response",
-                           req->method == CL_LIST_USERS ? "ListUsers" : "ListAcls");
-    }
-    struct access_block *block = calloc(1, sizeof *block + m->n_acls * sizeof block->acls[0] +
-                                               m->n_users * sizeof(struct sti_admin_user));
+    const Streamit__V1__AccessResponse *m = req->response;
+    struct access_block *block =
+        cl_result_new(req, sizeof *block + m->n_acls * sizeof block->acls[0] +
+                               m->n_users * sizeof(struct sti_admin_user));
     if (block == NULL) {
-        streamit__v1__access_response__free_unpacked(m, NULL);
-        return sti_err_set(&failure->err, STI_E_NO_MEMORY, "client: out of memory");
+        return STI_E_NO_MEMORY;
     }
     for (size_t i = 0; i < m->n_acls; i++) {
         block->acls[i] = (struct sti_admin_acl){.principal = m->acls[i]->principal,
@@ -116,23 +101,18 @@ static int list_parse(struct cl_request *req, const uint8_t *data, size_t len,
     for (size_t i = 0; i < m->n_users; i++) {
         users[i] = (struct sti_admin_user){m->users[i]->name, m->users[i]->superuser};
     }
-    block->message = m;
     block->access = (struct sti_admin_access){
         .user_count = m->n_users, .acl_count = m->n_acls, .users = users, .acls = block->acls};
-    STI_CONTAINER_OF(req, struct list_request, req)->access = &block->access;
     return STI_OK;
 }
 
 static int list(struct sti_client *client, enum cl_method method, const ProtobufCMessage *request,
                 struct sti_admin_access **out, struct sti_err *err)
 {
-    struct list_request op = {.req = {.method = method,
-                                      .message = request,
-                                      .idempotent = true,
-                                      .due_us = cl_due_us(client->config.timeout_ms),
-                                      .parse = list_parse}};
-    int rc = cl_request_run(client, &op.req, err);
-    *out = op.access;
+    struct cl_request req = {
+        .method = method, .message = request, .idempotent = true, .parse = list_parse};
+    int rc = cl_request_run(client, &req, err);
+    *out = req.result;
     return rc;
 }
 
@@ -152,9 +132,5 @@ int sti_admin_list_acls(struct sti_client *client, struct sti_admin_access **out
 
 void sti_admin_access_free(struct sti_admin_access *access)
 {
-    if (access != NULL) {
-        struct access_block *block = STI_CONTAINER_OF(access, struct access_block, access);
-        streamit__v1__access_response__free_unpacked(block->message, NULL);
-        free(block);
-    }
+    cl_result_free(access);
 }

@@ -1,8 +1,6 @@
 /* admin_cluster.c -- administrative calls for the cluster: its state, and maintenance. */
 #include "internal.h"
 
-#include <stdlib.h>
-
 _Static_assert((int)STREAMIT__V1__CLUSTER_OPERATION__CLUSTER_DRAIN == (int)STI_ADMIN_DRAIN &&
                    (int)STREAMIT__V1__CLUSTER_OPERATION__CLUSTER_FINALIZE ==
                        (int)STI_ADMIN_FINALIZE,
@@ -10,18 +8,11 @@ _Static_assert((int)STREAMIT__V1__CLUSTER_OPERATION__CLUSTER_DRAIN == (int)STI_A
 
 /* ---- describe ---- */
 
-/* The result, and the message that its strings point into. */
 struct cluster_block {
-    struct sti_admin_cluster cluster;
-    Streamit__V1__DescribeClusterResponse *message;
+    struct sti_admin_cluster cluster;       /* first */
     struct sti_admin_condition *conditions; /* they follow the nodes in the same block */
     const char **impairments;               /* they follow the conditions */
     struct sti_admin_node nodes[];
-};
-
-struct describe_request {
-    struct cl_request req;
-    struct cluster_block *block;
 };
 
 static struct sti_admin_node node_of(const Streamit__V1__NodeDescription *n)
@@ -40,29 +31,22 @@ static struct sti_admin_node node_of(const Streamit__V1__NodeDescription *n)
                                    .feature_level = n->feature_level};
 }
 
-static int describe_parse(struct cl_request *req, const uint8_t *data, size_t len,
-                          struct cl_failure *failure)
+static int describe_parse(struct cl_request *req)
 {
-    struct describe_request *describe = STI_CONTAINER_OF(req, struct describe_request, req);
-    Streamit__V1__DescribeClusterResponse *m =
-        streamit__v1__describe_cluster_response__unpack(NULL, len, data);
-    bool good = m != NULL && m->partitions != NULL;
+    const Streamit__V1__DescribeClusterResponse *m = req->response;
+    bool good = m->partitions != NULL;
     for (size_t i = 0; good && i < m->n_nodes; i++) {
         good = m->nodes[i]->address != NULL;
     }
-    size_t nodes = good ? m->n_nodes : 0;
-    size_t conditions = good ? m->n_conditions : 0;
-    struct cluster_block *block =
-        calloc(1, sizeof *block + nodes * sizeof block->nodes[0] +
-                      conditions * sizeof block->conditions[0] + nodes * sizeof(const char *));
-    if (!good || block == NULL) {
-        if (m != NULL) {
-            streamit__v1__describe_cluster_response__free_unpacked(m, NULL);
-        }
-        free(block);
-        return good ? sti_err_set(&failure->err, STI_E_NO_MEMORY, "client: out of memory")
-                    : sti_err_set(&failure->err, STI_E_INTERNAL,
-                                  "DescribeCluster: malformed response");
+    if (!good) {
+        return cl_malformed(req);
+    }
+    size_t nodes = m->n_nodes, conditions = m->n_conditions;
+    struct cluster_block *block = cl_result_new(
+        req, sizeof *block + nodes * sizeof block->nodes[0] +
+                 conditions * sizeof block->conditions[0] + nodes * sizeof(const char *));
+    if (block == NULL) {
+        return STI_E_NO_MEMORY;
     }
     for (size_t i = 0; i < nodes; i++) {
         block->nodes[i] = node_of(m->nodes[i]);
@@ -77,7 +61,6 @@ static int describe_parse(struct cl_request *req, const uint8_t *data, size_t le
     for (size_t i = 0; i < nodes; i++) {
         block->impairments[i] = m->nodes[i]->impairment;
     }
-    block->message = m;
     block->cluster = (struct sti_admin_cluster){.cluster_id = m->cluster_id,
                                                 .node_count = nodes,
                                                 .nodes = block->nodes,
@@ -93,7 +76,6 @@ static int describe_parse(struct cl_request *req, const uint8_t *data, size_t le
                                                 .conditions = block->conditions,
                                                 .impairments = block->impairments,
                                                 .feature_level = m->feature_level};
-    describe->block = block;
     return STI_OK;
 }
 
@@ -101,43 +83,26 @@ int sti_admin_describe_cluster(struct sti_client *client, struct sti_admin_clust
                                struct sti_err *err)
 {
     Streamit__V1__DescribeClusterRequest request = STREAMIT__V1__DESCRIBE_CLUSTER_REQUEST__INIT;
-    struct describe_request op = {.req = {.method = CL_DESCRIBE_CLUSTER,
-                                          .message = &request.base,
-                                          .idempotent = true,
-                                          .due_us = cl_due_us(client->config.timeout_ms),
-                                          .parse = describe_parse}};
-    int rc = cl_request_run(client, &op.req, err);
-    *out = rc == STI_OK ? &op.block->cluster : NULL;
+    struct cl_request req = {.method = CL_DESCRIBE_CLUSTER,
+                             .message = &request.base,
+                             .idempotent = true,
+                             .parse = describe_parse};
+    int rc = cl_request_run(client, &req, err);
+    *out = req.result;
     return rc;
 }
 
 void sti_admin_cluster_free(struct sti_admin_cluster *cluster)
 {
-    if (cluster != NULL) {
-        struct cluster_block *block = STI_CONTAINER_OF(cluster, struct cluster_block, cluster);
-        streamit__v1__describe_cluster_response__free_unpacked(block->message, NULL);
-        free(block);
-    }
+    cl_result_free(cluster);
 }
 
 /* ---- change ---- */
 
-struct change_request {
-    struct cl_request req;
-    int32_t changed;
-};
-
-static int change_parse(struct cl_request *req, const uint8_t *data, size_t len,
-                        struct cl_failure *failure)
+static int change_parse(struct cl_request *req)
 {
-    struct change_request *change = STI_CONTAINER_OF(req, struct change_request, req);
-    Streamit__V1__ChangeClusterResponse *m =
-        streamit__v1__change_cluster_response__unpack(NULL, len, data);
-    if (m == NULL) {
-        return sti_err_set(&failure->err, STI_E_INTERNAL, "ChangeCluster: malformed response");
-    }
-    change->changed = m->changed;
-    streamit__v1__change_cluster_response__free_unpacked(m, NULL);
+    const Streamit__V1__ChangeClusterResponse *m = req->response;
+    *(int32_t *)req->result = m->changed;
     return STI_OK;
 }
 
@@ -146,11 +111,11 @@ int sti_admin_change_cluster(struct sti_client *client, const struct sti_admin_c
 {
     struct sti_admin_change own = {.partition = -1};
     Streamit__V1__ChangeClusterRequest request = STREAMIT__V1__CHANGE_CLUSTER_REQUEST__INIT;
-    struct change_request op = {.req = {.method = CL_CHANGE_CLUSTER,
-                                        .message = &request.base,
-                                        .idempotent = true, /* it states the target state */
-                                        .due_us = cl_due_us(client->config.timeout_ms),
-                                        .parse = change_parse}};
+    struct cl_request req = {.method = CL_CHANGE_CLUSTER,
+                             .message = &request.base,
+                             .idempotent = true, /* it states the target state */
+                             .parse = change_parse,
+                             .result = changed};
     *changed = 0;
     int rc = cl_config_copy(&own, sizeof own, change, sizeof own, "cluster change", err);
     if (rc != STI_OK) {
@@ -172,7 +137,5 @@ int sti_admin_change_cluster(struct sti_client *client, const struct sti_admin_c
     request.accept_loss = (own.flags & STI_ADMIN_ACCEPT_LOSS) != 0;
     request.validate_only = (own.flags & STI_ADMIN_DRY_RUN) != 0;
     request.timeout_ms = client->config.timeout_ms;
-    rc = cl_request_run(client, &op.req, err);
-    *changed = op.changed;
-    return rc;
+    return cl_request_run(client, &req, err);
 }

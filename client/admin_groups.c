@@ -13,12 +13,6 @@ static const char *state_word(Streamit__V1__GroupState state)
     return (unsigned)state > 3 ? "unknown" : words[(unsigned)state];
 }
 
-static int malformed(struct cl_failure *failure, const char *what, bool parsed)
-{
-    return parsed ? sti_err_set(&failure->err, STI_E_NO_MEMORY, "client: out of memory")
-                  : sti_err_set(&failure->err, STI_E_INTERNAL, "%s: malformed response", what);
-}
-
 /* ---- list ---------------------------------------------------------------------------------- */
 
 /* The result, and the messages that its strings point into. */
@@ -71,12 +65,11 @@ int sti_admin_list_groups(struct sti_client *client, struct sti_admin_groups **o
 {
     Streamit__V1__ListGroupsRequest request = STREAMIT__V1__LIST_GROUPS_REQUEST__INIT;
     struct cl_reply *replies;
-    int rc = cl_request_all_nodes(client, CL_LIST_GROUPS, &request.base,
-                                  &streamit__v1__list_groups_response__descriptor, &replies, err);
+    int rc = cl_request_all_nodes(client, CL_LIST_GROUPS, &request.base, &replies, err);
     struct groups_block *block = rc == STI_OK ? groups_gather(replies) : NULL;
     if (rc == STI_OK && block == NULL) {
         cl_replies_free(replies);
-        rc = sti_err_set(err, STI_E_NO_MEMORY, "client: out of memory");
+        rc = cl_no_memory(err);
     }
     *out = block == NULL ? NULL : &block->groups;
     return rc;
@@ -93,33 +86,24 @@ void sti_admin_groups_free(struct sti_admin_groups *groups)
 
 /* ---- describe, reset ----------------------------------------------------------------------- */
 
-/* The result, and the message that its strings point into. */
+/* The offsets follow the waits, and the members follow the offsets. */
 struct group_block {
-    struct sti_admin_group_description group;         /* first */
-    Streamit__V1__DescribeGroupResponse *description; /* either this message or `reset` is set */
-    Streamit__V1__ResetOffsetsResponse *reset;
+    struct sti_admin_group_description group; /* first */
     struct sti_admin_member *members;
     struct sti_admin_group_offset *offsets;
     struct sti_admin_lag_causes causes;
     struct sti_admin_wait waits[];
 };
 
-struct group_request {
-    struct cl_request req;
-    struct cl_coordinator coordinator;
-    struct group_block *block;
-};
-
-static struct group_block *group_block_new(size_t members, size_t offsets, size_t waits)
+static struct group_block *group_block_new(struct cl_request *req, size_t members, size_t offsets,
+                                           size_t waits)
 {
-    struct group_block *block = calloc(1, sizeof *block + waits * sizeof *block->waits);
+    struct group_block *block =
+        cl_result_new(req, sizeof *block + waits * sizeof *block->waits +
+                               offsets * sizeof *block->offsets + members * sizeof *block->members);
     if (block != NULL) {
-        block->members = calloc(members + 1, sizeof *block->members);
-        block->offsets = calloc(offsets + 1, sizeof *block->offsets);
-        if (block->members == NULL || block->offsets == NULL) {
-            sti_admin_group_description_free(&block->group);
-            return NULL;
-        }
+        block->offsets = (void *)(block->waits + waits);
+        block->members = (void *)(block->offsets + offsets);
         block->group.members = block->members;
         block->group.offsets = block->offsets;
         block->group.member_count = members;
@@ -164,25 +148,18 @@ static void causes_fill(struct group_block *block, const Streamit__V1__DescribeG
     }
 }
 
-static int describe_parse(struct cl_request *req, const uint8_t *data, size_t len,
-                          struct cl_failure *failure)
+static int describe_parse(struct cl_request *req)
 {
-    struct group_request *group = STI_CONTAINER_OF(req, struct group_request, req);
-    Streamit__V1__DescribeGroupResponse *m =
-        streamit__v1__describe_group_response__unpack(NULL, len, data);
-    bool good = m != NULL;
-    for (size_t i = 0; good && i < m->n_partitions; i++) {
-        good = m->partitions[i]->committed != NULL;
-    }
-    struct group_block *block =
-        good ? group_block_new(m->n_members, m->n_partitions, m->n_waits) : NULL;
-    if (block == NULL) {
-        if (m != NULL) {
-            streamit__v1__describe_group_response__free_unpacked(m, NULL);
+    const Streamit__V1__DescribeGroupResponse *m = req->response;
+    for (size_t i = 0; i < m->n_partitions; i++) {
+        if (m->partitions[i]->committed == NULL) {
+            return cl_malformed(req);
         }
-        return malformed(failure, "DescribeGroup", good);
     }
-    block->description = m;
+    struct group_block *block = group_block_new(req, m->n_members, m->n_partitions, m->n_waits);
+    if (block == NULL) {
+        return STI_E_NO_MEMORY;
+    }
     block->group.name = m->group;
     block->group.state = state_word(m->state);
     block->group.epoch = m->epoch;
@@ -206,7 +183,6 @@ static int describe_parse(struct cl_request *req, const uint8_t *data, size_t le
             row->lag = row->end > next ? row->end - next : 0;
         }
     }
-    group->block = block;
     return STI_OK;
 }
 
@@ -214,15 +190,15 @@ int sti_admin_describe_group(struct sti_client *client, const char *group,
                              struct sti_admin_group_description **out, struct sti_err *err)
 {
     Streamit__V1__DescribeGroupRequest request = STREAMIT__V1__DESCRIBE_GROUP_REQUEST__INIT;
-    struct group_request op = {.req = {.method = CL_DESCRIBE_GROUP,
-                                       .message = &request.base,
-                                       .idempotent = true,
-                                       .due_us = cl_due_us(client->config.timeout_ms),
-                                       .coordinator = &op.coordinator,
-                                       .parse = describe_parse}};
+    struct cl_coordinator coordinator = {.conn = NULL};
+    struct cl_request req = {.method = CL_DESCRIBE_GROUP,
+                             .message = &request.base,
+                             .idempotent = true,
+                             .coordinator = &coordinator,
+                             .parse = describe_parse};
     request.group = (char *)(uintptr_t)group;
-    int rc = cl_request_run(client, &op.req, err);
-    *out = rc == STI_OK ? &op.block->group : NULL;
+    int rc = cl_request_run(client, &req, err);
+    *out = req.result;
     return rc;
 }
 
@@ -234,45 +210,26 @@ sti_admin_group_lag_causes(const struct sti_admin_group_description *description
 
 void sti_admin_group_description_free(struct sti_admin_group_description *description)
 {
-    if (description == NULL) {
-        return;
-    }
-    struct group_block *block = STI_CONTAINER_OF(description, struct group_block, group);
-    if (block->description != NULL) {
-        streamit__v1__describe_group_response__free_unpacked(block->description, NULL);
-    }
-    if (block->reset != NULL) {
-        streamit__v1__reset_offsets_response__free_unpacked(block->reset, NULL);
-    }
-    free(block->members);
-    free(block->offsets);
-    free(block);
+    cl_result_free(description);
 }
 
-static int reset_parse(struct cl_request *req, const uint8_t *data, size_t len,
-                       struct cl_failure *failure)
+static int reset_parse(struct cl_request *req)
 {
-    struct group_request *group = STI_CONTAINER_OF(req, struct group_request, req);
-    Streamit__V1__ResetOffsetsResponse *m =
-        streamit__v1__reset_offsets_response__unpack(NULL, len, data);
-    struct group_block *block = m == NULL ? NULL : group_block_new(0, m->n_partitions, 0);
-    int rc = block == NULL ? malformed(failure, "ResetOffsets", m != NULL) : STI_OK;
-    for (size_t i = 0; block != NULL && rc == STI_OK && i < m->n_partitions; i++) {
+    const Streamit__V1__ResetOffsetsResponse *m = req->response;
+    for (size_t i = 0; i < m->n_partitions; i++) {
+        const Streamit__V1__Error *error = m->partitions[i]->error;
+        if (error != NULL && error->code != STREAMIT__V1__ERROR_CODE__OK) {
+            cl_failure_from_error(&req->failure, error);
+            return req->failure.err.code;
+        }
+    }
+    struct group_block *block = group_block_new(req, 0, m->n_partitions, 0);
+    if (block == NULL) {
+        return STI_E_NO_MEMORY;
+    }
+    for (size_t i = 0; i < m->n_partitions; i++) {
         block->offsets[i] = offset_of(m->partitions[i]);
-        if (m->partitions[i]->error != NULL) {
-            cl_failure_from_error(failure, m->partitions[i]->error);
-            rc = failure->err.code;
-        }
     }
-    if (rc != STI_OK || block == NULL) {
-        if (m != NULL) {
-            streamit__v1__reset_offsets_response__free_unpacked(m, NULL);
-        }
-        sti_admin_group_description_free(block == NULL ? NULL : &block->group);
-        return rc;
-    }
-    block->reset = m;
-    group->block = block;
     return STI_OK;
 }
 
@@ -281,12 +238,12 @@ int sti_admin_reset_offsets(struct sti_client *client, const char *group,
                             struct sti_admin_group_description **out, struct sti_err *err)
 {
     Streamit__V1__ResetOffsetsRequest request = STREAMIT__V1__RESET_OFFSETS_REQUEST__INIT;
-    struct group_request op = {.req = {.method = CL_RESET_OFFSETS,
-                                       .message = &request.base,
-                                       .idempotent = true,
-                                       .due_us = cl_due_us(client->config.timeout_ms),
-                                       .coordinator = &op.coordinator,
-                                       .parse = reset_parse}};
+    struct cl_coordinator coordinator = {.conn = NULL};
+    struct cl_request req = {.method = CL_RESET_OFFSETS,
+                             .message = &request.base,
+                             .idempotent = true,
+                             .coordinator = &coordinator,
+                             .parse = reset_parse};
     request.group = (char *)(uintptr_t)group;
     request.topic = (char *)(uintptr_t)to->topic;
     if (to->partition >= 0) {
@@ -300,11 +257,11 @@ int sti_admin_reset_offsets(struct sti_client *client, const char *group,
         request.offset = to->offset;
     }
     request.validate_only = dry_run;
-    int rc = cl_request_run(client, &op.req, err);
+    int rc = cl_request_run(client, &req, err);
     if (out != NULL) {
-        *out = rc == STI_OK ? &op.block->group : NULL;
-    } else if (rc == STI_OK) {
-        sti_admin_group_description_free(&op.block->group);
+        *out = req.result;
+    } else {
+        cl_result_free(req.result);
     }
     return rc;
 }
@@ -315,11 +272,8 @@ int sti_admin_delete_group(struct sti_client *client, const char *group, struct 
 {
     Streamit__V1__DeleteGroupRequest request = STREAMIT__V1__DELETE_GROUP_REQUEST__INIT;
     struct cl_coordinator coordinator = {.conn = NULL};
-    struct cl_request req = {.method = CL_DELETE_GROUP,
-                             .message = &request.base,
-                             .due_us = cl_due_us(client->config.timeout_ms),
-                             .coordinator = &coordinator,
-                             .parse = cl_parse_nothing};
+    struct cl_request req = {
+        .method = CL_DELETE_GROUP, .message = &request.base, .coordinator = &coordinator};
     request.group = (char *)(uintptr_t)group;
     return cl_request_run(client, &req, err);
 }
@@ -329,11 +283,8 @@ int sti_admin_delete_offsets(struct sti_client *client, const char *group, const
 {
     Streamit__V1__DeleteOffsetsRequest request = STREAMIT__V1__DELETE_OFFSETS_REQUEST__INIT;
     struct cl_coordinator coordinator = {.conn = NULL};
-    struct cl_request req = {.method = CL_DELETE_OFFSETS,
-                             .message = &request.base,
-                             .due_us = cl_due_us(client->config.timeout_ms),
-                             .coordinator = &coordinator,
-                             .parse = cl_parse_nothing};
+    struct cl_request req = {
+        .method = CL_DELETE_OFFSETS, .message = &request.base, .coordinator = &coordinator};
     request.group = (char *)(uintptr_t)group;
     request.topic = (char *)(uintptr_t)topic;
     return cl_request_run(client, &req, err);

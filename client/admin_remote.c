@@ -9,11 +9,6 @@
 
 enum { UPLOAD_ROWS_MAX = 256 }; /* in one request */
 
-static int no_memory(struct sti_err *err)
-{
-    return sti_err_set(err, STI_E_NO_MEMORY, "client: out of memory");
-}
-
 static bool is_error(const Streamit__V1__Error *error)
 {
     return error != NULL && error->code != STREAMIT__V1__ERROR_CODE__OK;
@@ -31,27 +26,22 @@ struct upload {
     int64_t *ends;
 };
 
-static int upload_parse(struct cl_request *req, const uint8_t *data, size_t len,
-                        struct cl_failure *failure)
+static int upload_parse(struct cl_request *req)
 {
     struct upload *upload = STI_CONTAINER_OF(req, struct upload, req);
-    Streamit__V1__ListOffsetsResponse *m =
-        streamit__v1__list_offsets_response__unpack(NULL, len, data);
-    bool complete = m != NULL && m->n_partitions == upload->message.n_partitions;
+    const Streamit__V1__ListOffsetsResponse *m = req->response;
+    bool complete = m->n_partitions == upload->message.n_partitions;
     for (size_t i = 0; complete && i < m->n_partitions; i++) {
         if (!is_error(m->partitions[i]->error)) {
             upload->ends[upload->rows[i].partition] = m->partitions[i]->offset;
         } else if (i == 0) {
-            cl_failure_from_error(failure, m->partitions[i]->error);
+            cl_failure_from_error(&req->failure, m->partitions[i]->error);
         }
     }
-    if (failure->err.code == STI_OK && upload->ends[req->partition] < 0) {
-        (void)sti_err_set(&failure->err, STI_E_INTERNAL, "UploadRecords: malformed response");
+    if (req->failure.err.code == STI_OK && upload->ends[req->partition] < 0) {
+        (void)cl_malformed(req);
     }
-    if (m != NULL) {
-        streamit__v1__list_offsets_response__free_unpacked(m, NULL);
-    }
-    return failure->err.code;
+    return req->failure.err.code;
 }
 
 /* Put the partition of the request into its message, and later ones that have the same leader. */
@@ -80,7 +70,7 @@ int sti_admin_upload_records(struct sti_client *client, const char *topic, int64
     struct upload upload = {.ends = remote_ends};
     struct cl_topic *known = cl_topic_get(client, topic);
     if (known == NULL) {
-        return no_memory(err);
+        return cl_no_memory(err);
     }
     int rc = cl_topic_ensure(known, cl_due_us(client->config.timeout_ms), err);
     for (int32_t p = 0; rc == STI_OK && p < count; p++) {
@@ -104,10 +94,9 @@ int sti_admin_upload_records(struct sti_client *client, const char *topic, int64
 
 /* ---- list, verify, restore ------------------------------------------------------------------- */
 
-/* The result, and the message that its strings point into. The partitions follow the topics. */
+/* The partitions follow the topics. */
 struct remote_block {
-    struct sti_admin_remote result;
-    struct cl_reply *reply;
+    struct sti_admin_remote result; /* first */
     struct sti_admin_remote_topic topics[];
 };
 
@@ -153,15 +142,18 @@ static int by_number(const void *a, const void *b)
     return (x->partition > y->partition) - (x->partition < y->partition);
 }
 
-/* Take over a reply. Returns NULL if memory runs out. */
-static struct sti_admin_remote *remote_of(struct cl_reply *reply)
+static int remote_parse(struct cl_request *req)
 {
-    const Streamit__V1__RemoteResponse *m = (const void *)reply->message;
+    const Streamit__V1__RemoteResponse *m = req->response;
+    if (req->method == CL_RESTORE_TOPIC && m->n_topics != 1) {
+        return cl_malformed(req);
+    }
     struct sti_admin_remote_partition *partitions;
-    struct remote_block *block = calloc(1, sizeof *block + m->n_topics * sizeof *block->topics +
-                                               m->n_partitions * sizeof *partitions);
+    struct remote_block *block =
+        cl_result_new(req, sizeof *block + m->n_topics * sizeof *block->topics +
+                               m->n_partitions * sizeof *partitions);
     if (block == NULL) {
-        return NULL;
+        return STI_E_NO_MEMORY;
     }
     partitions = (struct sti_admin_remote_partition *)(void *)(block->topics + m->n_topics);
     for (size_t i = 0; i < m->n_topics; i++) {
@@ -171,13 +163,12 @@ static struct sti_admin_remote *remote_of(struct cl_reply *reply)
         partitions[i] = partition_of(m->partitions[i]);
     }
     qsort(partitions, m->n_partitions, sizeof *partitions, by_number);
-    block->reply = reply;
     block->result = (struct sti_admin_remote){.topic_count = m->n_topics,
                                               .partition_count = m->n_partitions,
                                               .topics = block->topics,
                                               .partitions = partitions};
     id_copy(block->result.topic_id, &m->topic_id);
-    return &block->result;
+    return STI_OK;
 }
 
 static int remote_run(struct sti_client *client, enum cl_method method,
@@ -186,27 +177,14 @@ static int remote_run(struct sti_client *client, enum cl_method method,
 {
     uint64_t store_due_us = timeout_ms == 0 ? UINT64_MAX : cl_due_us(timeout_ms);
     uint64_t due_us = cl_due_us(client->config.timeout_ms);
-    struct cl_query query = {.req = {.method = method,
-                                     .message = message,
-                                     .idempotent = idempotent,
-                                     .due_us = due_us < store_due_us ? due_us : store_due_us,
-                                     .store_due_us = store_due_us,
-                                     .parse = cl_parse_reply},
-                             .type = &streamit__v1__remote_response__descriptor};
-    *out = NULL;
-    int rc = cl_request_run(client, &query.req, err);
-    if (rc != STI_OK) {
-        return rc;
-    }
-    const Streamit__V1__RemoteResponse *m = (const void *)query.replies->message;
-    if (method == CL_RESTORE_TOPIC && m->n_topics != 1) {
-        rc = sti_err_set(err, STI_E_INTERNAL, "RestoreTopic: malformed response");
-    } else if ((*out = remote_of(query.replies)) == NULL) {
-        rc = no_memory(err);
-    }
-    if (rc != STI_OK) {
-        cl_replies_free(query.replies);
-    }
+    struct cl_request req = {.method = method,
+                             .message = message,
+                             .idempotent = idempotent,
+                             .due_us = due_us < store_due_us ? due_us : store_due_us,
+                             .store_due_us = store_due_us,
+                             .parse = remote_parse};
+    int rc = cl_request_run(client, &req, err);
+    *out = req.result;
     return rc;
 }
 
@@ -246,9 +224,5 @@ int sti_admin_restore_topic(struct sti_client *client, const struct sti_admin_re
 
 void sti_admin_remote_free(struct sti_admin_remote *remote)
 {
-    if (remote != NULL) {
-        struct remote_block *block = STI_CONTAINER_OF(remote, struct remote_block, result);
-        cl_replies_free(block->reply);
-        free(block);
-    }
+    cl_result_free(remote);
 }

@@ -7,11 +7,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-static int no_memory(struct sti_err *err)
-{
-    return sti_err_set(err, STI_E_NO_MEMORY, "client: out of memory");
-}
-
 /* ---- list, describe, abort ------------------------------------------------------------------- */
 
 /* The result, and the messages that its strings point into. The partitions follow the rows. */
@@ -76,7 +71,7 @@ static int transactions_gather(struct cl_reply *replies, struct sti_admin_transa
         calloc(1, sizeof *block + rows * sizeof *block->rows + partitions * sizeof *next);
     if (block == NULL) {
         cl_replies_free(replies);
-        return no_memory(err);
+        return cl_no_memory(err);
     }
     next = (void *)(block->rows + rows);
     rows = 0;
@@ -113,9 +108,7 @@ int sti_admin_list_transactions(struct sti_client *client, const char *topic,
     }
     request.older_than_ms = older_than_ms;
     request.all = all;
-    int rc =
-        cl_request_all_nodes(client, CL_LIST_TRANSACTIONS, &request.base,
-                             &streamit__v1__list_transactions_response__descriptor, &replies, err);
+    int rc = cl_request_all_nodes(client, CL_LIST_TRANSACTIONS, &request.base, &replies, err);
     return rc == STI_OK ? transactions_gather(replies, out, err) : rc;
 }
 
@@ -125,18 +118,16 @@ int sti_admin_describe_transaction(struct sti_client *client, const char *id,
     Streamit__V1__DescribeTransactionRequest request =
         STREAMIT__V1__DESCRIBE_TRANSACTION_REQUEST__INIT;
     struct cl_coordinator coordinator = {.conn = NULL};
-    struct cl_query query = {.req = {.method = CL_DESCRIBE_TRANSACTION,
-                                     .message = &request.base,
-                                     .idempotent = true,
-                                     .due_us = cl_due_us(client->config.timeout_ms),
-                                     .coordinator = &coordinator,
-                                     .parse = cl_parse_reply},
-                             .type = &streamit__v1__describe_transaction_response__descriptor};
+    struct cl_request req = {.method = CL_DESCRIBE_TRANSACTION,
+                             .message = &request.base,
+                             .idempotent = true,
+                             .coordinator = &coordinator,
+                             .parse = cl_parse_reply};
     *out = NULL;
     request.id = (char *)(uintptr_t)id;
-    int rc = cl_request_run(client, &query.req, err);
+    int rc = cl_request_run(client, &req, err);
     if (rc == STI_OK) {
-        rc = transactions_gather(query.replies, out, err);
+        rc = transactions_gather(req.result, out, err);
     }
     if (*out != NULL && (*out)->count != 1) {
         sti_admin_transactions_free(*out);
@@ -160,11 +151,8 @@ int sti_admin_abort_transaction(struct sti_client *client, const char *id, struc
 {
     Streamit__V1__AbortTransactionRequest request = STREAMIT__V1__ABORT_TRANSACTION_REQUEST__INIT;
     struct cl_coordinator coordinator = {.conn = NULL};
-    struct cl_request req = {.method = CL_ABORT_TRANSACTION,
-                             .message = &request.base,
-                             .due_us = cl_due_us(client->config.timeout_ms),
-                             .coordinator = &coordinator,
-                             .parse = cl_parse_nothing};
+    struct cl_request req = {
+        .method = CL_ABORT_TRANSACTION, .message = &request.base, .coordinator = &coordinator};
     request.id = (char *)(uintptr_t)id;
     return cl_request_run(client, &req, err);
 }
@@ -176,43 +164,43 @@ struct producers_block {
     struct sti_admin_producer rows[];
 };
 
+static int producers_parse(struct cl_request *req)
+{
+    const Streamit__V1__DescribeProducersResponse *m = req->response;
+    struct producers_block *block =
+        cl_result_new(req, sizeof *block + m->n_producers * sizeof *block->rows);
+    if (block == NULL) {
+        return STI_E_NO_MEMORY;
+    }
+    for (size_t i = 0; i < m->n_producers; i++) {
+        const Streamit__V1__ProducerDescription *from = m->producers[i];
+        block->rows[i] = (struct sti_admin_producer){.producer_id = from->producer_id,
+                                                     .epoch = from->epoch,
+                                                     .last_sequence = from->last_sequence,
+                                                     .first_offset = from->first_offset};
+    }
+    block->result = (struct sti_admin_producers){m->n_producers, block->rows};
+    return STI_OK;
+}
+
 int sti_admin_describe_producers(struct sti_client *client, const char *topic, int32_t partition,
                                  struct sti_admin_producers **out, struct sti_err *err)
 {
     Streamit__V1__DescribeProducersRequest request = STREAMIT__V1__DESCRIBE_PRODUCERS_REQUEST__INIT;
-    struct cl_query query = {.req = {.method = CL_DESCRIBE_PRODUCERS,
-                                     .message = &request.base,
-                                     .idempotent = true,
-                                     .due_us = cl_due_us(client->config.timeout_ms),
-                                     .topic = cl_topic_get(client, topic),
-                                     .partition = partition,
-                                     .parse = cl_parse_reply},
-                             .type = &streamit__v1__describe_producers_response__descriptor};
-    *out = NULL;
+    struct cl_request req = {.method = CL_DESCRIBE_PRODUCERS,
+                             .message = &request.base,
+                             .idempotent = true,
+                             .topic = cl_topic_get(client, topic),
+                             .partition = partition,
+                             .parse = producers_parse};
     request.topic = (char *)(uintptr_t)topic;
     request.partition = partition;
-    int rc = cl_request_run(client, &query.req, err);
-    if (rc != STI_OK) {
-        return rc;
-    }
-    const Streamit__V1__DescribeProducersResponse *m = (const void *)query.replies->message;
-    struct producers_block *block = malloc(sizeof *block + m->n_producers * sizeof *block->rows);
-    if (block != NULL) {
-        for (size_t i = 0; i < m->n_producers; i++) {
-            const Streamit__V1__ProducerDescription *from = m->producers[i];
-            block->rows[i] = (struct sti_admin_producer){.producer_id = from->producer_id,
-                                                         .epoch = from->epoch,
-                                                         .last_sequence = from->last_sequence,
-                                                         .first_offset = from->first_offset};
-        }
-        block->result = (struct sti_admin_producers){m->n_producers, block->rows};
-        *out = &block->result;
-    }
-    cl_replies_free(query.replies);
-    return block != NULL ? STI_OK : no_memory(err);
+    int rc = cl_request_run(client, &req, err);
+    *out = req.result;
+    return rc;
 }
 
 void sti_admin_producers_free(struct sti_admin_producers *producers)
 {
-    free(producers);
+    cl_result_free(producers);
 }

@@ -143,6 +143,12 @@ static const char *const method_names[CL_METHOD_COUNT] = {
     [CL_PROBE] = "/streamit.v1.StreamIt/Nothing",
 };
 
+const ProtobufCMethodDescriptor *cl_method_descriptor(enum cl_method method)
+{
+    return protobuf_c_service_descriptor_get_method_by_name(&streamit__v1__stream_it__descriptor,
+                                                            strrchr(method_names[method], '/') + 1);
+}
+
 static grpc_arg int_arg(const char *key, int value)
 {
     grpc_arg arg = {.type = GRPC_ARG_INTEGER, .key = (char *)(uintptr_t)key};
@@ -619,7 +625,7 @@ static int servers_parse(struct sti_client *client, const char *servers, struct 
         struct cl_conn *conn = cl_conn_get(client, address);
         free(address);
         if (conn == NULL) {
-            return sti_err_set(err, STI_E_NO_MEMORY, "client: out of memory");
+            return cl_no_memory(err);
         }
         conn->given = true;
         if (from[len] == '\0') {
@@ -684,7 +690,7 @@ static int config_take(struct sti_client *client, const struct sti_client_config
     client->config.client_id = strdup(id == NULL ? "libstreamit" : id);
     client->config.trace_id = trace == NULL ? NULL : strdup(trace);
     if (client->config.client_id == NULL || (trace != NULL && client->config.trace_id == NULL)) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "client: out of memory");
+        return cl_no_memory(err);
     }
     rc = cl_tls_init(client, &given, err);
     if (rc == STI_OK) {
@@ -699,7 +705,7 @@ int sti_client_new(struct sti_client **out, const struct sti_client_config *conf
     struct sti_client *client = calloc(1, sizeof *client);
     *out = NULL;
     if (client == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "client: out of memory");
+        return cl_no_memory(err);
     }
     grpc_init();
     client->queue = grpc_completion_queue_create_for_next(NULL);

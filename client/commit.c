@@ -122,32 +122,26 @@ static int offsets_add(struct commit *commit, const struct sti_assigned *offsets
 /* ---- sending --------------------------------------------------------------------------------- */
 
 /* Check the rows of the response. A retriable error in one row retries the whole request. */
-static int commit_parse(struct cl_request *req, const uint8_t *data, size_t len,
-                        struct cl_failure *failure)
+static int commit_parse(struct cl_request *req)
 {
     struct commit *commit = STI_CONTAINER_OF(req, struct commit, req);
-    Streamit__V1__CommitOffsetsResponse *m =
-        streamit__v1__commit_offsets_response__unpack(NULL, len, data);
+    const Streamit__V1__CommitOffsetsResponse *m = req->response;
     int rc = STI_OK;
-    if (m == NULL) {
-        return sti_err_set(&failure->err, STI_E_INTERNAL, "CommitOffsets: malformed response");
-    }
     sti_err_clear(&commit->row_err);
     for (size_t i = 0; rc == STI_OK && i < m->n_partitions; i++) {
         const Streamit__V1__GroupPartition *row = m->partitions[i];
         if (row->error != NULL && row->error->code != STREAMIT__V1__ERROR_CODE__OK) {
-            cl_failure_from_error(failure, row->error);
-            uint32_t traits = failure->err.traits;
-            sti_err_wrap(&failure->err, failure->err.code, "group %s: %s-%d",
+            cl_failure_from_error(&req->failure, row->error);
+            uint32_t traits = req->failure.err.traits;
+            sti_err_wrap(&req->failure.err, req->failure.err.code, "group %s: %s-%d",
                          commit->member->config.group, row->topic, row->partition);
             /* In a transaction, one refused row cancels the others. */
             if (commit->row_err.code == STI_OK || commit->row_err.code == STI_E_CANCELLED) {
-                commit->row_err = failure->err;
+                commit->row_err = req->failure.err;
             }
-            rc = (traits & STI_TRAIT_RETRIABLE) != 0 ? failure->err.code : STI_OK;
+            rc = (traits & STI_TRAIT_RETRIABLE) != 0 ? req->failure.err.code : STI_OK;
         }
     }
-    streamit__v1__commit_offsets_response__free_unpacked(m, NULL);
     return rc;
 }
 
@@ -440,15 +434,12 @@ struct committed_request {
     bool lenient; /* a deleted partition is no error, and has no offset */
 };
 
-static int committed_parse(struct cl_request *req, const uint8_t *data, size_t len,
-                           struct cl_failure *failure)
+static int committed_parse(struct cl_request *req)
 {
     struct committed_request *op = STI_CONTAINER_OF(req, struct committed_request, req);
-    Streamit__V1__FetchOffsetsResponse *m =
-        streamit__v1__fetch_offsets_response__unpack(NULL, len, data);
-    if (m == NULL || m->n_partitions != op->count) {
-        streamit__v1__fetch_offsets_response__free_unpacked(m, NULL);
-        return sti_err_set(&failure->err, STI_E_INTERNAL, "FetchOffsets: malformed response");
+    const Streamit__V1__FetchOffsetsResponse *m = req->response;
+    if (m->n_partitions != op->count) {
+        return cl_malformed(req);
     }
     int rc = STI_OK;
     for (size_t i = 0; rc == STI_OK && i < op->count; i++) {
@@ -459,10 +450,9 @@ static int committed_parse(struct cl_request *req, const uint8_t *data, size_t l
         if (op->lenient && (rc == STI_E_UNKNOWN_TOPIC || rc == STI_E_UNKNOWN_PARTITION)) {
             rc = STI_OK;
         } else if (rc != STI_OK) {
-            cl_failure_from_error(failure, row->error);
+            cl_failure_from_error(&req->failure, row->error);
         }
     }
-    streamit__v1__fetch_offsets_response__free_unpacked(m, NULL);
     return rc;
 }
 

@@ -150,6 +150,14 @@ enum cl_method {
     CL_METHOD_COUNT
 };
 
+/* Return the name and the message types of a method. */
+const ProtobufCMethodDescriptor *cl_method_descriptor(enum cl_method method);
+
+static inline int cl_no_memory(struct sti_err *err)
+{
+    return sti_err_set(err, STI_E_NO_MEMORY, "client: out of memory");
+}
+
 #define CL_ADDRESS_SIZE 280u /* bytes of "host:port", with the terminating zero */
 
 /* A server. It is created when its address is first seen, and lives as long as the client. */
@@ -352,7 +360,7 @@ struct cl_request {
     enum cl_method method;
     const ProtobufCMessage *message; /* borrowed until cl_request_start returns */
     bool idempotent;
-    uint64_t due_us;
+    uint64_t due_us; /* 0: after the timeout of the client */
     /* Only for a request to the object store: an attempt that has been sent may last until then.
      * UINT64_MAX: without limit. */
     uint64_t store_due_us;
@@ -364,18 +372,21 @@ struct cl_request {
     bool once;                          /* never retry */
     bool lookup;                        /* it looks up a topic whose id is known */
     bool secret; /* request and response are overwritten before they are freed */
-    /* Parse the response. Returns STI_OK, or an error, which is retried if its traits allow it. */
-    int (*parse)(struct cl_request *req, const uint8_t *data, size_t len,
-                 struct cl_failure *failure);
+    /* Read `response`, on the poll thread. Returns STI_OK, or an error that it has put into
+     * `failure`, which is retried if its traits allow it. NULL: the response is ignored. */
+    int (*parse)(struct cl_request *req);
+    void *result; /* for `parse`: where it writes, or what it has made */
     /* Runs once for each start, on the poll thread or within the start. It may free the request. */
     void (*done)(struct cl_request *req, const struct sti_err *err); /* NULL: success */
     void *arg;                                                       /* for `done` */
+
+    void *response;            /* the method's response message; valid during `parse` */
+    struct cl_failure failure; /* of the latest attempt */
 
     struct sti_client *client; /* this field and those below are private to request.c */
     struct list_node node;
     struct cl_call call;
     struct cl_timer retry;
-    struct cl_failure failure;
     struct cl_refusal refusal;
     grpc_slice packed;
     uint64_t began_us;
@@ -383,10 +394,7 @@ struct cl_request {
     bool in_doubt; /* an attempt has had an unknown outcome */
     bool cancelled;
 };
-/* A `parse` callback for responses without content. Returns STI_OK. */
-int cl_parse_nothing(struct cl_request *req, const uint8_t *data, size_t len,
-                     struct cl_failure *failure);
-/* Start a request. Set the fields before `client` first. */
+/* Start a request. Set the fields before `response` first. */
 void cl_request_start(struct sti_client *client, struct cl_request *req);
 /* Start a request and wait for it. Sets `done` and `arg`.
  * @return STI_OK, an error of `parse`, or a request error (client.h) */
@@ -397,26 +405,29 @@ void cl_request_cancel(struct sti_client *client, struct cl_request *req);
  * @param stop  also refuse new requests, and wait until all have ended */
 void cl_requests_cancel(struct sti_client *client, bool stop);
 
+/* For `parse`: report a response that lacks something. @return STI_E_INTERNAL */
+int cl_malformed(struct cl_request *req);
+/* For `parse`, which must then succeed: set req->result to `size` zeroed bytes that own the
+ * response, so that they can point into it.
+ * @return req->result, for cl_result_free; or NULL, with STI_E_NO_MEMORY in req->failure */
+void *cl_result_new(struct cl_request *req, size_t size);
+/* Free a result and its response. NULL is allowed. */
+void cl_result_free(void *result);
+
 /* An unpacked response, in a list. */
 struct cl_reply {
     struct cl_reply *next;
     ProtobufCMessage *message;
 };
-/* A request with cl_parse_reply, which puts the response in front of `replies`. */
-struct cl_query {
-    struct cl_request req;
-    const ProtobufCMessageDescriptor *type; /* of the response */
-    struct cl_reply *replies;
-};
-int cl_parse_reply(struct cl_request *req, const uint8_t *data, size_t len,
-                   struct cl_failure *failure);
+/* A `parse` callback that puts the response in front of the list in req->result. */
+int cl_parse_reply(struct cl_request *req);
 void cl_replies_free(struct cl_reply *replies);
 /* Send a request to all nodes that can be coordinators. A node may respond twice.
- * @param type  of the response, which has a field `next_node`
+ * @param method  its response has a field `next_node`
  * @return STI_OK, or a request error (client.h) */
 int cl_request_all_nodes(struct sti_client *client, enum cl_method method,
-                         const ProtobufCMessage *message, const ProtobufCMessageDescriptor *type,
-                         struct cl_reply **out, struct sti_err *err);
+                         const ProtobufCMessage *message, struct cl_reply **out,
+                         struct sti_err *err);
 
 /* ---- offsets (admin.c) ---- */
 

@@ -81,22 +81,18 @@ static void token_set(struct cl_auth *auth, const char *token)
 
 /* ---- one login ----------------------------------------------------------------------------- */
 
-static int login_parse(struct cl_request *req, const uint8_t *data, size_t len,
-                       struct cl_failure *failure)
+static int login_parse(struct cl_request *req)
 {
     struct sti_admin_token *out = &STI_CONTAINER_OF(req, struct cl_login, req)->answer;
-    Streamit__V1__LoginResponse *m = streamit__v1__login_response__unpack(NULL, len, data);
-    bool good = m != NULL && token_valid(m->token);
+    const Streamit__V1__LoginResponse *m = req->response;
+    bool good = token_valid(m->token);
     if (good) {
         (void)snprintf(out->token, sizeof out->token, "%s", m->token);
         (void)snprintf(out->principal, sizeof out->principal, "%s", m->principal);
         out->expires_in_ms = m->expires_in_ms;
     }
-    if (m != NULL) {
-        explicit_bzero(m->token, strlen(m->token));
-        streamit__v1__login_response__free_unpacked(m, NULL);
-    }
-    return good ? STI_OK : sti_err_set(&failure->err, STI_E_INTERNAL, "Login: malformed response");
+    explicit_bzero(m->token, strlen(m->token));
+    return good ? STI_OK : cl_malformed(req);
 }
 
 static struct cl_request login_request(const struct sti_client *client)
@@ -234,7 +230,7 @@ static void wait_fire(struct cl_timer *timer, bool cancelled)
         return;
     }
     if (conn->login == NULL) {
-        (void)sti_err_set(&failure.err, STI_E_NO_MEMORY, "client: out of memory");
+        (void)cl_no_memory(&failure.err);
     } else if (conn->login->failure.err.code != STI_OK) {
         failure = conn->login->failure;
     } else {
@@ -319,7 +315,7 @@ int cl_auth_init(struct sti_client *client, const struct sti_client_config *conf
     auth->request.user = strdup(config->user);
     auth->request.password = strdup(config->password);
     return auth->request.user == NULL || auth->request.password == NULL
-               ? sti_err_set(err, STI_E_NO_MEMORY, "client: out of memory")
+               ? cl_no_memory(err)
                : cl_secret_allowed(client, "password", err);
 }
 

@@ -669,8 +669,7 @@ static void leave(struct member *m, uint64_t due_us)
                              .message = &request.base,
                              .idempotent = true,
                              .due_us = due_us,
-                             .coordinator = &m->coordinator,
-                             .parse = cl_parse_nothing};
+                             .coordinator = &m->coordinator};
     if (m->id[0] != '\0' && m->config.instance_id == NULL) {
         request.group = (char *)(uintptr_t)m->config.group;
         request.member_id = m->id;

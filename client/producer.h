@@ -342,8 +342,7 @@ void producer_streams_free(struct sti_producer *producer);
 
 /* The `parse` of producer->id_request: it sets the producer's id and epoch.
  * @locks none */
-int producer_id_parse(struct cl_request *req, const uint8_t *data, size_t len,
-                      struct cl_failure *failure);
+int producer_id_parse(struct cl_request *req);
 /* Initialize the sequence state of a new partition. */
 void producer_partition_init(struct partition *part);
 /* Return true if an earlier attempt of the batch may have been stored. */

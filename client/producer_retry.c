@@ -42,21 +42,16 @@ enum { IMMEDIATE_RETRIES_MAX = 3, EPOCH_MAX = INT16_MAX, FINISH_WAIT_US = 10000 
 
 /* ---- producer ids -------------------------------------------------------------------------- */
 
-/* EndTransactionResponse has the same fields as InitProducerResponse. */
-int producer_id_parse(struct cl_request *req, const uint8_t *data, size_t len,
-                      struct cl_failure *failure)
+int producer_id_parse(struct cl_request *req)
 {
     struct sti_producer *producer = STI_CONTAINER_OF(req, struct sti_producer, id_request);
-    Streamit__V1__InitProducerResponse *m =
-        streamit__v1__init_producer_response__unpack(NULL, len, data);
-    if (m == NULL) {
-        return sti_err_set(&failure->err, STI_E_INTERNAL, "InitProducer: malformed response");
-    }
+    const Streamit__V1__InitProducerResponse *init = req->response;
+    const Streamit__V1__EndTransactionResponse *end = req->response;
+    bool ended = req->method == CL_END_TRANSACTION;
     pthread_mutex_lock(&producer->mu);
-    producer->id = m->producer_id;
-    producer->id_epoch = m->producer_epoch;
+    producer->id = ended ? end->producer_id : init->producer_id;
+    producer->id_epoch = ended ? end->producer_epoch : init->producer_epoch;
     pthread_mutex_unlock(&producer->mu);
-    streamit__v1__init_producer_response__free_unpacked(m, NULL);
     return STI_OK;
 }
 

@@ -153,6 +153,25 @@ static void retry_fire(struct cl_timer *timer, bool cancelled)
     }
 }
 
+int cl_malformed(struct cl_request *req)
+{
+    return sti_err_set(&req->failure.err, STI_E_INTERNAL, "%s: malformed response",
+                       cl_method_descriptor(req->method)->name);
+}
+
+static int response_parse(struct cl_request *req, const uint8_t *data, size_t len)
+{
+    if (req->parse == NULL) {
+        return STI_OK;
+    }
+    req->response =
+        protobuf_c_message_unpack(cl_method_descriptor(req->method)->output, NULL, len, data);
+    int rc = req->response == NULL ? cl_malformed(req) : req->parse(req);
+    protobuf_c_message_free_unpacked(req->response, NULL); /* NULL if a result owns it */
+    req->response = NULL;
+    return rc;
+}
+
 static void attempt_done(struct cl_call *call, grpc_byte_buffer *in,
                          const struct cl_failure *failure)
 {
@@ -170,7 +189,7 @@ static void attempt_done(struct cl_call *call, grpc_byte_buffer *in,
     uint8_t *data = cl_gather(in, &len);
     int rc = data == NULL ? sti_err_set(&req->failure.err, STI_E_NO_MEMORY,
                                         "client: no memory for an answer of %zu bytes", len)
-                          : req->parse(req, data, len, &req->failure);
+                          : response_parse(req, data, len);
     if (req->secret && data != NULL) {
         explicit_bzero(data, len);
     }
@@ -209,22 +228,15 @@ static void attempt(struct cl_request *req)
                   due + CL_DEADLINE_SLACK_US);
 }
 
-int cl_parse_nothing(struct cl_request *req, const uint8_t *data, size_t len,
-                     struct cl_failure *failure)
-{
-    (void)req;
-    (void)data;
-    (void)len;
-    (void)failure;
-    return STI_OK;
-}
-
 /* ---- the interface ------------------------------------------------------------------------- */
 
 void cl_request_start(struct sti_client *client, struct cl_request *req)
 {
     size_t len = protobuf_c_message_get_packed_size(req->message);
     req->client = client;
+    if (req->due_us == 0) {
+        req->due_us = cl_due_us(client->config.timeout_ms);
+    }
     req->packed = req->secret ? cl_secret_slice(len) : grpc_slice_malloc(len);
     (void)protobuf_c_message_pack(req->message, GRPC_SLICE_START_PTR(req->packed));
     memset(&req->call, 0, sizeof req->call);
@@ -327,22 +339,41 @@ int cl_request_run(struct sti_client *client, struct cl_request *req, struct sti
 
 /* ---- responses that are kept ----------------------------------------------------------------- */
 
-int cl_parse_reply(struct cl_request *req, const uint8_t *data, size_t len,
-                   struct cl_failure *failure)
+struct result {
+    ProtobufCMessage *response;
+    max_align_t bytes[];
+};
+
+void *cl_result_new(struct cl_request *req, size_t size)
 {
-    struct cl_query *query = STI_CONTAINER_OF(req, struct cl_query, req);
-    struct cl_reply *reply = malloc(sizeof *reply);
+    struct result *result = calloc(1, sizeof *result + size);
+    if (result == NULL) {
+        (void)cl_no_memory(&req->failure.err);
+        return NULL;
+    }
+    result->response = req->response;
+    req->response = NULL;
+    req->result = result->bytes;
+    return req->result;
+}
+
+void cl_result_free(void *result)
+{
+    if (result != NULL) {
+        struct result *whole = STI_CONTAINER_OF(result, struct result, bytes);
+        protobuf_c_message_free_unpacked(whole->response, NULL);
+        free(whole);
+    }
+}
+
+int cl_parse_reply(struct cl_request *req)
+{
+    const struct cl_reply newest = {.next = req->result, .message = req->response};
+    struct cl_reply *reply = cl_result_new(req, sizeof *reply);
     if (reply == NULL) {
-        return sti_err_set(&failure->err, STI_E_NO_MEMORY, "client: out of memory");
+        return STI_E_NO_MEMORY;
     }
-    reply->message = protobuf_c_message_unpack(query->type, NULL, len, data);
-    if (reply->message == NULL) {
-        free(reply);
-        return sti_err_set(&failure->err, STI_E_INTERNAL, "%s: malformed response",
-                           query->type->short_name);
-    }
-    reply->next = query->replies;
-    query->replies = reply;
+    *reply = newest;
     return STI_OK;
 }
 
@@ -350,8 +381,7 @@ void cl_replies_free(struct cl_reply *replies)
 {
     while (replies != NULL) {
         struct cl_reply *next = replies->next;
-        protobuf_c_message_free_unpacked(replies->message, NULL);
-        free(replies);
+        cl_result_free(replies);
         replies = next;
     }
 }
@@ -375,49 +405,49 @@ static bool ring_closed(const struct cl_reply *newest)
 }
 
 /* Collect the responses of all nodes. Each names the next node, so the nodes form a ring. */
-static int ring_run(struct sti_client *client, const struct cl_query *any, struct cl_reply **out,
+static int ring_run(struct sti_client *client, const struct cl_request *any, struct cl_reply **out,
                     struct sti_err *err)
 {
-    struct cl_query query = *any;
-    int rc = cl_request_run(client, &query.req, err);
-    while (rc == STI_OK && query.replies != NULL && !ring_closed(query.replies)) {
-        const char *address = next_node(query.replies);
+    struct cl_request req = *any;
+    int rc = cl_request_run(client, &req, err);
+    while (rc == STI_OK && req.result != NULL && !ring_closed(req.result)) {
+        const char *address = next_node(req.result);
         if (address[0] == '\0') {
             rc = sti_err_set(err, STI_E_UNSUPPORTED,
                              "a server is too old to list groups: upgrade servers before clients");
             break;
         }
-        query.req = any->req;
-        query.req.due_us = MIN(cl_due_us(NODE_WAIT_MS), any->req.due_us);
-        query.req.conn = cl_conn_get(client, address);
-        query.req.fixed = true;
-        rc = query.req.conn == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "client: out of memory")
-                                    : cl_request_run(client, &query.req, err);
+        struct cl_reply *replies = req.result;
+        req = *any;
+        req.result = replies;
+        req.due_us = MIN(cl_due_us(NODE_WAIT_MS), any->due_us);
+        req.conn = cl_conn_get(client, address);
+        req.fixed = true;
+        rc = req.conn == NULL ? cl_no_memory(err) : cl_request_run(client, &req, err);
     }
     if (rc != STI_OK) {
-        cl_replies_free(query.replies);
+        cl_replies_free(req.result);
     }
-    *out = rc == STI_OK ? query.replies : NULL;
+    *out = rc == STI_OK ? req.result : NULL;
     return rc;
 }
 
 int cl_request_all_nodes(struct sti_client *client, enum cl_method method,
-                         const ProtobufCMessage *message, const ProtobufCMessageDescriptor *type,
-                         struct cl_reply **out, struct sti_err *err)
+                         const ProtobufCMessage *message, struct cl_reply **out,
+                         struct sti_err *err)
 {
-    const struct cl_query any = {.req = {.method = method,
-                                         .message = message,
-                                         .idempotent = true,
-                                         .due_us = cl_due_us(client->config.timeout_ms),
-                                         .parse = cl_parse_reply},
-                                 .type = type};
+    const struct cl_request any = {.method = method,
+                                   .message = message,
+                                   .idempotent = true,
+                                   .due_us = cl_due_us(client->config.timeout_ms),
+                                   .parse = cl_parse_reply};
     struct sti_err own;
     int rc;
     do { /* the next attempt skips a node that has failed */
         sti_err_clear(&own);
         rc = ring_run(client, &any, out, &own);
     } while (rc != STI_OK && rc != STI_E_WOULD_BLOCK && cl_may_retry(own.traits, true) &&
-             cl_now_us() < any.req.due_us && atomic_load(&client->connected));
+             cl_now_us() < any.due_us && atomic_load(&client->connected));
     if (rc != STI_OK && err != NULL) {
         *err = own;
     }

@@ -201,11 +201,8 @@ bool cl_topic_leader_is_stale(struct cl_topic *topic, int code, const uint8_t id
 int cl_topic_auto_create(struct cl_topic *topic, uint64_t due_us, struct sti_err *err)
 {
     Streamit__V1__FindLeaderRequest request = STREAMIT__V1__FIND_LEADER_REQUEST__INIT;
-    struct cl_request req = {.method = CL_FIND_LEADER,
-                             .message = &request.base,
-                             .idempotent = true,
-                             .due_us = due_us,
-                             .parse = cl_parse_nothing};
+    struct cl_request req = {
+        .method = CL_FIND_LEADER, .message = &request.base, .idempotent = true, .due_us = due_us};
     request.topic = topic->name;
     return cl_request_run(topic->client, &req, err);
 }
@@ -234,7 +231,6 @@ void cl_topic_auto_create_start(struct cl_topic *topic)
                                             .message = &request.base,
                                             .idempotent = true,
                                             .due_us = cl_due_us(topic->client->config.timeout_ms),
-                                            .parse = cl_parse_nothing,
                                             .done = create_done};
         cl_request_start(topic->client, &topic->create);
     }
@@ -281,7 +277,7 @@ static int cluster_learn(struct cl_refresh *r, const Streamit__V1__DescribeTopic
     }
     struct cl_cluster *cluster = malloc(sizeof *cluster);
     if (cluster == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "client: out of memory");
+        return cl_no_memory(err);
     }
     cluster->previous = known;
     memcpy(cluster->id, m->cluster_id, sizeof cluster->id);
@@ -289,22 +285,15 @@ static int cluster_learn(struct cl_refresh *r, const Streamit__V1__DescribeTopic
     return STI_OK;
 }
 
-static int describe_parse(struct cl_request *req, const uint8_t *data, size_t len,
-                          struct cl_failure *failure)
+static int describe_parse(struct cl_request *req)
 {
     struct cl_refresh *r = STI_CONTAINER_OF(req, struct cl_refresh, req);
-    Streamit__V1__DescribeTopicResponse *m =
-        streamit__v1__describe_topic_response__unpack(NULL, len, data);
-    if (m == NULL || m->topic == NULL || m->topic->n_partitions == 0 ||
-        m->topic->n_partitions >= INT32_MAX) {
-        if (m != NULL) {
-            streamit__v1__describe_topic_response__free_unpacked(m, NULL);
-        }
-        return sti_err_set(&failure->err, STI_E_INTERNAL, "DescribeTopic: malformed response");
+    const Streamit__V1__DescribeTopicResponse *m = req->response;
+    if (m->topic == NULL || m->topic->n_partitions == 0 || m->topic->n_partitions >= INT32_MAX) {
+        return cl_malformed(req);
     }
-    int rc = cluster_learn(r, m, &failure->err);
+    int rc = cluster_learn(r, m, &req->failure.err);
     if (rc != STI_OK) {
-        streamit__v1__describe_topic_response__free_unpacked(m, NULL);
         return rc;
     }
     struct cl_conn **conns = nodes_connect(req->client, m);
@@ -330,8 +319,7 @@ static int describe_parse(struct cl_request *req, const uint8_t *data, size_t le
             r->message_bytes_max = strtoull(m->topic->config[i]->value, NULL, 10);
         }
     }
-    streamit__v1__describe_topic_response__free_unpacked(m, NULL);
-    return complete ? STI_OK : sti_err_set(&failure->err, STI_E_NO_MEMORY, "client: out of memory");
+    return complete ? STI_OK : cl_no_memory(&req->failure.err);
 }
 
 static void describe_done(struct cl_request *req, const struct sti_err *err)
@@ -350,7 +338,7 @@ static void refresh_begin(struct cl_topic *topic, uint64_t due_us)
     if (!running && r != NULL) {
         topic->running = r;
     } else if (!running) {
-        sti_err_set(&topic->last, STI_E_NO_MEMORY, "client: out of memory");
+        cl_no_memory(&topic->last);
         topic->refreshes++;
     }
     pthread_mutex_unlock(&topic->mu);
