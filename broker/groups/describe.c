@@ -12,6 +12,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "broker/cluster/cluster.h"
 #include "broker/users/users.h"
@@ -379,10 +380,39 @@ static void list_end(struct sti_task *task)
     free(list);
 }
 
+/* Add up the lag that lag.c has measured. @return false if the call asks for a topic that the group
+ * does not use, or that the caller may not describe */
+static bool lag_fill(const struct listing *list, const struct grp_group *group,
+                     struct sti_group_info *info)
+{
+    const struct sti_group_call *call = list->call;
+    const char *only = call->row_count > 0 ? call->rows[0]->topic : NULL;
+    bool listed = only == NULL;
+    info->lag_records = info->lag_ms = -1;
+    for (uint32_t t = 0; t < group->topic_count; t++) {
+        const struct grp_topic *topic = group->topics[t];
+        if ((only != NULL && strcmp(only, topic->name) != 0) ||
+            !brk_is_authorized(list->broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
+                               topic->name)) {
+            continue;
+        }
+        listed = true;
+        if (topic->lag.known) {
+            info->lag_records = MAX(info->lag_records, 0) + topic->lag.records;
+            info->lag_ms = MAX(info->lag_ms, topic->lag.ms);
+        }
+    }
+    return listed;
+}
+
 static void list_add(struct listing *list, const struct grp_group *group)
 {
     if (list->status != STI_OK ||
         (group->epoch == 0 && group->topic_count == 0 && group->classic == NULL)) {
+        return;
+    }
+    struct sti_group_info info = info_of(group, sti_now_us(list->broker->host));
+    if ((list->call->flags & STI_GROUP_WITH_LAG) != 0 && !lag_fill(list, group, &info)) {
         return;
     }
     if (list->count == list->capacity) {
@@ -393,7 +423,6 @@ static void list_add(struct listing *list, const struct grp_group *group)
             list->capacity = capacity;
         }
     }
-    struct sti_group_info info = info_of(group, sti_now_us(list->broker->host));
     size_t name_len = strlen(info.name) + 1, type_len = strlen(info.protocol_type) + 1;
     char *name = list->count < list->capacity ? malloc(name_len + type_len) : NULL;
     if (name == NULL) {

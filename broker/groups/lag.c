@@ -213,6 +213,9 @@ static void lag_resolved(struct grp_offset_query *query)
         if (i == 0 || row->topic != query->rows[i - 1].topic) {
             const struct grp_group *group = grp_find(&shard->groups, row->group);
             topic = group == NULL ? NULL : grp_find_topic(group, row->topic);
+            if (topic != NULL) {
+                topic->lag = (struct grp_lag){.known = true};
+            }
         }
         if (topic != NULL && row->partition < topic->count) {
             int64_t records = grp_lag_records(row), ms = grp_lag_ms(row, now_ms);
@@ -259,10 +262,11 @@ static struct pair take_turn(struct grp_shard *shard)
     return pair;
 }
 
-/* Add a row for each partition that has an offset. */
+/* Add a row for each partition that has an offset. Listings show the old lag until the result. */
 static void query_add(struct grp_offset_query *query, const struct pair *pair)
 {
     struct grp_topic *topic = pair->topic;
+    uint32_t before = query->count;
     const char *group = grp_query_text(query, pair->group->name);
     const char *name = grp_query_text(query, topic->name);
     for (int32_t i = 0; i < topic->count; i++) {
@@ -271,9 +275,9 @@ static void query_add(struct grp_offset_query *query, const struct pair *pair)
             struct grp_log_offset *row = grp_query_add(query, name, topic->id, i, from);
             row->group = group;
             row->with_time = true;
-            topic->lag.known = true;
         }
     }
+    topic->lag.known = topic->lag.known && query->count > before;
 }
 
 /* Send the next query, unless one is in progress or all rounds have ended. */
@@ -287,7 +291,6 @@ static void query_next(struct grp_shard *shard)
     while (MAX(rows, count) < QUERY_ROWS && !list_is_empty(&shard->lag_turns)) {
         struct pair pair = take_turn(shard);
         if (pair.topic != NULL) {
-            pair.topic->lag = (struct grp_lag){.known = false};
             pairs[count++] = pair;
             rows += (size_t)pair.topic->count;
             text += strlen(pair.group->name) + strlen(pair.topic->name) + 2;

@@ -196,18 +196,14 @@ async function loadTopic(name, signal) {
   })};
 }
 
-// The labels of a metric: group="g",topic="t".
-function labels(text) {
-  return Object.fromEntries(Array.from(text.matchAll(/(\w+)="((?:\\.|[^"\\])*)"/g), ([, name, value]) =>
-    [name, value.replace(/\\(.)/g, '$1')]));
-}
-
-// All groups by name: {name, word, members, keepsRebalancing, lag: topic -> [records, seconds]}.
-async function loadGroups() {
+// All groups, or the readers of args.topic, by name: {name, word, members, keepsRebalancing, lag: [records, seconds] if known}.
+async function loadGroups(args = {}) {
   const groups = new Map();
-  for (const answer of await askAll('groups', {})) {
-    for (const [name, word, members, keepsRebalancing] of answer.groups) groups.set(name, {name, word, members, keepsRebalancing, lag: new Map()});
-    for (const [text, lag] of Object.entries(answer.lag)) groups.get(labels(text).group)?.lag.set(labels(text).topic, lag);
+  for (const answer of await askAll('groups', args)) {
+    const lags = new Map(Object.entries(answer.lag));  // a node of version 0.2.0 has other keys, and ignores the topic
+    for (const [name, word, members, keepsRebalancing] of answer.groups) {
+      if (!args.topic || lags.has(name)) groups.set(name, {name, word, members, keepsRebalancing, lag: lags.get(name)});
+    }
   }
   return [...groups.values()].sort((x, y) => x.name < y.name ? -1 : 1);
 }
@@ -237,8 +233,8 @@ async function showCauses(box, groups) {
 
 // Describe the five groups that most likely have a cause of lag. A group without commits has no known lag.
 async function describeSuspects(groups) {
-  const behindS = group => Math.max(0, ...[...group.lag.values()].map(([, s]) => s ?? 0)), answers = [];
-  const suspects = groups.filter(group => group.keepsRebalancing || behindS(group) >= 5 || group.members && !group.lag.size)
+  const behindS = group => group.lag?.[1] ?? 0, answers = [];
+  const suspects = groups.filter(group => group.keepsRebalancing || behindS(group) >= 5 || group.members && !group.lag)
     .sort((x, y) => !x.keepsRebalancing - !y.keepsRebalancing || !x.members - !y.members || behindS(y) - behindS(x));
   for (const {name} of suspects.slice(0, 5)) answers.push(await ask('group', {name}).catch(() => null));
   return answers.filter(Boolean).map(answer => ({...answer, waits: answer.waits?.filter(wait => !wait.ahead)}));
@@ -248,9 +244,9 @@ const GROUP_COLUMNS = ['Group', 'State:nowrap', 'Members:n wide', 'Lag:n', 'Behi
 const groupState = word => ({text: word, cls: word === 'stable' ? 'good' : word === 'empty' ? 'dim' : 'warn'});
 const lagOf = ([, , offset, end, , , start]) => offset < 0 || end < 0 ? null : Math.max(0, end - Math.max(offset, start));
 
-function groupRow({name, word, members}, lags) {
+function groupRow({name, word, members, lag}) {
   return [name, [{text: name, href: {group: name}}, groupState(word), figure(members),
-    lags.length ? figure(sum(lags, ([records]) => records ?? 0)) : {text: 'not known', cls: 'dim', sort: -1}, behind(Math.max(...lags.map(([, s]) => s ?? 0)))]];
+    lag ? figure(lag[0]) : {text: 'not known', cls: 'dim', sort: -1}, behind(lag?.[1] ?? -1)]];
 }
 
 function topicList() {

@@ -7,14 +7,6 @@
 #include <time.h>
 
 #include "lib/base/escape.h"
-#include "lib/base/owner_key.h"
-
-/* A step can visit all topics or all metrics, so its owner rests afterwards. */
-enum {
-    TIME_FACTOR = 4,    /* a step and its rest take this multiple of the step */
-    CREDIT_US = 400000, /* lets a page load without a rest */
-    REST_MAX_US = 500000
-};
 
 /* ---- arguments and texts ------------------------------------------------------------------- */
 
@@ -85,30 +77,11 @@ static int place_take(struct con_query *q)
     return STI_OK;
 }
 
-/* Take the first query whose owner does not rest. If there is none, arm the next turn. */
-static struct con_query *turn_take(struct con *con, uint64_t now_us)
-{
-    uint64_t earliest_us = UINT64_MAX;
-    LIST_FOR_EACH (q, &con->waiting, struct con_query, node) {
-        if (*q->paid_us <= now_us + CREDIT_US) {
-            list_remove(&q->node);
-            return q;
-        }
-        earliest_us = MIN(earliest_us, *q->paid_us);
-    }
-    con->host->timer_arm(con->host->ctx, &con->turn, earliest_us - CREDIT_US);
-    return NULL;
-}
-
 /* Run one step of a query, and move the other queries of its owner to the back. */
 static void turn_run(struct sti_task *task)
 {
-    struct con *con = STI_CONTAINER_OF(task, struct con, turn.task);
-    uint64_t began_us = sti_now_us(con->host);
-    struct con_query *q = turn_take(con, began_us);
-    if (q == NULL) {
-        return;
-    }
+    struct con *con = STI_CONTAINER_OF(task, struct con, turn);
+    struct con_query *q = LIST_OBJECT(list_pop_front(&con->waiting), struct con_query, node);
     struct list later = {0};
     LIST_FOR_EACH_SAFE (other, &con->waiting, struct con_query, node) {
         if (other->place == q->place) {
@@ -117,14 +90,10 @@ static void turn_run(struct sti_task *task)
         }
     }
     list_move_all(&con->waiting, &later);
-    uint64_t *paid_us = q->paid_us;
     q->next(q); /* it may free the query */
-    uint64_t now_us = sti_now_us(con->host);
-    *paid_us = MAX(*paid_us, began_us) + (now_us - began_us) * TIME_FACTOR;
-    *paid_us = MIN(*paid_us, now_us + CREDIT_US + REST_MAX_US);
     con->turn_posted = !list_is_empty(&con->waiting);
     if (con->turn_posted) {
-        con->host->strand_post(con->host->ctx, &con->strand, &con->turn.task);
+        con->host->strand_post(con->host->ctx, &con->strand, &con->turn);
     }
 }
 
@@ -141,25 +110,15 @@ static void turn_wait(struct con_query *q, bool begun)
         before = &other->node;
     }
     list_insert_after(before != NULL ? before : list_sentinel(&con->waiting), &q->node);
-    if (!con->turn_posted || con->host->timer_cancel(con->host->ctx, &con->turn)) {
+    if (!con->turn_posted) {
         con->turn_posted = true;
-        con->host->strand_post(con->host->ctx, &con->strand, &con->turn.task);
+        con->host->strand_post(con->host->ctx, &con->strand, &con->turn);
     }
-}
-
-void con_charge(struct con_query *q, int64_t used_us)
-{
-    int64_t now_us = (int64_t)sti_now_us(q->con->host);
-    int64_t paid_us = MAX((int64_t)*q->paid_us, now_us) + used_us * TIME_FACTOR;
-    *q->paid_us = (uint64_t)MIN(MAX(paid_us, now_us), now_us + CREDIT_US + REST_MAX_US);
 }
 
 static void go_on(struct sti_task *task)
 {
-    struct con_query *q = query_of(task);
-    con_charge(q, q->extra_us);
-    q->extra_us = 0;
-    turn_wait(q, true);
+    turn_wait(query_of(task), true);
 }
 
 void con_continue(struct con_query *q, void (*next)(struct con_query *q))
@@ -349,8 +308,6 @@ void con_authenticated(struct con_query *q)
     } else if (place_take(q) != STI_OK) {
         con_fail(q, q->err.code, &q->err);
     } else {
-        size_t slot = owner_slot(q->con->owners, CON_OWNERS, ledger_owner_key(&q->request));
-        q->paid_us = &q->con->paid_us[slot];
         q->next = dispatch;
         turn_wait(q, false);
     }
@@ -387,7 +344,6 @@ void con_query_start(struct con *con, struct con_query *q)
     q->login = false;
     q->body = NULL;
     q->len = 0;
-    q->extra_us = 0;
     q->from.listener = con->host->instance;
     q->request = (struct sti_request){.struct_size = sizeof q->request,
                                       .principal = q->principal,
@@ -437,7 +393,7 @@ struct con *con_new(const struct sti_host *host, uint64_t total, uint64_t share)
     if (con != NULL) {
         con->host = host;
         con->auth = con_has_auth(host);
-        con->turn = (struct sti_timer){.task.run = turn_run, .strand = &con->strand};
+        con->turn.run = turn_run;
         ledger_init(&con->places,
                     &(struct ledger_limits){.resource = "console_queries",
                                             .what = "queries of the console",

@@ -2,8 +2,8 @@
  *
  * A query has a name and arguments. Queries run on the executor, one after the other. Only records
  * are read and decoded beside them, on one thread for each client. Clients take turns, and each has
- * a share of the places for queries; further ones are refused at once. A client gets a quarter of
- * the time of that one thread. Every result has a limit on its rows.
+ * a share of the places for queries; further ones are refused at once. Every result has a limit
+ * on its rows.
  *
  *     name     arguments                  result
  *     cluster                             nodes, and the counts of unhealthy partitions
@@ -12,7 +12,8 @@
  *     topic    name, from                 settings; partitions with leader, replicas, ISR, offsets
  *     node     after, since, options      state, health, disks, the log lines after number `after`,
  *                                         and the samples of the load after number `since`
- *     groups                              the groups that the node coordinates, with their lag
+ *     groups   topic                      the groups that the node coordinates, with their lag; with
+ *                                         `topic` only its readers, and their lag in it
  *     group    name                       members, the offset of each partition, and causes of lag
  *     transactions                        the open ones that the node coordinates, oldest first
  *     plugins                             the node's instances, with their advertised addresses
@@ -77,8 +78,6 @@ struct con_query {
     struct sti_task task;
     struct ledger_account *place; /* of its address at first, then of its principal */
     struct list_node node;        /* while it waits for its turn */
-    uint64_t *paid_us;            /* its owner's slot in con->paid_us */
-    int64_t extra_us;             /* see con_continue */
     struct sti_request request;
     void (*next)(struct con_query *query); /* the next step of the query */
     void *work;                            /* state of the query's handler */

@@ -17,23 +17,34 @@ static bool has_causes(const struct sti_group_info *group)
     return group->struct_size > offsetof(struct sti_group_info, member_waits);
 }
 
-/* Start a group call. `done` frees it. */
-static void call(struct con_query *q, int operation, const char *group,
+struct group_work {
+    struct sti_group_call call; /* first */
+    struct sti_group_row row, *rows[1];
+};
+
+/* Start a group call. `done` frees it. `group` and `topic` may be NULL. */
+static void call(struct con_query *q, int operation, const char *group, const char *topic,
                  void (*done)(struct sti_group_call *call))
 {
     const struct sti_broker *broker = con_broker(q);
-    struct sti_group_call *work = calloc(1, sizeof *work);
+    struct group_work *work = calloc(1, sizeof *work);
     struct sti_err err = {0};
     int rc = STI_E_NO_MEMORY;
     if (work != NULL) {
-        *work = (struct sti_group_call){.struct_size = sizeof *work,
-                                        .operation = operation,
-                                        .request = &q->request,
-                                        .group = group,
-                                        .member_id = "",
-                                        .done = done,
-                                        .user = q};
-        rc = broker->group_call(q->con->broker.self, work, &err);
+        work->row = (struct sti_group_row){.struct_size = sizeof work->row, .topic = topic};
+        work->rows[0] = &work->row;
+        work->call =
+            (struct sti_group_call){.struct_size = sizeof work->call,
+                                    .operation = operation,
+                                    .request = &q->request,
+                                    .group = group,
+                                    .member_id = "",
+                                    .flags = operation == STI_GROUP_LIST ? STI_GROUP_WITH_LAG : 0,
+                                    .rows = work->rows,
+                                    .row_count = topic != NULL,
+                                    .done = done,
+                                    .user = q};
+        rc = broker->group_call(q->con->broker.self, &work->call, &err);
     }
     if (rc != STI_OK) {
         free(work);
@@ -43,78 +54,12 @@ static void call(struct con_query *q, int operation, const char *group,
 
 /* ---- all groups ---------------------------------------------------------------------------- */
 
-/* The metrics have the lag of all groups, so it is filtered by what the broker has listed. */
-struct lag {
-    json_t *groups, *topics; /* the keys are the names that the caller may describe */
-    json_t *rows;            /* labels -> [records, seconds] */
-};
-
-/* Read one label, such as group="g", and advance `at`.
- * @return true if it begins with `prefix`, and its value is a key of `names` */
-static bool label_is_in(const char **at, const char *prefix, const json_t *names)
+/* The lag of a group as [records, seconds], or null if it is not known. */
+static json_t *lag_of(const struct sti_group_info *group)
 {
-    char value[1024];
-    size_t len = 0;
-    if (strncmp(*at, prefix, strlen(prefix)) != 0) {
-        return false;
-    }
-    const char *from = *at + strlen(prefix);
-    for (; *from != '"' && *from != '\0' && len + 1 < sizeof value; from++) {
-        from += from[0] == '\\' && from[1] != '\0';
-        value[len++] = *from;
-    }
-    value[len] = '\0';
-    *at = from + (*from == '"');
-    return *from == '"' && json_object_get(names, value) != NULL;
-}
-
-/* Collect the lag of a group from the metrics, where the broker updates it every few seconds. */
-static void on_lag(void *arg, int type, const char *name, const char *labels, const char *help,
-                   double value)
-{
-    static const char *const names[] = {"streamit_group_lag_records", "streamit_group_lag_seconds"};
-    struct lag *lag = arg;
-    (void)type;
-    (void)help;
-    for (size_t i = 0; i < 2; i++) {
-        const char *at = labels;
-        if (strcmp(name, names[i]) == 0 && labels != NULL &&
-            label_is_in(&at, "group=\"", lag->groups) &&
-            label_is_in(&at, ",topic=\"", lag->topics)) {
-            json_t *row = json_object_get(lag->rows, labels);
-            if (row == NULL && json_object_set_new(lag->rows, labels, json_pack("[n,n]")) == 0) {
-                row = json_object_get(lag->rows, labels);
-            }
-            (void)json_array_set_new(row, i, json_real(value));
-        }
-    }
-}
-
-static void on_topic(void *arg, const struct sti_topic_info *topic)
-{
-    (void)json_object_set_new(arg, topic->name, json_null());
-}
-
-/* Add the lag to the list of groups in q->work. If the topics cannot be listed, it stays empty. */
-static void add_lag(struct con_query *q)
-{
-    static const struct sti_metrics_visitor visitor = {.struct_size = sizeof visitor,
-                                                       .value = on_lag};
-    const struct sti_host *host = q->con->host;
-    json_t *out = q->work, *rows = json_object_get(out, "groups");
-    struct lag lag = {json_object(), json_object(), json_object_get(out, "lag")};
-    for (size_t i = 0; i < json_array_size(rows); i++) {
-        const char *name = json_string_value(json_array_get(json_array_get(rows, i), 0));
-        (void)json_object_set_new(lag.groups, name, json_null());
-    }
-    if (json_array_size(rows) > 0 && !con_is_gone(q) &&
-        con_broker(q)->list_topics(q->con->broker.self, &q->request, on_topic, lag.topics,
-                                   &(struct sti_err){0}) == STI_OK) {
-        host->metrics_visit(host->ctx, &visitor, &lag);
-    }
-    json_decref(lag.groups);
-    json_decref(lag.topics);
-    con_finish(q, out);
+    return group->struct_size > offsetof(struct sti_group_info, lag_ms) && group->lag_records >= 0
+               ? json_pack("[I,f]", (json_int_t)group->lag_records, (double)group->lag_ms / 1000)
+               : json_null();
 }
 
 static void on_groups(struct sti_group_call *call)
@@ -127,23 +72,24 @@ static void on_groups(struct sti_group_call *call)
         con_fail(q, rc, &err);
         return;
     }
-    json_t *rows = json_array();
+    json_t *rows = json_array(), *lag = json_object();
     for (uint32_t i = 0; i < call->group_count && i < CON_ROWS_MAX; i++) {
         const struct sti_group_info *group = call->groups[i];
+        json_t *name = con_text(group->name);
+        (void)json_object_set_new(lag, json_string_value(name), lag_of(group));
         (void)json_array_append_new(
-            rows, json_pack("[o,s,i,o*]", con_text(group->name), state_of(group),
-                            (int)group->member_count,
+            rows, json_pack("[o,s,i,o*]", name, state_of(group), (int)group->member_count,
                             has_causes(group) && group->keeps_rebalancing ? json_true() : NULL));
     }
-    q->work =
-        json_pack("{s:I,s:o,s:{}}", "count", (json_int_t)call->group_count, "groups", rows, "lag");
+    json_t *out = json_pack("{s:I,s:o,s:o}", "count", (json_int_t)call->group_count, "groups", rows,
+                            "lag", lag);
     free(call);
-    con_continue(q, add_lag);
+    con_finish(q, out);
 }
 
 void con_groups(struct con_query *q)
 {
-    call(q, STI_GROUP_LIST, NULL, on_groups);
+    call(q, STI_GROUP_LIST, NULL, con_arg(q, "topic"), on_groups);
 }
 
 /* ---- one group ----------------------------------------------------------------------------- */
@@ -222,5 +168,5 @@ static void on_group(struct sti_group_call *call)
 void con_group(struct con_query *q)
 {
     const char *name = con_arg(q, "name");
-    call(q, STI_GROUP_DESCRIBE, name == NULL ? "" : name, on_group);
+    call(q, STI_GROUP_DESCRIBE, name == NULL ? "" : name, NULL, on_group);
 }

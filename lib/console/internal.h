@@ -16,7 +16,6 @@
 enum {
     CON_ROWS_MAX = 1000,  /* rows of one result */
     CON_READERS_MAX = 4,  /* clients whose records are read at the same time */
-    CON_OWNERS = 2048,    /* slots for the time that clients have used */
     CON_TIMEOUT_MS = 3000 /* timeout of a query */
 };
 
@@ -49,10 +48,8 @@ struct con {
     struct ledger places;      /* of queries, except those that wait for a login */
     struct turns readers;      /* queries for records, which run beside the strand */
     struct list waiting;       /* queries that wait for their turn. @thread strand */
-    struct sti_timer turn;     /* runs the first of them whose owner does not rest */
-    bool turn_posted;          /* or armed. @thread strand */
-    _Atomic uint64_t owners[CON_OWNERS]; /* see owner_slot */
-    uint64_t paid_us[CON_OWNERS]; /* when each has rested for its steps so far. @thread strand */
+    struct sti_task turn;      /* runs the first of them */
+    bool turn_posted;          /* @thread strand */
     struct con_history history;
     bool ending;              /* `last` waits for the timer of the history. @thread strand */
     struct sti_strand strand; /* every query starts here */
@@ -74,9 +71,7 @@ static inline const struct sti_broker *con_broker(const struct con_query *q)
 void con_finish(struct con_query *q, json_t *out);
 void con_finish_text(struct con_query *q, char *body, size_t len);
 void con_fail(struct con_query *q, int status, const struct sti_err *err);
-/* Charge time outside the strand to the query's owner; a negative one is a refund. @thread strand */
-void con_charge(struct con_query *q, int64_t used_us);
-/* Charge q->extra_us, and run `next` on the strand, in the next turn of the query's owner. */
+/* Run `next` on the strand, in the next turn of the query's owner. */
 void con_continue(struct con_query *q, void (*next)(struct con_query *q));
 
 /* True if nobody waits for the result any more. The request is then marked as cancelled.

@@ -22,20 +22,10 @@ function overview() {
       events.show();
       await Promise.all([topics.isDue(slow) && topics.load(), slow && loadGroups().then(all => {
         say(groups.note, all.length ? count(all.length) : '');
-        list.show(all.slice(0, ROWS_MAX).map(group => groupRow(group, [...group.lag.values()])), 'There are no consumer groups.');
+        list.show(all.slice(0, ROWS_MAX).map(groupRow), 'There are no consumer groups.');
         explaining ??= describeSuspects(all).then(answers => showCauses(causes, answers)).finally(() => { explaining = null; });
       })]);
     }};
-}
-
-// The metrics have the lag of a limited number of groups. Some of the others are asked one by one.
-async function readersOf(topic) {
-  const groups = await loadGroups(), unknown = groups.filter(group => !group.lag.size);
-  for (const group of unknown.slice(0, 20)) {
-    const rows = (await ask('group', {name: group.name}).catch(() => null))?.partitions.filter(row => row[0] === topic);
-    if (rows?.length) group.lag.set(topic, [sum(rows, row => lagOf(row) ?? 0), Math.max(...rows.map(row => row[4])) / 1000]);
-  }
-  return [groups.filter(group => group.lag.has(topic)).map(group => groupRow(group, [group.lag.get(topic)])), Math.max(0, unknown.length - 20)];
 }
 
 function settingRow([name, value, source, help]) {
@@ -50,12 +40,11 @@ function topicPage(args, closed) {
     having(link(word, {topic, tab: word === 'Records' ? '' : word.toLowerCase()}), {ariaCurrent: word.toLowerCase() === tab ? 'page' : null}));
   const partitions = table('partitions', ['Partition', 'Leader:nowrap', 'In sync', 'Not in sync', 'Records:n', 'First offset:n wide', 'Next offset:n wide', 'Size:n wide']);
   const settings = table('settings', ['Setting:name', 'Value:name', 'Set by:nowrap', 'Meaning:wide']), groups = table('groups', GROUP_COLUMNS);
-  const readers = section('Groups that read this topic', [], groups);
   const tiers = table('tiers', ['Partition', 'First local offset:n', 'Uploaded up to:n', 'Size in the store:n']), store = having(section('Object store', [], tiers), {hidden: true});
   let loading = loadTopic(topic, closed);
   const content = tab === 'partitions' ? [element('section', '', partitions), store, commands(['Add partitions', `alter-topic ${name} --partitions TOTAL`],
     ['Change replication (dry run)', `reassign ${name} --replication 3 --dry-run`], ['Restore preferred leaders', `elect-leaders ${name}`])]
-    : tab === 'groups' ? [readers, commands(['Read in a group', `consume ${name} --group GROUP`])]
+    : tab === 'groups' ? [section('Groups that read this topic', [], groups), commands(['Read in a group', `consume ${name} --group GROUP`])]
       : tab === 'settings' ? [element('section', '', settings), commands(['Change a setting', `alter-topic ${name} --config SETTING=VALUE`], ['Delete the topic', `delete-topic ${name}`])]
         : [recordList(args, loading, closed), commands(['Send a record', `produce ${name} --key-separator :`, 'echo KEY:VALUE | '],
           ['Print all records', `consume ${name} --from beginning --until-end`], ['Delete old records', `delete-records ${name} --before TIME`])];
@@ -75,9 +64,7 @@ function topicPage(args, closed) {
         store.hidden = !tiered.length;
         tiers.show(tiered.map(({id, error, tiers: [start, end, size]}) => [id, [id, figure(error ? null : start, String), figure(end, String), figure(size, bytes)]]), 'No partitions.');
       } else if (tab === 'groups') {
-        const [rows, unknown] = await readersOf(topic);
-        groups.show(rows, 'No group reads this topic.');
-        say(readers.note, unknown ? `${plural(unknown, 'group')} without lag metrics may read it too.` : '');
+        groups.show((await loadGroups({topic})).map(groupRow), 'No group reads this topic.');
       }
     }};
 }

@@ -243,7 +243,6 @@ static void finish(struct records *work, int rc)
                                  (json_int_t)work->skipped, "records", work->out));
     json_decref(work->out);
     sti_batch_iter_fini(&work->iter);
-    q->extra_us = (int64_t)used_us(work) - STEP_US;
     turns_leave(&q->con->readers, work->turn.owner);
     free(work);
     con_continue(q, respond);
@@ -474,6 +473,5 @@ void con_records(struct con_query *q)
     range_set(work);
     work->turn.owner = ledger_owner_key(&q->request);
     work->turn.task.run = begin;
-    con_charge(q, STEP_US);
     turns_enter(&q->con->readers, &work->turn);
 }

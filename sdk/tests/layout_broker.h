@@ -478,7 +478,7 @@ LAYOUT_FIELD(sti_group_rebalances, count, 4, 4);
 LAYOUT_FIELD(sti_group_rebalances, first_ms, 8, 8);
 LAYOUT_FIELD(sti_group_rebalances, last_ms, 16, 8);
 LAYOUT_FIELD(sti_group_rebalances, departure, 24, 8);
-LAYOUT_SIZE(sti_group_info, 104);
+LAYOUT_SIZE(sti_group_info, 120);
 LAYOUT_FIELD(sti_group_info, struct_size, 0, 4);
 LAYOUT_FIELD(sti_group_info, kind, 4, 4);
 LAYOUT_FIELD(sti_group_info, name, 8, 8);
@@ -497,6 +497,8 @@ LAYOUT_FIELD(sti_group_info, rebalances, 88, 8);
 LAYOUT_FIELD(sti_group_info, wait_count, 96, 4);
 LAYOUT_FIELD(sti_group_info, keeps_rebalancing, 100, 1);
 LAYOUT_FIELD(sti_group_info, member_waits, 101, 1);
+LAYOUT_FIELD(sti_group_info, lag_records, 104, 8);
+LAYOUT_FIELD(sti_group_info, lag_ms, 112, 8);
 
 LAYOUT_SIZE(sti_group_call, 424);
 LAYOUT_FIELD(sti_group_call, struct_size, 0, 4);

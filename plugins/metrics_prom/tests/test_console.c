@@ -106,8 +106,7 @@ static int fake_describe_topic(void *self, const struct sti_request *request, co
 }
 
 static sem_t fetching, unblocked;
-/* The clock, and the time that a fetch or a visit of the metrics takes. */
-static _Atomic uint64_t now_us, visit_us;
+static _Atomic uint64_t now_us;
 
 /* Keep the thread until the test posts `unblocked`, and return no records. */
 static int fake_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
@@ -117,22 +116,8 @@ static int fake_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
     (void)sem_post(&fetching);
     while (sem_wait(&unblocked) != 0) {
     }
-    now_us += visit_us;
     call->done(call);
     return STI_OK;
-}
-
-static void fake_metrics_visit(void *ctx, const struct sti_metrics_visitor *visitor, void *arg)
-{
-    static const char *const labels[] = {
-        "group=\"a\\\"b\",topic=\"own\"", "group=\"a\\\"b\",topic=\"secret\"",
-        "group=\"secret\",topic=\"own\"", "group=\"*\",topic=\"*\"",
-        "group=\"a\\\"b\\\",topic=\\\"own\\\"secret\",topic=\"own\""};
-    (void)ctx;
-    now_us += visit_us;
-    for (size_t i = 0; i < sizeof labels / sizeof labels[0]; i++) {
-        visitor->value(arg, STI_METRIC_GAUGE, "streamit_group_lag_records", labels[i], "", 7);
-    }
 }
 
 static const struct sti_broker broker = {.iface = {.struct_size = sizeof broker,
@@ -153,7 +138,7 @@ static const struct sti_broker broker = {.iface = {.struct_size = sizeof broker,
 enum { SHARE = 8 };
 
 static struct test_host *host;
-static struct sti_host table; /* of `host`, with the metrics above */
+static struct sti_host table; /* of `host`, with the clock below */
 static struct con *con;
 
 static int32_t node_id;
@@ -178,11 +163,9 @@ static int setup(void **state)
         test_host_provide(host, "auth", *state, NULL);
     }
     table = *test_host_for(host, "metrics_prom");
-    table.metrics_visit = fake_metrics_visit;
     table.clock_us = fake_clock_us;
     node_id = table.node->node_id;
     now_us = 1000000;
-    visit_us = 0;
     (void)sem_init(&fetching, 0, 0);
     (void)sem_init(&unblocked, 0, 0);
     con = con_new(&table, 4 * SHARE, SHARE);
@@ -296,10 +279,11 @@ static void test_rights(void **state)
     assert_int_equal(wait_for(&asked), STI_E_NOT_FOUND);
 }
 
-static void test_lag_names_only_what_the_broker_lists(void **state)
+static void test_groups_have_the_lag_that_the_broker_lists(void **state)
 {
     (void)state;
-    const struct sti_group_info group = {.name = "a\"b", .state = STI_GROUP_EMPTY};
+    const struct sti_group_info group = {
+        .struct_size = sizeof group, .name = "a\"b", .lag_records = 7, .lag_ms = 1500};
     const struct sti_group_info unsafe = {.name = "\xc2\x9b\xe2\x80\x8f", .state = STI_GROUP_EMPTY};
     const struct sti_group_info *groups[] = {&group, &unsafe};
     struct asked asked;
@@ -309,10 +293,8 @@ static void test_lag_names_only_what_the_broker_lists(void **state)
     held->group_count = 2;
     held->done(held);
     assert_int_equal(wait_for(&asked), STI_OK);
-    assert_non_null(strstr(asked.body, "own\\\"\":[7.0,null]}"));
-    assert_non_null(strstr(asked.body, "\"\\u009b\\u200f\""));
-    assert_null(strstr(asked.body, "secret"));
-    assert_null(strstr(asked.body, "*"));
+    assert_non_null(strstr(asked.body, "\"a\\\"b\":[7,1.5]"));
+    assert_non_null(strstr(asked.body, "\"\\u009b\\u200f\":null"));
 }
 
 static void block_run(struct sti_task *task)
@@ -355,34 +337,6 @@ static void held_timer_arm(void *ctx, struct sti_timer *timer, uint64_t due_us)
     test_host_for(host, "metrics_prom")->timer_arm(ctx, timer, UINT64_C(1) << 52);
 }
 
-static void test_a_client_rests_after_a_visit_of_all_metrics(void **state)
-{
-    const struct sti_group_info *groups[] = {&(struct sti_group_info){.name = "g"}};
-    struct asked first, second, other;
-    (void)state;
-    table.timer_arm = held_timer_arm;
-    visit_us = 200000;
-    ask(&first, "groups", "none");
-    wait_held();
-    held->groups = groups;
-    held->group_count = 1;
-    held->done(held);
-    assert_int_equal(wait_for(&first), STI_OK);
-    ask(&second, "topics", "none");
-    while (armed_us == 0 && !__atomic_load_n(&second.answered, __ATOMIC_ACQUIRE)) {
-        test_host_settle(host, NULL);
-    }
-    assert_int_equal(armed_us, now_us + 200000); /* three times the visit, less the credit */
-    ask_from(&other, "topics", "10.0.0.2", "none", NULL);
-    assert_int_equal(wait_for(&other), STI_OK);
-    assert_false(__atomic_load_n(&second.answered, __ATOMIC_ACQUIRE));
-    test_host_settle(host, &con->strand);
-    now_us = armed_us;
-    ask_from(&other, "topics", "10.0.0.2", "none", NULL); /* in place of the timer */
-    assert_int_equal(wait_for(&other), STI_OK);
-    assert_int_equal(wait_for(&second), STI_OK);
-}
-
 static void test_records_take_one_thread_and_not_the_strand(void **state)
 {
     struct asked reads[2], other;
@@ -414,49 +368,14 @@ static void search_start(struct asked *asked)
     con_query_start(con, &asked->query);
 }
 
-static void wait_armed(void)
-{
-    while (armed_us == 0) {
-        test_host_settle(host, NULL);
-    }
-    test_host_settle(host, &con->strand);
-}
-
-static void test_a_search_gets_a_quarter_of_the_time(void **state)
-{
-    struct asked search, other;
-    (void)state;
-    table.timer_arm = held_timer_arm;
-    armed_us = 0;
-    visit_us = 200000;
-    search_start(&search);
-    assert_int_equal(sem_wait(&fetching), 0);
-    test_host_settle(host, &con->strand);
-    (void)sem_post(&unblocked);
-    wait_armed();
-    assert_int_equal(armed_us,
-                     now_us + 300000); /* four times the step, less its advance and the credit */
-    assert_false(__atomic_load_n(&search.answered, __ATOMIC_ACQUIRE));
-    ask_from(&other, "topics", "10.0.0.2", "none", NULL);
-    assert_int_equal(wait_for(&other), STI_OK);
-    test_host_settle(host, &con->strand);
-    now_us = armed_us;
-    ask_from(&other, "topics", "10.0.0.2", "none", NULL); /* in place of the timer */
-    assert_int_equal(wait_for(&other), STI_OK);
-    assert_int_equal(wait_for(&search), STI_OK);
-}
-
-static void test_searches_pay_in_advance_and_can_be_cancelled(void **state)
+static void test_searches_can_be_cancelled(void **state)
 {
     struct asked searches[SHARE];
     (void)state;
-    table.timer_arm = held_timer_arm;
-    armed_us = 0;
     for (size_t i = 0; i < SHARE; i++) {
         search_start(&searches[i]);
     }
     assert_int_equal(sem_wait(&fetching), 0);
-    wait_armed(); /* the credit does not cover them all */
     for (size_t i = 1; i < SHARE; i++) {
         __atomic_store_n(&searches[i].gone, true, __ATOMIC_RELAXED);
     }
@@ -605,17 +524,14 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_local),
         cmocka_unit_test_setup_teardown(test_rights, setup, teardown),
-        cmocka_unit_test_setup_teardown(test_lag_names_only_what_the_broker_lists, setup, teardown),
-        cmocka_unit_test_setup_teardown(test_clients_have_shares_and_take_turns, setup, teardown),
-        cmocka_unit_test_setup_teardown(test_a_client_rests_after_a_visit_of_all_metrics, setup,
+        cmocka_unit_test_setup_teardown(test_groups_have_the_lag_that_the_broker_lists, setup,
                                         teardown),
+        cmocka_unit_test_setup_teardown(test_clients_have_shares_and_take_turns, setup, teardown),
         cmocka_unit_test_prestate_setup_teardown(test_abandoned_logins_are_cancelled_and_limited,
                                                  setup, teardown, &auth),
         cmocka_unit_test_setup_teardown(test_records_take_one_thread_and_not_the_strand, setup,
                                         teardown),
-        cmocka_unit_test_setup_teardown(test_a_search_gets_a_quarter_of_the_time, setup, teardown),
-        cmocka_unit_test_setup_teardown(test_searches_pay_in_advance_and_can_be_cancelled, setup,
-                                        teardown),
+        cmocka_unit_test_setup_teardown(test_searches_can_be_cancelled, setup, teardown),
         cmocka_unit_test_setup_teardown(test_the_history_has_15_minutes, setup, teardown),
         cmocka_unit_test_setup_teardown(test_drain, setup, teardown),
     };

@@ -202,6 +202,9 @@ struct sti_group_info {
     bool keeps_rebalancing;
     /* In the last 30 s, a consumer with Kafka's other protocol has waited for the members to leave. */
     bool member_waits;
+    /* Only with STI_GROUP_WITH_LAG: the records that are not committed, and the age of the oldest,
+     * as last measured. Both are -1 if the lag of no topic is known. */
+    int64_t lag_records, lag_ms;
 };
 
 #define STI_GROUP_VALIDATE_ONLY 0x1u /* RESET: change nothing */
@@ -221,6 +224,9 @@ struct sti_group_info {
  * flags, its row has the offset from before the transaction. */
 #define STI_GROUP_REQUIRE_STABLE 0x2u /* the row gets UNSTABLE_OFFSET */
 #define STI_GROUP_AWAIT_STABLE   0x4u /* the call waits first, and gets it after a timeout */
+/* For LIST, since 0.21: report each group's lag in the topics that the caller may describe. If there
+ * is a row, only its topic counts, and only the groups that use this topic are listed. */
+#define STI_GROUP_WITH_LAG 0x8u
 
 /* All other operations on groups. Caller's memory until `done`. */
 struct sti_group_call {
