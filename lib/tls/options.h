@@ -13,7 +13,7 @@ extern const char *const tls_modes[]; /* the words for enum tls_mode */
 #define TLS_OPTION_ROWS(conf)                                                                      \
     OPTION_ENUM(conf, "tls", tls.mode, "off", tls_modes,                                           \
                 "off: plain connections only. accept: TLS and plain connections, for a rolling "   \
-                "change. require: TLS only."),                                                     \
+                "change; on the HTTP port, plain only. require: TLS only."),                       \
         OPTION_STRING(conf, "tls_certificate", tls.paths[TLS_CERTIFICATE], NULL, 0, 4095,          \
                       "PEM file with the certificate of this node, followed by any intermediate "  \
                       "certificates. Reloaded when it changes.",                                   \

@@ -7,10 +7,14 @@
  * records wait. The records of one tls_write are collected and sent with one system call.
  * Resumption and renegotiation are not supported: each connection has its certificate verified
  * once. After that, only a revocation ends it (crl.c).
+ *
+ * An adopted session belongs to a library that calls GnuTLS itself. Only the callbacks run here, so
+ * they also do the checks of tls_handshake.
  */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <sys/socket.h>
 
 #include "tls_internal.h"
@@ -24,9 +28,8 @@ enum {
      * be 16 MiB. Such messages may also follow the handshake. So `pull` limits the bytes between
      * two pieces of plaintext, which GnuTLS does not allow inside a message. */
     UNDELIVERED_BYTES_MAX = HANDSHAKE_BYTES_MAX + (8 << 10),
-    PULLS_MAX = 64, /* socket reads in one call; then other connections get their turn */
-    /* The same for tls_read on the HTTP port. A record takes two reads. */
-    HTTP_PULLS_MAX = 4,
+    PULLS_MAX = 64,      /* socket reads in one call; then other connections get their turn */
+    FRAMING_BYTES = 512, /* allowed for the headers and padding of the records of a request */
     /* Includes the overhead of 512-byte records, which a client may request. */
     CIPHERTEXT_MAX = TLS_WRITE_MAX + (12 << 10)
 };
@@ -40,8 +43,10 @@ struct tls_session {
     unsigned pulls_left;
     size_t undelivered; /* bytes read since the start, the end of the handshake, or any plaintext */
     bool dialed, peer_uses_tls, done;
-    bool ended;          /* nothing more can be read */
-    uint8_t *ciphertext; /* collects the records during tls_write; else NULL */
+    const char *plain_reply; /* of an adopted session; else NULL */
+    bool starved;            /* the last read of the socket returned nothing */
+    bool ended;              /* nothing more can be read */
+    uint8_t *ciphertext;     /* collects the records during tls_write; else NULL */
     size_t ciphertext_len;
     uint8_t *rest; /* ciphertext that the socket has not taken, or NULL */
     size_t rest_pos, rest_len, plain_len;
@@ -74,6 +79,45 @@ static void fail_code(struct tls_session *session, int code)
     }
 }
 
+/* Examine the peer's first byte. @return TLS_DONE if the peer uses TLS */
+static enum tls_step peek(struct tls_session *session)
+{
+    uint8_t first;
+    ssize_t got = recv(session->fd, &first, 1, MSG_PEEK);
+    if (got < 0 && (errno == EAGAIN || errno == EINTR)) {
+        return TLS_WANTS_READ;
+    }
+    if (got <= 0) { /* a port probe that sends nothing is not reported */
+        fail_code(session, GNUTLS_E_PULL_ERROR);
+        return TLS_FAILED;
+    }
+    session->peer_uses_tls = first == RECORD_HANDSHAKE || first == RECORD_ALERT;
+    if (!session->peer_uses_tls && tls_required(session->tls)) {
+        fail(session, "TLS is required, but the other side does not use it", NULL);
+        tls_refused(session->tls, session->peer, NULL, session->error);
+    }
+    return session->peer_uses_tls ? TLS_DONE : TLS_PLAIN;
+}
+
+static void alert_send(struct tls_session *session, int code)
+{
+    (void)(atomic_load(&session->holder.revoked)
+               ? gnutls_alert_send(session->gnutls, GNUTLS_AL_FATAL, GNUTLS_A_CERTIFICATE_REVOKED)
+               : gnutls_alert_send_appropriate(session->gnutls, code));
+}
+
+/* Complete the handshake. @return 0, or an error of GnuTLS */
+static int finish(struct tls_session *session)
+{
+    if (session->tls->client_certificate == TLS_REQUIRE && tls_name(session) == NULL) {
+        return GNUTLS_E_CERTIFICATE_REQUIRED; /* even if GnuTLS has not called `verify` */
+    }
+    session->done = true;
+    session->undelivered = 0;
+    sti_metric_add(session->tls->handshakes, 1);
+    return 0;
+}
+
 /* ---- callbacks of GnuTLS --------------------------------------------------------------------- */
 
 static ssize_t pull(gnutls_transport_ptr_t arg, void *data, size_t len)
@@ -85,6 +129,7 @@ static ssize_t pull(gnutls_transport_ptr_t arg, void *data, size_t len)
     }
     session->pulls_left--;
     ssize_t got = recv(session->fd, data, len, 0);
+    session->starved = got <= 0;
     session->undelivered += got > 0 ? (size_t)got : 0;
     if (session->undelivered > UNDELIVERED_BYTES_MAX) {
         fail(session, "the other side sent more than 40 KiB of TLS messages without data", NULL);
@@ -210,16 +255,11 @@ struct tls_session *tls_session_new(struct tls *tls, int fd, const char *peer, b
     return session;
 }
 
-static bool begin(struct tls_session *session)
+static bool configure(struct tls_session *session, gnutls_session_t gnutls)
 {
     struct tls *tls = session->tls;
     const char *protocol = tls->port == TLS_PORT_HTTP ? "http/1.1" : "h2";
     const gnutls_datum_t alpn = {(unsigned char *)(uintptr_t)protocol, (unsigned)strlen(protocol)};
-    unsigned side = session->dialed ? GNUTLS_CLIENT | GNUTLS_FORCE_CLIENT_CERT : GNUTLS_SERVER;
-    gnutls_session_t gnutls;
-    if (gnutls_init(&gnutls, side | GNUTLS_NONBLOCK | GNUTLS_NO_TICKETS) < 0) {
-        return false;
-    }
     session->gnutls = gnutls;
     session->files = tls_files_ref(tls);
     gnutls_transport_set_ptr(gnutls, session);
@@ -240,24 +280,12 @@ static bool begin(struct tls_session *session)
            (tls->port == TLS_PORT_KAFKA || gnutls_alpn_set_protocols(gnutls, &alpn, 1, 0) == 0);
 }
 
-/* Examine the peer's first byte. @return TLS_DONE if the peer uses TLS */
-static enum tls_step peek(struct tls_session *session)
+static bool begin(struct tls_session *session)
 {
-    uint8_t first;
-    ssize_t got = recv(session->fd, &first, 1, MSG_PEEK);
-    if (got < 0 && (errno == EAGAIN || errno == EINTR)) {
-        return TLS_WANTS_READ;
-    }
-    if (got <= 0) { /* a port probe that sends nothing is not reported */
-        fail_code(session, GNUTLS_E_PULL_ERROR);
-        return TLS_FAILED;
-    }
-    session->peer_uses_tls = first == RECORD_HANDSHAKE || first == RECORD_ALERT;
-    if (!session->peer_uses_tls && tls_required(session->tls)) {
-        fail(session, "TLS is required, but the other side does not use it", NULL);
-        tls_refused(session->tls, session->peer, NULL, session->error);
-    }
-    return session->peer_uses_tls ? TLS_DONE : TLS_PLAIN;
+    unsigned side = session->dialed ? GNUTLS_CLIENT | GNUTLS_FORCE_CLIENT_CERT : GNUTLS_SERVER;
+    gnutls_session_t gnutls;
+    return gnutls_init(&gnutls, side | GNUTLS_NONBLOCK | GNUTLS_NO_TICKETS) >= 0 &&
+           configure(session, gnutls);
 }
 
 enum tls_step tls_handshake(struct tls_session *session)
@@ -275,23 +303,15 @@ enum tls_step tls_handshake(struct tls_session *session)
     if (code == GNUTLS_E_AGAIN || code == GNUTLS_E_INTERRUPTED) {
         return gnutls_record_get_direction(session->gnutls) == 1 ? TLS_WANTS_WRITE : TLS_WANTS_READ;
     }
-    if (code == 0 && session->tls->client_certificate == TLS_REQUIRE && tls_name(session) == NULL) {
-        code = GNUTLS_E_CERTIFICATE_REQUIRED; /* even if GnuTLS has not called `verify` */
-    }
+    code = code == 0 ? finish(session) : code;
     if (code < 0) {
         fail_code(session, code);
-        (void)(atomic_load(&session->holder.revoked)
-                   ? gnutls_alert_send(session->gnutls, GNUTLS_AL_FATAL,
-                                       GNUTLS_A_CERTIFICATE_REVOKED)
-                   : gnutls_alert_send_appropriate(session->gnutls, code));
+        alert_send(session, code);
         if (session->peer_uses_tls) {
             tls_refused(session->tls, session->peer, tls_name(session), session->error);
         }
         return TLS_FAILED;
     }
-    session->done = true;
-    session->undelivered = 0;
-    sti_metric_add(session->tls->handshakes, 1);
     return TLS_DONE;
 }
 
@@ -301,7 +321,19 @@ void tls_session_free(struct tls_session *session)
         return;
     }
     tls_holder_remove(session->tls, &session->holder);
-    if (session->error[0] == '\0' && session->done) {
+    if (session->plain_reply != NULL) {
+        session->gnutls = NULL; /* its owner may have freed it, and does not tell why it failed */
+        if (session->peer_uses_tls && !session->done) {
+            fail(session,
+                 session->starved
+                     ? "the other side closed the connection, or the handshake did not finish in "
+                       "time"
+                     : "TLS failed: the other side refused our certificate, has no common version "
+                       "or cipher, or sent an invalid message",
+                 NULL);
+            tls_refused(session->tls, session->peer, tls_name(session), session->error);
+        }
+    } else if (session->error[0] == '\0' && session->done) {
         (void)gnutls_bye(session->gnutls, GNUTLS_SHUT_WR);
     } else if (session->error[0] == '\0' && session->peer_uses_tls && !session->dialed) {
         tls_refused(session->tls, session->peer, NULL, "the handshake did not finish in time");
@@ -334,6 +366,66 @@ int32_t tls_node(const struct tls_session *session)
     return session->identity.node;
 }
 
+/* ---- adopted sessions ------------------------------------------------------------------------ */
+
+static ssize_t adopted_pull(gnutls_transport_ptr_t arg, void *data, size_t len)
+{
+    struct tls_session *session = arg;
+    enum tls_step step = session->peer_uses_tls ? TLS_DONE : peek(session);
+    if (step == TLS_PLAIN) {
+        char request[4096]; /* closing with unread bytes would reset the connection */
+        (void)recv(session->fd, request, sizeof request, 0);
+        (void)send(session->fd, session->plain_reply, strlen(session->plain_reply), MSG_NOSIGNAL);
+    }
+    session->pulls_left = 1; /* only UNDELIVERED_BYTES_MAX limits one call of GnuTLS */
+    return step == TLS_PLAIN || step == TLS_FAILED ? 0 : pull(arg, data, len);
+}
+
+/* Tell the other side if a callback ends the handshake. @return code */
+static int adopted_result(gnutls_session_t gnutls, int code)
+{
+    if (code < 0) {
+        fail_code(gnutls_transport_get_ptr(gnutls), code);
+        alert_send(gnutls_transport_get_ptr(gnutls), code);
+    }
+    return code;
+}
+
+static int adopted_screen(gnutls_session_t gnutls, unsigned type, unsigned when, unsigned incoming,
+                          const gnutls_datum_t *message)
+{
+    struct tls_session *session = gnutls_transport_get_ptr(gnutls);
+    bool is_last = incoming && type == GNUTLS_HANDSHAKE_FINISHED && !session->done;
+    return adopted_result(gnutls, is_last ? finish(session)
+                                          : screen(gnutls, type, when, incoming, message));
+}
+
+static int adopted_verify(gnutls_session_t gnutls)
+{
+    return adopted_result(gnutls, verify(gnutls));
+}
+
+bool tls_session_adopt(struct tls_session *session, void *gnutls, const char *plain_reply)
+{
+    session->plain_reply = plain_reply;
+    session->ended = !configure(session, gnutls);
+    gnutls_transport_set_pull_function(gnutls, adopted_pull);
+    gnutls_handshake_set_hook_function(gnutls, GNUTLS_HANDSHAKE_ANY, GNUTLS_HOOK_PRE,
+                                       adopted_screen);
+    gnutls_session_set_verify_function(gnutls, adopted_verify);
+    if (session->tls->client_certificate == TLS_REQUIRE) { /* `finish` refuses, with a reason */
+        gnutls_certificate_server_set_request(gnutls, GNUTLS_CERT_REQUEST);
+    }
+    return !session->ended;
+}
+
+bool tls_delivered(struct tls_session *session, size_t len)
+{
+    /* No reset to 0: requests that were buffered earlier could then pay for a huge message. */
+    session->undelivered -= MIN(session->undelivered, len + FRAMING_BYTES);
+    return session->done && !session->ended && !atomic_load(&session->holder.revoked);
+}
+
 /* ---- data ------------------------------------------------------------------------------------ */
 
 bool tls_pending(const struct tls_session *session)
@@ -348,8 +440,7 @@ ssize_t tls_read(struct tls_session *session, const struct iovec *iov, int count
         fail(session, "the certificate has been revoked", NULL);
         session->ended = true; /* what it has sent already is not read */
     }
-    unsigned pulls_max = session->tls->port == TLS_PORT_HTTP ? HTTP_PULLS_MAX : PULLS_MAX;
-    session->pulls_left = tls_pending(session) ? 0 : pulls_max;
+    session->pulls_left = tls_pending(session) ? 0 : PULLS_MAX;
     for (int i = 0; i < count && !session->ended;) {
         ssize_t got = gnutls_record_recv(session->gnutls, (uint8_t *)iov[i].iov_base + pos,
                                          iov[i].iov_len - pos);

@@ -112,7 +112,17 @@ const char *tls_subject(const struct tls_session *session);
 /* After TLS_DONE on TLS_PORT_PEER: the node ID in the peer's certificate. Otherwise -1. */
 int32_t tls_node(const struct tls_session *session);
 
-/* Read and decrypt, like readv(2). One call reads at most 32 records, or two on TLS_PORT_HTTP.
+/* For a server library that calls GnuTLS itself, in place of tls_handshake, tls_read and tls_write:
+ * give its new gnutls_session_t the certificates, ciphers and checks of the listener. The library
+ * keeps `gnutls`, and does no I/O with it after tls_session_free, which reports a failed handshake.
+ * @param plain_reply  a constant text that is sent to a client without TLS
+ * @return false if memory has run out; the caller must then end the connection */
+bool tls_session_adopt(struct tls_session *session, void *gnutls, const char *plain_reply);
+/* Report a request of `len` bytes on an adopted session. Reads fail after 40 KiB that are not reported.
+ * @return false if it must not be served, for example because the certificate has been revoked */
+bool tls_delivered(struct tls_session *session, size_t len);
+
+/* Read and decrypt, like readv(2). One call reads at most 32 records.
  * @return the number of bytes; 0 at the end of input; -1 with EAGAIN, or with EPROTO (see
  * tls_error) */
 ssize_t tls_read(struct tls_session *session, const struct iovec *iov, int count);

@@ -7,7 +7,7 @@ set_source_files_properties(pages.c PROPERTIES COMPILE_DEFINITIONS "MPR_CONSOLE_
   OBJECT_DEPENDS "${console_dir}/console.html;${console_dir}/console.css;${console_dir}/console.js;\
 ${console_dir}/cluster.js;${console_dir}/records.js;${console_dir}/pages.js")
 streamit_plugin(metrics_prom plugin.c server.c console_http.c connections.c host_names.c renderer.c
-  pacer.c tls_proxy.c pages.c exposition.c process.c text.c
+  pages.c exposition.c process.c text.c
   LINK PkgConfig::MICROHTTPD lib_console lib_tls m)
 
 foreach(name pages server console)

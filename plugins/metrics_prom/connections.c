@@ -3,12 +3,11 @@
 
 #include <arpa/inet.h>
 #include <netinet/in.h>
+#include <netinet/tcp.h>
 #include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-
-#include "tls_proxy.h"
 
 enum { FEW_PART = 8 }; /* up to this fraction of the connections, all holders are equal */
 
@@ -19,10 +18,9 @@ struct mpr_connection {
     bool cut;                       /* it was cut, and is in no list */
     struct ledger_account *address; /* counts the connections in the list */
     struct origin origin;
-    bool known;  /* a user has authenticated from its address */
-    bool served; /* it has got a response */
-    bool encrypted;
-    struct tls_names names;
+    bool known;              /* a user has authenticated from its address */
+    struct tls_session *tls; /* NULL: plain */
+    char peer[MPR_PEER_SIZE];
 };
 
 /* ---- the list. @locks mu held -------------------------------------------------------------- */
@@ -144,7 +142,7 @@ struct mpr_connection *mpr_connection_open(struct mpr_connections *all, int fd,
         return NULL;
     }
     connection->fd = fd;
-    connection->encrypted = mpr_proxy_identify(fd, &connection->names);
+    memcpy(connection->peer, peer, sizeof peer);
     connection->origin = origin_of(peer);
     pthread_mutex_lock(&all->mu);
     connection->known = known_has_address(&all->known, connection->origin.address);
@@ -157,28 +155,27 @@ struct mpr_connection *mpr_connection_open(struct mpr_connections *all, int fd,
     return connection;
 }
 
-bool mpr_connection_encrypted(const struct mpr_connection *connection,
-                              const struct tls_names **names)
+void mpr_connection_encrypt(struct mpr_connection *connection, struct tls *tls, void *gnutls)
 {
-    *names = connection != NULL && connection->names.name[0] != '\0' ? &connection->names : NULL;
-    return connection != NULL && connection->encrypted;
+    static const char refusal[] = "HTTP/1.1 400 Bad Request\r\nConnection: close\r\n"
+                                  "Content-Type: text/plain\r\nContent-Length: 37\r\n\r\n"
+                                  "this port requires TLS: use https://\n";
+    const int on = 1;
+    (void)setsockopt(connection->fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
+    connection->tls = tls_session_new(tls, connection->fd, connection->peer, false);
+    if (connection->tls == NULL || !tls_session_adopt(connection->tls, gnutls, refusal)) {
+        (void)shutdown(connection->fd, SHUT_RDWR);
+    }
+}
+
+struct tls_session *mpr_connection_tls(const struct mpr_connection *connection)
+{
+    return connection == NULL ? NULL : connection->tls;
 }
 
 const char *mpr_connection_address(const struct mpr_connection *connection)
 {
     return connection == NULL ? "" : connection->address->owner;
-}
-
-bool mpr_connection_is_known(const struct mpr_connection *connection)
-{
-    return connection != NULL && connection->known;
-}
-
-bool mpr_connection_was_served(const struct mpr_connections *all,
-                               const struct mpr_connection *connection, uint64_t within_us)
-{
-    return connection != NULL && connection->served &&
-           sti_now_us(all->host) - connection->since_us < within_us;
 }
 
 bool mpr_connection_is_gone(const struct mpr_connection *connection)
@@ -193,7 +190,6 @@ void mpr_connection_progress(struct mpr_connections *all, struct mpr_connection 
     if (connection != NULL && !connection->cut) {
         untrack(all, connection);
         track(all, connection);
-        connection->served = true;
     }
     pthread_mutex_unlock(&all->mu);
 }
@@ -218,6 +214,7 @@ void mpr_connection_close(struct mpr_connections *all, struct mpr_connection *co
         untrack(all, connection);
     }
     pthread_mutex_unlock(&all->mu);
+    tls_session_free(mpr_connection_tls(connection));
     ledger_close(connection == NULL ? NULL : connection->address);
     free(connection);
 }

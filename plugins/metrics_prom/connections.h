@@ -8,9 +8,8 @@
  * - The largest network goes first if it has over an eighth, and in it the largest such address.
  * So a client cannot keep others from checking whether the node is ready.
  *
- * Threads. Connections open and close on the threads of libmicrohttpd and of tls_proxy.h. A timer
- * cuts them on the executor. To cut a connection is to shut its socket down; libmicrohttpd then
- * closes it.
+ * Threads. Connections open and close on the thread of libmicrohttpd. A timer cuts them on the
+ * executor. To cut a connection is to shut its socket down; libmicrohttpd then closes it.
  */
 #ifndef MPR_CONNECTIONS_H
 #define MPR_CONNECTIONS_H
@@ -56,16 +55,12 @@ void mpr_peer_format(const struct sockaddr *from, char out[MPR_PEER_SIZE]);
 /* Add a new connection. @return NULL if memory has run out; the connection is then cut */
 struct mpr_connection *mpr_connection_open(struct mpr_connections *all, int fd,
                                            const struct sockaddr *from);
-/* Like mpr_server_encrypted. `connection` may be NULL. */
-bool mpr_connection_encrypted(const struct mpr_connection *connection,
-                              const struct tls_names **names);
+/* Set up the gnutls_session_t of a new connection. If memory has run out, the connection is cut. */
+void mpr_connection_encrypt(struct mpr_connection *connection, struct tls *tls, void *gnutls);
+/* Its TLS session, valid while it is open; NULL if it is plain. `connection` may be NULL. */
+struct tls_session *mpr_connection_tls(const struct mpr_connection *connection);
 /* The client's address as the owner in a ledger. `connection` may be NULL. */
 const char *mpr_connection_address(const struct mpr_connection *connection);
-/* True if a user has authenticated from its address. On the thread that serves the connection. */
-bool mpr_connection_is_known(const struct mpr_connection *connection);
-/* True if its last response has ended less than `within_us` ago. On the thread that serves it. */
-bool mpr_connection_was_served(const struct mpr_connections *all,
-                               const struct mpr_connection *connection, uint64_t within_us);
 
 /* True if the connection was cut, or the client has closed its side. Any thread. */
 bool mpr_connection_is_gone(const struct mpr_connection *connection);

@@ -12,7 +12,6 @@
 #include "connections.h"
 #include "host_names.h"
 #include "pages.h"
-#include "server.h"
 
 struct mpr_query {
     struct con_query console; /* first */
@@ -20,7 +19,6 @@ struct mpr_query {
     const struct mpr_connection *client;
     char *user, *password; /* allocated by libmicrohttpd */
     char peer[MPR_PEER_SIZE];
-    struct tls_names certificate;
 };
 
 /* ---- who asks ------------------------------------------------------------------------------ */
@@ -55,8 +53,8 @@ static void credentials_fill(struct mpr_query *q, const char *url)
                                      .identity = "",
                                      .peer = q->peer,
                                      .target = url};
-    const struct tls_names *names;
-    from->encrypted = mpr_server_encrypted(q->connection, &names);
+    const struct tls_session *tls = mpr_connection_tls(q->client);
+    from->encrypted = tls != NULL;
     q->user = MHD_basic_auth_get_username_password(q->connection, &q->password);
     if (q->user != NULL && q->password != NULL) {
         from->mechanism = "plain";
@@ -67,12 +65,11 @@ static void credentials_fill(struct mpr_query *q, const char *url)
         from->mechanism = "bearer";
         from->secret = header + sizeof scheme - 1;
         from->secret_len = (uint32_t)strlen(header + sizeof scheme - 1);
-    } else if (header == NULL && names != NULL) {
-        q->certificate = *names;
+    } else if (header == NULL && tls != NULL && tls_name(tls) != NULL) {
         from->mechanism = "x509";
-        from->identity = q->certificate.name;
-        from->secret = q->certificate.subject;
-        from->secret_len = (uint32_t)strlen(q->certificate.subject);
+        from->identity = tls_name(tls);
+        from->secret = tls_subject(tls);
+        from->secret_len = (uint32_t)strlen(tls_subject(tls));
     }
 }
 

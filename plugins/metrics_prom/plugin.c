@@ -1,6 +1,7 @@
 /* plugin.c -- metrics_prom: descriptor, options, lifecycle. The work is in server.c and pages.c. */
 #include "streamit/plugin.h"
 
+#include <microhttpd.h>
 #include <stdlib.h>
 
 #include "exposition.h"
@@ -44,6 +45,23 @@ static const struct sti_metrics prom_metrics = {.iface = {.struct_size = sizeof(
                                                           .id = STI_METRICS_ID},
                                                 .export_now = prom_export_now};
 
+static int tls_create(struct prom *prom, struct sti_err *err)
+{
+    const struct tls_conf *conf = &prom->conf->tls;
+    if (conf->mode == TLS_ACCEPT) {
+        sti_log(
+            prom->host, STI_LOG_WARN, "http_without_tls",
+            "the HTTP port cannot serve TLS and plain connections together, so tls = \"accept\" "
+            "means plain HTTP: set \"require\" or \"off\"",
+            STI_F_STR("option", "tls"));
+        return STI_OK;
+    }
+    if (conf->mode == TLS_REQUIRE && MHD_is_feature_supported(MHD_FEATURE_TLS) != MHD_YES) {
+        return sti_err_set(err, STI_E_CONFIG, "tls needs a libmicrohttpd that is built with HTTPS");
+    }
+    return tls_new(prom->host, conf, TLS_PORT_HTTP, &prom->tls, err);
+}
+
 static int prom_create(const struct sti_host *host, const void *conf, void **self,
                        struct sti_err *err)
 {
@@ -61,7 +79,7 @@ static int prom_create(const struct sti_host *host, const void *conf, void **sel
         free(prom);
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", host->instance);
     }
-    int rc = tls_new(host, &prom->conf->tls, TLS_PORT_HTTP, &prom->tls, err);
+    int rc = tls_create(prom, err);
     if (rc != STI_OK) {
         con_free(prom->con);
         free(prom);

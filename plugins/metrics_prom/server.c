@@ -15,11 +15,8 @@
 #include "connections.h"
 #include "console_http.h"
 #include "host_names.h"
-#include "lib/base/listen.h"
-#include "pacer.h"
 #include "pages.h"
 #include "renderer.h"
-#include "tls_proxy.h"
 
 enum {
     MEMORY_PER_CONNECTION = 16 * 1024, /* request line, headers and the head of the answer */
@@ -39,9 +36,8 @@ struct mpr_server {
     bool remote_records;
     struct mpr_names names;
     struct MHD_Daemon *daemon;
-    struct mpr_proxy *proxy; /* NULL: without TLS */
+    struct tls *tls; /* NULL: without TLS */
     struct mpr_connections all;
-    struct mpr_pacer pacer;
     struct mpr_renderer *renderer;
     struct ledger answers; /* bytes that clients have not read yet */
     struct sti_metric *requests, *errors;
@@ -54,7 +50,6 @@ struct mpr_server {
 
 /* A request without a body, from its headers until its response is sent. */
 struct request {
-    struct mpr_paced paced;
     struct mpr_query *query;  /* NULL unless it needs the broker */
     struct mpr_scrape scrape; /* all zero unless it gets /metrics */
     struct ledger_account *account;
@@ -95,13 +90,19 @@ static void on_connection(void *arg, struct MHD_Connection *connection, void **c
     if (what == MHD_CONNECTION_NOTIFY_STARTED) {
         server->open++;
         /* On any other thread, this call races with the daemon's own use of the listener. */
-        if (server->handing_over && server->proxy == NULL && server->released < 0) {
+        if (server->handing_over && server->released < 0) {
             server->released = MHD_quiesce_daemon(server->daemon);
         }
         int fd = MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CONNECTION_FD)->connect_fd;
         *context = mpr_connection_open(
             &server->all, fd,
             MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CLIENT_ADDRESS)->client_addr);
+        if (*context != NULL && server->tls != NULL) {
+            mpr_connection_encrypt(
+                *context, server->tls,
+                MHD_get_connection_info(connection, MHD_CONNECTION_INFO_GNUTLS_SESSION)
+                    ->tls_session);
+        }
     } else {
         mpr_connection_close(&server->all, *context);
         server->open--;
@@ -113,9 +114,13 @@ static struct mpr_connection *client_of(struct MHD_Connection *connection)
     return MHD_get_connection_info(connection, MHD_CONNECTION_INFO_SOCKET_CONTEXT)->socket_context;
 }
 
-bool mpr_server_encrypted(struct MHD_Connection *connection, const struct tls_names **names)
+/* Report a new request to the TLS session. @return false if it must not be served */
+static bool session_admits(struct MHD_Connection *connection)
 {
-    return mpr_connection_encrypted(client_of(connection), names);
+    struct tls_session *session = mpr_connection_tls(client_of(connection));
+    const union MHD_ConnectionInfo *info =
+        MHD_get_connection_info(connection, MHD_CONNECTION_INFO_REQUEST_HEADER_SIZE);
+    return session != NULL && info != NULL && tls_delivered(session, info->header_size);
 }
 
 static void on_completed(void *arg, struct MHD_Connection *connection, void **context,
@@ -303,13 +308,11 @@ static enum MHD_Result on_header(void *arg, enum MHD_ValueKind kind, const char 
 static bool is_foreign(const struct mpr_server *server, struct MHD_Connection *connection)
 {
     struct sender sender = {0};
-    const struct tls_names *certificate;
     const struct sockaddr *from =
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CLIENT_ADDRESS)->client_addr;
     (void)MHD_get_connection_values(connection, MHD_HEADER_KIND, on_header, &sender);
-    return !mpr_server_encrypted(connection, &certificate) &&
-           !mpr_names_accept(&server->names, sender.host,
-                             !sender.browser && !mpr_is_loopback(from));
+    return server->tls == NULL && !mpr_names_accept(&server->names, sender.host,
+                                                    !sender.browser && !mpr_is_loopback(from));
 }
 
 /* True if the option remote_records applies to a request. Records need one of the names that a port
@@ -356,6 +359,9 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
     (void)version;
     (void)upload_data;
     (void)upload_data_size;
+    if (request == NULL && server->tls != NULL && !session_admits(connection)) {
+        return MHD_NO;
+    }
     if (request == NULL && !has_body(connection)) {
         *context = calloc(1, sizeof *request);
         server->active += *context != NULL;
@@ -364,11 +370,6 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
     /* A daemon that is stopping drops a response, and may ask again. It is charged only once. */
     if (request != NULL && request->account != NULL) {
         return MHD_NO;
-    }
-    bool hasty = mpr_connection_was_served(&server->all, client_of(connection), MPR_PAUSE_US);
-    if (request != NULL &&
-        mpr_pacer_postpones(&server->pacer, &request->paced, connection, hasty)) {
-        return MHD_YES;
     }
     if (is_cross_site(connection, url)) {
         char text[] = "Requests from other sites are refused. Open the console of this node.\n";
@@ -424,39 +425,41 @@ static void collector_join(struct mpr_server *server)
     host->collector_add(host->ctx, &server->collector);
 }
 
-/* Start the threads. @return false if one is missing; `fd` then still belongs to the caller */
-static bool threads_start(struct mpr_server *server, const struct mpr_conf *conf, int fd,
-                          struct tls *tls)
+/* libmicrohttpd does not start without a source of certificates. This one fails every handshake;
+ * mpr_connection_encrypt replaces it by the files that are in use at that time. */
+static int no_certificate(void)
 {
-    unsigned flags = MHD_USE_EPOLL_INTERNAL_THREAD | MHD_ALLOW_SUSPEND_RESUME;
-    /* A connection that was cut stays open while the pacer, renderer or console has it. */
+    return -1;
+}
+
+/* Start the threads. @return false if one is missing; `fd` then still belongs to the caller */
+static bool threads_start(struct mpr_server *server, const struct mpr_conf *conf, int fd)
+{
+    /* With epoll, libmicrohttpd spins while a handshake waits for the client. */
+    unsigned flags = server->tls == NULL ? MHD_USE_EPOLL_INTERNAL_THREAD
+                                         : MHD_USE_POLL_INTERNAL_THREAD | MHD_USE_TLS;
+    /* A connection that was cut stays open while the renderer or console has it. */
     unsigned limit =
-        (unsigned)(3 * conf->connections_max + conf->queries_max) + CON_LOGINS_MAX + CLOSING;
-    const struct MHD_OptionItem listens[] = {
-        {tls == NULL ? MHD_OPTION_LISTEN_SOCKET : MHD_OPTION_END, fd, NULL},
-        {MHD_OPTION_END, 0, NULL}};
+        (unsigned)(2 * conf->connections_max + conf->queries_max) + CON_LOGINS_MAX + CLOSING;
     server->renderer = mpr_renderer_start(server->host, (uint32_t)conf->connections_max);
     if (server->renderer == NULL) {
         return false;
     }
     server->daemon = MHD_start_daemon(
-        tls == NULL ? flags : flags | MHD_USE_NO_LISTEN_SOCKET, 0, NULL, NULL, on_request, server,
-        MHD_OPTION_ARRAY, listens, MHD_OPTION_CONNECTION_LIMIT, limit, MHD_OPTION_NOTIFY_CONNECTION,
-        on_connection, server, MHD_OPTION_NOTIFY_COMPLETED, on_completed, server,
-        MHD_OPTION_CONNECTION_MEMORY_LIMIT, (size_t)MEMORY_PER_CONNECTION,
-        MHD_OPTION_THREAD_STACK_SIZE, (size_t)STACK_BYTES, MHD_OPTION_END);
-    if (server->daemon != NULL && tls != NULL) {
-        server->proxy = mpr_proxy_start(fd, tls, server->daemon, &server->all);
-    }
-    return server->daemon != NULL && (tls == NULL || server->proxy != NULL);
+        flags | MHD_ALLOW_SUSPEND_RESUME, 0, NULL, NULL, on_request, server,
+        MHD_OPTION_LISTEN_SOCKET, fd, MHD_OPTION_CONNECTION_LIMIT, limit,
+        MHD_OPTION_NOTIFY_CONNECTION, on_connection, server, MHD_OPTION_NOTIFY_COMPLETED,
+        on_completed, server, MHD_OPTION_CONNECTION_MEMORY_LIMIT, (size_t)MEMORY_PER_CONNECTION,
+        MHD_OPTION_THREAD_STACK_SIZE, (size_t)STACK_BYTES,
+        server->tls == NULL ? MHD_OPTION_END : MHD_OPTION_HTTPS_CERT_CALLBACK, no_certificate,
+        MHD_OPTION_END);
+    return server->daemon != NULL;
 }
 
 /* End the threads that have started, and free the server. */
 static void server_free(struct mpr_server *server)
 {
-    mpr_pacer_stop(&server->pacer); /* these two first: no connection may stay suspended */
-    mpr_renderer_stop(server->renderer);
-    mpr_proxy_stop(server->proxy);
+    mpr_renderer_stop(server->renderer); /* first: no connection may stay suspended */
     if (server->daemon != NULL) {
         MHD_stop_daemon(server->daemon);
     }
@@ -464,7 +467,6 @@ static void server_free(struct mpr_server *server)
         (void)close(server->released);
     }
     mpr_renderer_free(server->renderer);
-    mpr_pacer_fini(&server->pacer);
     mpr_connections_fini(&server->all);
     ledger_unpublish(&server->answers);
     ledger_fini(&server->answers);
@@ -492,6 +494,7 @@ int mpr_server_start(struct mpr_server **out, const struct sti_host *host,
     server->host = host;
     server->released = -1;
     server->con = con;
+    server->tls = tls;
     if (con != NULL) {
         server->flags =
             (conf->console ? MPR_CONSOLE : 0) | (con_authenticates(con) ? MPR_UNAUTHORIZED : 0);
@@ -506,7 +509,6 @@ int mpr_server_start(struct mpr_server **out, const struct sti_host *host,
                                        .loopback = address_show(fd, address, &server->port)};
     (void)gethostname(server->names.machine, sizeof server->names.machine - 1);
     mpr_connections_init(&server->all, host, conf);
-    mpr_pacer_init(&server->pacer, host, (uint32_t)conf->connections_max);
     ledger_init(&server->answers,
                 &(struct ledger_limits){.resource = "http_answer_bytes",
                                         .what = "bytes of unread HTTP responses",
@@ -515,7 +517,7 @@ int mpr_server_start(struct mpr_server **out, const struct sti_host *host,
                                         .total = (uint64_t)conf->answer_bytes_max,
                                         .share = (uint64_t)conf->answer_bytes_per_client_max});
     ledger_publish(&server->answers, host);
-    if (!threads_start(server, conf, fd, tls)) {
+    if (!threads_start(server, conf, fd)) {
         (void)close(fd);
         server_free(server);
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "no HTTP server on %s could be started",
@@ -549,13 +551,9 @@ void mpr_server_hand_over(struct mpr_server *server, uint32_t deadline_ms)
 {
     uint64_t began_us = sti_now_us(server->host);
     server->handing_over = true;
-    if (server->proxy != NULL) {
-        mpr_proxy_hand_over(server->proxy);
-    } else {
-        daemon_wake(server);
-    }
+    daemon_wake(server);
     for (uint64_t ms = 0; ms < deadline_ms; ms = (sti_now_us(server->host) - began_us) / 1000) {
-        bool accepts = server->proxy != NULL ? ms < LISTEN_HANDOVER_MS : server->released < 0;
+        bool accepts = server->released < 0;
         if (server->active == 0 && (ms >= IDLE_HANDOVER_MS || (!accepts && server->open == 0))) {
             return;
         }

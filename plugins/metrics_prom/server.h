@@ -1,6 +1,6 @@
 /* server.h -- the HTTP server: one listener, and a thread that never does slow work.
  *
- * libmicrohttpd runs one thread on epoll, which sleeps while there are no requests. The number of
+ * libmicrohttpd runs one thread, which also does TLS, and sleeps while it is idle. The number of
  * connections, their memory and the time of each request are limited (connections.h), so a slow or
  * faulty client affects only itself. The plugin creates the listener itself, so that an error can
  * name the address, and so that the port is known at once if the option is 0.
@@ -27,23 +27,17 @@ struct mpr_conf {
 
 struct mpr_server;
 struct con;
-struct MHD_Connection;
 
 /* Listen and serve. Announces the address.
  * @param con  runs queries of the console and checks permissions; NULL: neither is needed. It
  * outlives the server, and is drained before mpr_server_stop
- * @param tls  NULL: plain connections only. It outlives the server
+ * @param tls  NULL: plain connections only; else TLS only. It outlives the server
  * @return STI_OK, an error of sti_host.listen, STI_E_NO_MEMORY, STI_E_RESOURCE_EXHAUSTED (no thread) */
 int mpr_server_start(struct mpr_server **out, const struct sti_host *host,
                      const struct mpr_conf *conf, struct con *con, struct tls *tls,
                      struct sti_err *err);
 /* The port that it listens on. */
 uint16_t mpr_server_port(const struct mpr_server *server);
-/* True if the client uses TLS.
- * @param names  out: the names in the client's certificate, or NULL. They are valid while
- * the connection is open.
- * @thread the server's, during a request */
-bool mpr_server_encrypted(struct MHD_Connection *connection, const struct tls_names **names);
 /* Leave new connections to another instance, and wait until the requests in progress are answered. */
 void mpr_server_hand_over(struct mpr_server *server, uint32_t deadline_ms);
 /* Close listener and connections, end the thread, free. NULL is ignored. */

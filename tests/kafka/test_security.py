@@ -544,7 +544,8 @@ class KafkasMeaning(Case):
             return [self.connect(tls=ca.context(pair)).rules() != 31, self.cli(self.host, "cluster", options=options, status=None).status == 0, bool(http)]
 
         ca = certificates.Authority(self.path("ca"))
-        self.start(*ca.sets("transport_kafka", "transport_grpc", "metrics_prom", tls="accept", client_certificate="accept"), *sets)
+        self.start(*ca.sets("transport_kafka", "transport_grpc", tls="accept", client_certificate="accept"),
+                   *ca.sets("metrics_prom", client_certificate="accept"), *sets)
         ours, theirs = (ca.custom(file, subject) for file, subject in [("ours", "/C=DE/O=Shop, Inc./CN=app/emailAddress=a@b"), ("theirs", "/O=Other/CN=app")])
         subject = r"User:1.2.840.113549.1.9.1=#1603614062,CN=app,O=Shop\, Inc.,C=DE"
         admin, before = self.admin(), self.connect(tls=ca.context(ours))

@@ -319,10 +319,12 @@ class Node:
         """Wait for such a log line, and return the first one."""
         return until(lambda: f"event {event} {fields or ''}:\n{self.log_text()}", lambda: self.events(event, since, **fields))[0]
 
+    https = None  # an ssl.SSLContext, if the HTTP port requires TLS
+
     def get(self, path):
         """Status and body of an HTTP request, whatever the status."""
         try:
-            with urllib.request.urlopen(f"http://{self.http}{path}", timeout=WAIT_S) as answer:
+            with urllib.request.urlopen(f"{'https' if self.https else 'http'}://{self.http}{path}", timeout=WAIT_S, context=self.https) as answer:
                 return answer.status, answer.read().decode()
         except urllib.error.HTTPError as error:
             return error.code, error.read().decode()

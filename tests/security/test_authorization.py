@@ -140,7 +140,9 @@ class Case(harness.TestCase):
 
     def secured(self, *sets, **kwargs):
         tls = self.ca.sets("transport_grpc", "metrics_prom", tls="accept", client_certificate="accept")
-        return self.node(config=self.config(**kwargs), sets=[*tls, *self.transport, *sets])
+        node = self.node(config=self.config(**kwargs), sets=[*tls, "plugins.metrics_prom.tls=require", *self.transport, *sets])
+        node.https = self.ca.context()
+        return node
 
     def caller(self, node, certificate=None, tls=True):
         caller = Caller(node, grpc_client.OWN_CONNECTION, self.ca.grpc(certificate and self.ca.client(certificate)) if tls else None)
@@ -307,18 +309,36 @@ class Rights(Case):
         for path in ("/metrics", "/version", "/%6detrics?node=2", "/console/node", "/console/cluster", "/console/topic?name=secret",
                      "/console/records?topic=secret", "/console/group?name=theirs", "/console/record?topic=secret&offset=0",
                      "/console/users", "/console/acls"):
-            for wrong in ({}, {"token": "x"}, {"user": "admin", "password": "wrong"}, {"user": "admin", "scheme": "http"},
-                          {"token": admin.token, "scheme": "http"}):
+            for wrong in ({}, {"token": "x"}, {"user": "admin", "password": "wrong"}):
                 self.assertEqual(self.get(node, path, **wrong)[0], 401, (path, wrong))
             for few in ({"user": "eve"}, {"token": eve.token}, {"certificate": app}):
                 self.assertEqual(self.get(node, path, **few)[0], 403, (path, few))
-        self.assertEqual(self.get(node, "/metrics", data=b"x", scheme="http")[0], 400)
+        self.assertEqual(self.get(node, "/metrics", data=b"x")[0], 400)
         self.assertEqual([self.get(node, path)[0] for path in ("/live", "/ready", "/")], [200] * 3)
         self.assertEqual([row[0] for row in json.loads(self.get(node, "/console/topics", "eve")[1])["topics"]], ["own"])
         admin.call("AddAcls", acls=[rule("Cert:app", "describe", "cluster")])
         for right in ({"user": "admin"}, {"token": admin.token}, {"certificate": app}):
             self.assertIn("streamit_auth_users 2", self.get(node, "/metrics", **right)[1])
-        self.assertEqual(sum(line["count"] for line in self.audit(node, result="denied", listener="metrics_prom")), 11 * 8)
+        self.assertEqual(sum(line["count"] for line in self.audit(node, result="denied", listener="metrics_prom")), 11 * 6)
+
+    def test_plain_http_refuses_credentials(self):
+        node = self.secured("plugins.metrics_prom.tls=accept").start()
+        for credentials in ({"user": "admin"}, {"token": self.caller(node).login("admin").token}):
+            self.assertEqual([self.get(node, path, scheme="http", **credentials)[0] for path in ("/metrics", "/console/node")], [401, 401])
+
+    def test_the_console_has_the_lag_of_all_groups_in_permitted_topics(self):
+        node, admin, eve = self.populated("broker.metrics_topics_max=1")
+        for topic, count in ("own", 1), ("secret", 2):
+            admin.call("Produce", acks=grpc_client.pb.ACKS_LEADER, partitions=[{"topic": topic, "partition": 0, "records": [{"value": b"x"}] * count}])
+        self.with_groups(admin)
+
+        def lag(caller, query=""):
+            answer = json.loads(self.get(node, f"/console/groups{query}", token=caller.token)[1])
+            return {name: answer["lag"][name] and answer["lag"][name][0] for name, *_ in answer["groups"]}
+
+        harness.until("all four pairs are measured", lambda: lag(admin) == {"own": 3, "theirs": 3})
+        self.assertEqual([lag(admin, "?topic=secret"), lag(admin, "?topic=none")], [{"own": 2, "theirs": 2}, {}])
+        self.assertEqual([lag(eve), lag(eve, "?topic=secret")], [{"own": 1}, {}])
 
     def test_metrics_without_the_console(self):
         node = self.secured("plugins.metrics_prom.console=false").start()
@@ -420,13 +440,14 @@ class Rights(Case):
                 self.assertTrue(head[4] & http2.END_STREAM)
 
     def test_guessing_does_not_block_metrics(self):
-        node = self.secured("plugins.metrics_prom.connections_max=200", options="allow_plaintext = true; password_iterations = 100000;").start()
+        node = self.secured("plugins.metrics_prom.connections_max=200", "plugins.metrics_prom.tls=off",
+                            options="allow_plaintext = true; password_iterations = 100000;").start()
         token = self.caller(node).login("admin").token
         for i in range(96):
             guess = self.enterContext(socket.create_connection(node.http.split(":"), source_address=(f"127.0.1.{1 + i % 12}", 0)))
             guess.sendall(b"GET /metrics HTTP/1.1\r\nHost: a\r\nAuthorization: Basic YTpi\r\n\r\n")
             time.sleep(0.005)
-        self.assertEqual(self.get(node, "/metrics", token=token)[0], 200)
+        self.assertEqual(self.get(node, "/metrics", token=token, scheme="http")[0], 200)
 
     def test_changes_and_attempts_are_not_hidden(self):
         node, admin, eve = self.populated()

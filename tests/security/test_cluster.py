@@ -118,6 +118,7 @@ class Cluster(Case, cluster.ClusterCase):
         self.shell(nodes, close.replace("/etc/streamit/streamit.cfg", "node?.cfg"))
         self.roll(nodes, load)
         for node in nodes.running:
+            self.assertIn("requires TLS", node.get("/ready")[1])
             self.assertIn("requires TLS", self.error(self.cli(node, "list-topics", status=1), STRANGER))
             self.error(self.cli(node, "list-topics", options=["--tls-ca", ca], status=1), STRANGER)
 

@@ -16,6 +16,8 @@ class OpenNode(Case, cluster.ClusterCase):
         plain = nodes[1].config
         for node in nodes.nodes.values():
             node.sets += self.ca.sets("transport_grpc", "metrics_prom", tls="accept", pair=self.ca.node(node.id, node.host))
+            node.sets.append("plugins.metrics_prom.tls=require")
+            node.https = self.ca.context()
         nodes[1].config = nodes[2].config = self.config('anonymous = "allow";', base=plain)
         nodes.start().wait_formed()
         self.cli(nodes[1], "create-topic", "secret", "--partitions", 3, "--replication", 3)

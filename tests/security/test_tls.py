@@ -10,7 +10,6 @@ import json
 import os
 import re
 import resource
-import select
 import shutil
 import signal
 import socket
@@ -433,20 +432,37 @@ class Http(GnuTls, Revoking, Port, Case):
             tls.write(bytes([byte]))
         return sock, outgoing.read()
 
-    def test_addresses_take_turns_at_requests_in_many_records(self):
+    def test_a_request_in_many_records(self):
+        sock, records = self.trickle(self.start("plugins.metrics_prom.timeout_ms=60000"), "127.0.0.2", 1500)
+        sock.sendall(records)
+        self.assertGreater(len(sock.recv(65536)), 100, "a response, not an alert")
+
+    def test_accept_serves_both(self):
+        """Not on this port."""
+        node = self.start(tls="accept")
+        self.assertIn("plain HTTP", node.wait_log("http_without_tls")["message"])
+        self.assertTrue(self.serves(node, None))
+
+    def test_a_reload_switches_tls_on_and_off(self):
+        def configure(mode):
+            with open(self.path("node.cfg"), "w", encoding="utf-8") as file:
+                file.write(harness.read(harness.CONFIG).decode().replace("metrics_prom: {", f'metrics_prom: {{ tls = "{mode}";'))
+
+        configure("off")
+        node = self.node(config=self.path("node.cfg"), sets=[item for item in self.ca.sets(self.instance) if ".tls=" not in item]).start()
+        for count, (mode, ca) in enumerate([("require", self.ca), ("off", None)], 1):
+            configure(mode)
+            node.process.send_signal(signal.SIGHUP)
+            harness.until("the reload has ended", lambda count=count: len(node.events("reloaded")) == count)
+            self.assertTrue(self.serves(node, ca))
+        self.assertEqual(node.stop(), 0)
+
+    def test_a_connection_carries_many_large_requests(self):
         node = self.start("plugins.metrics_prom.timeout_ms=60000")
-        requests = [self.trickle(node, "127.0.0.2", 1000) for _ in range(28)] + [self.trickle(node, "127.0.0.3", 1500)]
-        arrivals = self.enterContext(select.epoll())  # lists sockets in the order in which they became readable
-        node.process.send_signal(signal.SIGSTOP)
-        try:
-            os.waitid(os.P_PID, node.process.pid, os.WSTOPPED)
-            for sock, records in requests:
-                arrivals.register(sock, select.EPOLLIN)
-                sock.sendall(records)
-        finally:
-            node.process.send_signal(signal.SIGCONT)
-        self.assertEqual(arrivals.poll(30)[0][0], requests[-1][0].fileno(), "the longest request is answered first")
-        self.assertTrue(all(sock.recv(1) for sock, _ in requests))
+        wire = self.enterContext(http2.Wire(node.http, timeout=30, tls=self.ca.context()))
+        wire.send(b"GET /live HTTP/1.1\r\nHost: localhost\r\nX: %s\r\n\r\n" % (b"x" * 4000) * 40 + b"GET /live HTTP/1.0\r\n\r\n")
+        with wire.socket.makefile("rb") as stream:
+            self.assertEqual(stream.read().count(b"live\n"), 41)
 
     def ask_much(self, node):
         wire = self.enterContext(http2.Wire(node.http, timeout=30, receive_buffer=65536, tls=self.ca.context()))

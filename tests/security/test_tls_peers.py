@@ -191,7 +191,7 @@ class Peers(Case, cluster_load.LoadCase):
         for mode in ("accept", "require"):
             for node in nodes.running:
                 self.assertEqual(node.stop(), 0)
-                self.configure(nodes, node, *self.ca.sets("transport_grpc", "metrics_prom", node_id=node.id, tls="accept"), tls=mode)
+                self.configure(nodes, node, *self.ca.sets("transport_grpc", node_id=node.id, tls="accept"), tls=mode)
                 node.start()
                 nodes.wait_formed()
                 nodes.wait_in_sync("t")

@@ -20,7 +20,6 @@
 
 #include "fake_host.h"
 #include "host_names.h"
-#include "pacer.h"
 #include "server.h"
 #include "test_host.h"
 
@@ -477,80 +476,6 @@ static void test_unread_answers_cost_only_their_client(void **state)
     (void)close(lazy);
 }
 
-static struct sti_timer *_Atomic pause_timer;
-
-static uint64_t stopped_clock_us(void *ctx, int clock_id)
-{
-    (void)ctx;
-    (void)clock_id;
-    return 0;
-}
-
-/* No timer fires by itself. */
-static void held_timer_arm(void *ctx, struct sti_timer *timer, uint64_t due_us)
-{
-    (void)ctx;
-    if (due_us == MPR_PAUSE_US) {
-        pause_timer = timer;
-    }
-}
-
-static bool held_timer_cancel(void *ctx, struct sti_timer *timer)
-{
-    (void)ctx;
-    (void)timer;
-    return true;
-}
-
-/* A server whose clock stands still. */
-static int setup_timeless(void **state)
-{
-    (void)state;
-    fake_reset();
-    real = test_host_new("/nowhere", 1);
-    fake.host.clock_us = stopped_clock_us;
-    fake.host.timer_arm = held_timer_arm;
-    fake.host.timer_cancel = held_timer_cancel;
-    return mpr_server_start(&server, &fake.host, &conf, NULL, NULL, NULL) != STI_OK;
-}
-
-/* Read the response to one request for /live. */
-static void read_live(int fd)
-{
-    char data[1024] = "";
-    for (size_t len = 0; strstr(data, "\r\n\r\nlive\n") == NULL;) {
-        ssize_t n = recv(fd, data + len, sizeof data - 1 - len, 0);
-        assert_true(n > 0);
-        len += (size_t)n;
-    }
-}
-
-static void test_a_flood_of_requests_waits_and_probes_do_not(void **state)
-{
-    static const char live[] = "GET /live HTTP/1.1\r\nHost: x\r\n\r\n";
-    char byte;
-    int fd = dial_from(2);
-    (void)state;
-    for (int i = 0; i < MPR_REQUESTS_PER_S; i++) {
-        send_all(fd, live, sizeof live - 1);
-        read_live(fd);
-    }
-    for (int round = 0; round < 2; round++) {
-        send_all(fd, live, sizeof live - 1);
-        while (pause_timer == NULL) {
-            check_alive();
-            assert_int_equal(recv(fd, &byte, 1, MSG_DONTWAIT), -1);
-        }
-        check_alive();
-        if (round == 0) { /* the stop must end the second pause */
-            struct sti_task *task = &atomic_exchange(&pause_timer, NULL)->task;
-            task->run(task);
-            read_live(fd);
-        }
-    }
-    (void)close(fd);
-}
-
 static void test_the_address_with_the_most_connections_makes_room(void **state)
 {
     (void)state;
@@ -654,8 +579,6 @@ int main(void)
                                         teardown),
         cmocka_unit_test_setup_teardown(test_unread_answers_cost_only_their_client, setup_held,
                                         teardown),
-        cmocka_unit_test_setup_teardown(test_a_flood_of_requests_waits_and_probes_do_not,
-                                        setup_timeless, teardown),
         cmocka_unit_test_setup_teardown(test_the_address_with_the_most_connections_makes_room,
                                         setup_held, teardown),
         cmocka_unit_test_setup_teardown(
