@@ -68,11 +68,11 @@ const struct sti_option *const brk_options[] = {
     OPTION_INT(CONF, "compaction_interval_ms", compaction.interval_ms, "15000", 10, 86400000, "ms",
                "How often partitions with cleanup.policy=compact are checked. They are also "
                "checked when a compaction ends."),
-    OPTION_INT(CONF, "compaction_memory_bytes", compaction.memory_bytes, "48M", 1 << 16,
+    OPTION_INT(CONF, "compaction_memory_bytes", compaction.memory_bytes, "-1", -1,
                INT64_C(16) << 30, "bytes",
                "Memory for the keys of all partitions that are compacted at the same time, 25 "
                "bytes per key, in compaction_parallel + 1 equal parts. A partition with more keys "
-               "needs several passes."),
+               "needs several passes." POOL_DEFAULT_HELP),
     OPTION_INT(CONF, "compaction_parallel", compaction.parallel, "1", 1,
                BRK_COMPACTION_PARALLEL_MAX, NULL,
                "Limit on the partitions that are compacted at the same time. One more is compacted "
@@ -107,15 +107,10 @@ const struct sti_option *const brk_options[] = {
                "or less than disk_throttle_bytes, whichever is smaller. 0: never."),
     OPTION_INT(CONF, "fetch_bytes_max", requests.fetch_bytes_max, "55M", 1024, 1 << 30, "bytes",
                "Limit on the bytes that one fetch request returns."),
-    OPTION_INT(CONF, "fetch_copy_bytes_max", requests.fetch_copy_bytes_max, "1G", 0, INT64_MAX,
+    OPTION_INT(CONF, "fetch_copy_bytes_max", requests.fetch_copy_bytes_max, "-1", -1, INT64_MAX,
                "bytes",
                "Limit on the memory that fetches use for lists of aborted transactions, and for "
-               "copies of batches that clients have not read yet. 0: no limit."),
-    OPTION_INT(CONF, "fetch_copy_bytes_per_client_max", requests.fetch_copy_bytes_per_client_max,
-               "256M", 0, INT64_MAX, "bytes",
-               "Share of fetch_copy_bytes_max for one principal, or for one address without "
-               "authentication. When it is used up, a response contains no further partitions. "
-               "0: no limit."),
+               "copies of batches that clients have not read yet. 0: no limit." POOL_DEFAULT_HELP),
     OPTION_INT(CONF, "fetch_partitions_max", limits.fetch_partitions_max, "200000", 1, 100000000,
                NULL,
                "Limit on the partitions of fetch requests in flight, including waiting ones; "
@@ -123,15 +118,10 @@ const struct sti_option *const brk_options[] = {
                "may exceed it, up to about twice."),
     OPTION_INT(CONF, "fetch_wait_max_ms", requests.fetch_wait_max_ms, "300000", 0, 3600000, "ms",
                "Longest time that a fetch request may wait for records."),
-    OPTION_INT(CONF, "group_bytes_max", groups.bytes_max, "512M", 0, INT64_MAX, "bytes",
+    OPTION_INT(CONF, "group_bytes_max", groups.bytes_max, "-1", -1, INT64_MAX, "bytes",
                "Limit on the memory of the consumer groups that this node coordinates: members, "
-               "subscriptions, offsets and their metadata. 0: no limit."),
-    OPTION_INT(CONF, "group_bytes_per_client_max", groups.bytes_per_client_max, "64M", 0, INT64_MAX,
-               "bytes",
-               "Share of group_bytes_max for one principal, or for one address without "
-               "authentication. A member takes about 2 KB, 16 bytes for each topic that it "
-               "subscribes to, and 10 bytes plus the length for each name or pattern. A partition "
-               "of a group takes about 200 bytes. 0: no limit."),
+               "subscriptions, offsets and their metadata. A member takes about 2 KB, and a "
+               "partition of a group 200 bytes. 0: no limit." POOL_DEFAULT_HELP),
     OPTION_INT(CONF, "group_initial_rebalance_delay_ms", groups.initial_delay_ms, "300", 0, 3600000,
                "ms",
                "How long an empty classic group waits for more members after each one that joins, "
@@ -151,17 +141,9 @@ const struct sti_option *const brk_options[] = {
                "Limit on the descriptions, resets and joins of groups that wait for offsets from "
                "leaders. Further calls fail with THROTTLED, and joins wait. Keep it below "
                "calls_in_flight_max of the peer plugin. 0: no limit."),
-    OPTION_INT(CONF, "group_lookups_per_client_max", groups.lookups_per_client_max, "128", 0,
-               INT32_MAX, NULL,
-               "Share of group_lookups_max for one principal, or for one address without "
-               "authentication. 0: no limit."),
-    OPTION_INT(CONF, "group_query_bytes_max", groups.query_bytes_max, "128M", 0, INT64_MAX, "bytes",
+    OPTION_INT(CONF, "group_query_bytes_max", groups.query_bytes_max, "-1", -1, INT64_MAX, "bytes",
                "Limit on the memory of calls that describe, list or reset consumer groups; further "
-               "calls fail with THROTTLED. 0: no limit."),
-    OPTION_INT(CONF, "group_query_bytes_per_client_max", groups.query_bytes_per_client_max, "16M",
-               0, INT64_MAX, "bytes",
-               "Share of group_query_bytes_max for one principal, or for one address without "
-               "authentication. 0: no limit."),
+               "calls fail with THROTTLED. 0: no limit." POOL_DEFAULT_HELP),
     OPTION_INT(CONF, "group_rebalance_timeout_ms", groups.rebalance_timeout_ms, "60000", 100,
                3600000, "ms",
                "A member that has not released a partition this long after it was revoked is "
@@ -261,15 +243,11 @@ const struct sti_option *const brk_options[] = {
                   .iface = STI_PEER_ID),
     OPTION_INT(CONF, "produce_timeout_ms", requests.produce_timeout_ms, "30000", 1, 3600000, "ms",
                "Timeout of produce requests that do not specify one."),
-    OPTION_INT(CONF, "producer_state_bytes_max", partitions.producer_bytes_max, "512M", 1 << 16,
-               INT64_MAX, "bytes",
+    OPTION_INT(CONF, "producer_state_bytes_max", partitions.producer_bytes_max, "-1", -1, INT64_MAX,
+               "bytes",
                "Limit on the memory in which all partitions remember idempotent producers, about "
-               "140 bytes for each producer and partition."),
-    OPTION_INT(CONF, "producer_state_bytes_per_client_max",
-               partitions.producer_bytes_per_client_max, "128M", 1 << 12, INT64_MAX, "bytes",
-               "Share of producer_state_bytes_max for one principal, or for one address without "
-               "authentication. Above half of it, producers are forgotten after 5 idle minutes. "
-               "Beyond it, new producers get THROTTLED."),
+               "140 bytes for each producer and partition. Above half of its limit, the producers "
+               "of a client are forgotten after 5 idle minutes. 0: no limit." POOL_DEFAULT_HELP),
     OPTION_INT(CONF, "quota_entities_max", limits.quota.entities_max, "10000", 64, 10000000, NULL,
                "Limit on the client IDs, and on the principals, whose usage is tracked. Beyond it, "
                "the one that was idle for the longest time is forgotten."),
@@ -284,10 +262,10 @@ const struct sti_option *const brk_options[] = {
     OPTION_STRING(CONF, "rack", cluster.rack, "", 0, 64,
                   "Rack, zone or machine of this node. The replicas of a partition are spread over "
                   "as many racks as possible."),
-    OPTION_INT(CONF, "remote_cache_bytes", tiering.cache_bytes, "64M", 1 << 20, INT64_C(1) << 40,
-               "bytes",
-               "Memory for records that are read from the object store. It is given back when "
-               "nobody reads them."),
+    OPTION_INT(CONF, "remote_cache_bytes", tiering.cache_bytes, "-1", -1, INT64_C(1) << 40, "bytes",
+               "Memory for records that are read from the object store, at least 1M. It is given "
+               "back when "
+               "nobody reads them." POOL_DEFAULT_HELP),
     OPTION_INT(CONF, "remote_delete_delay_ms", tiering.delete_delay_ms, "10m", 10, 86400000, "ms",
                "How long objects stay in the store after retention has dropped them, so that reads "
                "and restores in progress can end. A deleted topic is checked again after 6 times "
@@ -337,15 +315,10 @@ const struct sti_option *const brk_options[] = {
                NULL,
                "Limit on the topics that one client has created, unless it may alter the cluster; "
                "0: no limit."),
-    OPTION_INT(
-        CONF, "transaction_bytes_max", transactions.bytes_max, "512M", 0, INT64_MAX, "bytes",
-        "Limit on the memory of the transactional ids that this node coordinates. 0: no limit."),
-    OPTION_INT(
-        CONF, "transaction_bytes_per_client_max", transactions.bytes_per_client_max, "128M", 0,
-        INT64_MAX, "bytes",
-        "Share of transaction_bytes_max for one principal, or for one address without "
-        "authentication. An id takes about 500 bytes, and each partition of its open transaction "
-        "1 KiB. 0: no limit."),
+    OPTION_INT(CONF, "transaction_bytes_max", transactions.bytes_max, "-1", -1, INT64_MAX, "bytes",
+               "Limit on the memory of the transactional ids that this node coordinates. An id "
+               "takes about 500 bytes, and each partition of its open transaction 1 KiB. 0: no "
+               "limit." POOL_DEFAULT_HELP),
     OPTION_INT(
         CONF, "transaction_timeout_max_ms", transactions.timeout_max_ms, "3600000", 1, INT32_MAX,
         "ms",

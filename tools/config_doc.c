@@ -18,6 +18,7 @@
 #include "broker/catalog/topic_config.h"
 #include "kernel/node.h"
 #include "kernel/plugin/interfaces.h"
+#include "lib/base/pool_sizes.h"
 #include "lib/base/units.h"
 
 struct doc {
@@ -193,6 +194,28 @@ static void markdown_head(FILE *out)
         "`node.plugin_dir`. Only root, the user who runs the node, or the owner of `streamitd` may "
         "own the file and\n  its folders, and only the owner may have write permission.\n\n",
         out);
+}
+
+static void markdown_pools(FILE *out)
+{
+    fputs("## Memory pools\n\n"
+          "While its option is -1, a pool gets a part of `node.memory_bytes_max`, up to its "
+          "largest default. Any other value applies as it is.\n"
+          "One client may hold `node.client_share_percent` of each pool, except those for "
+          "compaction and for the object store.\n\n"
+          "| memory for | option | part | largest default |\n| --- | --- | --- | --- |\n",
+          out);
+    for (const struct pool_size *pool = pool_sizes; pool < pool_sizes + MEMORY_POOLS; pool++) {
+        fprintf(out, "| %s | `%s` | %" PRIu32 " %%%s | %" PRIu32 " MiB |\n", pool->what,
+                pool->option, pool->percent, pool->divided_by != NULL ? ", divided" : "",
+                pool->mib_max);
+    }
+    fputs("\n\"Divided\" means equal parts for all gRPC and Kafka listeners, or for all metrics "
+          "plugins. An instance keeps its size when a reload\n"
+          "adds another one. Not in a pool are topics in memory, the page cache, buffers for "
+          "decompression and replication, and the fixed\n"
+          "memory of partitions and connections.\n\n",
+          out);
 }
 
 /* Print one topic setting, from a row of TOPIC_CONFIG_ROWS. */
@@ -451,6 +474,7 @@ static int generate(struct doc *doc, const char *dir)
     section(doc, "broker", "Topics, partitions, produce and fetch.", sti_broker_plugin.options,
             false);
     if (!doc->reference) {
+        markdown_pools(doc->out);
         markdown_settings(doc->out);
     } else {
         reference_roots(doc->out, sti_broker_plugin.options);

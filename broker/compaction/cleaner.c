@@ -715,7 +715,7 @@ bool brk_compact_begin(const struct brk_compact_plan *plan)
     run->checkpoint = brk_partition_snapshot(part).compacted;
     int64_t first = MAX(run->offset, run->checkpoint.end);
     /* The base leaves a margin, because the first batch may begin before the log start offset. */
-    if (!offset_map_init(&run->filter.map, brk_compaction_map_bytes(conf),
+    if (!offset_map_init(&run->filter.map, brk_compaction_map_bytes(broker->host, conf),
                          first > INT32_MAX ? first - INT32_MAX : 0, secret)) {
         free(run);
         return false;

@@ -292,7 +292,8 @@ int brk_compaction_check_batch(const struct brk_partition *part,
 {
     enum { RECORD_GROWTH = 10, REWRITTEN_MIN = 16 << 20, REWRITTEN_TIMES = 8 };
     uint64_t count = (uint64_t)header->record_count;
-    uint64_t keys = offset_map_keys_max(brk_compaction_map_bytes(part->broker->compaction->conf));
+    uint64_t keys = offset_map_keys_max(
+        brk_compaction_map_bytes(part->broker->host, part->broker->compaction->conf));
     if (count > keys) {
         return sti_err_set(err, STI_E_MESSAGE_TOO_LARGE,
                            "%.80s-%d: a batch of %llu records cannot be compacted, the limit is "

@@ -15,9 +15,13 @@ struct brk_compaction_conf {
 };
 
 /* The memory for the offset map of one run. */
-static inline size_t brk_compaction_map_bytes(const struct brk_compaction_conf *conf)
+static inline size_t brk_compaction_map_bytes(const struct sti_host *host,
+                                              const struct brk_compaction_conf *conf)
 {
-    return (size_t)(conf->memory_bytes / (conf->parallel + 1));
+    enum { MAP_BYTES_MIN = 1024 };
+    uint64_t bytes =
+        pool_total(host, POOL_COMPACTION, conf->memory_bytes) / (uint64_t)(conf->parallel + 1);
+    return bytes < MAP_BYTES_MIN ? MAP_BYTES_MIN : (size_t)bytes;
 }
 
 enum { BRK_COMPACTION_PARALLEL_MAX = 64 };

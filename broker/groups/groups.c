@@ -28,27 +28,23 @@ bool brk_groups_init(struct broker *broker, const struct brk_groups_conf *conf)
     struct brk_groups *groups = broker->groups;
     groups->conf = conf;
     groups->broker = broker;
-    ledger_init(&groups->state,
-                &(struct ledger_limits){.resource = "group_bytes",
-                                        .what = "bytes of consumer groups",
-                                        .total_option = "broker.group_bytes_max",
-                                        .share_option = "broker.group_bytes_per_client_max",
-                                        .total = (uint64_t)conf->bytes_max,
-                                        .share = (uint64_t)conf->bytes_per_client_max});
-    ledger_init(&groups->queries,
-                &(struct ledger_limits){.resource = "group_query_bytes",
-                                        .what = "bytes of queries about groups",
-                                        .total_option = "broker.group_query_bytes_max",
-                                        .share_option = "broker.group_query_bytes_per_client_max",
-                                        .total = (uint64_t)conf->query_bytes_max,
-                                        .share = (uint64_t)conf->query_bytes_per_client_max});
-    ledger_init(&groups->lookups,
-                &(struct ledger_limits){.resource = "group_lookups",
-                                        .what = "offset lookups of groups",
-                                        .total_option = "broker.group_lookups_max",
-                                        .share_option = "broker.group_lookups_per_client_max",
-                                        .total = (uint64_t)conf->lookups_max,
-                                        .share = (uint64_t)conf->lookups_per_client_max});
+    ledger_init_shared(
+        &groups->state, broker->host,
+        &(struct ledger_limits){.resource = "group_bytes",
+                                .what = "bytes of consumer groups",
+                                .total_option = "broker.group_bytes_max",
+                                .total = pool_total(broker->host, POOL_GROUPS, conf->bytes_max)});
+    ledger_init_shared(&groups->queries, broker->host,
+                       &(struct ledger_limits){.resource = "group_query_bytes",
+                                               .what = "bytes of queries about groups",
+                                               .total_option = "broker.group_query_bytes_max",
+                                               .total = pool_total(broker->host, POOL_GROUP_QUERIES,
+                                                                   conf->query_bytes_max)});
+    ledger_init_shared(&groups->lookups, broker->host,
+                       &(struct ledger_limits){.resource = "group_lookups",
+                                               .what = "offset lookups of groups",
+                                               .total_option = "broker.group_lookups_max",
+                                               .total = (uint64_t)conf->lookups_max});
     turns_init(&groups->listing, broker->host, LISTINGS_MAX, 1);
     brk_journal_time_init(&groups->time, broker->host);
     pthread_mutex_init(&groups->mu, NULL);

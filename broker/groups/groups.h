@@ -25,10 +25,10 @@ struct brk_groups_conf {
     int64_t initial_delay_ms; /* of the first rebalance of a classic group */
     int64_t members_max;      /* per group */
     int64_t groups_max;       /* per partition of the offsets topic */
-    int64_t bytes_max, bytes_per_client_max;
+    int64_t bytes_max;
     int64_t match_steps_per_client_per_s;
-    int64_t query_bytes_max, query_bytes_per_client_max;
-    int64_t lookups_max, lookups_per_client_max;
+    int64_t query_bytes_max;
+    int64_t lookups_max;
 };
 
 /* The assignment plugins. A reload makes a new set; all are freed with the broker. */

@@ -222,7 +222,7 @@ static int authorize_again(struct grp_shard *shard, const struct grp_group *grou
 
 /* A loaded member keeps its topics, although its client may have had a share on each node. But it
  * may never have been matched before, so the limit is one share for each node. One more is added, so that a restart
- * with a somewhat lower group_bytes_per_client_max removes no member. */
+ * with a somewhat lower limit per client removes no member. */
 static bool may_exceed_share(const struct grp_member *member, const struct cat_image *image)
 {
     const struct ledger_account *account = member->charge.account;

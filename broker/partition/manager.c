@@ -18,14 +18,12 @@ void brk_partitions_init(struct broker *broker, const struct brk_partitions_conf
     pthread_mutex_init(&parts->refusals.mu, NULL);
     pthread_mutex_init(&parts->pauses.mu, NULL);
     parts->pauses.meter = (struct meter){.spend = brk_pauses_spend, .ctx = broker};
-    ledger_init(
-        &parts->producer_bytes,
-        &(struct ledger_limits){.resource = "producer_state_bytes",
-                                .what = "bytes of remembered producers",
-                                .total_option = "broker.producer_state_bytes_max",
-                                .share_option = "broker.producer_state_bytes_per_client_max",
-                                .total = (uint64_t)conf->producer_bytes_max,
-                                .share = (uint64_t)conf->producer_bytes_per_client_max});
+    ledger_init_shared(&parts->producer_bytes, broker->host,
+                       &(struct ledger_limits){.resource = "producer_state_bytes",
+                                               .what = "bytes of remembered producers",
+                                               .total_option = "broker.producer_state_bytes_max",
+                                               .total = pool_total(broker->host, POOL_PRODUCERS,
+                                                                   conf->producer_bytes_max)});
     struct ledger_limits spans = parts->producer_bytes.limits;
     spans.total = spans.share;
     spans.share /= 4;

@@ -47,7 +47,7 @@ struct brk_partitions_conf {
     int64_t compare_interval_ms, move_bytes_per_s;
     int64_t opening_parallel, opening_wait_max_ms;
     int64_t inline_append_bytes_max;
-    int64_t producer_bytes_max, producer_bytes_per_client_max;
+    int64_t producer_bytes_max;
     int64_t transactions_open_max, transactions_aborted_max; /* in one partition */
     int64_t coordinator_log_bytes_max;
     bool pause_heavy_owners;

@@ -575,7 +575,7 @@ int producers_reserve(struct producers *producers, const struct producers_limits
         return sti_err_set(err, STI_E_THROTTLED,
                            "new producers of %.40s must wait: no room "
                            "for earlier ones (broker.producer_state_bytes_max or "
-                           "producer_state_bytes_per_client_max)",
+                           "node.client_share_percent)",
                            owner);
     }
     struct producer_table *t = table_get(producers, limits->ledger, producer_id);

@@ -26,13 +26,12 @@ void brk_requests_init(struct broker *broker, const struct brk_requests_conf *co
     uint32_t reads = (uint32_t)MIN(MAX(cores * 3 / 2, READS_MIN), TURNS_MAX);
     turns_init(&requests->reading, broker->host, reads, reads - 1);
     gate_init(&requests->gate);
-    ledger_init(&requests->copies,
-                &(struct ledger_limits){.resource = "fetch_copy_bytes",
-                                        .what = "bytes that fetches have copied",
-                                        .total_option = "broker.fetch_copy_bytes_max",
-                                        .share_option = "broker.fetch_copy_bytes_per_client_max",
-                                        .total = (uint64_t)conf->fetch_copy_bytes_max,
-                                        .share = (uint64_t)conf->fetch_copy_bytes_per_client_max});
+    ledger_init_shared(&requests->copies, broker->host,
+                       &(struct ledger_limits){.resource = "fetch_copy_bytes",
+                                               .what = "bytes that fetches have copied",
+                                               .total_option = "broker.fetch_copy_bytes_max",
+                                               .total = pool_total(broker->host, POOL_FETCH_COPIES,
+                                                                   conf->fetch_copy_bytes_max)});
     for (int i = 0; i < BRK_SHARDS; i++) {
         pthread_mutex_init(&requests->parked_mu[i], NULL);
         pthread_mutex_init(&requests->queues[i].mu, NULL);

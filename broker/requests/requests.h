@@ -23,7 +23,7 @@ struct brk_requests_conf {
     int64_t slow_request_ms;
     int64_t produce_timeout_ms, inflate_bytes_max, inflate_threads_max;
     int64_t fetch_bytes_max, fetch_wait_max_ms;
-    int64_t fetch_copy_bytes_max, fetch_copy_bytes_per_client_max;
+    int64_t fetch_copy_bytes_max;
 };
 
 /* The queued produce requests of the connections that hash to one shard: produce_queue.c. */

@@ -56,6 +56,12 @@ void fix_restart(struct fixture *fix);
 void fix_free(struct fixture *fix);
 /* The options' own defaults as the kernel would fill them. */
 void fix_conf_defaults(struct brk_conf *conf);
+/* Lower node.client_share_percent. @return the total of a pool that then has this limit per client */
+static inline int64_t fix_total_for(struct fixture *fix, int64_t client_limit)
+{
+    fix->node.client_share_percent = 10;
+    return 10 * client_limit;
+}
 
 /* A flag that a completion raises. */
 struct flag {

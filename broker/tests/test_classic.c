@@ -331,7 +331,7 @@ static void members_and_unused_ids_count_against_the_share(void **state)
     struct fixture *fix = *state;
     struct member a, b, c;
     int joined = 0;
-    fix->conf.groups.bytes_per_client_max = 16384;
+    fix->conf.groups.bytes_max = fix_total_for(fix, 16384);
     member_init(&a, "");
     member_init(&b, "");
     form(fix, &a, &b);

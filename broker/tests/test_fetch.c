@@ -633,7 +633,7 @@ static void test_copies_of_storage_have_a_share(void **state)
 {
     struct fixture *fix = *state;
     struct fetch_call f[3];
-    fix->conf.requests.fetch_copy_bytes_per_client_max = 100000;
+    fix->conf.requests.fetch_copy_bytes_max = fix_total_for(fix, 100000);
     fix_stop(fix);
     fix->fs->vtable.iface.caps |= STI_STORAGE_FILES;
     fix_start(fix);

@@ -21,7 +21,7 @@ static void a_client_at_its_share_adds_nothing_and_can_free_state(void **state)
     char name[16], note[2000] = "";
     int groups = 0;
     memset(note, 'x', sizeof note - 1);
-    fix->conf.groups.bytes_per_client_max = 20000;
+    fix->conf.groups.bytes_max = fix_total_for(fix, 20000);
     fix_restart(fix);
     assert_int_equal(fix_create(fix, "t", 8, NULL, NULL), STI_OK);
     assert_int_equal(join_as(fix, &r, &eve, "joined", "t"), STI_OK);
@@ -37,7 +37,7 @@ static void a_client_at_its_share_adds_nothing_and_can_free_state(void **state)
     assert_in_range(before[0], 18000, 20000);
     assert_in_range(before[1], 2000, 2200);
     /* The owners are stored, and a smaller share drops nothing. */
-    fix->conf.groups.bytes_per_client_max = 10000;
+    fix->conf.groups.bytes_max = fix_total_for(fix, 10000);
     fix_restart(fix);
     assert_int_equal(run_as(fix, &eve, STI_GROUP_LIST, NULL, NULL), STI_OK);
     virtual_host_run(vh, TICK_US);
@@ -46,7 +46,7 @@ static void a_client_at_its_share_adds_nothing_and_can_free_state(void **state)
     assert_int_equal(join_as(fix, &refused, &eve, "joined", "t"), STI_E_RESOURCE_EXHAUSTED);
     assert_string_equal(refused.call.err.msg,
                         "User:eve would exceed its share of bytes of consumer groups "
-                        "(broker.group_bytes_per_client_max = 10000)");
+                        "(node.client_share_percent of broker.group_bytes_max = 10000)");
     assert_int_equal(commit_as(fix, &eve, "new", 0, NULL), STI_E_RESOURCE_EXHAUSTED);
     assert_int_equal(commit_as(fix, &eve, "g1", 7, NULL), STI_E_RESOURCE_EXHAUSTED);
     assert_int_equal(commit_as(fix, &eve, "g1", 0, "note"), STI_E_RESOURCE_EXHAUSTED);
@@ -73,7 +73,7 @@ static void new_partitions_do_not_take_a_member_beyond_its_share(void **state)
 {
     struct fixture *fix = *state;
     struct reader r;
-    fix->conf.groups.bytes_per_client_max = 8000;
+    fix->conf.groups.bytes_max = fix_total_for(fix, 8000);
     fix_restart(fix);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(join_as(fix, &r, &eve, "g", "t*"), STI_OK);
@@ -116,7 +116,6 @@ static void several_loaded_shares_do_not_stop_another_client(void **state)
         assert_int_equal(commit_as(fix, &eve, name, 0, NULL), STI_OK);
     }
     int64_t group_bytes = (int64_t)held(fix, &eve) / 6;
-    fix->conf.groups.bytes_per_client_max = 2 * group_bytes;
     fix->conf.groups.bytes_max = 4 * group_bytes;
     fix_restart(fix);
     virtual_host_run(vh, TICK_US);
@@ -227,7 +226,7 @@ static void members_that_were_never_matched_are_limited_after_a_load(void **stat
         snprintf(name, sizeof name, "t%d", i);
         assert_int_equal(fix_create(fix, name, 1, NULL, NULL), STI_OK);
     }
-    fix->conf.groups.bytes_per_client_max = SHARE;
+    fix->conf.groups.bytes_max = fix_total_for(fix, SHARE);
     fix->conf.groups.match_steps_per_client_per_s = 1;
     fix_restart(fix);
     struct broker *broker = fix->self;
@@ -340,7 +339,7 @@ static void the_queries_of_a_client_are_limited(void **state)
     struct fixture *fix = *state;
     struct offsets first, o;
     struct sti_err err;
-    fix->conf.groups.query_bytes_per_client_max = 500;
+    fix->conf.groups.query_bytes_max = fix_total_for(fix, 500);
     fix_restart(fix);
     assert_int_equal(fix_create(fix, "t", 600, NULL, NULL), STI_OK);
     assert_int_equal(commit_as(fix, &eve, "g", 7, NULL), STI_OK);
@@ -376,7 +375,7 @@ static void a_listing_does_not_pay_for_hidden_groups(void **state)
     struct fixture *fix = *state;
     struct offsets o[3];
     char name[16];
-    fix->conf.groups.query_bytes_per_client_max = 10000;
+    fix->conf.groups.query_bytes_max = fix_total_for(fix, 10000);
     fix_restart(fix);
     struct broker *broker = fix->self;
     broker->limits->auth.vtable = &guard.iface;
@@ -402,7 +401,7 @@ static void the_lookups_of_a_client_are_limited(void **state)
 {
     struct fixture *fix = *state;
     struct reader r;
-    fix->conf.groups.lookups_per_client_max = 1;
+    fix->conf.groups.lookups_max = fix_total_for(fix, 1);
     fix_restart(fix);
     struct broker *broker = fix->self;
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
@@ -425,7 +424,7 @@ static void a_topic_without_a_leader_leaves_the_lookups_to_others(void **state)
 {
     struct fixture *fix = *state;
     struct reader r;
-    fix->conf.groups.lookups_per_client_max = 1;
+    fix->conf.groups.lookups_max = fix_total_for(fix, 1);
     fix_restart(fix);
     assert_int_equal(fix_create(fix, "t1", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_create(fix, "t2", 1, NULL, NULL), STI_OK);

@@ -810,7 +810,7 @@ static void a_lookup_of_start_offsets_needs_query_memory(void **state)
     struct sti_request bob = brk_internal_request;
     struct reader r;
     bob.principal = "User:bob";
-    fix->conf.groups.query_bytes_per_client_max = 10000;
+    fix->conf.groups.query_bytes_max = fix_total_for(fix, 10000);
     fix_restart(fix);
     struct broker *broker = fix->self;
     struct ledger_account *account = ledger_open(&broker->groups->queries, bob.principal);

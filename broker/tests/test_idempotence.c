@@ -359,7 +359,7 @@ static int start_secured(void **state)
     *state = fix;
     test_host_provide(fix->th, "everybody", &everybody.iface, fix);
     fix->conf.limits.auth = "everybody";
-    fix->conf.partitions.producer_bytes_per_client_max = 4096;
+    fix->conf.partitions.producer_bytes_max = fix_total_for(fix, 4096);
     fix_start(fix);
     for (uint64_t i = 0; i < 2; i++) { /* the first key stays */
         const uint64_t key[2] = {1, i};
@@ -454,7 +454,7 @@ static void test_share_of_a_principal(void **state)
     assert_int_equal(p.rows[0].status, STI_E_THROTTLED);
     assert_string_equal(p.rows[0].err.msg,
                         "t-0: User:other would exceed its share of bytes of remembered producers "
-                        "(broker.producer_state_bytes_per_client_max = 4096)");
+                        "(node.client_share_percent of broker.producer_state_bytes_max = 4096)");
     produce_fini(&p);
     assert_int_equal(produce(fix, first, 0, 1, 1), count + 1); /* known producers continue */
     assert_true(produce(fix, 7, 0, 0, 1) < 0); /* an ID without an owner counts too */

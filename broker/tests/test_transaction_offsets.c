@@ -420,7 +420,7 @@ static void a_delayed_commit_is_refused(void **state)
 static void pending_offsets_count_against_the_share(void **state)
 {
     struct fixture *fix = *state;
-    fix->conf.groups.bytes_per_client_max = 20000;
+    fix->conf.groups.bytes_max = fix_total_for(fix, 20000);
     fix_restart(fix);
     struct producer eve = start(fix, "a", 0), bob = start(fix, "b", 0);
     int count = 0;

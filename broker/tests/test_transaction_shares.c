@@ -145,7 +145,7 @@ static void a_user_neither_uses_up_nor_replaces_the_ids_of_others(void **state)
 static void ids_and_questions_have_shares(void **state)
 {
     struct fixture *fix = *state;
-    fix->conf.transactions.bytes_per_client_max = 1600;
+    fix->conf.transactions.bytes_max = fix_total_for(fix, 1600);
     fix_restart(fix);
     struct producer eve = start_as(fix, "User:eve", "a"), more = user("User:eve", "b");
     SEND(&eve, 0);
@@ -170,7 +170,7 @@ static void several_loaded_shares_do_not_stop_another_client(void **state)
     for (char id[] = "a"; id[0] <= 'j'; id[0]++) {
         (void)start_as(fix, "User:eve", id);
     }
-    fix->conf.transactions.bytes_per_client_max = 1600;
+    fix->node.client_share_percent = 40;
     fix->conf.transactions.bytes_max = 4000;
     fix_restart(fix);
     virtual_host_run(vh, TICK_US);
@@ -680,7 +680,7 @@ static void fetch_committed(struct fixture *fix, struct fetch_call *f,
 static void lists_of_aborted_transactions_have_shares(void **state)
 {
     struct fixture *fix = *state;
-    fix->conf.requests.fetch_copy_bytes_per_client_max = sizeof(struct sti_aborted);
+    fix->conf.requests.fetch_copy_bytes_max = fix_total_for(fix, sizeof(struct sti_aborted));
     fix_restart(fix);
     struct producer eve = start_as(fix, "User:eve", "a"), bob = user("User:bob", "b");
     struct sti_request delaying = eve.request;
@@ -691,7 +691,8 @@ static void lists_of_aborted_transactions_have_shares(void **state)
     fetch_committed(fix, &held, &eve.request);
     fetch_committed(fix, &f, &eve.request);
     assert_int_equal(f.rows[0].status, STI_E_THROTTLED);
-    assert_non_null(strstr(f.rows[0].err.msg, "broker.fetch_copy_bytes_per_client_max"));
+    assert_non_null(
+        strstr(f.rows[0].err.msg, "node.client_share_percent of broker.fetch_copy_bytes_max"));
     fetch_fini(&f);
     delaying.flags |= STI_REQUEST_DELAY;
     fetch_committed(fix, &f, &delaying);

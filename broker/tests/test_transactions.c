@@ -462,7 +462,7 @@ static void test_a_loss_counts_after_a_reassignment_to_one_replica(void **state)
 static void test_old_ids_stay_and_keep_room_for_their_transactions(void **state)
 {
     struct fixture *fix = *state;
-    fix->conf.transactions.bytes_per_client_max = 16000;
+    fix->conf.transactions.bytes_max = fix_total_for(fix, 16000);
     fix_restart(fix);
     struct producer first = start(fix, "first", 0), more;
     char id[] = "A";

@@ -144,7 +144,7 @@ static void entry_account(struct tier_entry *entry, uint64_t cost, bool pinned)
 {
     struct brk_tiering *tiering = entry->io.tiering;
     struct tier_cache *cache = &tiering->cache;
-    uint64_t bytes = pinned ? MIN(cost, (uint64_t)tiering->conf->cache_bytes / 2) : 0;
+    uint64_t bytes = pinned ? MIN(cost, tiering->cache_bytes_max / 2) : 0;
     STI_ASSERT_LOCKED(&cache->mu);
     cache->bytes += cost - entry->cost;
     cache->pinned += bytes - entry->pinned;
@@ -250,7 +250,7 @@ static bool make_room(const struct tier_lookup *lookup, size_t slot, uint64_t co
 {
     struct tier_cache *cache = &lookup->tiering->cache;
     struct tier_entry *entry;
-    uint64_t capacity = (uint64_t)lookup->tiering->conf->cache_bytes;
+    uint64_t capacity = lookup->tiering->cache_bytes_max;
     cost = MIN(cost, capacity / 2); /* a batch may be larger than the cache */
     while ((entry = oldest_of(cache, TIER_RANK_PINNED)) != NULL &&
            lookup->now_us >= entry->used_us + PIN_US) {

@@ -554,6 +554,7 @@ struct tier_metrics {
 struct brk_tiering {
     struct broker *broker;
     const struct brk_tiering_conf *conf;
+    uint64_t cache_bytes_max;
     uint32_t page_objects; /* TIER_PAGE_OBJECTS; tests lower it */
     struct sti_work *work;
     struct tier_metrics metrics;

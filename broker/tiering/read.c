@@ -80,7 +80,7 @@ static void reader_advance(const struct tier_lookup *lookup, struct tier_reader 
                            const struct sti_storage_read *op)
 {
     const struct brk_tiering *tiering = lookup->tiering;
-    uint64_t share = (uint64_t)tiering->conf->cache_bytes / 2 / tiering->cache.active_count;
+    uint64_t share = tiering->cache_bytes_max / 2 / tiering->cache.active_count;
     if (op->next_offset > reader->next) {
         reader->window =
             MIN(reader->window + 2 * op->bytes, (uint64_t)TIER_PIECES * TIER_PIECE_BYTES);

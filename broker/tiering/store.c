@@ -240,7 +240,7 @@ void tier_confirm(struct tier_io *io, tier_step *next)
     marker_key(io->marker, sizeof io->marker, io->marker_id);
     /* It may wait behind the loads of the cache, which must not make an upload fail. */
     bool is_quick = io == &io->tiering->store.probe || io->request != NULL;
-    uint64_t cache_bytes = (uint64_t)MIN(io->tiering->conf->cache_bytes, TIER_OBJECT_BYTES);
+    uint64_t cache_bytes = MIN(io->tiering->cache_bytes_max, TIER_OBJECT_BYTES);
     io->call =
         (struct sti_objects_call){.timeout_ms = is_quick ? PROBE_MS : timeout_of(cache_bytes),
                                   .key = io->marker,

@@ -572,6 +572,8 @@ bool brk_tiering_init(struct broker *broker, const struct brk_tiering_conf *conf
     }
     tiering->broker = broker;
     tiering->conf = conf;
+    uint64_t cache_bytes = pool_total(broker->host, POOL_REMOTE_CACHE, conf->cache_bytes);
+    tiering->cache_bytes_max = MAX(cache_bytes, UINT64_C(1) << 20);
     tiering->page_objects = STI_FAULT("tiering.small_pages") != 0 ? 2 : TIER_PAGE_OBJECTS;
     tiering->store.probe.tiering = tiering;
     pthread_mutex_init(&tiering->mu, NULL);

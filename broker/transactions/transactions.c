@@ -10,13 +10,12 @@ bool brk_transactions_init(struct broker *broker, const struct brk_transactions_
     struct brk_transactions *all = broker->transactions;
     all->conf = conf;
     all->broker = broker;
-    ledger_init(&all->state,
-                &(struct ledger_limits){.resource = "transaction_bytes",
-                                        .what = "bytes of transactional ids",
-                                        .total_option = "broker.transaction_bytes_max",
-                                        .share_option = "broker.transaction_bytes_per_client_max",
-                                        .total = (uint64_t)conf->bytes_max,
-                                        .share = (uint64_t)conf->bytes_per_client_max});
+    ledger_init_shared(&all->state, broker->host,
+                       &(struct ledger_limits){
+                           .resource = "transaction_bytes",
+                           .what = "bytes of transactional ids",
+                           .total_option = "broker.transaction_bytes_max",
+                           .total = pool_total(broker->host, POOL_TRANSACTIONS, conf->bytes_max)});
     struct ledger_limits limits = all->state.limits;
     limits.resource = "transaction_question_bytes";
     limits.what = "bytes of partitions that wait to join transactions";

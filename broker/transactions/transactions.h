@@ -11,7 +11,7 @@ struct txn_shard;
 struct brk_transactions_conf {
     int64_t timeout_max_ms, expiration_ms;
     int64_t ids_max; /* per partition of the topic */
-    int64_t bytes_max, bytes_per_client_max;
+    int64_t bytes_max;
     int32_t first_epoch; /* of a new producer ID. It is no option: only tests set it */
 };
 

@@ -395,12 +395,13 @@ struct con *con_new(const struct sti_host *host, uint64_t total, uint64_t share)
         con->auth = con_has_auth(host);
         con->turn.run = turn_run;
         ledger_init(&con->places,
-                    &(struct ledger_limits){.resource = "console_queries",
-                                            .what = "queries of the console",
-                                            .total_option = "metrics_prom.queries_max",
-                                            .share_option = "metrics_prom.queries_per_client_max",
-                                            .total = total,
-                                            .share = share});
+                    &(struct ledger_limits){
+                        .resource = "console_queries",
+                        .what = "queries of the console",
+                        .total_option = "metrics_prom.queries_max",
+                        .share_option = "node.client_share_percent of metrics_prom.queries_max",
+                        .total = total,
+                        .share = share});
         turns_init(&con->readers, host, CON_READERS_MAX, 1);
         pthread_mutex_init(&con->mu, NULL);
         pthread_cond_init(&con->idle, NULL);

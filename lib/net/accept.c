@@ -54,6 +54,8 @@ enum {
     UNSENT_BYTES_MAX = 64 << 10
 };
 
+static const char total_option[] = "connections_max or ulimit -n";
+
 /* ---- connections of one address -------------------------------------------------------------- */
 
 /* Count the connection for its address. @return false if the address is at its limit */
@@ -220,18 +222,23 @@ static struct net_conn *first_of(struct list *list, const struct net_address *ad
     return NULL;
 }
 
+/* Report that a limit closes or refuses a connection. */
+static void report(const struct net_conn *conn, const char *option)
+{
+    char address[LEDGER_OWNER_SIZE];
+    ledger_owner_of(&(struct sti_request){.peer = conn->peer}, address);
+    sti_limit_reached(conn->net->host, option, address);
+}
+
 static void evict(struct net_conn *conn)
 {
+    report(conn, total_option);
     (void)atomic_fetch_add(&conn->net->evicted, 1);
     if (!list_is_linked(&conn->idle_node)) {
         net_conn_set_error(conn, "the node has too many connections (connections_max)");
         net_conn_abort(conn, NET_ABORT_CROWDED);
         return;
     }
-    sti_log(conn->net->host, STI_LOG_WARN, "connection_evicted",
-            "closed an idle connection to accept a new one: the limit on connections, or on open "
-            "files of the process, is reached",
-            STI_F_STR("peer", conn->peer));
     net_conn_abort(conn, NET_ABORT_IDLE);
 }
 
@@ -517,14 +524,11 @@ void net_accept_admit(struct net_task *task)
     if (!address_enter(conn)) {
         conn->refusal = "the node takes no more connections from this address";
         (void)atomic_fetch_add(&net->refused_address, 1);
+        report(conn, "connections_per_address_max");
     } else if (!evict_for(conn, count)) {
         conn->refusal = "the node takes no more connections";
         (void)atomic_fetch_add(&net->refused, 1);
-    }
-    if (conn->refusal != NULL) {
-        sti_log(net->host, STI_LOG_WARN, "connection_refused",
-                "refused a connection: the limit on connections is reached",
-                STI_F_STR("peer", conn->peer), STI_F_STR("reason", conn->refusal));
+        report(conn, total_option);
     }
     conn->idle_us = loop->now_us;
     list_push_back(&loop->unused, &conn->idle_node);
@@ -567,9 +571,7 @@ static void on_descriptors_exhausted(struct net_loop *loop)
     }
     net->spare_fd = open("/dev/null", O_RDONLY | O_CLOEXEC);
     (void)atomic_fetch_add(&net->refused, 1);
-    sti_log(net->host, STI_LOG_WARN, "descriptors_exhausted",
-            "refused a connection: the process has reached its limit of open files; raise it "
-            "(ulimit -n), or lower the limit on connections");
+    sti_limit_reached(net->host, "ulimit -n", "a new connection");
 }
 
 void net_accept(struct net_loop *loop)

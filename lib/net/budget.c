@@ -119,6 +119,7 @@ static unsigned try_fund(struct net_buffer *buffer)
         if (account != NULL && atomic_load(&account->large) == 0) {
             ignore |= NET_LIMIT_SHARE;
         } else if (account != NULL && ledger_is_tight(account)) {
+            (void)ledger_report(account, LEDGER_OVER_SHARE);
             return NET_LIMIT_SHARE;
         }
         unsigned exceeded = net_budget_take(conn, account, missing, ignore);

@@ -14,26 +14,23 @@ enum {
     FILES_PERCENT = 75         /* of the file descriptors that the process may open */
 };
 
-void net_memory_init(struct net_memory *memory, const struct sti_host *host, uint64_t total,
-                     uint64_t share)
+void net_memory_init(struct net_memory *memory, const struct sti_host *host, int64_t bytes_max)
 {
-    if (share != 0) {
-        share = MAX(total != 0 ? MIN(share, total / 2) : share, SHARE_BYTES_MIN);
-    }
-    uint64_t part = (share != 0 ? share : total / 2) / UNAUTHENTICATED_PART;
+    uint64_t total = pool_total(host, POOL_REQUESTS, bytes_max);
+    uint64_t share = pool_client_limit(host, total);
+    share = share != 0 ? MAX(share, SHARE_BYTES_MIN) : 0;
+    uint64_t part = share / UNAUTHENTICATED_PART;
     (void)snprintf(memory->total_option, NET_OPTION_NAME_SIZE, "plugins.%.100s.memory_bytes_max",
                    host->instance);
-    (void)snprintf(memory->share_option, NET_OPTION_NAME_SIZE,
-                   "plugins.%.100s.memory_bytes_per_client_max", host->instance);
     (void)snprintf(memory->unauthenticated_option, NET_OPTION_NAME_SIZE, "a part of %.140s",
-                   share != 0 ? memory->share_option : memory->total_option);
-    ledger_init(&memory->clients, &(struct ledger_limits){.resource = "call_bytes",
-                                                          .what = "bytes of memory for calls",
-                                                          .total_option = memory->total_option,
-                                                          .share_option = memory->share_option,
-                                                          .total = total,
-                                                          .share = share,
-                                                          .firm_reserve = true});
+                   memory->total_option);
+    ledger_init_shared(&memory->clients, host,
+                       &(struct ledger_limits){.resource = "call_bytes",
+                                               .what = "bytes of memory for calls",
+                                               .total_option = memory->total_option,
+                                               .total = total,
+                                               .share = share,
+                                               .firm_reserve = true});
     ledger_init(&memory->unauthenticated,
                 &(struct ledger_limits){.resource = "unauthenticated_call_bytes",
                                         .what = "bytes of memory for calls without credentials",

@@ -21,15 +21,13 @@ enum { NET_OPTION_NAME_SIZE = 160 };
 struct net_memory {
     struct ledger clients;
     struct ledger unauthenticated; /* has one account, and no total */
-    char total_option[NET_OPTION_NAME_SIZE], share_option[NET_OPTION_NAME_SIZE];
+    char total_option[NET_OPTION_NAME_SIZE];
     char unauthenticated_option[NET_OPTION_NAME_SIZE]; /* for messages: what sets that limit */
 };
 
-/* Initialize the ledgers from the options memory_bytes_max and memory_bytes_per_client_max; 0: no
- * limit. A share is at most half of the total. Requests before authentication get a quarter of a
- * share in addition, or an eighth of the total if there is no share. Both are at least 4 MiB. */
-void net_memory_init(struct net_memory *memory, const struct sti_host *host, uint64_t total,
-                     uint64_t share);
+/* Initialize the ledgers from the option memory_bytes_max; 0: no limit. Requests before
+ * authentication get a quarter of the limit per client in addition. Both are at least 4 MiB. */
+void net_memory_init(struct net_memory *memory, const struct sti_host *host, int64_t bytes_max);
 
 /* Every account must have been closed. */
 void net_memory_fini(struct net_memory *memory);

@@ -72,7 +72,7 @@ static int prom_create(const struct sti_host *host, const void *conf, void **sel
         prom->host = host;
         prom->conf = conf;
         prom->con = asks ? con_new(host, (uint64_t)prom->conf->queries_max,
-                                   (uint64_t)prom->conf->queries_per_client_max)
+                                   pool_client_limit(host, (uint64_t)prom->conf->queries_max))
                          : NULL;
     }
     if (prom == NULL || (asks && prom->con == NULL)) {
@@ -166,19 +166,12 @@ static const struct sti_option *const prom_options[] = {
     OPTION_INT(CONF, "connections_per_ip_max", connections_per_ip_max, "32", 1, 10000, NULL,
                "Limit on open connections per client address. Beyond it, the connection of that "
                "address that had no request for the longest time is closed."),
-    OPTION_INT(CONF, "answer_bytes_max", answer_bytes_max, "128M", 1024, INT64_MAX, "bytes",
+    OPTION_INT(CONF, "answer_bytes_max", answer_bytes_max, "-1", -1, INT64_MAX, "bytes",
                "Limit on metrics and console data that clients have not read yet. Beyond it, "
-               "requests get 503."),
-    OPTION_INT(CONF, "answer_bytes_per_client_max", answer_bytes_per_client_max, "32M", 1024,
-               INT64_MAX, "bytes",
-               "The share of answer_bytes_max for one principal, or for one address without "
-               "authentication. A larger response counts as one share."),
+               "requests get 503. 0: no limit." POOL_DEFAULT_HELP),
     OPTION_INT(CONF, "queries_max", queries_max, "256", 1, 10000, NULL,
                "Limit on requests for console data, or for permission to read metrics, that wait "
                "or run. Beyond it, requests get 503."),
-    OPTION_INT(
-        CONF, "queries_per_client_max", queries_per_client_max, "32", 1, 10000, NULL,
-        "The share of queries_max for one principal, or for one address without authentication."),
     OPTION_INT(CONF, "timeout_ms", timeout_ms, "5000", 100, 600000, "ms",
                "Timeout for a client to send a complete request, and then to read the response. An "
                "idle connection is closed after the same time."),

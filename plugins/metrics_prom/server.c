@@ -509,13 +509,12 @@ int mpr_server_start(struct mpr_server **out, const struct sti_host *host,
                                        .loopback = address_show(fd, address, &server->port)};
     (void)gethostname(server->names.machine, sizeof server->names.machine - 1);
     mpr_connections_init(&server->all, host, conf);
-    ledger_init(&server->answers,
-                &(struct ledger_limits){.resource = "http_answer_bytes",
-                                        .what = "bytes of unread HTTP responses",
-                                        .total_option = "metrics_prom.answer_bytes_max",
-                                        .share_option = "metrics_prom.answer_bytes_per_client_max",
-                                        .total = (uint64_t)conf->answer_bytes_max,
-                                        .share = (uint64_t)conf->answer_bytes_per_client_max});
+    ledger_init_shared(&server->answers, host,
+                       &(struct ledger_limits){
+                           .resource = "http_answer_bytes",
+                           .what = "bytes of unread HTTP responses",
+                           .total_option = "metrics_prom.answer_bytes_max",
+                           .total = pool_total(host, POOL_HTTP_RESPONSES, conf->answer_bytes_max)});
     ledger_publish(&server->answers, host);
     if (!threads_start(server, conf, fd)) {
         (void)close(fd);

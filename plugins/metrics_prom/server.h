@@ -18,8 +18,8 @@ struct mpr_conf {
     struct sti_option_strings host_names;
     int64_t connections_max;
     int64_t connections_per_ip_max;
-    int64_t answer_bytes_max, answer_bytes_per_client_max;
-    int64_t queries_max, queries_per_client_max;
+    int64_t answer_bytes_max;
+    int64_t queries_max;
     int64_t timeout_ms;
     bool console, remote_records;
     struct tls_conf tls;

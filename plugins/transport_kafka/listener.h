@@ -22,8 +22,8 @@ struct kfk_conf {
     int64_t port, advertised_port;
     int64_t poller_threads, loop_share_percent, gather_us;
     int64_t max_message_bytes, fetch_response_bytes_max, requests_per_connection_max;
-    int64_t memory_bytes_max, memory_bytes_per_client_max, unread_bytes_per_client_max;
-    int64_t fetch_session_bytes_max, fetch_session_bytes_per_client_max;
+    int64_t memory_bytes_max, unread_bytes_per_client_max;
+    int64_t fetch_session_bytes_max;
     int64_t connections_max, connections_per_address_max;
     int64_t connection_idle_ms, stall_timeout_ms, reauthentication_ms;
     struct tls_conf tls;
@@ -82,7 +82,7 @@ struct kfk_listener {
     struct net_shares shares;
     struct net_memory memory;
     struct ledger fetch_sessions;
-    char fetch_session_options[2][NET_OPTION_NAME_SIZE];
+    char fetch_session_option[NET_OPTION_NAME_SIZE];
     struct kfk_metrics metrics;
 };
 

@@ -39,20 +39,15 @@ static bool is_reachable(const char *host)
 
 static void fetch_sessions_init(struct kfk_listener *listener)
 {
-    static const char *const keys[] = {"fetch_session_bytes_max",
-                                       "fetch_session_bytes_per_client_max"};
-    for (int i = 0; i < 2; i++) {
-        (void)snprintf(listener->fetch_session_options[i], NET_OPTION_NAME_SIZE,
-                       "plugins.%.100s.%s", listener->host->instance, keys[i]);
-    }
+    const struct sti_host *host = listener->host;
+    (void)snprintf(listener->fetch_session_option, NET_OPTION_NAME_SIZE,
+                   "plugins.%.100s.fetch_session_bytes_max", host->instance);
     struct ledger_limits limits = {
         .resource = "fetch_session_bytes",
         .what = "bytes of fetch sessions",
-        .total_option = listener->fetch_session_options[0],
-        .share_option = listener->fetch_session_options[1],
-        .total = (uint64_t)listener->conf->fetch_session_bytes_max,
-        .share = (uint64_t)listener->conf->fetch_session_bytes_per_client_max};
-    ledger_init(&listener->fetch_sessions, &limits);
+        .total_option = listener->fetch_session_option,
+        .total = pool_total(host, POOL_FETCH_SESSIONS, listener->conf->fetch_session_bytes_max)};
+    ledger_init_shared(&listener->fetch_sessions, host, &limits);
 }
 
 static int create(const struct sti_host *host, const void *options, void **self,
@@ -74,8 +69,7 @@ static int create(const struct sti_host *host, const void *options, void **self,
     listener->conf = conf;
     turns_init(&listener->turns, host, OFFLOADS_MAX, turns_cores_but_one());
     net_shares_init(&listener->shares);
-    net_memory_init(&listener->memory, host, (uint64_t)conf->memory_bytes_max,
-                    (uint64_t)conf->memory_bytes_per_client_max);
+    net_memory_init(&listener->memory, host, conf->memory_bytes_max);
     fetch_sessions_init(listener);
     listener->work = sti_work_new();
     listener->read_areas = malloc((size_t)conf->poller_threads * KFK_READ_BYTES);
@@ -120,8 +114,8 @@ static int listen_for_clients(struct kfk_listener *listener, int *port, struct s
         .thread_name = "kafka",
         .loops = (uint32_t)conf->poller_threads,
         .connections_per_address_max = (uint32_t)conf->connections_per_address_max,
-        .memory_bytes_max = (uint64_t)conf->memory_bytes_max,
-        .connection_bytes_max = (uint64_t)conf->memory_bytes_max / CONNECTION_PART,
+        .memory_bytes_max = listener->memory.clients.limits.total,
+        .connection_bytes_max = listener->memory.clients.limits.total / CONNECTION_PART,
         .idle_ms = (uint32_t)conf->connection_idle_ms,
         .stall_ms = (uint32_t)conf->stall_timeout_ms,
         .gather_us = (uint32_t)conf->gather_us,
@@ -222,22 +216,17 @@ static const struct sti_option *const options[] = {
     INT(fetch_response_bytes_max, "64M", 1024, 1 << 30, "bytes",
         "Limit on the bytes of records in one Fetch response. The first batch is returned even if "
         "it is larger."),
-    INT(fetch_session_bytes_max, "256M", 0, INT64_C(1) << 40, "bytes",
+    INT(fetch_session_bytes_max, "-1", -1, INT64_C(1) << 40, "bytes",
         "Memory for fetch sessions, about 1.3 KB for each partition of a consumer. Beyond it, "
-        "consumers are served without a session, which costs more CPU time. 0: no limit."),
-    INT(fetch_session_bytes_per_client_max, "64M", 0, INT64_C(1) << 40, "bytes",
-        "The part of fetch_session_bytes_max that one client may use. 0: no limit."),
+        "consumers are served without a session, which costs more CPU time. 0: no "
+        "limit." POOL_DEFAULT_HELP),
     INT(requests_per_connection_max, "128", 1, 65536, NULL,
         "Limit on the requests in flight on one connection. At the limit, the node stops reading "
         "from the connection until a response has been sent."),
-    INT(memory_bytes_max, "1G", 0, INT64_C(1) << 40, "bytes",
+    INT(memory_bytes_max, "-1", -1, INT64_C(1) << 40, "bytes",
         "Memory for requests and for responses other than stored batches. The requests of one "
-        "connection may use an eighth of it. When it is used up, requests wait. 0: no limit."),
-    INT(memory_bytes_per_client_max, "512M", 0, INT64_C(1) << 40, "bytes",
-        "The part of memory_bytes_max that one client may use, but never more than half of it. "
-        "Beyond half of this value the client's large requests are read one at a time; beyond all "
-        "of it, its requests wait. Connections that have not authenticated get a quarter of a "
-        "client's part, in addition to memory_bytes_max. 0: a client has no limit of its own."),
+        "connection may use an eighth of it. When it is used up, requests wait. 0: no "
+        "limit." POOL_DEFAULT_HELP),
     INT(unread_bytes_per_client_max, "128M", 0, INT64_C(1) << 40, "bytes",
         "Limit on the bytes of fetched records that one client has not read yet. Beyond it, its "
         "Fetch requests return no records. One response is always sent. 0: no limit."),

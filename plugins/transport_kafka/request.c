@@ -63,7 +63,7 @@ static struct kfk_api_metrics *metrics_of(const struct kfk_request *request)
 
 uint64_t kfk_request_part(const struct kfk_listener *listener)
 {
-    uint64_t total = (uint64_t)listener->conf->memory_bytes_max;
+    uint64_t total = listener->memory.clients.limits.total;
     return total == 0 ? 0 : MAX(total / REQUEST_PART, PART_BYTES_MIN);
 }
 

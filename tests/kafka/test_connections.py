@@ -165,7 +165,7 @@ class Limits(Case):
         self.holds_nothing()
 
     def test_a_client_beyond_its_share_waits_alone(self):
-        self.start(memory_bytes_per_client_max="4M", stall_timeout_ms=0)
+        self.start("node.client_share_percent=1", memory_bytes_max="400M", stall_timeout_ms=0)
         holder, waiter = self.connect(), self.connect()
         holder.socket.sendall(struct.pack(">i", 5 * MB))
         harness.until("the frame is charged",
@@ -218,7 +218,7 @@ class Limits(Case):
         self.assertEqual(values_of(self.connect().call("Fetch", 12, **fetch(wait_ms=2**31 - 1))), [])
 
     def test_a_long_response_needs_room_in_the_share(self):
-        self.start("broker.group_initial_rebalance_delay_ms=0", memory_bytes_per_client_max="4M", stall_timeout_ms=0)
+        self.start("broker.group_initial_rebalance_delay_ms=0", "node.client_share_percent=1", memory_bytes_max="400M", stall_timeout_ms=0)
         member, holder = self.connect(), self.connect()
 
         def join():
@@ -236,7 +236,7 @@ class Limits(Case):
         self.assertEqual(member.call("Heartbeat", 2, **ids)["error_code"], 0)
         with self.assertRaises(kafka_wire.Closed):
             member.call("SyncGroup", 2, **ids)
-        harness.until("the log names the option", lambda: "memory_bytes_per_client_max = " in self.host.log_text())
+        harness.until("the log names the option", lambda: "memory_bytes_max = " in self.host.log_text())
         holder.close()
         self.holds_nothing()
         self.assertEqual(len(self.connect().call("SyncGroup", 2, **ids)["assignment"]), len(assignment))

@@ -174,7 +174,7 @@ class OneNode(harness.TestCase):
 
     def test_large_requests(self):
         """Two of them exceed the share of their client, so one waits. A repeated name is answered once."""
-        self.start(NO_CREATION, "plugins.transport_kafka.memory_bytes_per_client_max=1M")
+        self.start(NO_CREATION, "node.client_share_percent=1", "plugins.transport_kafka.memory_bytes_max=400M")
         self.cli(self.host, "create-topic", "--name", "t", "--partitions", 8)
         wires = [self.connect() for _ in range(2)]
         for wire in wires:
@@ -193,7 +193,7 @@ class OneNode(harness.TestCase):
             plugin = b'plugins: { auth_acl: { superusers = [ "Cert:root" ]; };'
             file.write(harness.read(harness.CONFIG).replace(b"plugins: {", plugin))
         self.start("broker.auth=auth_acl", "broker.auto_create_topics=true",
-                   "plugins.transport_kafka.memory_bytes_per_client_max=4M", "plugins.transport_kafka.stall_timeout_ms=0",
+                   "node.client_share_percent=1", "plugins.transport_kafka.memory_bytes_max=400M", "plugins.transport_kafka.stall_timeout_ms=0",
                    *ca.sets("transport_kafka", "transport_grpc", client_certificate="accept"), config=self.path("node.cfg"))
         pair = ca.client("root")
         options = ["--tls-ca", ca.file, "--tls-certificate", pair.certificate, "--tls-key", pair.key]

@@ -248,7 +248,7 @@ class Fetch(Case):
         self.assertEqual([fetch()[0]["error_code"] for _ in range(2)], [100, 100])
 
     def test_sessions_are_private_and_bounded(self):
-        self.begin("plugins.transport_kafka.fetch_session_bytes_per_client_max=4096", partitions=8)
+        self.begin("plugins.transport_kafka.fetch_session_bytes_max=8192", partitions=8)
         used = 'streamit_resource_used{transport_kafka,resource="fetch_session_bytes"}'
         many = [{"partition": i} for i in range(8)]
         first, _ = self.open_session(*many)

@@ -61,12 +61,14 @@ def message(payload, length=None):
 class Wire:
     """One TCP connection. Sending gives up quietly when the server has gone or reads no more."""
 
-    def __init__(self, address, timeout=5, receive_buffer=None, tls=None):
+    def __init__(self, address, timeout=5, receive_buffer=None, tls=None, source_address=None):
         """tls: an ssl.SSLContext."""
         host, _, port = address.rpartition(":")
         self.socket = socket.socket()
         if receive_buffer is not None:
             self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, receive_buffer)
+        if source_address is not None:
+            self.socket.bind(source_address)
         self.socket.settimeout(timeout)
         self.socket.connect((host, int(port)))
         if tls is not None:

@@ -2,6 +2,8 @@
 streamit_scripts(security client_login client_tls cluster open_node authorization secrets tls_peers LABELS integration security)
 streamit_test(security_users LABELS integration security COMMAND test_client.py Commands)
 streamit_test(security_client LABELS integration security COMMAND test_client.py Applications)
+streamit_test(security_pools LABELS integration security kafka COMMAND test_pools.py Small)
+streamit_test(security_pools_full LABELS integration security kafka release COMMAND test_pools.py Full)
 # Most of these cases wait for a timeout or for the check of a file, so the listeners are tested side by side.
 streamit_test(security_tls_http2 LABELS integration security COMMAND test_tls.py Http2)
 streamit_test(security_tls_core LABELS integration security COMMAND test_tls.py Core Script)

@@ -293,7 +293,7 @@ class Rights(Case):
         self.assertEqual(eve.code("AddAcls", acls=ACLS), DENIED)
 
     def test_a_refusal_does_not_name_the_owner_of_a_transactional_id(self):
-        _, admin, eve = self.populated("broker.transaction_bytes_per_client_max=1000")
+        _, admin, eve = self.populated("node.client_share_percent=10", "broker.transaction_bytes_max=10000")
         admin.call("AddAcls", acls=[rule("User:eve", "write", "transactional_id", "shared")])
         self.with_groups(admin)
         harness.until("the id is initialized", lambda: admin.code("InitProducer", transactional_id="shared") == "OK")

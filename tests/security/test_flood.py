@@ -34,21 +34,16 @@ MEASURE = os.environ.get("STREAMIT_FLOOD_MEASURE") == "1"
 ONLY = os.environ.get("STREAMIT_FLOOD_ONLY", "")
 MB = 1 << 20
 
-# The limits on the node's memory. Each has a share for one client among the SETTINGS.
+# The limits on the node's memory.
 LIMITS = {"plugins.transport_grpc.memory_bytes_max": 32 * MB, "broker.group_bytes_max": MB, "broker.group_query_bytes_max": 2 * MB,
           "broker.producer_state_bytes_max": MB, "broker.transaction_bytes_max": MB, "broker.fetch_copy_bytes_max": MB}
 GROWTH_MAX = 1.25 * sum(LIMITS.values())
 SETTINGS = {
     **LIMITS,
-    "plugins.transport_grpc.memory_bytes_per_client_max": 8 * MB,
+    "node.client_share_percent": 25,
     "plugins.transport_grpc.unread_bytes_per_client_max": 8 * MB,
     "plugins.transport_grpc.max_message_bytes": MB,
     "plugins.auth_acl.password_iterations": 4096,
-    "broker.group_bytes_per_client_max": MB // 4,
-    "broker.group_query_bytes_per_client_max": MB // 2,
-    "broker.producer_state_bytes_per_client_max": MB // 4,
-    "broker.transaction_bytes_per_client_max": MB // 4,
-    "broker.fetch_copy_bytes_per_client_max": MB // 4,
     "broker.topics_per_client_max": 32,
     "broker.offsets_partitions": 1,
 }

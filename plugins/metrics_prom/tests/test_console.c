@@ -325,7 +325,7 @@ static void test_clients_have_shares_and_take_turns(void **state)
     assert_int_equal(wait_for(&flood[SHARE]), STI_E_THROTTLED);
     assert_string_equal(flood[SHARE].query.err.msg,
                         "10.0.0.1 would exceed its share of queries of the console "
-                        "(metrics_prom.queries_per_client_max = 8)");
+                        "(node.client_share_percent of metrics_prom.queries_max = 8)");
 }
 
 static _Atomic uint64_t armed_us;

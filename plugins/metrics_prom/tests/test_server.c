@@ -30,8 +30,7 @@ static const struct mpr_conf conf = {.address = "127.0.0.1",
                                      .port = 0,
                                      .connections_max = 16,
                                      .connections_per_ip_max = 8,
-                                     .answer_bytes_max = 1 << 30,
-                                     .answer_bytes_per_client_max = 1 << 20,
+                                     .answer_bytes_max = 10 << 20,
                                      .timeout_ms = 1500};
 
 static int setup(void **state)
@@ -470,8 +469,10 @@ static void test_unread_answers_cost_only_their_client(void **state)
     assert_int_equal(recv(lazy, &byte, 1, MSG_PEEK), 1);
     page_lines = 0;
     assert_in_range(unsent_limit_of(lazy), 1, 64 << 10);
-    check_answer(scrape_from(2), "127.0.0.2 would exceed its share of bytes of unread HTTP "
-                                 "responses (metrics_prom.answer_bytes_per_client_max = 1048576)");
+    check_answer(
+        scrape_from(2),
+        "127.0.0.2 would exceed its share of bytes of unread HTTP "
+        "responses (node.client_share_percent of metrics_prom.answer_bytes_max = 1048576)");
     check_answer(scrape_from(3), "\npage 3\n");
     (void)close(lazy);
 }

@@ -292,8 +292,9 @@ static int admit_record(void *arg, uint64_t bytes, struct sti_err *err)
 {
     struct gsv_rpc *rpc = arg;
     const struct gsv_conf *conf = rpc->gsv->conf;
-    int64_t max = MAX(conf->memory_bytes_max / 4, 2 * conf->max_message_bytes);
-    if (conf->memory_bytes_max > 0 && bytes > (uint64_t)max) {
+    int64_t total = (int64_t)rpc->gsv->memory.clients.limits.total;
+    int64_t max = MAX(total / 4, 2 * conf->max_message_bytes);
+    if (total > 0 && bytes > (uint64_t)max) {
         return sti_err_set(err, STI_E_MESSAGE_TOO_LARGE,
                            "a record decompresses to %llu bytes, the limit is %lld: fetch without "
                            "decode, or raise memory_bytes_max",

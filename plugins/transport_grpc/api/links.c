@@ -547,21 +547,22 @@ static void ledgers_init(struct gsv_links *links)
 {
     const struct gsv_conf *conf = links->gsv->conf;
     uint64_t calls = (uint64_t)conf->forwarded_calls_max;
-    uint64_t bytes = (uint64_t)MAX(conf->forwarded_bytes_max, 4 * conf->max_message_bytes);
-    ledger_init(&links->ledgers[CALLS],
-                &(struct ledger_limits){.resource = "forwarded_calls",
-                                        .what = "forwarded calls",
-                                        .total_option = "forwarded_calls_max",
-                                        .share_option = "half of forwarded_calls_max",
-                                        .total = calls,
-                                        .share = calls / 2});
-    ledger_init(&links->ledgers[BYTES],
-                &(struct ledger_limits){.resource = "forwarded_bytes",
-                                        .what = "bytes of forwarded requests",
-                                        .total_option = "forwarded_bytes_max",
-                                        .share_option = "half of forwarded_bytes_max",
-                                        .total = bytes,
-                                        .share = bytes / 2});
+    const struct sti_host *host = links->gsv->host;
+    uint64_t bytes = pool_total(host, POOL_FORWARDED, conf->forwarded_bytes_max);
+    bytes = MAX(bytes, 4 * (uint64_t)conf->max_message_bytes);
+    ledger_init_shared(&links->ledgers[CALLS], host,
+                       &(struct ledger_limits){.resource = "forwarded_calls",
+                                               .what = "forwarded calls",
+                                               .total_option = "forwarded_calls_max",
+                                               .total = calls});
+    ledger_init_shared(
+        &links->ledgers[BYTES], host,
+        &(struct ledger_limits){
+            .resource = "forwarded_bytes",
+            .what = "bytes of forwarded requests",
+            .total_option = "forwarded_bytes_max",
+            .total = bytes,
+            .share = MAX(pool_client_limit(host, bytes), 2 * (uint64_t)conf->max_message_bytes)});
 }
 
 static int links_open(struct gsv_links *links, struct sti_err *err)

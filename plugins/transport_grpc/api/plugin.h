@@ -7,6 +7,7 @@
 #define STREAMIT_TRANSPORT_GRPC_API_PLUGIN_H
 
 #include "lib/base/option_row.h"
+#include "lib/base/pool_sizes.h"
 #include "services.h"
 
 /* The interface "streamit.transport". The plugin's instance begins with `struct gsv *`. */
@@ -42,19 +43,11 @@ extern const struct sti_requirement *const gsv_needs[];
                    "Limit on the bytes of one fetch response. The first batch is returned even "   \
                    "if it is larger."),                                                            \
         OPTION_INT(                                                                                \
-            conf, "memory_bytes_max", memory_bytes_max, "1G", 0, INT64_C(1) << 40, "bytes",        \
+            conf, "memory_bytes_max", memory_bytes_max, "-1", -1, INT64_C(1) << 40, "bytes",       \
             "Memory for calls: their messages, decoded requests, and responses other than stored " \
             "batches. The messages of one connection may use an eighth of it. When it is used "    \
             "up, clients that send data have to wait, and other requests fail with THROTTLED. "    \
-            "0: no limit."),                                                                       \
-        OPTION_INT(                                                                                \
-            conf, "memory_bytes_per_client_max", memory_bytes_per_client_max, "512M", 0,           \
-            INT64_C(1) << 40, "bytes",                                                             \
-            "The part of memory_bytes_max that one client may use, but never more than half "      \
-            "of it. Beyond half of this value the client's produce requests are slowed "           \
-            "down; beyond all of it, requests fail with THROTTLED. With authentication, logins, "  \
-            "health checks and reflection get a quarter of a client's part, in addition to "       \
-            "memory_bytes_max. 0: a client has no limit of its own."),                             \
+            "0: no limit." POOL_DEFAULT_HELP),                                                     \
         OPTION_INT(conf, "stream_requests_max", stream_requests_max, "64", 1, 65536, NULL,         \
                    "Limit on the requests in flight on one produce stream. At the limit, the "     \
                    "node stops reading from the stream until a request completes."),               \
@@ -62,16 +55,14 @@ extern const struct sti_requirement *const gsv_needs[];
             conf, "stream_partitions_max", stream_partitions_max, "16384", 1, 1 << 20, NULL,       \
             "Limit on the partitions of one produce stream that have requests in flight, or "      \
             "failures that the client has not read yet. Beyond it the stream is closed."),         \
-        OPTION_INT(                                                                                \
-            conf, "forwarded_calls_max", forwarded_calls_max, "16384", 2, 1 << 24, NULL,           \
-            "Limit on the calls in flight that this node has forwarded to others. One client "     \
-            "may use half of it; further calls fail with THROTTLED. A Consume stream needs up "    \
-            "to one for each node, and two more."),                                                \
-        OPTION_INT(                                                                                \
-            conf, "forwarded_bytes_max", forwarded_bytes_max, "128M", 0, INT64_C(1) << 40,         \
-            "bytes",                                                                               \
-            "Limit on the bytes of their requests, but at least four times max_message_bytes. "    \
-            "One client may use half of it."),                                                     \
+        OPTION_INT(conf, "forwarded_calls_max", forwarded_calls_max, "16384", 2, 1 << 24, NULL,    \
+                   "Limit on the calls in flight that this node has forwarded to others. "         \
+                   "Further calls fail with THROTTLED. A Consume stream needs up "                 \
+                   "to one for each node, and two more."),                                         \
+        OPTION_INT(conf, "forwarded_bytes_max", forwarded_bytes_max, "-1", -1, INT64_C(1) << 40,   \
+                   "bytes",                                                                        \
+                   "Limit on the bytes of their requests, but at least four times "                \
+                   "max_message_bytes." POOL_DEFAULT_HELP),                                        \
         OPTION_INT(conf, "calls_per_client_max", calls_per_client_max, "32768", 0, 1 << 24, NULL,  \
                    "Limit on the calls in flight of one client, which is a principal, or an "      \
                    "address without authentication. Beyond it, a new call ends the one that made " \

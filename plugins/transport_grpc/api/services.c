@@ -32,8 +32,7 @@ int gsv_new(const struct sti_host *host, const struct gsv_conf *conf, const stru
         return rc;
     }
     net_shares_init(&gsv->shares);
-    net_memory_init(&gsv->memory, host, (uint64_t)conf->memory_bytes_max,
-                    (uint64_t)conf->memory_bytes_per_client_max);
+    net_memory_init(&gsv->memory, host, conf->memory_bytes_max);
     pthread_mutex_init(&gsv->wait_mu, NULL);
     turns_init(&gsv->turns, host, GSV_TURNS_MAX, turns_cores_but_one());
     turns_init(&gsv->large, host, GSV_LARGE_TURNS_MAX, 1);

@@ -103,7 +103,7 @@ struct gsv_conf {
     int64_t calls_in_flight_max;
     int64_t partitions_per_call_max;
     int64_t fetch_response_bytes_max;
-    int64_t memory_bytes_max, memory_bytes_per_client_max;
+    int64_t memory_bytes_max;
     int64_t keepalive_ms;
     int64_t connections_max, connections_per_address_max;
     int64_t connection_idle_ms;

@@ -15,6 +15,7 @@
 #include <unistd.h>
 
 #include "lib/base/address.h"
+#include "lib/base/pool_sizes.h"
 #include "thread_check.h"
 #include "transport.h"
 
@@ -66,9 +67,10 @@ static grpc_server *server_new(const struct tgr_transport *t)
     if (conf->connection_idle_ms > 0) {
         arg_add(&args, GRPC_ARG_MAX_CONNECTION_IDLE_MS, conf->connection_idle_ms);
     }
-    if (conf->memory_bytes_max > 0) {
+    if (conf->memory_bytes_max != 0) {
         quota = grpc_resource_quota_create(t->host->instance);
-        grpc_resource_quota_resize(quota, (size_t)conf->memory_bytes_max);
+        grpc_resource_quota_resize(quota,
+                                   pool_total(t->host, POOL_REQUESTS, conf->memory_bytes_max));
         grpc_arg *arg = &args.rows[args.count++];
         arg->type = GRPC_ARG_POINTER;
         arg->key = (char *)GRPC_ARG_RESOURCE_QUOTA;

@@ -289,10 +289,10 @@ static uint32_t clamp_u32(int64_t value)
     return value > UINT32_MAX ? UINT32_MAX : (uint32_t)value;
 }
 
-static void conf_fill(struct h2_conf *out, const struct conf *conf)
+static void conf_fill(struct h2_conf *out, const struct sti_host *host, const struct conf *conf)
 {
     const struct gsv_conf *gsv = &conf->gsv;
-    int64_t backlog = MAX(gsv->memory_bytes_max / BACKLOG_PART, BACKLOG_BYTES_MIN);
+    uint64_t total = pool_total(host, POOL_REQUESTS, gsv->memory_bytes_max);
     *out = (struct h2_conf){
         .net.thread_name = "grpc",
         .net.loops = clamp_u32(gsv->poller_threads),
@@ -300,9 +300,9 @@ static void conf_fill(struct h2_conf *out, const struct conf *conf)
         .calls_per_connection_max = clamp_u32(gsv->max_concurrent_streams),
         .message_bytes_max = (uint64_t)gsv->max_message_bytes + GSV_MESSAGE_SLACK_BYTES,
         .message_slack_bytes = SLACK_BYTES,
-        .backlog_bytes_max = gsv->memory_bytes_max == 0 ? 0 : (uint64_t)backlog,
-        .net.memory_bytes_max = (uint64_t)gsv->memory_bytes_max,
-        .net.connection_bytes_max = (uint64_t)gsv->memory_bytes_max / CONNECTION_PART,
+        .backlog_bytes_max = total == 0 ? 0 : MAX(total / BACKLOG_PART, BACKLOG_BYTES_MIN),
+        .net.memory_bytes_max = total,
+        .net.connection_bytes_max = total / CONNECTION_PART,
         .keepalive_ms = clamp_u32(gsv->keepalive_ms),
         .keepalive_timeout_ms = clamp_u32(gsv->keepalive_timeout_ms),
         .keepalive_min_interval_ms = clamp_u32(gsv->keepalive_min_interval_ms),
@@ -333,7 +333,7 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     }
     listener->host = host;
     listener->conf = conf;
-    conf_fill(&listener->h2_conf, listener->conf);
+    conf_fill(&listener->h2_conf, host, listener->conf);
     int rc =
         tls_new(host, &listener->conf->gsv.tls, TLS_PORT_GRPC, &listener->h2_conf.net.tls, err);
     rc = rc == STI_OK ? gsv_new(host, &listener->conf->gsv, &wire, &listener->gsv, err) : rc;

@@ -231,7 +231,7 @@ static int setup(void **state)
                                      .broker.vtable = &broker.iface,
                                      .read_areas = read_area,
                                      .work = sti_work_new()};
-    net_memory_init(&listener.memory, &host, 0, 0);
+    net_memory_init(&listener.memory, &host, 0);
     turns_init(&listener.turns, &host, 2, 1);
     net_shares_init(&listener.shares);
     kfk_metrics_init(&listener);

@@ -37,8 +37,7 @@ static const struct gsv_conf conf = {.host = "127.0.0.1",
                                      .partitions_per_call_max = 10 * (int64_t)ROWS,
                                      .stream_requests_max = 64,
                                      .stream_partitions_max = ROWS,
-                                     .memory_bytes_max = 4 * (int64_t)SHARE,
-                                     .memory_bytes_per_client_max = SHARE};
+                                     .memory_bytes_max = 2 * (int64_t)SHARE};
 static struct test_host *th;
 static struct fake_broker *fb;
 static struct gsv *gsv;
@@ -193,7 +192,7 @@ static void flood(const char *method)
     assert_true(call_count > 1);
     assert_string_equal(call->text,
                         "THROTTLED: 10.0.0.1 would exceed its share of bytes of memory for calls "
-                        "(plugins.grpc.memory_bytes_per_client_max = 4194304)");
+                        "(node.client_share_percent of plugins.grpc.memory_bytes_max = 4194304)");
     assert_int_not_equal(atomic_load(&start("10.0.0.2:1", method)->code),
                          GSV_GRPC_RESOURCE_EXHAUSTED);
 }

@@ -41,7 +41,7 @@ static int setup(void **state)
 
 static int setup_memory(void **state)
 {
-    *state = served_new("memory_bytes_per_client_max=15626K", 8);
+    *state = served_new("memory_bytes_max=31252K", 8);
     return 0;
 }
 
@@ -357,7 +357,7 @@ static void test_memory(void **state)
     open_fetch(f, &unread, API "Fetch", decode_8m);
     await_unread(f);
     expect(f, API "Fetch", decode_8m, sizeof decode_8m - 1, GRPC_STATUS_RESOURCE_EXHAUSTED,
-           "memory_bytes_per_client_max");
+           "memory_bytes_max");
     assert_int_equal(refused(f, "unread_bytes_per_client_max"), 0);
     assert_int_equal(grpc_call_cancel(unread.call, NULL), GRPC_CALL_OK);
     ended(&unread, GRPC_STATUS_CANCELLED);

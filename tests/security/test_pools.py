@@ -1,0 +1,146 @@
+#!/usr/bin/python3
+"""node.memory_bytes_max bounds what clients can make a node hold, and a small node still serves ordinary clients."""
+
+import contextlib
+import itertools
+import os
+import re
+import socket
+import struct
+import sys
+
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
+
+import confluent_kafka
+import harness
+import http2
+import kafka_wire
+
+MB = 1 << 20
+PARTITIONS = 64
+CLIENTS = [(f"127.0.0.{i}", 0) for i in range(2, 6)]
+
+
+class Case(harness.TestCase):
+    def start(self, total, *sets):
+        self.host = self.node(sets=[f"node.memory_bytes_max={total}", "broker.offsets_partitions=1", *sets]).start()
+
+    def anonymous_bytes(self):
+        return int(re.search(rb"RssAnon:\s+(\d+)", harness.read(f"/proc/{self.host.process.pid}/status"))[1]) << 10
+
+
+class Small(Case):
+    def test_default_clients_in_a_container_of_256_mib(self):
+        self.start(128 * MB)
+        self.cli(self.host, "create-topic", "t", "--partitions", 12)
+        self.cli(self.host, "produce", "t", "--size", 20000, "--count", 3000)
+        settings, errors = {"bootstrap.servers": self.host.kafka}, []
+        producer = confluent_kafka.Producer(settings)
+        for _ in range(3000):
+            producer.produce("t", bytes(20000), on_delivery=lambda error, _: errors.append(error))
+        producer.flush(harness.WAIT_S)
+        self.assertEqual(errors, [None] * 3000)
+        with contextlib.closing(confluent_kafka.Consumer({**settings, "group.id": "g", "auto.offset.reset": "earliest"})) as consumer:
+            consumer.subscribe(["t"])
+            for _ in range(6000):
+                self.assertEqual(len(consumer.poll(harness.WAIT_S)), 20000)
+        self.assertGreater(len(self.cli(self.host, "consume", "t", "--from-beginning", "--count", 6000).out), 6000 * 20000 - 1)
+
+    def test_a_limit_that_acts_is_visible(self):
+        self.start(32 * MB, "plugins.transport_kafka.connections_per_address_max=1")
+        for _ in range(4):
+            self.enterContext(kafka_wire.Connection(self.host.kafka, source_address=CLIENTS[0]))
+        self.host.wait_metric('streamit_limit_reached_total{transport_kafka,option="connections_per_address_max"}', 3)
+        self.host.wait_log("limit_reached", client="127.0.0.2", option="connections_per_address_max")
+        self.assertEqual(len(self.host.events("limit_reached")), 1)
+        self.assertIn("127.0.0.2 was limited by connections_per_address_max", self.cli(self.host, "doctor", status=None).out)
+        self.assertNotIn("127.0.0.2", self.host.get("/ready")[1])
+
+
+class Full(Case):
+    """Each method that takes a client makes it hold a little more of one pool."""
+
+    def connect(self, client):
+        return self.enterContext(kafka_wire.Connection(self.host.kafka, source_address=client))
+
+    def commit(self, client):
+        rows = [{"partition_index": i, "committed_metadata": "m" * 2000} for i in range(PARTITIONS)]
+        self.wires[client].call("OffsetCommit", 7, group_id=f"g{next(self.serial)}", topics=[{"name": "t", "partitions": rows}])
+
+    def transactional_ids(self, client):
+        for _ in range(100):
+            self.wires[client].send("InitProducerId", 1, transactional_id=f"{next(self.serial):0250}", transaction_timeout_ms=60000)
+        for _ in range(100):
+            self.wires[client].receive()
+
+    def produce(self, client, records):
+        rows = [{"index": i, "records": records} for i in range(PARTITIONS)]
+        self.wires[client].call("Produce", 7, acks=-1, timeout_ms=200, topic_data=[{"name": "t", "partition_data": rows}])
+
+    def producers(self, client):
+        for _ in range(8):
+            producer = self.wires[client].call("InitProducerId", 1, transactional_id=None)["producer_id"]
+            self.produce(client, kafka_wire.batch([b""], producer_id=producer, producer_epoch=0, base_sequence=0))
+
+    def fetch(self, max_bytes, **more):
+        rows = [{"partition": i, "partition_max_bytes": 30000} for i in range(PARTITIONS)]
+        return {"max_bytes": max_bytes, "topics": [{"topic": "t", "partitions": rows}], **more}
+
+    def session(self, client):
+        self.connect(client).call("Fetch", 12, **self.fetch(1, session_epoch=0))
+
+    def unread_copies(self, client):
+        wire = self.connect(client)
+        wire.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        for _ in range(6):
+            wire.send("Fetch", 12, **self.fetch(MB))
+
+    def unfinished_request(self, client):
+        wire = self.connect(client)
+        wire.socket.setblocking(False)
+        wire.socket.send(struct.pack(">ihh", MB // 2, 0, 7) + bytes(MB // 2 - 100))
+
+    def unfinished_calls(self, client):
+        for _ in range(8):
+            wire = self.enterContext(http2.Wire(self.host.server, source_address=client))
+            wire.begin()
+            wire.headers(1, http2.request("/streamit.v1.StreamIt/Produce"))
+            wire.data(1, http2.message(bytes(60000), length=60001))
+
+    def test_all_pools_full_at_once(self):
+        total = 64 * MB
+        self.start(total, "plugins.transport_kafka.stall_timeout_ms=0", "plugins.transport_grpc.stall_timeout_ms=0")
+        self.cli(self.host, "create-topic", "t", "--partitions", PARTITIONS)
+        self.serial, self.wires = itertools.count(), {client: self.connect(client) for client in CLIENTS}
+        for kind in 0, 1:
+            harness.until("a coordinator", lambda kind=kind: self.wires[CLIENTS[0]].call("FindCoordinator", 1, key="k", key_type=kind)["error_code"] == 0)
+        before = self.anonymous_bytes()
+        self.produce(CLIENTS[0], kafka_wire.batch([bytes(29000)]))
+        pools = [("broker", "group_bytes", self.commit), ("broker", "transaction_bytes", self.transactional_ids),
+                 ("broker", "producer_state_bytes", self.producers), ("transport_kafka", "fetch_session_bytes", self.session),
+                 ("broker", "fetch_copy_bytes", self.unread_copies), ("transport_kafka", "call_bytes", self.unfinished_request),
+                 ("transport_grpc", "call_bytes", self.unfinished_calls)]
+
+        def value(name, plugin, resource):
+            return self.host.metric(f'streamit_resource_{name}{{plugin="{plugin}",resource="{resource}"}}')
+
+        def is_full(pool):  # the last eighth is a reserve, and a step may not fit before it
+            return value("used", *pool) > 0.7 * value("limit", *pool) and value("refusals_total", *pool) > 0
+
+        for *pool, step in pools:
+            for _ in range(20):
+                for client in CLIENTS:
+                    step(client)
+                if is_full(pool):
+                    break
+        grown = self.anonymous_bytes() - before
+        for *pool, _ in pools:
+            print(*pool, f"holds {value('used', *pool) / MB:.1f} of {value('limit', *pool) / MB:.1f} MiB")
+        print(f"the node has grown by {grown / MB:.1f} of {total // MB} MiB")
+        self.assertEqual([pool for *pool, _ in pools if not is_full(pool)], [])
+        if not harness.SANITIZED:
+            self.assertLess(grown, total)
+
+
+if __name__ == "__main__":
+    harness.main()
