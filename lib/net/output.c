@@ -31,7 +31,8 @@ enum {
     PIECES_SPARE = 4,
     QUEUED_BYTES_MAX = 1 << 20,
     SENDFILE_MIN = 64 << 10,
-    COPY_MAX = 1024, /* a slice of up to this many bytes is copied */
+    COPY_MAX = 1024,       /* a slice of up to this many bytes is copied */
+    FILE_COPIES_PART = 16, /* of memory_bytes_max; beyond it, small pieces use sendfile too */
     IOVECS_MAX = 64,
     STEP_BYTES = TLS_WRITE_MAX,
     FILLS_MAX = 4,     /* in one flush, before other connections get their turn */
@@ -56,6 +57,8 @@ struct net_output {
 /* A small part of a file, kept in memory until it has been sent. */
 struct file_copy {
     struct net_mark mark;
+    struct net *net;
+    uint64_t len;
     uint8_t data[];
 };
 
@@ -127,14 +130,24 @@ static bool read_file(int fd, uint64_t pos, uint8_t *data, size_t len)
 
 static void file_copy_free(struct net_mark *mark, bool sent)
 {
+    struct file_copy *copy = STI_CONTAINER_OF(mark, struct file_copy, mark);
     (void)sent;
-    free(STI_CONTAINER_OF(mark, struct file_copy, mark));
+    (void)atomic_fetch_sub(&copy->net->file_copy_bytes, copy->len);
+    free(copy);
+}
+
+/* Copies stay for as long as their clients do not read, so all connections together have a limit. */
+static bool may_copy_file(const struct net *net)
+{
+    uint64_t max = net->conf.memory_bytes_max / FILE_COPIES_PART;
+    return max == 0 || atomic_load(&net->file_copy_bytes) < max;
 }
 
 bool net_out_slice(struct net_conn *conn, const struct sti_slice *slice, uint64_t pos, uint64_t len)
 {
     uint64_t file_pos = slice->file_pos + pos;
-    if (slice->fd >= 0 && (len >= SENDFILE_MIN || conn->tls != NULL)) {
+    if (slice->fd >= 0 && (len >= SENDFILE_MIN || conn->tls != NULL ||
+                           (slice->data == NULL && !may_copy_file(conn->net)))) {
         add_piece(conn, (struct piece){.len = len, .file_pos = file_pos, .fd = slice->fd});
         return true;
     }
@@ -148,6 +161,9 @@ bool net_out_slice(struct net_conn *conn, const struct sti_slice *slice, uint64_
         net_conn_set_error(conn, file_unreadable);
         return false;
     }
+    copy->net = conn->net;
+    copy->len = len;
+    (void)atomic_fetch_add(&conn->net->file_copy_bytes, len);
     add_memory(conn, copy->data, len);
     net_out_mark(conn, &copy->mark, file_copy_free);
     return true;
