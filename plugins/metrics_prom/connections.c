@@ -85,6 +85,7 @@ static void enforce_limits(struct mpr_connections *all, const struct mpr_connect
             highest = rank;
         }
     }
+    (void)ledger_report(victim->address, over_share ? LEDGER_OVER_SHARE : LEDGER_OVER_TOTAL);
     cut(all, victim);
 }
 

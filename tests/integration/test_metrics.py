@@ -22,6 +22,7 @@ import certificates  # noqa: E402
 import faultfs  # noqa: E402
 import grpc_client  # noqa: E402
 import harness  # noqa: E402
+import kafka_wire  # noqa: E402
 from group_member import Caller  # noqa: E402
 
 DOC = os.path.join(harness.ROOT, "docs", "reference", "METRICS.md")
@@ -77,11 +78,14 @@ def live_families(case):
     config = case.config("  metrics_log: { };\n  peer_sim: { };\n  metadata_raft: { };\n  replication_isr: { };\n"
                          '  auth_acl: { superusers = [ "Cert:admin" ]; anonymous = "allow"; };\n')
     tls = certificates.Authority(case.path("ca")).sets("transport_grpc", tls="accept", client_certificate="accept") + ["broker.auth=auth_acl"]
-    node = case.node(sets=["broker.replication=replication_none", "broker.metadata=metadata_local", *tls], config=harness.with_store(case.folder, config)).start()
+    node = case.node(sets=["broker.replication=replication_none", "broker.metadata=metadata_local", *tls,
+                           "plugins.transport_kafka.connections_per_address_max=1"], config=harness.with_store(case.folder, config)).start()
     case.cli(node, "create-topic", "--name", "t")
     case.cli(node, "produce", "--topic", "t", data=b"x\n")
     case.cli(node, "consume", "--topic", "t", "--from", "beginning", "--until-end")
     commit(node)
+    with kafka_wire.Connection(node.kafka), kafka_wire.Connection(node.kafka):
+        node.wait_log("limit_reached")
     return families(node.get("/metrics")[1])
 
 

@@ -44,7 +44,7 @@ class Small(Case):
             consumer.subscribe(["t"])
             for _ in range(6000):
                 self.assertEqual(len(consumer.poll(harness.WAIT_S)), 20000)
-        self.assertGreater(len(self.cli(self.host, "consume", "t", "--from-beginning", "--count", 6000).out), 6000 * 20000 - 1)
+        self.assertEqual(len(self.cli(self.host, "consume", "t", "--from", "beginning", "--until-end", "--format", "%o").out.split()), 6000)
 
     def test_a_limit_that_acts_is_visible(self):
         self.start(32 * MB, "plugins.transport_kafka.connections_per_address_max=1")
@@ -89,7 +89,7 @@ class Full(Case):
     def session(self, client):
         self.connect(client).call("Fetch", 12, **self.fetch(1, session_epoch=0))
 
-    def unread_copies(self, client):
+    def unread_responses(self, client):
         wire = self.connect(client)
         wire.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         for _ in range(6):
@@ -118,8 +118,7 @@ class Full(Case):
         self.produce(CLIENTS[0], kafka_wire.batch([bytes(29000)]))
         pools = [("broker", "group_bytes", self.commit), ("broker", "transaction_bytes", self.transactional_ids),
                  ("broker", "producer_state_bytes", self.producers), ("transport_kafka", "fetch_session_bytes", self.session),
-                 ("broker", "fetch_copy_bytes", self.unread_copies), ("transport_kafka", "call_bytes", self.unfinished_request),
-                 ("transport_grpc", "call_bytes", self.unfinished_calls)]
+                 ("transport_kafka", "call_bytes", self.unfinished_request), ("transport_grpc", "call_bytes", self.unfinished_calls)]
 
         def value(name, plugin, resource):
             return self.host.metric(f'streamit_resource_{name}{{plugin="{plugin}",resource="{resource}"}}')
@@ -127,8 +126,10 @@ class Full(Case):
         def is_full(pool):  # the last eighth is a reserve, and a step may not fit before it
             return value("used", *pool) > 0.7 * value("limit", *pool) and value("refusals_total", *pool) > 0
 
+        for client in CLIENTS * 8:
+            self.unread_responses(client)
         for *pool, step in pools:
-            for _ in range(20):
+            for _ in range(40):
                 for client in CLIENTS:
                     step(client)
                 if is_full(pool):

@@ -77,6 +77,7 @@ void fake_reset(void)
     memset(&fake, 0, sizeof fake);
     fake.node = (struct sti_node){.struct_size = sizeof(struct sti_node),
                                   .node_id = 7,
+                                  .client_share_percent = 1,
                                   .version = "1.2.3",
                                   .data_dir = "/nowhere",
                                   .commit = "0123456789ab"};

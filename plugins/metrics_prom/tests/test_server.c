@@ -30,7 +30,7 @@ static const struct mpr_conf conf = {.address = "127.0.0.1",
                                      .port = 0,
                                      .connections_max = 16,
                                      .connections_per_ip_max = 8,
-                                     .answer_bytes_max = 10 << 20,
+                                     .answer_bytes_max = 100 << 20,
                                      .timeout_ms = 1500};
 
 static int setup(void **state)
