@@ -12,7 +12,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "lib/base/escape.h"
 #include "rpc.h"
 #include "status_map.h"
 #include "wire.h"
@@ -90,12 +89,7 @@ static struct sti_group_row **rows_in(struct gsv_rpc *rpc, size_t count,
 
 static bool is_utf8(const char *text)
 {
-    uint32_t point;
-    size_t left = strlen(text);
-    for (size_t len = 1; left > 0 && len > 0; text += len, left -= len) {
-        len = utf8_decode((const uint8_t *)text, left, &point);
-    }
-    return left == 0;
+    return gsv_text_valid((const uint8_t *)text, strlen(text));
 }
 
 /* Copy the offset of a row, and what is stored with it. */

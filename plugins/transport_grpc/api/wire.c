@@ -3,6 +3,8 @@
 
 #include <string.h>
 
+#include "lib/base/escape.h"
+
 enum { DEPTH_MAX = 16 };
 
 #define FIELD_NUMBER_MAX 0x1fffffffu
@@ -56,25 +58,8 @@ bool gsv_skip_field(struct cursor *cur, uint32_t type)
 /* The length of the UTF-8 sequence at `data`; 0 if it is invalid or a zero byte. */
 static size_t utf8_step(const uint8_t *data, size_t len)
 {
-    uint8_t b = data[0];
-    if (b < 0x80) {
-        return b != 0;
-    }
-    size_t n = b >= 0xf0 ? 4 : b >= 0xe0 ? 3 : 2;
-    if (b < 0xc2 || b > 0xf4 || len < n) {
-        return 0;
-    }
-    for (size_t i = 1; i < n; i++) {
-        if ((data[i] & 0xc0u) != 0x80u) {
-            return 0;
-        }
-    }
-    /* Overlong forms, surrogates, and what lies beyond U+10FFFF. */
-    if ((b == 0xe0 && data[1] < 0xa0) || (b == 0xed && data[1] > 0x9f) ||
-        (b == 0xf0 && data[1] < 0x90) || (b == 0xf4 && data[1] > 0x8f)) {
-        return 0;
-    }
-    return n;
+    uint32_t point;
+    return data[0] < 0x80 ? data[0] != 0 : utf8_decode(data, len, &point);
 }
 
 bool gsv_text_valid(const uint8_t *data, size_t len)
