@@ -5,6 +5,7 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "lib/base/base64.h"
 #include "streamit/record_batch.h"
 
 /* The limit of a JSON line allows six characters for each byte (\u0000), plus names and headers. */
@@ -97,34 +98,6 @@ static int members_check(json_t *object, const char *const *known, struct sti_er
     return STI_OK;
 }
 
-/* Decode Base64 (RFC 4648, with padding). Returns the number of bytes, or -1 if it is malformed. */
-static int64_t base64_decode(const char *text, size_t len, uint8_t *to)
-{
-    static const char digits[] = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    uint8_t *out = to;
-    uint32_t bits = 0;
-    size_t pads = 0;
-    if (len % 4 != 0) {
-        return -1;
-    }
-    while (pads < 2 && pads < len && text[len - 1 - pads] == '=') {
-        pads++;
-    }
-    for (size_t i = 0; i < len; i++) {
-        const char *digit = i >= len - pads ? digits : memchr(digits, text[i], 64);
-        if (digit == NULL) {
-            return -1;
-        }
-        bits = bits << 6 | (uint32_t)(digit - digits);
-        if (i % 4 == 3) {
-            *out++ = (uint8_t)(bits >> 16);
-            *out++ = (uint8_t)(bits >> 8);
-            *out++ = (uint8_t)bits;
-        }
-    }
-    return (int64_t)(out - to) - (int64_t)pads;
-}
-
 /* Get the bytes of the member `name` (a string or null), or of NAME_base64. */
 static int json_bytes(struct input *in, const json_t *object, const char *name, const void **data,
                       size_t *len, struct sti_err *err)
@@ -150,12 +123,10 @@ static int json_bytes(struct input *in, const json_t *object, const char *name, 
     *len = json_string_length(given);
     if (encoded != NULL) { /* in->bytes is as long as the line, so it fits */
         uint8_t *to = in->bytes + in->bytes_len;
-        int64_t decoded = base64_decode(*data, *len, to);
-        if (decoded < 0) {
+        if (!base64_decode(to, len, *data, *len)) {
             return sti_err_set(err, STI_E_INVALID_ARGUMENT, "\"%s\" is no base64", other);
         }
         *data = to;
-        *len = (size_t)decoded;
         in->bytes_len += *len;
     }
     return STI_OK;

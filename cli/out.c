@@ -8,6 +8,7 @@
 #include <unistd.h>
 
 #include "cli.h"
+#include "lib/base/base64.h"
 #include "lib/base/escape.h"
 
 enum { COLUMNS_DEFAULT = 80 };
@@ -151,19 +152,9 @@ json_t *cli_json_ints(const int32_t *values, uint32_t count)
 
 char *cli_base64(const uint8_t *data, size_t len)
 {
-    static const char digits[] = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    char *out = malloc((len + 2) / 3 * 4 + 1), *p = out;
-    for (size_t i = 0; out != NULL && i < len; i += 3) {
-        uint32_t left = len - i > 2 ? 3u : (uint32_t)(len - i);
-        uint32_t v = (uint32_t)data[i] << 16 | (left > 1 ? (uint32_t)data[i + 1] << 8 : 0) |
-                     (left > 2 ? data[i + 2] : 0u);
-        *p++ = digits[v >> 18];
-        *p++ = digits[v >> 12 & 63];
-        *p++ = left > 1 ? digits[v >> 6 & 63] : '=';
-        *p++ = left > 2 ? digits[v & 63] : '=';
-    }
+    char *out = malloc(BASE64_LEN(len) + 1);
     if (out != NULL) {
-        *p = '\0';
+        out[base64_encode(out, data, len, true)] = '\0';
     }
     return out;
 }

@@ -6,8 +6,7 @@
 #include <string.h>
 
 #include "http2_internal.h"
-
-static const char base64[] = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+#include "lib/base/base64.h"
 
 static bool is_binary(const char *name, size_t len)
 {
@@ -44,28 +43,6 @@ const char *h2_headers_find(const struct headers *headers, const char *name)
     return NULL;
 }
 
-/* Decode in place, up to the first byte that is not a base64 digit. @return the new length */
-static size_t base64_decode(char *text, size_t len)
-{
-    uint32_t bits = 0;
-    unsigned have = 0;
-    size_t out = 0;
-    for (size_t i = 0; i < len; i++) {
-        const char *digit = text[i] != '\0' ? strchr(base64, text[i]) : NULL;
-        if (digit == NULL) {
-            break;
-        }
-        bits = bits << 6 | (uint32_t)(digit - base64);
-        have += 6;
-        if (have >= 8) {
-            have -= 8;
-            text[out++] = (char)(bits >> have & 0xff);
-        }
-    }
-    text[out] = '\0';
-    return out;
-}
-
 void h2_headers_keep_metadata(struct headers *headers)
 {
     size_t kept = 0;
@@ -76,7 +53,9 @@ void h2_headers_keep_metadata(struct headers *headers)
             continue;
         }
         if (is_binary(row->name, strlen(row->name))) {
-            row->value_len = base64_decode((char *)(uintptr_t)row->value, row->value_len);
+            char *value = (char *)(uintptr_t)row->value; /* gRPC needs no padding */
+            (void)base64_decode(value, &row->value_len, value, row->value_len);
+            value[row->value_len] = '\0';
         }
         headers->rows[kept++] = *row;
     }
@@ -124,25 +103,7 @@ void h2_percent_decode(char *text)
 
 size_t h2_field_size(const struct h2_header *header)
 {
-    return strlen(header->name) + (header->value_len + 2) / 3 * 4;
-}
-
-/* Encode without padding, as gRPC does. @return the number of bytes written */
-static size_t base64_encode(char *out, const uint8_t *from, size_t len)
-{
-    size_t n = 0;
-    uint32_t bits = 0;
-    unsigned have = 0;
-    for (size_t i = 0; i < len; i++) {
-        bits = bits << 8 | from[i];
-        for (have += 8; have >= 6; have -= 6) {
-            out[n++] = base64[bits >> (have - 6) & 63];
-        }
-    }
-    if (have > 0) {
-        out[n++] = base64[bits << (6 - have) & 63];
-    }
-    return n;
+    return strlen(header->name) + BASE64_LEN(header->value_len);
 }
 
 char *h2_field_put(nghttp2_nv *field, char *at, const struct h2_header *header)
@@ -150,7 +111,7 @@ char *h2_field_put(nghttp2_nv *field, char *at, const struct h2_header *header)
     size_t name_len = strlen(header->name), value_len = header->value_len;
     memcpy(at, header->name, name_len);
     if (is_binary(header->name, name_len)) {
-        value_len = base64_encode(at + name_len, header->value, value_len);
+        value_len = base64_encode(at + name_len, header->value, value_len, false);
     } else if (value_len > 0) {
         memcpy(at + name_len, header->value, value_len);
     }
