@@ -455,7 +455,7 @@ static void list_visit(struct listing *list, const struct grp_group *group, stru
  * known to depend on the principal alone. @return NULL if the listing uses none */
 static struct grp_view *view_of(struct grp_shard *shard, const struct sti_request *request)
 {
-    if (request == NULL || shard->groups.count < VIEW_GROUPS_MIN ||
+    if (request == NULL || shard->groups.by_name.count < VIEW_GROUPS_MIN ||
         brk_managed_auth(shard->broker) == NULL) {
         return NULL;
     }

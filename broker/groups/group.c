@@ -11,47 +11,25 @@
 
 /* ---- the table ----------------------------------------------------------------------------- */
 
-enum { SLOTS_FIRST = 64 };
-
-static struct grp_group **slot_of(const struct grp_table *table, const char *name)
+static uint64_t hash_of(const char *name)
 {
-    return &table->slots[siphash_slot(0, name, strlen(name)) & (table->size - 1)];
+    return siphash_slot(0, name, strlen(name));
 }
 
 struct grp_group *grp_find(const struct grp_table *table, const char *name)
 {
-    struct grp_group *group = table->size == 0 ? NULL : *slot_of(table, name);
-    while (group != NULL && strcmp(group->name, name) != 0) {
-        group = group->next;
+    HASH_FOR_BUCKET (group, &table->by_name, hash_of(name), struct grp_group, by_name) {
+        if (strcmp(group->name, name) == 0) {
+            return group;
+        }
     }
-    return group;
-}
-
-static bool table_grow(struct grp_table *table)
-{
-    if (table->count < table->size) {
-        return true;
-    }
-    uint32_t size = table->size == 0 ? SLOTS_FIRST : table->size * 2;
-    struct grp_group **slots = calloc(size, sizeof(*slots));
-    if (slots == NULL) {
-        return table->size > 0; /* a full table still works, with longer chains */
-    }
-    free(table->slots);
-    table->slots = slots;
-    table->size = size;
-    GRP_FOR_EACH (group, table) {
-        struct grp_group **slot = slot_of(table, group->name);
-        group->next = *slot;
-        *slot = group;
-    }
-    return true;
+    return NULL;
 }
 
 struct grp_group *grp_get(struct grp_table *table, const char *name, struct ledger_account *payer)
 {
     struct grp_group *group = grp_find(table, name);
-    if (group != NULL || !table_grow(table)) {
+    if (group != NULL) {
         return group;
     }
     group = calloc(1, sizeof *group);
@@ -59,13 +37,14 @@ struct grp_group *grp_get(struct grp_table *table, const char *name, struct ledg
         free(group);
         return NULL;
     }
-    struct grp_group **slot = slot_of(table, name);
+    if (!hash_table_add(&table->by_name, &group->by_name, hash_of(name))) {
+        free(group->name);
+        free(group);
+        return NULL;
+    }
     grp_charge_set(&group->charge, payer, GRP_GROUP_BYTES + strlen(name));
-    group->next = *slot;
-    *slot = group;
     list_push_back(&table->all, &group->node);
     group->serial = ++table->serial;
-    table->count++;
     return group;
 }
 
@@ -190,15 +169,10 @@ void grp_forget_callers(struct grp_group *group)
 
 void grp_drop(struct grp_table *table, struct grp_group *group)
 {
-    struct grp_group **at = slot_of(table, group->name);
-    while (*at != group) {
-        at = &(*at)->next;
-    }
-    *at = group->next;
+    hash_table_remove(&table->by_name, &group->by_name);
     list_remove(&group->node);
     list_remove(&group->turn);
     list_remove(&group->lag_node);
-    table->count--;
     for (uint32_t i = 0; i < group->member_count; i++) {
         member_free(group->members[i]);
     }
@@ -230,7 +204,7 @@ void grp_clear(struct grp_table *table)
     LIST_FOR_EACH_SAFE (group, &table->all, struct grp_group, node) {
         grp_drop(table, group);
     }
-    free(table->slots);
+    hash_table_fini(&table->by_name);
     *table = (struct grp_table){.serial = table->serial, .ledger = table->ledger};
 }
 

@@ -23,6 +23,7 @@
 #include "broker/groups/charge.h"
 #include "broker/groups/churn.h"
 #include "broker/groups/pattern.h"
+#include "lib/base/hash_table.h"
 #include "lib/base/list.h"
 #include "streamit/assignment.h"
 #include "streamit/broker.h"
@@ -194,9 +195,9 @@ struct grp_topic {
 };
 
 struct grp_group {
-    struct grp_group *next; /* in the hash chain */
-    struct list_node node;  /* in table->all */
-    uint64_t serial;        /* grows along that list */
+    struct hash_node by_name;
+    struct list_node node; /* in table->all */
+    uint64_t serial;       /* grows along that list */
     char *name;
     int32_t epoch;        /* grows with each change that must be stored */
     int32_t stored_epoch; /* the newest epoch that is in the log */
@@ -251,10 +252,9 @@ struct grp_group {
 
 /* A hash table of groups, by name. */
 struct grp_table {
-    struct grp_group **slots;
-    struct list all; /* the oldest first; the order of the slots differs from run to run */
-    uint64_t serial; /* of the newest group that it ever had */
-    uint32_t size, count;
+    struct hash_table by_name;
+    struct list all;        /* the oldest first; the order of by_name differs from run to run */
+    uint64_t serial;        /* of the newest group that it ever had */
     struct ledger *ledger;  /* for the owners in records; NULL: nothing is charged */
     int32_t partitions_max; /* limit on partition numbers in records; 0: the default */
     size_t kept, added;     /* partitions at and since the last trim of a load: see records.c */

@@ -166,10 +166,10 @@ static void loaded(struct grp_shard *shard, int status, const struct sti_err *er
             grp_classic_restart(group, now);
         }
     }
-    if (shard->groups.count > 0) {
+    if (shard->groups.by_name.count > 0) {
         sti_log(shard->broker->host, STI_LOG_INFO, "groups_loaded",
                 "this node is now the owner of these groups", STI_F_INT("partition", shard->index),
-                STI_F_UINT("groups", shard->groups.count),
+                STI_F_UINT("groups", shard->groups.by_name.count),
                 STI_F_UINT("records", shard->load.records),
                 STI_F_UINT("skipped", shard->load.skipped),
                 STI_F_UINT("ms", (now - shard->load.started_us) / 1000));
@@ -729,7 +729,7 @@ static void tick(struct grp_shard *shard)
     uint64_t end = sti_now_us(shard->broker->host);
     shard->rest_us = end + MAX(MIN(visited * VISIT_US, (uint64_t)GRP_RETRY_US),
                                rest_after(shard->broker->groups, now, end));
-    if (shard->groups.count > 0) {
+    if (shard->groups.by_name.count > 0) {
         grp_shard_schedule(shard, due);
     }
 }

@@ -199,7 +199,7 @@ static bool may_add_group(const struct grp_table *table, const struct ledger_acc
 {
     int64_t left = guaranteed(max);
     GRP_FOR_EACH (group, table) {
-        if (table->count < max || left == 0) {
+        if (table->by_name.count < max || left == 0) {
             break;
         }
         left -= group->charge.account == payer;

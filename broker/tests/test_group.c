@@ -492,7 +492,7 @@ static size_t block_bytes(size_t len)
 
 static void a_past_subscription_pays_for_its_memory(void **state)
 {
-    struct grp_table table = {.slots = NULL};
+    struct grp_table table = {.ledger = NULL};
     const char *name = "t";
     (void)state;
     const struct grp_subscription *s =
@@ -505,7 +505,7 @@ static void a_past_subscription_pays_for_its_memory(void **state)
 static void chosen_names_do_not_collide_and_groups_keep_their_order(void **state)
 {
     enum { COUNT = 128 };
-    struct grp_table table = {.size = 0};
+    struct grp_table table = {.ledger = NULL};
     const struct grp_group *made[COUNT];
     char name[16];
     unsigned count = 0, used = 0;
@@ -516,8 +516,8 @@ static void chosen_names_do_not_collide_and_groups_keep_their_order(void **state
             made[count++] = grp_get(&table, name, NULL);
         }
     }
-    for (uint32_t i = 0; i < table.size; i++) {
-        used += table.slots[i] != NULL;
+    for (uint32_t i = 0; i < table.by_name.bucket_count; i++) {
+        used += table.by_name.buckets[i] != NULL;
     }
     assert_true(used > 8); /* about 80; the chance of 8 or fewer is below 10^-140 */
     count = 0;
@@ -558,11 +558,11 @@ static void a_load_does_not_keep_what_later_records_have_deleted(void **state)
         snprintf(name, sizeof name, "g%d", i);
         load_offset(&table, builder, name, 999, 1);
         load_offset(&table, builder, name, 999, -1);
-        assert_in_range(table.count, 1, 2000);
+        assert_in_range(table.by_name.count, 1, 2000);
     }
     assert_int_equal(grp_find(&table, "kept")->topics[0]->count, 0); /* it has no array yet */
     assert_int_equal(grp_read_end(&table, NULL), STI_OK);
-    assert_int_equal(table.count, 1);
+    assert_int_equal(table.by_name.count, 1);
     assert_int_equal(grp_find(&table, "kept")->topics[0]->partitions[999].offset, 7);
     sti_batch_builder_free(builder);
     grp_clear(&table);

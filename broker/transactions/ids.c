@@ -10,7 +10,6 @@
 enum {
     ID_BYTES = 512,   /* plus the name */
     ROW_BYTES = 1024, /* with the leader's join, and the marker while it is written */
-    BUCKETS_MIN = 16,
     SPARE_PART = 8,   /* a new id must leave room for this fraction of what its client holds */
     VISITS_MAX = 1000 /* idle ids that one tick drops */
 };
@@ -42,53 +41,27 @@ void txn_post_check(struct txn_shard *shard)
 
 /* ---- the table ------------------------------------------------------------------------------- */
 
-/* Return the link that points to an id, or the end of its bucket. The table must have buckets. */
-static struct txn **link_of(const struct txn_shard *shard, const char *id)
+/* The secret comes from the host, so a simulation repeats the order of the table. */
+static uint64_t hash_of(const struct txn_shard *shard, const char *name)
 {
     uint64_t hash[2];
-    siphash128(shard->secret, id, strlen(id), hash);
-    struct txn **at = &shard->buckets[hash[0] & (shard->bucket_count - 1)];
-    while (*at != NULL && strcmp((*at)->id, id) != 0) {
-        at = &(*at)->next;
-    }
-    return at;
+    siphash128(shard->secret, name, strlen(name), hash);
+    return hash[0];
 }
 
 struct txn *txn_find(const struct txn_shard *shard, const char *id)
 {
-    return shard->count == 0 ? NULL : *link_of(shard, id);
-}
-
-/* Add an id that is not in the table. Returns false if memory has run out. */
-static bool table_add(struct txn_shard *shard, struct txn *txn)
-{
-    if (shard->count == shard->bucket_count) {
-        struct txn **old = shard->buckets;
-        uint32_t count = MAX(BUCKETS_MIN, shard->count * 2);
-        struct txn **buckets = (struct txn **)calloc(count, sizeof(struct txn *));
-        if (buckets == NULL) {
-            return false;
+    HASH_FOR_BUCKET (txn, &shard->ids, hash_of(shard, id), struct txn, by_id) {
+        if (strcmp(txn->id, id) == 0) {
+            return txn;
         }
-        shard->buckets = buckets;
-        shard->bucket_count = count;
-        for (uint32_t i = 0; i < shard->count; i++) {
-            for (struct txn *moved = old[i], *next; moved != NULL; moved = next) {
-                next = moved->next;
-                moved->next = NULL;
-                *link_of(shard, moved->id) = moved;
-            }
-        }
-        free((void *)old);
     }
-    *link_of(shard, txn->id) = txn;
-    shard->count++;
-    return true;
+    return NULL;
 }
 
 static void table_remove(struct txn_shard *shard, struct txn *txn)
 {
-    *link_of(shard, txn->id) = txn->next;
-    shard->count--;
+    hash_table_remove(&shard->ids, &txn->by_id);
     list_remove(&txn->node);
 }
 
@@ -100,9 +73,7 @@ static uint64_t cost_of(const char *id, uint32_t rows)
 /* Find or add a client, and count one more id for it. Returns NULL if memory has run out. */
 static struct txn_owner *owner_open(struct txn_shard *shard, const char *name)
 {
-    uint64_t hash[2];
-    siphash128(shard->secret, name, strlen(name), hash);
-    struct list *list = &shard->owners[hash[0] % TXN_INDEX_SIZE];
+    struct list *list = &shard->owners[hash_of(shard, name) % TXN_INDEX_SIZE];
     LIST_FOR_EACH (owner, list, struct txn_owner, node) {
         if (strcmp(owner->account->owner, name) == 0) {
             owner->count++;
@@ -169,9 +140,7 @@ void txn_clear(struct txn_shard *shard)
     LIST_FOR_EACH_SAFE (dropped, &shard->dropped, struct txn, unstored) {
         txn_free(dropped);
     }
-    free((void *)shard->buckets);
-    shard->buckets = NULL;
-    shard->bucket_count = shard->count = 0;
+    hash_table_fini(&shard->ids);
 }
 
 static void relink(struct txn_shard *shard, struct txn *txn)
@@ -205,7 +174,7 @@ int txn_replay(struct txn_shard *shard, const struct sti_record *record, struct 
         return STI_OK;
     }
     struct txn_owner *payer = owner_open(shard, owner);
-    if (payer == NULL || !table_add(shard, txn)) {
+    if (payer == NULL || !hash_table_add(&shard->ids, &txn->by_id, hash_of(shard, txn->id))) {
         owner_close(payer);
         txn_free(txn);
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
@@ -268,7 +237,7 @@ static int check_count(const struct txn_shard *shard, const struct txn_owner *ow
     int64_t max = shard->broker->transactions->conf->ids_max;
     bool small = owner->count <= MAX(max / LEDGER_SMALL_PART, 1);
     bool within = owner->count <= max - max / 2;
-    if (within && shard->count < (small ? max : max - max / LEDGER_RESERVE_PART)) {
+    if (within && shard->ids.count < (small ? max : max - max / LEDGER_RESERVE_PART)) {
         return STI_OK;
     }
     return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
@@ -309,7 +278,7 @@ int txn_admit(struct txn_shard *shard, const char *id, const struct sti_request 
     /* Ids must not take the room for the partitions of their transactions. */
     uint64_t spare = fresh != NULL ? ledger_held(owner->account) / SPARE_PART : 0;
     if (pays && (rc = charge(owner, bytes, spare, err)) == STI_OK && fresh != NULL &&
-        !table_add(shard, fresh)) {
+        !hash_table_add(&shard->ids, &fresh->by_id, hash_of(shard, fresh->id))) {
         ledger_give(owner->account, bytes);
         rc = sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }

@@ -464,7 +464,7 @@ static int show(struct txn_shard *shard, struct sti_transaction_call *call, cons
  * Then the ids that were visited stay in visited buckets when the table doubles. */
 static uint32_t bucket_after(const struct txn_shard *shard, uint32_t bucket)
 {
-    uint32_t bit = shard->bucket_count / 2;
+    uint32_t bit = shard->ids.bucket_count / 2;
     for (; (bucket & bit) != 0; bit /= 2) {
         bucket ^= bit;
     }
@@ -483,9 +483,11 @@ static int list_ids(struct txn_shard *shard, struct txn_request *request)
                            "the ids were loaded again; try again");
     }
     listing->generation = shard->generation;
-    for (bool more = shard->bucket_count > 0; more;) {
-        for (const struct txn *txn = shard->buckets[listing->bucket]; rc == STI_OK && txn != NULL;
-             txn = txn->next) {
+    for (bool more = shard->ids.bucket_count > 0; more;) {
+        HASH_FOR_BUCKET (txn, &shard->ids, listing->bucket, const struct txn, by_id) {
+            if (rc != STI_OK) {
+                break;
+            }
             bool shown = (call->age_min_ms < 0 || txn->state != STI_TRANSACTION_IDLE) &&
                          brk_is_authorized(shard->broker, call->request, STI_OP_DESCRIBE,
                                            STI_RESOURCE_TRANSACTIONAL_ID, txn->id);

@@ -207,11 +207,9 @@ static void loaded(struct brk_journal_load *load, int status, const struct sti_e
         /* An id must not get a number again in this epoch. Records are not stored in the order of
          * their numbers, so a number can be above the count of records. */
         shard->counter = (uint64_t)load->end;
-        for (uint32_t i = 0; i < shard->bucket_count; i++) {
-            for (struct txn *txn = shard->buckets[i]; txn != NULL; txn = txn->next) {
-                shard->counter = MAX(shard->counter, txn->number & COUNTER_MASK);
-                txn_adopt(shard, txn);
-            }
+        HASH_FOR_EACH (txn, &shard->ids, struct txn, by_id) {
+            shard->counter = MAX(shard->counter, txn->number & COUNTER_MASK);
+            txn_adopt(shard, txn);
         }
         txn_schedule(shard, sti_now_us(shard->broker->host));
     } else if (status != STI_E_CANCELLED) {
@@ -435,7 +433,7 @@ static void tick(struct txn_shard *shard)
     if (writes) {
         txn_expire(shard);
     }
-    if (shard->count > 0 || shard->writer.busy || !list_is_empty(&shard->needy)) {
+    if (shard->ids.count > 0 || shard->writer.busy || !list_is_empty(&shard->needy)) {
         txn_schedule(shard, due);
     }
 }

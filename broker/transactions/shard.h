@@ -10,6 +10,7 @@
 
 #include "broker/catalog/catalog.h"
 #include "broker/transactions/transactions.h"
+#include "lib/base/hash_table.h"
 
 enum {
     TXN_EPOCH_LAST = 32766,
@@ -87,7 +88,7 @@ struct txn {
     struct list_node unstored;  /* in `backlog`, `dropped` or `writing` */
     bool dirty;                 /* it is in one of the first two */
     bool dropped;               /* only its tombstone remains to be written */
-    struct txn *next;           /* in its bucket */
+    struct hash_node by_id;
     char id[];
 };
 
@@ -147,8 +148,7 @@ struct txn_shard {
     _Atomic int64_t oldest_ms;   /* the start of the oldest transaction, or 0. @thread any */
     _Atomic uint32_t open_count; /* transactions at the last tick. @thread any */
     /* ids.c */
-    struct txn **buckets;
-    uint32_t bucket_count, count;
+    struct hash_table ids;
     uint64_t secret[2];
     struct list active; /* ids with a transaction, or with a completion that is not stored */
     struct list idle;   /* the others, the longest unused first */

@@ -15,6 +15,7 @@
 
 #include "lib/base/buffer.h"
 #include "lib/base/cursor.h"
+#include "lib/base/hash_table.h"
 #include "lib/base/list.h"
 #include "streamit/peer.h"
 #include "streamit/replication.h"
@@ -88,8 +89,8 @@ struct isr_partition {
     atomic_uint refs;
     atomic_uint calls; /* running calls of `ops` */
     atomic_bool closed;
-    struct isr_partition *chain; /* isr->mu: the next partition in the hash bucket */
-    struct list_node watch;      /* isr->mu: in isr->watched */
+    struct hash_node in_table; /* isr->mu */
+    struct list_node watch;    /* isr->mu: in isr->watched */
     uint8_t topic_id[16];
     uint64_t owner;
     int32_t index;
@@ -252,8 +253,7 @@ struct isr {
 
     pthread_mutex_t mu;
     pthread_cond_t changed;
-    struct isr_partition **table;
-    size_t table_size, table_count;
+    struct hash_table table; /* of the open partitions */
     struct isr_node *_Atomic nodes;
     struct list watched;
     struct sti_timer tick;

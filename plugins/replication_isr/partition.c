@@ -11,8 +11,6 @@
 #include "isr.h"
 #include "lib/base/siphash.h"
 
-enum { TABLE_MIN = 64 };
-
 static struct isr_partition *partition_of(struct sti_replication_partition *opaque)
 {
     return (struct isr_partition *)(void *)opaque;
@@ -26,63 +24,24 @@ static size_t hash(const uint8_t topic_id[16], int32_t index)
     return (size_t)siphash_slot(0, topic_id, 16) + (uint32_t)index;
 }
 
-/* Double the table. If memory runs out, the chains just get longer. @locks isr->mu held */
-static void table_grow(struct isr *isr)
-{
-    STI_ASSERT_LOCKED(&isr->mu);
-    size_t size = isr->table_size == 0 ? TABLE_MIN : isr->table_size * 2;
-    struct isr_partition **table = calloc(size, sizeof(*table));
-    if (table == NULL) {
-        return;
-    }
-    for (size_t i = 0; i < isr->table_size; i++) {
-        while (isr->table[i] != NULL) {
-            struct isr_partition *part = isr->table[i];
-            struct isr_partition **at = &table[hash(part->topic_id, part->index) & (size - 1)];
-            isr->table[i] = part->chain;
-            part->chain = *at;
-            *at = part;
-        }
-    }
-    free(isr->table);
-    isr->table = table;
-    isr->table_size = size;
-}
-
-/* Return the slot that points to a partition, or the end of its chain. @locks isr->mu held */
-static struct isr_partition **table_at(struct isr *isr, const uint8_t topic_id[16], int32_t index)
-{
-    STI_ASSERT_LOCKED(&isr->mu);
-    struct isr_partition **at = &isr->table[hash(topic_id, index) & (isr->table_size - 1)];
-    while (*at != NULL && ((*at)->index != index ||
-                           memcmp((*at)->topic_id, topic_id, sizeof(*at)->topic_id) != 0)) {
-        at = &(*at)->chain;
-    }
-    return at;
-}
-
 static bool table_add(struct isr_partition *part)
 {
     struct isr *isr = part->isr;
     pthread_mutex_lock(&isr->mu);
-    if (isr->table_count >= isr->table_size) {
-        table_grow(isr);
-    }
-    bool added = isr->table_size > 0;
-    if (added) {
-        struct isr_partition **at = table_at(isr, part->topic_id, part->index);
-        part->chain = *at;
-        *at = part;
-        isr->table_count++;
-    }
+    bool added = hash_table_add(&isr->table, &part->in_table, hash(part->topic_id, part->index));
     pthread_mutex_unlock(&isr->mu);
     return added;
 }
 
 struct isr_partition *isr_find(struct isr *isr, const uint8_t topic_id[16], int32_t index)
 {
+    struct isr_partition *part = NULL;
     pthread_mutex_lock(&isr->mu);
-    struct isr_partition *part = isr->table_size > 0 ? *table_at(isr, topic_id, index) : NULL;
+    HASH_FOR_BUCKET (at, &isr->table, hash(topic_id, index), struct isr_partition, in_table) {
+        if (at->index == index && memcmp(at->topic_id, topic_id, sizeof at->topic_id) == 0) {
+            part = at; /* the newest one, if it is open twice */
+        }
+    }
     if (part != NULL) {
         (void)atomic_fetch_add(&part->refs, 1);
     }
@@ -283,13 +242,7 @@ void isr_close(struct sti_replication_partition *opaque)
     isr_follow(part, NULL, true);
     pthread_mutex_unlock(&part->mu);
     pthread_mutex_lock(&isr->mu);
-    struct isr_partition **at =
-        &isr->table[hash(part->topic_id, part->index) & (isr->table_size - 1)];
-    while (*at != part) {
-        at = &(*at)->chain;
-    }
-    *at = part->chain;
-    isr->table_count--;
+    hash_table_remove(&isr->table, &part->in_table);
     list_remove(&part->watch);
     while (atomic_load(&part->calls) > 0) {
         pthread_cond_wait(&isr->changed, &isr->mu);

@@ -207,7 +207,7 @@ static void destroy(void *self)
     isr_nodes_free(isr);
     pthread_cond_destroy(&isr->changed);
     pthread_mutex_destroy(&isr->mu);
-    free(isr->table);
+    hash_table_fini(&isr->table);
     free(isr);
 }
 

@@ -129,7 +129,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
     }
     /* Groups in the same hash slot may change their order, but the lengths must still be equal. */
     FUZZ_EXPECT(lens[0] == lens[1]);
-    if (first.count == 1) {
+    if (first.by_name.count == 1) {
         FUZZ_EXPECT(memcmp(written[0], written[1], lens[0]) == 0);
     }
     sti_batch_builder_free(builder[0]);

@@ -6,15 +6,14 @@
 
 #include "lib/base/siphash.h"
 
-enum { BUCKETS_FIRST = 16, ENTRY_EXTRA_BYTES = 32 /* for malloc and the buckets */ };
+enum { ENTRY_EXTRA_BYTES = 32 /* for malloc and the buckets */ };
 
 struct gsv_order {
     struct sti_produce_order order; /* must be the first member: row->order points here */
     int32_t epoch, sequence;        /* the numbers that the next row will get */
     uint64_t began;                 /* id of the request that started the epoch */
     uint64_t failed;                /* id of the epoch's first failed request; 0: none */
-    struct gsv_order *next;
-    uint64_t hash;
+    struct hash_node node;
     uint32_t rows; /* rows in progress */
     int32_t partition;
     uint8_t topic_id[16]; /* zero when there is a name */
@@ -35,7 +34,7 @@ static uint64_t row_hash(const struct sti_produce_row *row)
 
 static bool matches(const struct gsv_order *order, const struct sti_produce_row *row, uint64_t hash)
 {
-    return order->hash == hash && order->partition == row->partition &&
+    return order->node.hash == hash && order->partition == row->partition &&
            strcmp(order->topic, row->topic) == 0 &&
            (row->topic[0] != '\0' ||
             memcmp(order->topic_id, row->topic_id, sizeof row->topic_id) == 0);
@@ -45,75 +44,40 @@ static bool matches(const struct gsv_order *order, const struct sti_produce_row 
  * response that the client has read. */
 static void sweep(struct gsv_order_table *table, uint64_t answered)
 {
-    for (size_t b = 0; b < table->bucket_count; b++) {
-        struct gsv_order **at = &table->buckets[b];
-        while (*at != NULL) {
-            struct gsv_order *order = *at;
-            if (order->rows == 0 && order->failed <= answered) {
-                *at = order->next;
-                table->count--;
-                table->bytes -= entry_bytes(order);
-                free(order);
-            } else {
-                at = &order->next;
-            }
+    HASH_FOR_EACH (order, &table->entries, struct gsv_order, node) {
+        if (order->rows == 0 && order->failed <= answered) {
+            hash_table_remove(&table->entries, &order->node);
+            table->bytes -= entry_bytes(order);
+            free(order);
         }
     }
-}
-
-static bool grow(struct gsv_order_table *table)
-{
-    size_t count = table->bucket_count == 0 ? BUCKETS_FIRST : table->bucket_count * 2;
-    struct gsv_order **buckets = (struct gsv_order **)calloc(count, sizeof(void *));
-    if (buckets == NULL) {
-        return false;
-    }
-    for (size_t b = 0; b < table->bucket_count; b++) {
-        while (table->buckets[b] != NULL) {
-            struct gsv_order *order = table->buckets[b];
-            table->buckets[b] = order->next;
-            order->next = buckets[order->hash & (count - 1)];
-            buckets[order->hash & (count - 1)] = order;
-        }
-    }
-    free((void *)table->buckets);
-    table->buckets = buckets;
-    table->bucket_count = count;
-    return true;
 }
 
 static struct gsv_order *find(const struct gsv_order_table *table,
                               const struct sti_produce_row *row, uint64_t hash)
 {
-    struct gsv_order *order =
-        table->bucket_count == 0 ? NULL : table->buckets[hash & (table->bucket_count - 1)];
-    while (order != NULL && !matches(order, row, hash)) {
-        order = order->next;
+    HASH_FOR_BUCKET (order, &table->entries, hash, struct gsv_order, node) {
+        if (matches(order, row, hash)) {
+            return order;
+        }
     }
-    return order;
+    return NULL;
 }
 
 static struct gsv_order *add(struct gsv_order_table *table, const struct sti_produce_row *row,
                              uint64_t hash)
 {
     size_t len = strlen(row->topic);
-    if (table->count >= table->bucket_count && !grow(table)) {
-        return NULL;
-    }
     struct gsv_order *order = calloc(1, sizeof *order + len + 1);
-    if (order == NULL) {
+    if (order == NULL || !hash_table_add(&table->entries, &order->node, hash)) {
+        free(order);
         return NULL;
     }
-    order->hash = hash;
     order->partition = row->partition;
     memcpy(order->topic, row->topic, len + 1);
     if (len == 0) {
         memcpy(order->topic_id, row->topic_id, sizeof order->topic_id);
     }
-    struct gsv_order **bucket = &table->buckets[hash & (table->bucket_count - 1)];
-    order->next = *bucket;
-    *bucket = order;
-    table->count++;
     table->bytes += entry_bytes(order);
     return order;
 }
@@ -143,10 +107,11 @@ int gsv_order_table_take(struct gsv_order_table *table, struct gsv_produce *prod
         struct sti_produce_row *row = &produce->rows[i].row;
         uint64_t hash = row_hash(row);
         struct gsv_order *order = find(table, row, hash);
-        if (order == NULL && (table->count >= table->bucket_count || table->count >= count_max)) {
+        if (order == NULL && (table->entries.count >= table->entries.bucket_count ||
+                              table->entries.count >= count_max)) {
             sweep(table, produce->answered); /* before the table grows */
         }
-        if (order == NULL && table->count >= count_max) {
+        if (order == NULL && table->entries.count >= count_max) {
             rc = sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
                              "ProduceStreamRequest.partitions: more than %zu partitions of the "
                              "stream have requests in flight or unread failures",
@@ -183,13 +148,9 @@ void gsv_order_table_drop(struct gsv_produce *produce)
 
 void gsv_order_table_fini(struct gsv_order_table *table)
 {
-    for (size_t b = 0; b < table->bucket_count; b++) {
-        while (table->buckets[b] != NULL) {
-            struct gsv_order *order = table->buckets[b];
-            table->buckets[b] = order->next;
-            free(order);
-        }
+    HASH_FOR_EACH (order, &table->entries, struct gsv_order, node) {
+        free(order);
     }
-    free((void *)table->buckets);
-    *table = (struct gsv_order_table){.buckets = NULL};
+    hash_table_fini(&table->entries);
+    table->bytes = 0;
 }

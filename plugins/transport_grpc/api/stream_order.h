@@ -8,15 +8,12 @@
 #ifndef STREAMIT_TRANSPORT_GRPC_API_STREAM_ORDER_H
 #define STREAMIT_TRANSPORT_GRPC_API_STREAM_ORDER_H
 
+#include "lib/base/hash_table.h"
 #include "produce_decode.h"
-
-struct gsv_order;
 
 /* All zero is an empty table. */
 struct gsv_order_table {
-    struct gsv_order **buckets;
-    size_t bucket_count; /* a power of two, or 0 */
-    size_t count;
+    struct hash_table entries;
     size_t bytes; /* about the memory of the entries and their buckets */
 };
 

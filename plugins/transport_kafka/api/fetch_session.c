@@ -4,19 +4,19 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "lib/base/hash_table.h"
 #include "lib/base/siphash.h"
 
 enum {
     /* session epochs of a request that names all its partitions */
     EPOCH_NEW = 0,
     EPOCH_NONE = -1,
-    BUCKETS_MIN = 4
+    ENTRY_EXTRA_BYTES = 40 /* for malloc and the buckets */
 };
 
 struct entry {
     struct sti_fetch_row row; /* first */
-    struct list_node node;
-    uint64_t hash;
+    struct hash_node node;
     int64_t high_watermark, last_stable, log_start; /* as last reported; -1 at first */
     char topic[];                                   /* "" in a session by IDs */
 };
@@ -26,8 +26,7 @@ struct fetch_session {
     struct sti_watch *watch;
     int32_t id, epoch; /* the next request must have both */
     bool by_id;
-    struct list *buckets; /* of struct entry */
-    uint32_t count, bucket_count;
+    struct hash_table entries;
     struct ledger_account *account;
     uint64_t bytes;   /* what the entries need now */
     uint64_t charged; /* the maximum of `bytes`, because the tables never shrink */
@@ -49,7 +48,7 @@ static bool is_full(const struct kfk_fetch_request *body)
 
 static uint64_t entry_bytes(const char *topic)
 {
-    return sizeof(struct entry) + strlen(topic) + 1 + 2 * sizeof(struct list) + STI_WATCH_ROW_COST;
+    return sizeof(struct entry) + strlen(topic) + 1 + ENTRY_EXTRA_BYTES + STI_WATCH_ROW_COST;
 }
 
 /* Make the charge cover `bytes` more. @return false if the client has no room for that */
@@ -79,15 +78,10 @@ static uint64_t hash_of(const struct topic_key *topic, int32_t partition)
     return siphash_slot(topic->hash, &partition, sizeof partition);
 }
 
-static struct list *bucket_of(const struct fetch_session *session, uint64_t hash)
-{
-    return &session->buckets[hash & (session->bucket_count - 1)];
-}
-
 static struct entry *entry_find(const struct fetch_session *session, const struct topic_key *topic,
                                 int32_t partition)
 {
-    LIST_FOR_EACH (entry, bucket_of(session, hash_of(topic, partition)), struct entry, node) {
+    HASH_FOR_BUCKET (entry, &session->entries, hash_of(topic, partition), struct entry, node) {
         if (entry->row.partition == partition && strcmp(entry->topic, topic->name) == 0 &&
             memcmp(entry->row.topic_id, topic->id, KFK_UUID_LEN) == 0) {
             return entry;
@@ -96,47 +90,23 @@ static struct entry *entry_find(const struct fetch_session *session, const struc
     return NULL;
 }
 
-/* Double the number of buckets. @return false if memory has run out */
-static bool buckets_grow(struct fetch_session *session)
-{
-    struct list *old = session->buckets;
-    uint32_t old_count = session->bucket_count;
-    uint32_t count = old_count == 0 ? BUCKETS_MIN : 2 * old_count;
-    struct list *buckets = calloc(count, sizeof *buckets);
-    if (buckets == NULL) {
-        return false;
-    }
-    session->buckets = buckets;
-    session->bucket_count = count;
-    for (uint32_t i = 0; i < old_count; i++) {
-        LIST_FOR_EACH_SAFE (entry, &old[i], struct entry, node) {
-            list_remove(&entry->node);
-            list_push_back(bucket_of(session, entry->hash), &entry->node);
-        }
-    }
-    free(old);
-    return true;
-}
-
 /* @return NULL if there is no room, or if the name is too long for a topic */
 static struct entry *entry_add(struct fetch_session *session, const struct topic_key *topic,
                                int32_t partition)
 {
     size_t len = strlen(topic->name);
-    if (len > STI_TOPIC_NAME_MAX || !cover(session, entry_bytes(topic->name)) ||
-        (session->count == session->bucket_count && !buckets_grow(session))) {
+    if (len > STI_TOPIC_NAME_MAX || !cover(session, entry_bytes(topic->name))) {
         return NULL;
     }
     struct entry *entry = calloc(1, sizeof *entry + len + 1);
-    if (entry == NULL) {
+    if (entry == NULL ||
+        !hash_table_add(&session->entries, &entry->node, hash_of(topic, partition))) {
+        free(entry);
         return NULL;
     }
     memcpy(entry->topic, topic->name, len);
-    entry->hash = hash_of(topic, partition);
     entry->high_watermark = entry->last_stable = entry->log_start = -1;
-    list_push_back(bucket_of(session, entry->hash), &entry->node);
     session->bytes += entry_bytes(entry->topic);
-    session->count++;
     return entry;
 }
 
@@ -144,9 +114,8 @@ static void entry_remove(struct fetch_session *session, struct entry *entry)
 {
     sti_broker_of(&session->broker)
         ->watch_remove(session->broker.self, session->watch, &entry->row);
-    list_remove(&entry->node);
+    hash_table_remove(&session->entries, &entry->node);
     session->bytes -= entry_bytes(entry->topic);
-    session->count--;
     free(entry);
 }
 
@@ -189,17 +158,14 @@ static void session_free(void *arg)
     if (session->watch != NULL) {
         sti_broker_of(&session->broker)->watch_close(session->broker.self, session->watch);
     }
-    for (uint32_t i = 0; i < session->bucket_count; i++) {
-        LIST_FOR_EACH_SAFE (entry, &session->buckets[i], struct entry, node) {
-            list_remove(&entry->node);
-            free(entry);
-        }
+    HASH_FOR_EACH (entry, &session->entries, struct entry, node) {
+        free(entry);
     }
     if (session->account != NULL) {
         ledger_give(session->account, session->charged);
         ledger_close(session->account);
     }
-    free(session->buckets);
+    hash_table_fini(&session->entries);
     free(session);
 }
 
@@ -226,7 +192,6 @@ static struct fetch_session *session_begin(struct kfk_request *request, size_t c
     session->by_id = request->version >= KFK_FETCH_ID_VERSION;
     session->account = ledger_open(&listener->fetch_sessions, request->session->account->owner);
     if (session->account == NULL || !cover(session, count * entry_bytes("")) ||
-        !buckets_grow(session) ||
         (session->watch = kfk_broker(request)->watch_open(kfk_broker_self(request))) == NULL) {
         session_free(session);
         return NULL;
@@ -277,7 +242,7 @@ struct sti_watch *kfk_fetch_session_apply(struct kfk_request *request, size_t co
     for (uint32_t i = 0; !is_full(body) && i < body->forgotten_topics_data_count; i++) {
         forget_topic(session, &body->forgotten_topics_data[i]);
     }
-    if (session->count == 0) { /* session_id 0 tells the client that it has ended */
+    if (session->entries.count == 0) { /* session_id 0 tells the client that it has ended */
         session_end(request);
         return NULL;
     }

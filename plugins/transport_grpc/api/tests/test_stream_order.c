@@ -55,7 +55,7 @@ static void check_numbers(const struct request *r, int i, int32_t epoch, int32_t
 
 static void test_keys(void **state)
 {
-    struct gsv_order_table orders = {.buckets = NULL};
+    struct gsv_order_table orders = {.bytes = 0};
     struct sti_err err;
     (void)state;
     struct request *a = request_new(1, 0, "a", 0), *b = request_new(2, 0, "b", 0);
@@ -71,7 +71,7 @@ static void test_keys(void **state)
     assert_ptr_not_equal(a->rows[0].row.order, b->rows[0].row.order);
     assert_ptr_not_equal(by_id->rows[0].row.order, other_id->rows[0].row.order);
     assert_ptr_equal(by_id->rows[1].row.order, other_id->rows[1].row.order);
-    assert_int_equal(orders.count, 3 + 3 + 1 + 3 + 1);
+    assert_int_equal(orders.entries.count, 3 + 3 + 1 + 3 + 1);
     check_numbers(a, 1, 0, 0);
     check_numbers(again, 0, 0, 1);
     check_numbers(again, 2, 0, 0);
@@ -81,7 +81,7 @@ static void test_keys(void **state)
     done(by_id, -1);
     done(other_id, -1);
     gsv_order_table_fini(&orders);
-    assert_int_equal(orders.count, 0);
+    assert_int_equal(orders.entries.count, 0);
 }
 
 static struct request *take(struct gsv_order_table *orders, uint64_t id, uint64_t answered,
@@ -97,7 +97,7 @@ static struct request *take(struct gsv_order_table *orders, uint64_t id, uint64_
  * progress when it began does not begin another. */
 static void test_epochs(void **state)
 {
-    struct gsv_order_table orders = {.buckets = NULL};
+    struct gsv_order_table orders = {.bytes = 0};
     struct request *r[8];
     (void)state;
     for (uint64_t i = 1; i < 5; i++) {
@@ -128,12 +128,12 @@ static void test_epochs(void **state)
  */
 static void test_what_is_kept(void **state)
 {
-    struct gsv_order_table orders = {.buckets = NULL};
+    struct gsv_order_table orders = {.bytes = 0};
     (void)state;
     done(take(&orders, 1, 0, "failed", 0), 2);
     for (uint64_t id = 2; id < 3500; id++) {
         done(take(&orders, id, 0, "t", (int32_t)id * ROWS), -1);
-        assert_true(orders.count <= 100);
+        assert_true(orders.entries.count <= 100);
     }
     struct request *late = take(&orders, 4000, 0, "failed", 0);
     check_numbers(late, 2, 0, 1);
@@ -150,7 +150,7 @@ static void test_what_is_kept(void **state)
 
 static void test_limit(void **state)
 {
-    struct gsv_order_table orders = {.buckets = NULL};
+    struct gsv_order_table orders = {.bytes = 0};
     struct request *held[33];
     struct sti_err err;
     (void)state;
