@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "cli.h"
+#include "lib/base/assert.h"
 #include "lib/base/suggest.h"
 #include "lib/base/units.h"
 
@@ -152,6 +153,34 @@ static bool printable(const char *text)
     return true;
 }
 
+const struct cli_option cli_global_options[] = {
+    {"server", "HOST:PORT", CLI_OPT_SERVER,
+     "broker to connect to, or several with commas (default: $STREAMIT_SERVER, then "
+     "localhost:8080)"},
+    {"json", NULL, CLI_OPT_JSON, "print results as JSON"},
+    {"timeout-ms", "N", CLI_OPT_TIMEOUT, "how long to wait for the servers (default 30000)"},
+    {"trace-id", "ID", CLI_OPT_TRACE, "trace ID to include in the server's logs"},
+    {"client-id", "ID", CLI_OPT_CLIENT,
+     "name of this client in logs and quotas (default streamit-cli)"},
+    {"tls", NULL, CLI_OPT_TLS, "connect with TLS and trust the system's CAs ($STREAMIT_TLS=1)"},
+    {"tls-ca", "F", CLI_OPT_TLS_CA, "connect with TLS and trust the CAs in F ($STREAMIT_TLS_CA)"},
+    {"tls-certificate", "F", CLI_OPT_TLS_CERTIFICATE,
+     "client certificate ($STREAMIT_TLS_CERTIFICATE)"},
+    {"tls-key", "F", CLI_OPT_TLS_KEY, "its private key ($STREAMIT_TLS_KEY)"},
+    {"user", "NAME", CLI_OPT_USER, "log in as this user ($STREAMIT_USER)"},
+    {"password-file", "F", CLI_OPT_PASSWORD_FILE,
+     "its password (default: $STREAMIT_PASSWORD_FILE or $STREAMIT_PASSWORD, then a prompt)"},
+    {"token-file", "F", CLI_OPT_TOKEN_FILE,
+     "a token from `streamit login`, instead of a user (default: $STREAMIT_TOKEN_FILE or "
+     "$STREAMIT_TOKEN)"},
+    {"allow-plaintext", NULL, CLI_OPT_ALLOW_PLAINTEXT,
+     "send passwords and tokens also without TLS ($STREAMIT_ALLOW_PLAINTEXT=1)"},
+    {"password", "", CLI_OPT_PASSWORD, NULL},
+    {"token", "", CLI_OPT_TOKEN, NULL},
+    {"help", NULL, CLI_OPT_HELP, NULL},
+    {0},
+};
+
 bool cli_global_option(struct cli *cli, int option, const char *value, int *status)
 {
     int64_t number;
@@ -290,9 +319,28 @@ bool cli_topic_given(const struct cli *cli)
     return cli->topic != NULL;
 }
 
-int cli_next_option(struct cli *cli, int argc, char **argv, const struct option *options,
-                    int *status)
+void cli_getopt_table(struct option out[CLI_OPTIONS_MAX], const struct cli_option *own)
 {
+    const struct cli_option *const tables[] = {cli_global_options, own, NULL};
+    size_t count = 0;
+    for (size_t i = 0; tables[i] != NULL; i++) {
+        for (const struct cli_option *row = tables[i]; row->name != NULL; row++) {
+            int kind = row->value == NULL      ? no_argument
+                       : row->value[0] == '\0' ? optional_argument
+                                               : required_argument;
+            if (row->code != CLI_ARGUMENT) {
+                out[count++] = (struct option){row->name, kind, NULL, row->code};
+                STI_ASSERT(count < CLI_OPTIONS_MAX);
+            }
+        }
+    }
+    out[count] = (struct option){.name = NULL};
+}
+
+int cli_next_option(struct cli *cli, int argc, char **argv, int *status)
+{
+    struct option options[CLI_OPTIONS_MAX];
+    cli_getopt_table(options, cli->command->options);
     for (;;) {
         *status = -1;
         int option = getopt_long(argc, argv, ":h", options, NULL);

@@ -24,6 +24,7 @@ enum { CLI_OK = 0, CLI_FAILED = 1, CLI_USAGE = 2, CLI_INTERRUPTED = 130 };
 
 /* Codes of long options. They start at 256, so that they differ from all characters. */
 enum {
+    CLI_ARGUMENT, /* a row that only describes an argument in the help */
     CLI_OPT_SERVER = 256,
     CLI_OPT_JSON,
     CLI_OPT_TIMEOUT,
@@ -44,33 +45,25 @@ enum {
     CLI_OPT_OWN
 };
 
-/* The rows that every command has in its option table. */
-#define CLI_GLOBAL_OPTIONS                                                                         \
-    {"server", required_argument, NULL, CLI_OPT_SERVER},                                           \
-        {"json", no_argument, NULL, CLI_OPT_JSON},                                                 \
-        {"timeout-ms", required_argument, NULL, CLI_OPT_TIMEOUT},                                  \
-        {"trace-id", required_argument, NULL, CLI_OPT_TRACE},                                      \
-        {"client-id", required_argument, NULL, CLI_OPT_CLIENT},                                    \
-        {"tls", no_argument, NULL, CLI_OPT_TLS},                                                   \
-        {"tls-ca", required_argument, NULL, CLI_OPT_TLS_CA},                                       \
-        {"tls-certificate", required_argument, NULL, CLI_OPT_TLS_CERTIFICATE},                     \
-        {"tls-key", required_argument, NULL, CLI_OPT_TLS_KEY},                                     \
-        {"user", required_argument, NULL, CLI_OPT_USER},                                           \
-        {"password-file", required_argument, NULL, CLI_OPT_PASSWORD_FILE},                         \
-        {"token-file", required_argument, NULL, CLI_OPT_TOKEN_FILE},                               \
-        {"allow-plaintext", no_argument, NULL, CLI_OPT_ALLOW_PLAINTEXT},                           \
-        {"password", optional_argument, NULL, CLI_OPT_PASSWORD},                                   \
-        {"token", optional_argument, NULL, CLI_OPT_TOKEN},                                         \
-    {                                                                                              \
-        "help", no_argument, NULL, CLI_OPT_HELP                                                    \
-    }
+/* A row of an option table, for the parser and for the help. A row without a name ends it. */
+struct cli_option {
+    const char *name;  /* without "--" */
+    const char *value; /* its placeholder in the help; NULL: it takes none; "": it is optional */
+    int code;          /* what cli_next_option returns */
+    const char *help;  /* one paragraph, without newlines; NULL: the row is not shown */
+};
+
+/* The options that every command has besides its own. */
+extern const struct cli_option cli_global_options[];
 
 /* The options that set cli->topic. The first argument also sets it. */
-#define CLI_TOPIC_OPTIONS                                                                          \
-    {"topic", required_argument, NULL, CLI_OPT_TOPIC},                                             \
+#define CLI_TOPIC_OPTIONS_WITH(help)                                                               \
+    {"topic", "T", CLI_OPT_TOPIC, help},                                                           \
     {                                                                                              \
-        "name", required_argument, NULL, CLI_OPT_TOPIC                                             \
+        "name", "T", CLI_OPT_TOPIC, NULL                                                           \
     }
+#define CLI_TOPIC_OPTIONS                                                                          \
+    CLI_TOPIC_OPTIONS_WITH("the topic, also --name T or just T as the first argument")
 
 struct cli_command;
 
@@ -99,10 +92,10 @@ struct cli {
 
 struct cli_command {
     const char *name;    /* "create-topic", "plugin check" */
-    const char *purpose; /* heading in the list of commands */
     const char *summary; /* one line */
-    const char *help;    /* options and an example; help.c wraps the lines */
+    const char *help;    /* the text after the options, with an example; help.c wraps the lines */
     int (*run)(struct cli *cli, int argc, char **argv); /* argv[0] is the command */
+    const struct cli_option *options;                   /* NULL: only the global ones */
 };
 
 extern const struct cli_command cli_create_topic, cli_alter_topic, cli_describe_topic,
@@ -128,8 +121,10 @@ void cli_set_exit_summary(const struct cli *cli, const char *verb);
 /* Return the next option of the command, and handle the global options.
  * @return the option's code; -1 at the end; -2 if the command must return *status (after help or
  * wrong usage) */
-int cli_next_option(struct cli *cli, int argc, char **argv, const struct option *options,
-                    int *status);
+int cli_next_option(struct cli *cli, int argc, char **argv, int *status);
+enum { CLI_OPTIONS_MAX = 64 };
+/* Make the table for getopt_long from the global options and `own`, which may be NULL. */
+void cli_getopt_table(struct option out[CLI_OPTIONS_MAX], const struct cli_option *own);
 /* Print a usage error after getopt_long has returned '?' or ':'. Returns CLI_USAGE. */
 int cli_wrong_option(const struct cli *cli, char **argv, const struct option *options, int option);
 /* Return true if a topic was given; otherwise print a usage error. */
@@ -148,10 +143,8 @@ bool cli_quantity(const struct cli *cli, const char *name, const char *unit, con
  * print a usage error and return false. */
 bool cli_start(const struct cli *cli, const char *name, const char *text, struct sti_assigned *out);
 #define CLI_START_HELP                                                                             \
-    "beginning, end, OFFSET, or a time: 2026-12-18T10:00:00Z, -90s,\n"                             \
-    "                        -15m, -1h, -7d (so long ago) or @UNIX_MS"
-#define CLI_TOPIC_HELP                                                                             \
-    "  --topic T             the topic, also --name T or just T as the first argument\n"
+    "beginning, end, OFFSET, or a time: 2026-12-18T10:00:00Z, -90s, -15m, -1h, -7d (so long ago) " \
+    "or @UNIX_MS"
 /* Return the index of `text` in the NULL-terminated `words`, or print a usage error and return -1.
  */
 int cli_word(const struct cli *cli, const char *name, const char *text, const char *const *words);

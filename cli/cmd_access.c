@@ -33,12 +33,11 @@ static int print_rows(const struct cli *cli, const char *key, json_t *rows,
 
 static int run_login(struct cli *cli, int argc, char **argv)
 {
-    static const struct option options[] = {CLI_GLOBAL_OPTIONS, {NULL, 0, NULL, 0}};
     struct sti_admin_token token;
     struct sti_err err;
     int status;
     cli->arguments = argc; /* an unexpected argument may be a password, so do not quote it */
-    if (cli_next_option(cli, argc, argv, options, &status) == -2) {
+    if (cli_next_option(cli, argc, argv, &status) == -2) {
         return status;
     }
     cli->credentials->user = cli_or_env(cli->credentials->user, "STREAMIT_USER");
@@ -77,19 +76,13 @@ static int print_user(const struct cli *cli, const char *done, const char *name)
 
 static int run_user_create(struct cli *cli, int argc, char **argv)
 {
-    static const struct option options[] = {
-        CLI_GLOBAL_OPTIONS,
-        {"new-password-file", required_argument, NULL, OPT_NEW_PASSWORD_FILE},
-        {"new-password", optional_argument, NULL, OPT_NEW_PASSWORD},
-        {"replace", no_argument, NULL, OPT_REPLACE},
-        {NULL, 0, NULL, 0}};
     const char *file = NULL;
     char *password;
     struct sti_err err;
     bool replace = false;
     int status, option;
     cli->arguments = argc; /* a second argument may be a password, so do not quote it */
-    while ((option = cli_next_option(cli, argc, argv, options, &status)) >= 0 &&
+    while ((option = cli_next_option(cli, argc, argv, &status)) >= 0 &&
            option != OPT_NEW_PASSWORD) {
         replace = replace || option == OPT_REPLACE;
         if (option == OPT_NEW_PASSWORD_FILE) {
@@ -325,19 +318,8 @@ static int rules_make(const struct cli *cli, struct rules *r)
 
 static int parse_rules(struct cli *cli, int argc, char **argv, struct rules *r)
 {
-    static const struct option options[] = {
-        CLI_GLOBAL_OPTIONS,
-        {"principal", required_argument, NULL, OPT_PRINCIPAL},
-        {"allow", required_argument, NULL, OPT_ALLOW},
-        {"deny", required_argument, NULL, OPT_DENY},
-        {"topic", required_argument, NULL, OPT_RESOURCE + STI_ADMIN_ACL_TOPIC},
-        {"group", required_argument, NULL, OPT_RESOURCE + STI_ADMIN_ACL_GROUP},
-        {"transactional-id", required_argument, NULL,
-         OPT_RESOURCE + STI_ADMIN_ACL_TRANSACTIONAL_ID},
-        {"cluster", no_argument, NULL, OPT_RESOURCE + STI_ADMIN_ACL_CLUSTER},
-        {NULL, 0, NULL, 0}};
     int status = -1, option;
-    while (status < 0 && (option = cli_next_option(cli, argc, argv, options, &status)) >= 0) {
+    while (status < 0 && (option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         if (option == OPT_PRINCIPAL) {
             status = parse_principal(cli, optarg, r->principal);
         } else if (option == OPT_ALLOW) {
@@ -388,14 +370,11 @@ static int run_acl_change(struct cli *cli, int argc, char **argv)
 
 static int run_acl_list(struct cli *cli, int argc, char **argv)
 {
-    static const struct option options[] = {CLI_GLOBAL_OPTIONS,
-                                            {"principal", required_argument, NULL, OPT_PRINCIPAL},
-                                            {NULL, 0, NULL, 0}};
     char principal[PRINCIPAL_SIZE] = "";
     struct sti_admin_access *access;
     struct sti_err err;
     int status = -1;
-    while (status < 0 && cli_next_option(cli, argc, argv, options, &status) >= 0) {
+    while (status < 0 && cli_next_option(cli, argc, argv, &status) >= 0) {
         status = parse_principal(cli, optarg, principal);
     }
     if (status >= 0) {
@@ -413,52 +392,68 @@ static int run_acl_list(struct cli *cli, int argc, char **argv)
 
 /* ---- the commands ---- */
 
-#define ACCESS          "Users and rights"
 #define SUPERUSERS_HELP "Only superusers may use this command.\n\n"
 #define RULES_HELP                                                                                 \
-    "  --principal P         User:NAME or just NAME; Cert:NAME for a client certificate; "         \
-    "'User:*' or 'Cert:*' for all of them\n"                                                       \
-    "  --allow OPS           operations, with commas: read, write, create, delete, alter, "        \
-    "describe, all; from Kafka also describe_configs, alter_configs, idempotent_write, "           \
-    "cluster_action\n"                                                                             \
-    "  --deny OPS            the same for rules that deny; they override those that allow\n"       \
-    "  --topic T             a topic, 'PREFIX*' or '*'; repeatable\n"                              \
-    "  --group G             a consumer group, 'PREFIX*' or '*'; repeatable\n"                     \
-    "  --transactional-id ID\n"                                                                    \
-    "                        a transactional id, 'PREFIX*' or '*'; repeatable\n"                   \
-    "  --cluster             the cluster itself\n\n"                                               \
     "Each resource gets a rule for each of the operations that it has. " OPERATIONS_TEXT "\n\n"
 
 const struct cli_command cli_login = {
-    "login", ACCESS, "exchange a password for a token, and print it",
+    "login", "exchange a password for a token, and print it",
     "Send the token as the header \"authorization: Bearer TOKEN\", for example with curl or "
     "grpcurl. With --json the result also says when it expires. Other commands do not need this: "
     "with --user they log in by themselves.\n\n"
     "Example:\n"
     "  streamit login --tls-ca ca.pem --user admin --password-file admin.password\n",
-    run_login};
+    run_login, NULL};
+
+static const struct cli_option user_create_options[] = {
+    {"NAME", NULL, CLI_ARGUMENT, "1 to 128 letters, digits and . _ - @"},
+    {"new-password-file", "F", OPT_NEW_PASSWORD_FILE,
+     "its password, 8 to 1024 bytes; - is standard input (default: $STREAMIT_NEW_PASSWORD, then a "
+     "prompt)"},
+    {"replace", NULL, OPT_REPLACE,
+     "if the user exists, set its password; a new one revokes its tokens"},
+    {"new-password", "", OPT_NEW_PASSWORD, NULL},
+    {0},
+};
 const struct cli_command cli_user_create = {
-    "user create", ACCESS, "create a user, or change its password",
-    "  NAME                  1 to 128 letters, digits and . _ - @\n"
-    "  --new-password-file F\n"
-    "                        its password, 8 to 1024 bytes; - is standard input\n"
-    "                        (default: $STREAMIT_NEW_PASSWORD, then a prompt)\n"
-    "  --replace             if the user exists, set its password; a new one revokes its tokens\n\n"
+    "user create", "create a user, or change its password",
     "Give rights to the new user with `streamit acl add`. " SUPERUSERS_HELP "Example:\n"
     "  streamit user create alice --new-password-file alice.password\n",
-    run_user_create};
+    run_user_create, user_create_options};
+
+static const struct cli_option user_delete_options[] = {
+    {"NAME", NULL, CLI_ARGUMENT, "the user"},
+    {0},
+};
 const struct cli_command cli_user_delete = {
-    "user delete", ACCESS, "delete a user and its rules",
-    "  NAME                  the user\n\n"
+    "user delete", "delete a user and its rules",
     "Its tokens become invalid, and its producers and consumers stop. " SUPERUSERS_HELP "Example:\n"
     "  streamit user delete alice\n",
-    run_user_delete};
-const struct cli_command cli_user_list = {"user list", ACCESS, "list the users",
+    run_user_delete, user_delete_options};
+
+const struct cli_command cli_user_list = {"user list", "list the users",
                                           SUPERUSERS_HELP "Example:\n"
                                                           "  streamit user list\n",
-                                          run_user_list};
+                                          run_user_list, NULL};
+
+static const struct cli_option rule_options[] = {
+    {"principal", "P", OPT_PRINCIPAL,
+     "User:NAME or just NAME; Cert:NAME for a client certificate; 'User:*' or 'Cert:*' for all of "
+     "them"},
+    {"allow", "OPS", OPT_ALLOW,
+     "operations, with commas: read, write, create, delete, alter, describe, all; from Kafka also "
+     "describe_configs, alter_configs, idempotent_write, cluster_action"},
+    {"deny", "OPS", OPT_DENY, "the same for rules that deny; they override those that allow"},
+    {"topic", "T", OPT_RESOURCE + STI_ADMIN_ACL_TOPIC, "a topic, 'PREFIX*' or '*'; repeatable"},
+    {"group", "G", OPT_RESOURCE + STI_ADMIN_ACL_GROUP,
+     "a consumer group, 'PREFIX*' or '*'; repeatable"},
+    {"transactional-id", "ID", OPT_RESOURCE + STI_ADMIN_ACL_TRANSACTIONAL_ID,
+     "a transactional id, 'PREFIX*' or '*'; repeatable"},
+    {"cluster", NULL, OPT_RESOURCE + STI_ADMIN_ACL_CLUSTER, "the cluster itself"},
+    {0},
+};
 const struct cli_command cli_acl_add = {
-    "acl add", ACCESS, "allow or deny operations to a principal",
+    "acl add", "allow or deny operations to a principal",
     RULES_HELP "A producer needs write on its topic. A consumer needs read on its topic and its "
                "group. Transactions also need write on their transactional id. A rule that allows "
                "any operation also allows describe. A rule with * does not allow "
@@ -466,16 +461,20 @@ const struct cli_command cli_acl_add = {
                "  streamit acl add --principal alice --allow write --topic 'orders.*'\n"
                "  streamit acl add --principal alice --allow read --topic orders --group billing\n"
                "  streamit acl add --principal alice --allow write --transactional-id 'pay*'\n",
-    run_acl_change};
+    run_acl_change, rule_options};
+
 const struct cli_command cli_acl_remove = {
-    "acl remove", ACCESS, "remove rules",
+    "acl remove", "remove rules",
     RULES_HELP "Name the rules as `streamit acl list` shows them. If one does not exist, none is "
                "removed. " SUPERUSERS_HELP "Example:\n"
                "  streamit acl remove --principal alice --allow write --topic 'orders.*'\n",
-    run_acl_change};
-const struct cli_command cli_acl_list = {
-    "acl list", ACCESS, "list the rules",
-    "  --principal P         only the rules that name exactly this principal\n\n" SUPERUSERS_HELP
-    "Example:\n"
-    "  streamit acl list --principal alice\n",
-    run_acl_list};
+    run_acl_change, rule_options};
+
+static const struct cli_option acl_list_options[] = {
+    {"principal", "P", OPT_PRINCIPAL, "only the rules that name exactly this principal"},
+    {0},
+};
+const struct cli_command cli_acl_list = {"acl list", "list the rules",
+                                         SUPERUSERS_HELP "Example:\n"
+                                                         "  streamit acl list --principal alice\n",
+                                         run_acl_list, acl_list_options};

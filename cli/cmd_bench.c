@@ -355,31 +355,31 @@ static int check(const struct bench *b, const struct output *outputs)
     return CLI_OK;
 }
 
-static const struct option options[] = {CLI_GLOBAL_OPTIONS,
-                                        CLI_TOPIC_OPTIONS,
-                                        {"clients", required_argument, NULL, OPT_CLIENTS},
-                                        {"count", required_argument, NULL, OPT_COUNT},
-                                        {"histogram", required_argument, NULL, OPT_HISTOGRAM},
-                                        /* of consumers */
-                                        {"consumers", required_argument, NULL, OPT_CONSUMERS},
-                                        {"fetch-bytes", required_argument, NULL, OPT_FETCH},
-                                        {"prefetch-bytes", required_argument, NULL, OPT_PREFETCH},
-                                        /* of producers */
-                                        {"producers", required_argument, NULL, OPT_PRODUCERS},
-                                        {"size", required_argument, NULL, OPT_SIZE},
-                                        {"keys", required_argument, NULL, OPT_KEYS},
-                                        {"rate", required_argument, NULL, OPT_RATE},
-                                        {"duration-s", required_argument, NULL, OPT_DURATION},
-                                        {"warm-up-ms", required_argument, NULL, OPT_WARM_UP},
-                                        {"one-at-a-time", no_argument, NULL, OPT_ONE},
-                                        {"acks", required_argument, NULL, OPT_ACKS},
-                                        {"compression", required_argument, NULL, OPT_COMPRESSION},
-                                        {"linger-ms", required_argument, NULL, OPT_LINGER},
-                                        {"batch-bytes", required_argument, NULL, OPT_BATCH},
-                                        {"window-bytes", required_argument, NULL, OPT_WINDOW},
-                                        {"no-idempotence", no_argument, NULL, OPT_NO_IDEMPOTENCE},
-                                        {"timeline", required_argument, NULL, OPT_TIMELINE},
-                                        {NULL, 0, NULL, 0}};
+/* The four commands share this table. Their help texts describe the options that apply. */
+static const struct cli_option options[] = {
+    CLI_TOPIC_OPTIONS_WITH(NULL),
+    {"clients", "N", OPT_CLIENTS, NULL},
+    {"count", "N", OPT_COUNT, NULL},
+    {"histogram", "F", OPT_HISTOGRAM, NULL},
+    {"consumers", "N", OPT_CONSUMERS, NULL},
+    {"fetch-bytes", "B", OPT_FETCH, NULL},
+    {"prefetch-bytes", "B", OPT_PREFETCH, NULL},
+    {"producers", "N", OPT_PRODUCERS, NULL},
+    {"size", "B", OPT_SIZE, NULL},
+    {"keys", "N", OPT_KEYS, NULL},
+    {"rate", "N", OPT_RATE, NULL},
+    {"duration-s", "N", OPT_DURATION, NULL},
+    {"warm-up-ms", "N", OPT_WARM_UP, NULL},
+    {"one-at-a-time", NULL, OPT_ONE, NULL},
+    {"acks", "A", OPT_ACKS, NULL},
+    {"compression", "C", OPT_COMPRESSION, NULL},
+    {"linger-ms", "N", OPT_LINGER, NULL},
+    {"batch-bytes", "B", OPT_BATCH, NULL},
+    {"window-bytes", "B", OPT_WINDOW, NULL},
+    {"no-idempotence", NULL, OPT_NO_IDEMPOTENCE, NULL},
+    {"timeline", "F", OPT_TIMELINE, NULL},
+    {0},
+};
 
 /* Return true if an option applies to this kind of run. */
 static bool applies(enum bench_kind kind, int option)
@@ -392,7 +392,7 @@ static bool applies(enum bench_kind kind, int option)
 static const char *option_name(int option)
 {
     for (size_t i = 0; options[i].name != NULL; i++) {
-        if (options[i].val == option) {
+        if (options[i].code == option) {
             return options[i].name;
         }
     }
@@ -441,7 +441,7 @@ static int run_kind(enum bench_kind kind, struct cli *cli, int argc, char **argv
     b->count = b->duration_s = -1;
     sti_producer_config_init(&b->producer);
     sti_consumer_config_init(&b->consumer);
-    while ((option = cli_next_option(cli, argc, argv, options, &status)) >= 0) {
+    while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         if (!applies(kind, option)) {
             status = cli_usage(cli, "--%s does not apply to this command", option_name(option));
             break;
@@ -509,19 +509,19 @@ static int run_end_to_end(struct cli *cli, int argc, char **argv)
     "  --fetch-bytes B, --prefetch-bytes B                 as in libstreamit\n"
 
 const struct cli_command cli_bench_produce = {
-    "bench produce", "Measurement", "how fast records are written",
+    "bench produce", "how fast records are written",
     COMMON_HELP RATE_HELP PRODUCER_HELP
     "\nExample:\n  streamit bench produce --topic t --size 100 --count 5000000 --acks leader\n",
-    run_produce};
+    run_produce, options};
 
 const struct cli_command cli_bench_consume = {
-    "bench consume", "Measurement", "how fast records are read",
+    "bench consume", "how fast records are read",
     COMMON_HELP CONSUMER_HELP "  --count N             stop after N records, not at the end\n"
                               "\nExample:\n  streamit bench consume --topic t --consumers 4\n",
-    run_consume};
+    run_consume, options};
 
 const struct cli_command cli_bench_latency = {
-    "bench latency", "Measurement", "time from send to acknowledgement",
+    "bench latency", "time from send to acknowledgement",
     COMMON_HELP
     "  --rate N              records per second, of all producers (required, or --one-at-a-time)\n"
     "  --one-at-a-time       send a record when the last one is acknowledged\n" PRODUCER_HELP
@@ -529,14 +529,14 @@ const struct cli_command cli_bench_latency = {
     "so\n"
     "a stall shows in every record that it delays.\n"
     "\nExample:\n  streamit bench latency --topic t --rate 20000 --duration-s 10 --acks leader\n",
-    run_latency};
+    run_latency, options};
 
 const struct cli_command cli_bench_end_to_end = {
-    "bench end-to-end", "Measurement", "time from send to a waiting consumer",
+    "bench end-to-end", "time from send to a waiting consumer",
     COMMON_HELP RATE_HELP PRODUCER_HELP CONSUMER_HELP
     "\nFails if an acknowledged record does not arrive. Each record contains its time, so only "
     "one\n"
     "such run can write to a topic at a time.\n"
     "\nExample:\n"
     "  streamit bench end-to-end --topic t --rate 20000 --duration-s 10 --acks leader\n",
-    run_end_to_end};
+    run_end_to_end, options};

@@ -254,14 +254,12 @@ static int change(struct cli *cli, const struct sti_admin_change *request)
 /* Run a command whose only argument is a node. */
 static int run_node(struct cli *cli, int argc, char **argv, int operation)
 {
-    static const struct option options[] = {
-        CLI_GLOBAL_OPTIONS, {"dry-run", no_argument, NULL, OPT_DRY_RUN}, {NULL, 0, NULL, 0}};
     struct sti_admin_change request = {
         .struct_size = sizeof request, .operation = operation, .partition = -1};
     int64_t node;
     int status, option;
     cli->arguments = 1;
-    while ((option = cli_next_option(cli, argc, argv, options, &status)) >= 0) {
+    while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         request.flags |= STI_ADMIN_DRY_RUN;
     }
     if (option == -2) {
@@ -294,16 +292,10 @@ static int run_remove(struct cli *cli, int argc, char **argv)
 
 static int run_elect(struct cli *cli, int argc, char **argv)
 {
-    static const struct option options[] = {
-        CLI_GLOBAL_OPTIONS,
-        CLI_TOPIC_OPTIONS,
-        {"allow-data-loss", no_argument, NULL, OPT_ALLOW_DATA_LOSS},
-        {"dry-run", no_argument, NULL, OPT_DRY_RUN},
-        {NULL, 0, NULL, 0}};
     struct sti_admin_change request = {
         .struct_size = sizeof request, .operation = STI_ADMIN_ELECT, .partition = -1};
     int status, option;
-    while ((option = cli_next_option(cli, argc, argv, options, &status)) >= 0) {
+    while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         request.flags |= option == OPT_ALLOW_DATA_LOSS ? STI_ADMIN_ACCEPT_LOSS
                          : option == OPT_DRY_RUN       ? STI_ADMIN_DRY_RUN
                                                        : 0u;
@@ -320,13 +312,12 @@ static int run_elect(struct cli *cli, int argc, char **argv)
 
 static int run_finalize(struct cli *cli, int argc, char **argv)
 {
-    static const struct option options[] = {CLI_GLOBAL_OPTIONS, {NULL, 0, NULL, 0}};
     const struct sti_admin_change request = {
         .struct_size = sizeof request, .operation = STI_ADMIN_FINALIZE, .partition = -1};
     struct sti_err err;
     int32_t level;
     int status;
-    if (cli_next_option(cli, argc, argv, options, &status) == -2) {
+    if (cli_next_option(cli, argc, argv, &status) == -2) {
         return status;
     }
     if (cli_connect(cli) != CLI_OK) {
@@ -500,21 +491,9 @@ static int rate_print(const struct cli *cli, int64_t rate)
 
 static int run_reassign(struct cli *cli, int argc, char **argv)
 {
-    static const struct option options[] = {
-        CLI_GLOBAL_OPTIONS,
-        CLI_TOPIC_OPTIONS,
-        {"partition", required_argument, NULL, OPT_PARTITION},
-        {"replication", required_argument, NULL, OPT_REPLICATION},
-        {"replicas", required_argument, NULL, OPT_REPLICAS},
-        {"balance", no_argument, NULL, OPT_BALANCE},
-        {"status", no_argument, NULL, OPT_STATUS},
-        {"cancel", no_argument, NULL, OPT_CANCEL},
-        {"rate", required_argument, NULL, OPT_RATE},
-        {"dry-run", no_argument, NULL, OPT_DRY_RUN},
-        {NULL, 0, NULL, 0}};
     struct reassign r = {.request = {.struct_size = sizeof r.request, .partition = -1}, .rate = -1};
     int status, option;
-    while ((option = cli_next_option(cli, argc, argv, options, &status)) >= 0) {
+    while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         if (!reassign_option(cli, option, &r)) {
             return CLI_USAGE;
         }
@@ -548,77 +527,93 @@ static int run_reassign(struct cli *cli, int argc, char **argv)
 
 /* ---- the commands ---- */
 
-#define CLUSTER "Cluster"
-#define DRY_RUN "  --dry-run             change nothing; print how many partitions would change\n\n"
+#define DRY_RUN "change nothing; print how many partitions would change"
 
 const struct cli_command cli_cluster = {
-    "cluster", CLUSTER, "nodes, controller, partitions that need attention",
+    "cluster", "nodes, controller, partitions that need attention",
     "A partition is offline when it has no leader, and under-replicated when a replica is not in\n"
     "sync. Below min.insync.replicas it refuses records that are sent with --acks quorum.\n"
     "A line below the nodes names the cause for each node that cannot do its work.\n"
     "The feature level is raised by `cluster finalize-upgrade`, after an upgrade of all nodes.\n\n"
     "Example:\n"
     "  streamit cluster\n",
-    run_cluster};
+    run_cluster, NULL};
+
+static const struct cli_option node_options[] = {
+    {"NODE", NULL, CLI_ARGUMENT, "the id of the node"},
+    {"dry-run", NULL, OPT_DRY_RUN, DRY_RUN},
+    {0},
+};
 const struct cli_command cli_drain = {
-    "drain", CLUSTER, "move leaders away from a node before maintenance",
-    "  NODE                  the id of the node\n" DRY_RUN
+    "drain", "move leaders away from a node before maintenance",
     "The node keeps its replicas. It leads nothing until `undrain`, also after a restart. The\n"
     "command fails if the node still leads partitions that no other replica can take over.\n"
     "The node is marked as drained even then.\n\n"
     "Example:\n"
     "  streamit drain 1\n",
-    run_drain};
+    run_drain, node_options};
+
 const struct cli_command cli_undrain = {
-    "undrain", CLUSTER, "let a node lead partitions again after `drain`",
-    "  NODE                  the id of the node\n" DRY_RUN
+    "undrain", "let a node lead partitions again after `drain`",
     "Its leaders return within a minute, or at once with `streamit elect-leaders`.\n\n"
     "Example:\n"
     "  streamit undrain 1\n",
-    run_undrain};
+    run_undrain, node_options};
+
 const struct cli_command cli_remove_broker = {
-    "remove-broker", CLUSTER, "remove a node from the cluster permanently",
-    "  NODE                  the id of the node\n" DRY_RUN
+    "remove-broker", "remove a node from the cluster permanently",
     "Its replicas move to other nodes first; `streamit reassign --status` shows the progress. The\n"
     "command fails if too few nodes would remain for the replication of a topic. It also fails if\n"
     "the node is down and has the only copy of a partition; the removal then waits.\n\n"
     "Example:\n"
     "  streamit remove-broker 1 --dry-run\n",
-    run_remove};
+    run_remove, node_options};
+
+static const struct cli_option elect_leaders_options[] = {
+    CLI_TOPIC_OPTIONS_WITH("only this topic, also as the argument (default: all topics)"),
+    {"allow-data-loss", NULL, OPT_ALLOW_DATA_LOSS,
+     "a replica that lacks acknowledged records may lead, if no other can; needs --topic"},
+    {"dry-run", NULL, OPT_DRY_RUN, DRY_RUN},
+    {0},
+};
 const struct cli_command cli_elect_leaders = {
-    "elect-leaders", CLUSTER, "restore preferred and missing leaders",
-    "  --topic T             only this topic, also as the argument (default: all topics)\n"
-    "  --allow-data-loss     a replica that lacks acknowledged records may lead, if no other can;\n"
-    "                        needs --topic\n" DRY_RUN
+    "elect-leaders", "restore preferred and missing leaders",
     "The preferred leader of a partition is its first replica. A warning names each topic that\n"
     "still has partitions without a leader, and says why.\n"
     "With --allow-data-loss the replica with the newest records leads, among those\n"
     "whose nodes are up. So first start every node that still has data.\n\n"
     "Example:\n"
     "  streamit elect-leaders\n",
-    run_elect};
+    run_elect, elect_leaders_options};
+
+static const struct cli_option reassign_options[] = {
+    CLI_TOPIC_OPTIONS_WITH(
+        "the topic, also as the argument; with --balance and --cancel the default is all topics"),
+    {"replication", "N", OPT_REPLICATION, "replicas of each partition"},
+    {"replicas", "1,2,3", OPT_REPLICAS,
+     "nodes that hold each partition; the first is the preferred leader"},
+    {"partition", "P", OPT_PARTITION, "with --replicas: only this partition"},
+    {"balance", NULL, OPT_BALANCE, "spread the replicas and leaders of each topic over all nodes"},
+    {"status", NULL, OPT_STATUS, "the partitions that are being moved"},
+    {"cancel", NULL, OPT_CANCEL, "undo moves that have not ended"},
+    {"rate", "BYTES", OPT_RATE,
+     "limit of the copying, in bytes per second between two nodes (0: unlimited). It stays for "
+     "later moves. Without other options it changes the limit of moves that are running"},
+    {"dry-run", NULL, OPT_DRY_RUN, DRY_RUN},
+    {0},
+};
 const struct cli_command cli_reassign = {
-    "reassign", CLUSTER, "move replicas, change their number, fill a new node",
-    "  --topic T             the topic, also as the argument; with --balance and --cancel the\n"
-    "                        default is all topics\n"
-    "  --replication N       replicas of each partition\n"
-    "  --replicas 1,2,3      nodes that hold each partition; the first is the preferred leader\n"
-    "  --partition P         with --replicas: only this partition\n"
-    "  --balance             spread the replicas and leaders of each topic over all nodes\n"
-    "  --status              the partitions that are being moved\n"
-    "  --cancel              undo moves that have not ended\n"
-    "  --rate BYTES          limit of the copying, in bytes per second between two nodes (0:\n"
-    "                        unlimited). It stays for later moves. Without other options it\n"
-    "                        changes the limit of moves that are running\n" DRY_RUN
+    "reassign", "move replicas, change their number, fill a new node",
     "Returns at once; partitions are copied in the background and stay available.\n\n"
     "Example:\n"
     "  streamit reassign --balance --dry-run\n",
-    run_reassign};
+    run_reassign, reassign_options};
+
 const struct cli_command cli_cluster_finalize = {
-    "cluster finalize-upgrade", CLUSTER, "enable new features after an upgrade",
+    "cluster finalize-upgrade", "enable new features after an upgrade",
     "Until then, each node can go back to the old version. Afterwards, the old version does not\n"
     "start any more. It fails while the cluster still has nodes with the old version, and lists\n"
     "them.\n\n"
     "Example:\n"
     "  streamit cluster finalize-upgrade\n",
-    run_finalize};
+    run_finalize, NULL};

@@ -591,20 +591,6 @@ static bool check(const struct consume *c, bool from)
 
 static int run(struct cli *cli, int argc, char **argv)
 {
-    static const struct option options[] = {CLI_GLOBAL_OPTIONS,
-                                            CLI_TOPIC_OPTIONS,
-                                            {"partition", required_argument, NULL, OPT_PARTITION},
-                                            {"parallel", required_argument, NULL, OPT_PARALLEL},
-                                            {"from", required_argument, NULL, OPT_FROM},
-                                            {"last", required_argument, NULL, OPT_LAST},
-                                            {"count", required_argument, NULL, OPT_COUNT},
-                                            {"until-end", no_argument, NULL, OPT_UNTIL_END},
-                                            {"format", required_argument, NULL, OPT_FORMAT},
-                                            {"delimiter", required_argument, NULL, OPT_DELIMITER},
-                                            {"quiet", no_argument, NULL, OPT_QUIET},
-                                            {"group", required_argument, NULL, OPT_GROUP},
-                                            {"isolation", required_argument, NULL, OPT_ISOLATION},
-                                            {NULL, 0, NULL, 0}};
     struct consume *c = calloc(1, sizeof *c);
     struct texts texts = {NULL, NULL};
     bool from = false;
@@ -617,7 +603,7 @@ static int run(struct cli *cli, int argc, char **argv)
     c->parallel = 1;
     c->from = (struct sti_assigned){.offset = STI_START_END, .timestamp_ms = -1};
     pthread_mutex_init(&c->mu, NULL);
-    while ((option = cli_next_option(cli, argc, argv, options, &status)) >= 0) {
+    while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         from = from || option == OPT_FROM;
         if (!take_option(c, &texts, option, optarg)) {
             status = CLI_USAGE;
@@ -645,27 +631,34 @@ static int run(struct cli *cli, int argc, char **argv)
     return status;
 }
 
+static const struct cli_option consume_options[] = {
+    CLI_TOPIC_OPTIONS,
+    {"partition", "P", OPT_PARTITION, "this partition only"},
+    {"from", "W", OPT_FROM, CLI_START_HELP " (default end: new records only)"},
+    {"last", "N", OPT_LAST,
+     "start N records before the end of each partition; aborted records and the markers of "
+     "transactions count too"},
+    {"count", "N", OPT_COUNT, "stop after N records"},
+    {"until-end", NULL, OPT_UNTIL_END,
+     "stop at what was the end when the command started; see also --isolation"},
+    {"group", "G", OPT_GROUP,
+     "read as a member of this consumer group, which stores how far it has read. --from applies to "
+     "topics that are new to the group. The topic may be a pattern with * and ?"},
+    {"isolation", "I", OPT_ISOLATION,
+     "committed: skip aborted records, and read only up to the oldest open transaction; "
+     "uncommitted: read all records (default committed)"},
+    {"parallel", "N", OPT_PARALLEL,
+     "number of parallel readers, or members of the group (default 1)"},
+    {"format", "F", OPT_FORMAT,
+     "value (default), json, or a pattern: %t topic, %p partition, %o offset, %k key, %v value, %T "
+     "timestamp, %% a percent sign"},
+    {"delimiter", "S", OPT_DELIMITER,
+     "print S after each record instead of a newline; '' prints nothing"},
+    {"quiet", NULL, OPT_QUIET, "print no records, only the summary"},
+    {0},
+};
 const struct cli_command cli_consume = {
-    "consume", "Records", "read records of a topic",
-    CLI_TOPIC_HELP
-    "  --partition P         this partition only\n"
-    "  --from W              " CLI_START_HELP "\n"
-    "                        (default end: new records only)\n"
-    "  --last N              start N records before the end of each partition; aborted records\n"
-    "                        and the markers of transactions count too\n"
-    "  --count N             stop after N records\n"
-    "  --until-end           stop at what was the end when the command started; see\n"
-    "                        also --isolation\n"
-    "  --group G             read as a member of this consumer group, which stores how far it has\n"
-    "                        read. --from applies to topics that are new to the group. The topic\n"
-    "                        may be a pattern with * and ?\n"
-    "  --isolation I         committed: skip aborted records, and read only up to the oldest open\n"
-    "                        transaction; uncommitted: read all records (default committed)\n"
-    "  --parallel N          number of parallel readers, or members of the group (default 1)\n"
-    "  --format F            value (default), json, or a pattern: %t topic, %p partition, %o\n"
-    "                        offset, %k key, %v value, %T timestamp, %% a percent sign\n"
-    "  --delimiter S         print S after each record instead of a newline; '' prints nothing\n"
-    "  --quiet               print no records, only the summary\n\n"
+    "consume", "read records of a topic",
     "--format and --delimiter accept the escapes \\n, \\t, \\r, \\0, \\xHH and \\\\. In JSON a key "
     "or\n"
     "value that is not UTF-8 becomes key_base64 or value_base64. On a terminal, control\n"
@@ -677,4 +670,4 @@ const struct cli_command cli_consume = {
     "Example:\n"
     "  streamit consume orders --from beginning --until-end --format '%p %o %k=%v'\n"
     "  streamit consume orders --last 10 --until-end\n",
-    run};
+    run, consume_options};

@@ -370,20 +370,8 @@ static bool take_option(struct copy *c, int option, const char *value)
 /* Returns -1 on success, otherwise the exit status. */
 static int parse(struct copy *c, int argc, char **argv)
 {
-    static const struct option options[] = {
-        CLI_GLOBAL_OPTIONS,
-        CLI_TOPIC_OPTIONS,
-        {"to-topic", required_argument, NULL, OPT_TO_TOPIC},
-        {"group", required_argument, NULL, OPT_GROUP},
-        {"from", required_argument, NULL, OPT_FROM},
-        {"until-end", no_argument, NULL, OPT_UNTIL_END},
-        {"keep-partitions", no_argument, NULL, OPT_KEEP_PARTITIONS},
-        {"commit-interval", required_argument, NULL, OPT_INTERVAL},
-        {"transactional-id", required_argument, NULL, OPT_ID},
-        {"compression", required_argument, NULL, OPT_COMPRESSION},
-        {NULL, 0, NULL, 0}};
     int status, option;
-    while ((option = cli_next_option(c->cli, argc, argv, options, &status)) >= 0) {
+    while ((option = cli_next_option(c->cli, argc, argv, &status)) >= 0) {
         if (!take_option(c, option, optarg)) {
             return CLI_USAGE;
         }
@@ -423,24 +411,29 @@ static int run(struct cli *cli, int argc, char **argv)
     return status;
 }
 
+static const struct cli_option copy_options[] = {
+    CLI_TOPIC_OPTIONS,
+    {"to-topic", "U", OPT_TO_TOPIC, "an existing topic to write to, in the same cluster"},
+    {"group", "G", OPT_GROUP,
+     "the consumer group that stores how far the copy has come; use another group for each target "
+     "topic"},
+    {"from", "W", OPT_FROM,
+     CLI_START_HELP " (default beginning). It applies if the topic is new to the group"},
+    {"until-end", NULL, OPT_UNTIL_END,
+     "stop at what was the end when the command started, or before a transaction that was open "
+     "then"},
+    {"keep-partitions", NULL, OPT_KEEP_PARTITIONS,
+     "send each record to the partition that it had, which keeps the order of all records "
+     "(default: hash of the key)"},
+    {"commit-interval", "D", OPT_INTERVAL, "time between commits, at most 5s (default 100ms)"},
+    {"transactional-id", "ID", OPT_ID,
+     "a name for this process. After a crash, a copy with the same name continues at once; others "
+     "wait for about 10 s (default: copy-GROUP- and a random number)"},
+    {"compression", "C", OPT_COMPRESSION, "none, gzip, snappy, lz4 or zstd (default none)"},
+    {0},
+};
 const struct cli_command cli_copy = {
-    "copy", "Records", "copy a topic to another one, each record exactly once",
-    CLI_TOPIC_HELP
-    "  --to-topic U          an existing topic to write to, in the same cluster\n"
-    "  --group G             the consumer group that stores how far the copy has come; use\n"
-    "                        another group for each target topic\n"
-    "  --from W              " CLI_START_HELP "\n"
-    "                        (default beginning). It applies if the topic is new to the group\n"
-    "  --until-end           stop at what was the end when the command started, or before\n"
-    "                        a transaction that was open then\n"
-    "  --keep-partitions     send each record to the partition that it had, which keeps the order\n"
-    "                        of all records (default: hash of the key)\n"
-    "  --commit-interval D   time between commits, at most 5s (default 100ms)\n"
-    "  --transactional-id ID\n"
-    "                        a name for this process. After a crash, a copy with the\n"
-    "                        same name continues at once; others wait for about 10 s\n"
-    "                        (default: copy-GROUP- and a random number)\n"
-    "  --compression C       none, gzip, snappy, lz4 or zstd (default none)\n\n"
+    "copy", "copy a topic to another one, each record exactly once",
     "Keys, values, headers and timestamps are kept. Records and offsets are committed in one "
     "transaction, so a consumer of committed records gets each copy once, also after a crash. Run "
     "the command again to continue. Several copies with the same group share the partitions.\n"
@@ -450,4 +443,4 @@ const struct cli_command cli_copy = {
     "latency is the time from the first record of a transaction to its commit.\n\n"
     "Example:\n"
     "  streamit copy orders --to-topic archive --group archiver --until-end\n",
-    run};
+    run, copy_options};

@@ -953,12 +953,10 @@ static void print_all(const struct doctor *d)
 
 static int run_doctor(struct cli *cli, int argc, char **argv)
 {
-    static const struct option options[] = {
-        CLI_GLOBAL_OPTIONS, {"config", required_argument, NULL, OPT_CONFIG}, {NULL, 0, NULL, 0}};
     struct doctor d = {.cli = cli, .node = -1};
     const char *config = NULL;
     int status, option;
-    while ((option = cli_next_option(cli, argc, argv, options, &status)) >= 0) {
+    while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         config = optarg;
     }
     if (option == -2) {
@@ -982,10 +980,14 @@ static int run_doctor(struct cli *cli, int argc, char **argv)
     return status;
 }
 
+static const struct cli_option doctor_options[] = {
+    {"config", "FILE", OPT_CONFIG,
+     "check the machine for a node that does not run: limits of this shell, memory, and the disk "
+     "of the data folder"},
+    {0},
+};
 const struct cli_command cli_doctor = {
-    "doctor", "Cluster", "find problems, risky settings, low limits and wrong clocks",
-    "  --config FILE         check the machine for a node that does not run: limits of this\n"
-    "                        shell, memory, and the disk of the data folder\n\n"
+    "doctor", "find problems, risky settings, low limits and wrong clocks",
     "Checks all nodes, topics, groups and open transactions, and connects to the advertised "
     "addresses. Findings are listed with the worst first: what is wrong, why it "
     "matters, and what to do. A problem fails now or will fail under load. A warning is a risk "
@@ -993,4 +995,4 @@ const struct cli_command cli_doctor = {
     "warnings. In JSON, \"holders\" names the client that holds most of each resource.\n\n"
     "Example:\n"
     "  streamit doctor\n",
-    run_doctor};
+    run_doctor, doctor_options};

@@ -228,15 +228,10 @@ static int dump_path(struct dump *dump, const char *path)
 
 static int run(struct cli *cli, int argc, char **argv)
 {
-    static const struct option options[] = {CLI_GLOBAL_OPTIONS,
-                                            {"verify", no_argument, NULL, OPT_VERIFY},
-                                            {"records", no_argument, NULL, OPT_RECORDS},
-                                            {"quiet", no_argument, NULL, OPT_QUIET},
-                                            {NULL, 0, NULL, 0}};
     struct dump dump = {.cli = cli};
     int status, option;
     cli->arguments = INT_MAX;
-    while ((option = cli_next_option(cli, argc, argv, options, &status)) >= 0) {
+    while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         dump.verify = dump.verify || option == OPT_VERIFY;
         dump.records = dump.records || option == OPT_RECORDS;
         dump.quiet = dump.quiet || option == OPT_QUIET;
@@ -257,14 +252,17 @@ static int run(struct cli *cli, int argc, char **argv)
     return verdict != CLI_OK ? verdict : status;
 }
 
+static const struct cli_option dump_options[] = {
+    {"PATH...", NULL, CLI_ARGUMENT,
+     "a .log, .index, .timeindex or small file; the folder of a partition; or one that holds such "
+     "folders, up to a node's whole data folder"},
+    {"verify", NULL, OPT_VERIFY, "check the files; exit status 1 if anything is damaged"},
+    {"records", NULL, OPT_RECORDS, "also print the records of each batch, decompressed"},
+    {"quiet", NULL, OPT_QUIET, "print only problems and the totals"},
+    {0},
+};
 const struct cli_command cli_dump = {
-    "dump", "Files of a node", "inspect a node's data files offline",
-    "  PATH...               a .log, .index, .timeindex or small file; the folder of a partition; "
-    "or one\n"
-    "                        that holds such folders, up to a node's whole data folder\n"
-    "  --verify              check the files; exit status 1 if anything is damaged\n"
-    "  --records             also print the records of each batch, decompressed\n"
-    "  --quiet               print only problems and the totals\n\n"
+    "dump", "inspect a node's data files offline",
     "It reads the files directly and changes nothing, so the node may be running. For each "
     "damaged\n"
     "file it prints the first problem on standard error:\n"
@@ -272,4 +270,4 @@ const struct cli_command cli_dump = {
     "Incomplete data at the end of a log is a warning: the next start removes it.\n\n"
     "Example:\n"
     "  streamit dump --verify --quiet /var/lib/streamit\n",
-    run};
+    run, dump_options};

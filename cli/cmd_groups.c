@@ -47,15 +47,10 @@ static int run_list(struct cli *cli, int argc, char **argv)
  * the exit status. `topic` receives --topic; it is NULL if the command has no such option. */
 static int parse_name(struct cli *cli, int argc, char **argv, const char **name, const char **topic)
 {
-    static const struct option options[] = {CLI_GLOBAL_OPTIONS,
-                                            {"group", required_argument, NULL, OPT_GROUP},
-                                            {"name", required_argument, NULL, OPT_GROUP},
-                                            {"topic", required_argument, NULL, OPT_ONLY_TOPIC},
-                                            {NULL, 0, NULL, 0}};
     int status, option;
     *name = NULL;
     cli->arguments = 1;
-    while ((option = cli_next_option(cli, argc, argv, options, &status)) >= 0) {
+    while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         if (option != OPT_ONLY_TOPIC) {
             *name = optarg;
         } else if (topic != NULL) {
@@ -254,13 +249,6 @@ static int reset(const struct cli *cli, const char *group, const struct sti_assi
 
 static int run_reset(struct cli *cli, int argc, char **argv)
 {
-    static const struct option options[] = {CLI_GLOBAL_OPTIONS,
-                                            {"group", required_argument, NULL, OPT_GROUP},
-                                            CLI_TOPIC_OPTIONS,
-                                            {"partition", required_argument, NULL, OPT_PARTITION},
-                                            {"to", required_argument, NULL, OPT_TO},
-                                            {"dry-run", no_argument, NULL, OPT_DRY_RUN},
-                                            {NULL, 0, NULL, 0}};
     struct sti_assigned to = {.partition = -1};
     struct sti_admin_group_description *after;
     struct sti_err err;
@@ -268,7 +256,7 @@ static int run_reset(struct cli *cli, int argc, char **argv)
     int64_t partition = -1;
     bool dry_run = false, given = false;
     int status, option;
-    while ((option = cli_next_option(cli, argc, argv, options, &status)) >= 0) {
+    while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         if (option == OPT_GROUP) {
             group = optarg;
         }
@@ -330,17 +318,19 @@ static int run_delete(struct cli *cli, int argc, char **argv)
 
 /* ---- the commands ---- */
 
-#define GROUPS     "Consumer groups"
-#define GROUP_HELP "  --group G             the group, also --name G or just G\n"
-
-const struct cli_command cli_list_groups = {"list-groups", GROUPS, "list the consumer groups",
+const struct cli_command cli_list_groups = {"list-groups", "list the consumer groups",
                                             "Example:\n"
                                             "  streamit list-groups\n",
-                                            run_list};
+                                            run_list, NULL};
+
+static const struct cli_option describe_group_options[] = {
+    {"group", "G", OPT_GROUP, "the group, also --name G or just G"},
+    {"name", "G", OPT_GROUP, NULL},
+    {"topic", "T", OPT_ONLY_TOPIC, NULL},
+    {0},
+};
 const struct cli_command cli_describe_group = {
-    "describe-group", GROUPS, "members, offsets and lag of a group",
-    GROUP_HELP
-    "\n"
+    "describe-group", "members, offsets and lag of a group",
     "LAG counts the records that are not committed, LAG_S is the age of the first of them in "
     "seconds.\n"
     "Unknown values are \"-\", and null in JSON.\n"
@@ -350,20 +340,31 @@ const struct cli_command cli_describe_group = {
     "group rebalances again and again; in JSON they are \"causes\".\n\n"
     "Example:\n"
     "  streamit describe-group billing\n",
-    run_describe};
+    run_describe, describe_group_options};
+
+static const struct cli_option reset_offsets_options[] = {
+    {"group", "G", OPT_GROUP, "the group; it must have no members"},
+    CLI_TOPIC_OPTIONS,
+    {"partition", "P", OPT_PARTITION, "only this partition (default: all of the topic)"},
+    {"to", "W", OPT_TO, CLI_START_HELP},
+    {"dry-run", NULL, OPT_DRY_RUN, "change nothing; print the offsets"},
+    {0},
+};
 const struct cli_command cli_reset_offsets = {
-    "reset-offsets", GROUPS, "change where a group continues to read",
-    "  --group G             the group; it must have no members\n" CLI_TOPIC_HELP
-    "  --partition P         only this partition (default: all of the topic)\n"
-    "  --to W                " CLI_START_HELP "\n"
-    "  --dry-run             change nothing; print the offsets\n\n"
+    "reset-offsets", "change where a group continues to read",
     "Example:\n"
     "  streamit reset-offsets --group billing --topic orders --to -1h --dry-run\n",
-    run_reset};
+    run_reset, reset_offsets_options};
+
+static const struct cli_option delete_group_options[] = {
+    {"group", "G", OPT_GROUP, "the group, also --name G or just G"},
+    {"topic", "T", OPT_ONLY_TOPIC, "delete only the offsets in this topic"},
+    {"name", "G", OPT_GROUP, NULL},
+    {0},
+};
 const struct cli_command cli_delete_group = {
-    "delete-group", GROUPS, "delete a group and its offsets",
-    GROUP_HELP "  --topic T             delete only the offsets in this topic\n"
-               "\nThe group must have no members; with --topic, none that reads the topic.\n\n"
-               "Example:\n"
-               "  streamit delete-group billing\n",
-    run_delete};
+    "delete-group", "delete a group and its offsets",
+    "The group must have no members; with --topic, none that reads the topic.\n\n"
+    "Example:\n"
+    "  streamit delete-group billing\n",
+    run_delete, delete_group_options};

@@ -142,17 +142,13 @@ static bool name_ok(const char *name)
            strspn(name, "abcdefghijklmnopqrstuvwxyz0123456789_") == len;
 }
 
+enum { INTERFACE = CLI_OPT_OWN, NAME, LANGUAGE };
+
 static int run_new(struct cli *cli, int argc, char **argv)
 {
-    enum { INTERFACE = CLI_OPT_OWN, NAME, LANGUAGE };
-    static const struct option options[] = {{"interface", required_argument, NULL, INTERFACE},
-                                            {"name", required_argument, NULL, NAME},
-                                            {"language", required_argument, NULL, LANGUAGE},
-                                            CLI_GLOBAL_OPTIONS,
-                                            {NULL, 0, NULL, 0}};
     int option, status, interface = -1, language = 0;
     const char *name = NULL;
-    while ((option = cli_next_option(cli, argc, argv, options, &status)) >= 0) {
+    while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         if (option == NAME) {
             name = optarg;
         } else if (option == INTERFACE) {
@@ -191,16 +187,20 @@ static int run_new(struct cli *cli, int argc, char **argv)
     return CLI_OK;
 }
 
+static const struct cli_option plugin_new_options[] = {
+    {"interface", "I", INTERFACE,
+     "what it provides: storage, transport, metrics, metadata, replication, assignment, auth, peer "
+     "or objects"},
+    {"name", "N", NAME, "name of the plugin and of its new folder"},
+    {"language", "c|c++", LANGUAGE, "language of the source (default c)"},
+    {0},
+};
 const struct cli_command cli_plugin_new = {
-    "plugin new", "Plugins", "create a plugin to begin with",
-    "  --interface I         what it provides: storage, transport, metrics, metadata,\n"
-    "                        replication, assignment, auth, peer or objects\n"
-    "  --name N              name of the plugin and of its new folder\n"
-    "  --language c|c++      language of the source (default c)\n\n"
+    "plugin new", "create a plugin to begin with",
     "The folder has a source file that works, a Makefile, a test, a configuration and a README.\n\n"
     "Example:\n"
     "  streamit plugin new --interface storage --name storage_s3\n",
-    run_new};
+    run_new, plugin_new_options};
 
 /* ---- plugin check -------------------------------------------------------------------------- */
 
@@ -208,12 +208,11 @@ enum { LABEL_COLUMNS = 11 /* columns: "  option   " */ };
 
 static int run_check(struct cli *cli, int argc, char **argv)
 {
-    static const struct option options[] = {CLI_GLOBAL_OPTIONS, {NULL, 0, NULL, 0}};
     struct sti_err err;
     char *text = NULL;
     int status;
     cli->arguments = 1;
-    if (cli_next_option(cli, argc, argv, options, &status) == -2) {
+    if (cli_next_option(cli, argc, argv, &status) == -2) {
         return status;
     }
     if (optind == argc) {
@@ -229,10 +228,13 @@ static int run_check(struct cli *cli, int argc, char **argv)
     return CLI_OK;
 }
 
+static const struct cli_option plugin_check_options[] = {
+    {"FILE.so", NULL, CLI_ARGUMENT, "the plugin"},
+    {0},
+};
 const struct cli_command cli_plugin_check = {
-    "plugin check", "Plugins", "check whether a plugin can be loaded",
-    "  FILE.so               the plugin\n\n"
+    "plugin check", "check whether a plugin can be loaded",
     "Prints what it is, or the refusal that streamitd would end with.\n\n"
     "Example:\n"
     "  streamit plugin check build/lib/streamit/storage_mmap.so\n",
-    run_check};
+    run_check, plugin_check_options};

@@ -477,29 +477,6 @@ static const char *conflict_of(const struct produce *p)
 
 static int run(struct cli *cli, int argc, char **argv)
 {
-    static const struct option options[] = {
-        CLI_GLOBAL_OPTIONS,
-        CLI_TOPIC_OPTIONS,
-        {"partition", required_argument, NULL, OPT_PARTITION},
-        {"file", required_argument, NULL, OPT_FILE},
-        {"key-separator", required_argument, NULL, OPT_SEPARATOR},
-        {"rate", required_argument, NULL, OPT_RATE},
-        {"size", required_argument, NULL, OPT_SIZE},
-        {"count", required_argument, NULL, OPT_COUNT},
-        {"duration-s", required_argument, NULL, OPT_DURATION},
-        {"acks", required_argument, NULL, OPT_ACKS},
-        {"compression", required_argument, NULL, OPT_COMPRESSION},
-        {"linger-ms", required_argument, NULL, OPT_LINGER},
-        {"batch-bytes", required_argument, NULL, OPT_BATCH},
-        {"no-idempotence", no_argument, NULL, OPT_NO_IDEMPOTENCE},
-        {"null-value", required_argument, NULL, OPT_NULL_VALUE},
-        {"format", required_argument, NULL, OPT_FORMAT},
-        {"header", required_argument, NULL, OPT_HEADER},
-        {"whole-file", no_argument, NULL, OPT_WHOLE_FILE},
-        {"keep-partitions", no_argument, NULL, OPT_KEEP_PARTITIONS},
-        {"transactional-id", required_argument, NULL, OPT_TRANSACTIONAL_ID},
-        {"transaction-timeout", required_argument, NULL, OPT_TRANSACTION_TIMEOUT},
-        {NULL, 0, NULL, 0}};
     struct produce *p = calloc(1, sizeof *p);
     int status = CLI_FAILED, option;
     if (p == NULL) {
@@ -508,7 +485,7 @@ static int run(struct cli *cli, int argc, char **argv)
     p->cli = cli;
     p->partition = p->size = p->count = p->duration_s = -1;
     sti_producer_config_init(&p->config);
-    while ((option = cli_next_option(cli, argc, argv, options, &status)) >= 0) {
+    while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         if (!take_option(p, option, optarg)) {
             status = CLI_USAGE;
             option = -2;
@@ -535,38 +512,42 @@ static int run(struct cli *cli, int argc, char **argv)
     return status;
 }
 
+static const struct cli_option produce_options[] = {
+    CLI_TOPIC_OPTIONS,
+    {"partition", "P", OPT_PARTITION,
+     "this partition; default: hash of the key; records without a key are spread batch by batch"},
+    {"file", "F", OPT_FILE, "each line of F is a record (default: standard input, as with -)"},
+    {"whole-file", NULL, OPT_WHOLE_FILE, "the file is one record, newlines included"},
+    {"format", "F", OPT_FORMAT,
+     "lines, or json: objects as `consume --format json` prints them (default lines)"},
+    {"keep-partitions", NULL, OPT_KEEP_PARTITIONS,
+     "with json: send each record to the partition that it had"},
+    {"key-separator", "S", OPT_SEPARATOR,
+     "a line is KEY S VALUE; the key ends at the first S, such as : or \\t; a line without S is an "
+     "error"},
+    {"null-value", "TEXT", OPT_NULL_VALUE,
+     "a value that is TEXT becomes null, which deletes the key in a compacted topic"},
+    {"header", "NAME=VALUE", OPT_HEADER, "add a header to each record; can be repeated"},
+    {"size", "B", OPT_SIZE, "instead of a file: records of B incompressible bytes, without key"},
+    {"rate", "N", OPT_RATE, "records per second (default: unlimited)"},
+    {"count", "N", OPT_COUNT, "stop after N records"},
+    {"duration-s", "N", OPT_DURATION, "stop after N seconds"},
+    {"acks", "A", OPT_ACKS, "none, leader or quorum (default quorum); Kafka: 0, 1, all"},
+    {"compression", "C", OPT_COMPRESSION, "none, gzip, snappy, lz4 or zstd (default none)"},
+    {"linger-ms", "N", OPT_LINGER, "wait N ms for more records, for larger batches (default 0)"},
+    {"batch-bytes", "B", OPT_BATCH, "close a batch at B bytes (default 1048576)"},
+    {"no-idempotence", NULL, OPT_NO_IDEMPOTENCE,
+     "do not retry when a record may already be stored. By default, with acks quorum, a retry does "
+     "not store a record twice"},
+    {"transactional-id", "ID", OPT_TRANSACTIONAL_ID,
+     "send all input as one transaction; an error or an interrupt aborts it. A running producer "
+     "with the same ID is fenced"},
+    {"transaction-timeout", "D", OPT_TRANSACTION_TIMEOUT,
+     "the servers abort a longer transaction (default 60s)"},
+    {0},
+};
 const struct cli_command cli_produce = {
-    "produce", "Records", "send lines of a file, or generated records",
-    CLI_TOPIC_HELP
-    "  --partition P         this partition; default: hash of the key; records without a key are\n"
-    "                        spread batch by batch\n"
-    "  --file F              each line of F is a record (default: standard input, as with -)\n"
-    "  --whole-file          the file is one record, newlines included\n"
-    "  --format F            lines, or json: objects as `consume --format json` prints them\n"
-    "                        (default lines)\n"
-    "  --keep-partitions     with json: send each record to the partition that it had\n"
-    "  --key-separator S     a line is KEY S VALUE; the key ends at the first S, such as : or "
-    "\\t;\n"
-    "                        a line without S is an error\n"
-    "  --null-value TEXT     a value that is TEXT becomes null, which deletes the key in a\n"
-    "                        compacted topic\n"
-    "  --header NAME=VALUE   add a header to each record; can be repeated\n"
-    "  --size B              instead of a file: records of B incompressible bytes, without key\n"
-    "  --rate N              records per second (default: unlimited)\n"
-    "  --count N             stop after N records\n"
-    "  --duration-s N        stop after N seconds\n"
-    "  --acks A              none, leader or quorum (default quorum); Kafka: 0, 1, all\n"
-    "  --compression C       none, gzip, snappy, lz4 or zstd (default none)\n"
-    "  --linger-ms N         wait N ms for more records, for larger batches (default 0)\n"
-    "  --batch-bytes B       close a batch at B bytes (default 1048576)\n"
-    "  --no-idempotence      do not retry when a record may already be stored. By default, with\n"
-    "                        acks quorum, a retry does not store a record twice\n"
-    "  --transactional-id ID\n"
-    "                        send all input as one transaction; an error or an\n"
-    "                        interrupt aborts it. A running producer with the same\n"
-    "                        ID is fenced\n"
-    "  --transaction-timeout D\n"
-    "                        the servers abort a longer transaction (default 60s)\n\n"
+    "produce", "send lines of a file, or generated records",
     "--format json keeps keys, headers, null values and timestamps. To copy a topic, use\n"
     "`streamit copy`.\n"
     "The bytes of a line are not changed: the \\r of a DOS file belongs to the record.\n"
@@ -575,4 +556,4 @@ const struct cli_command cli_produce = {
     "A summary follows on standard error; with --json it is the last line of standard output.\n\n"
     "Example:\n"
     "  streamit produce orders --file orders.txt --key-separator : --compression zstd\n",
-    run};
+    run, produce_options};

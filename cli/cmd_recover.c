@@ -48,14 +48,8 @@ static int failed(const char *path, const char *what)
 /* Parse the options. Returns -1 on success, otherwise the exit status. */
 static int parse(struct cli *cli, int argc, char **argv, struct args *args)
 {
-    static const struct option options[] = {
-        CLI_GLOBAL_OPTIONS,
-        {"config", required_argument, NULL, OPT_CONFIG},
-        {"join", required_argument, NULL, OPT_JOIN},
-        {"from-standalone", no_argument, NULL, OPT_FROM_STANDALONE},
-        {NULL, 0, NULL, 0}};
     int option, status = CLI_OK;
-    while ((option = cli_next_option(cli, argc, argv, options, &status)) >= 0) {
+    while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         if (option == OPT_CONFIG) {
             args->config = optarg;
         }
@@ -294,14 +288,16 @@ static int run_init(struct cli *cli, int argc, char **argv)
     return status;
 }
 
-#define CONFIG "  --config FILE         the configuration of the node, which must be stopped\n"
-
+static const struct cli_option cluster_recover_options[] = {
+    {"config", "FILE", OPT_CONFIG, "the configuration of the node, which must be stopped"},
+    {"join", "HOST:PORT", OPT_JOIN,
+     "join the cluster that another node has continued, and keep this node's partitions; HOST:PORT "
+     "is a client listener of that cluster"},
+    {"from-standalone", NULL, OPT_FROM_STANDALONE, NULL},
+    {0},
+};
 const struct cli_command cli_cluster_recover = {
-    "cluster recover", "Cluster", "continue after a loss of most voters, or from backups",
-    CONFIG
-    "  --join HOST:PORT      join the cluster that another node has continued, and keep this "
-    "node's\n"
-    "                        partitions; HOST:PORT is a client listener of that cluster\n\n"
+    "cluster recover", "continue after a loss of most voters, or from backups",
     "Without --join the node becomes the only voter of a new cluster. Use it when most voters are\n"
     "lost permanently, after all nodes were restored from backups of different times, or after "
     "the\n"
@@ -311,12 +307,18 @@ const struct cli_command cli_cluster_recover = {
     "Take new backups afterwards: the new cluster refuses a node with an earlier one.\n\n"
     "Example:\n"
     "  streamit cluster recover --config /etc/streamit/broker1.cfg\n",
-    run_recover};
+    run_recover, cluster_recover_options};
+
+static const struct cli_option cluster_init_options[] = {
+    {"config", "FILE", OPT_CONFIG, "the configuration of the node, which must be stopped"},
+    {"from-standalone", NULL, OPT_FROM_STANDALONE, "required"},
+    {"join", "HOST:PORT", OPT_JOIN, NULL},
+    {0},
+};
 const struct cli_command cli_cluster_init = {
-    "cluster init", "Cluster", "make a standalone node the first of a cluster",
-    CONFIG "  --from-standalone     required\n\n"
-           "Its topics and records stay. Other nodes with an empty data folder join it when\n"
-           "node.cluster lists it.\n\n"
-           "Example:\n"
-           "  streamit cluster init --from-standalone --config /etc/streamit/broker1.cfg\n",
-    run_init};
+    "cluster init", "make a standalone node the first of a cluster",
+    "Its topics and records stay. Other nodes with an empty data folder join it when\n"
+    "node.cluster lists it.\n\n"
+    "Example:\n"
+    "  streamit cluster init --from-standalone --config /etc/streamit/broker1.cfg\n",
+    run_init, cluster_init_options};

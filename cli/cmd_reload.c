@@ -39,13 +39,11 @@ static size_t print_changes(const struct cli *cli, const struct sti_admin_plugin
 
 static int run_reload(struct cli *cli, int argc, char **argv)
 {
-    static const struct option options[] = {
-        CLI_GLOBAL_OPTIONS, {"dry-run", no_argument, NULL, OPT_DRY_RUN}, {NULL, 0, NULL, 0}};
     struct sti_admin_plugins *plugins;
     struct sti_err err;
     bool dry_run = false;
     int status, option;
-    while ((option = cli_next_option(cli, argc, argv, options, &status)) >= 0) {
+    while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         dry_run = true;
     }
     if (option == -2) {
@@ -73,7 +71,6 @@ static int run_reload(struct cli *cli, int argc, char **argv)
 
 static int run_list(struct cli *cli, int argc, char **argv)
 {
-    static const struct option options[] = {CLI_GLOBAL_OPTIONS, {NULL, 0, NULL, 0}};
     static const struct cli_column columns[] = {
         {"INSTANCE", "instance", 0},      {"FILE", "file", 0},
         {"VERSION", "version", 0},        {"GENERATION", "generation", 0},
@@ -81,7 +78,7 @@ static int run_list(struct cli *cli, int argc, char **argv)
     struct sti_admin_plugins *plugins;
     struct sti_err err;
     int status;
-    if (cli_next_option(cli, argc, argv, options, &status) == -2) {
+    if (cli_next_option(cli, argc, argv, &status) == -2) {
         return status;
     }
     if (cli_connect(cli) != CLI_OK) {
@@ -110,20 +107,24 @@ static int run_list(struct cli *cli, int argc, char **argv)
     return CLI_OK;
 }
 
+static const struct cli_option reload_options[] = {
+    {"dry-run", NULL, OPT_DRY_RUN, "show what would happen, but change nothing"},
+    {0},
+};
 const struct cli_command cli_reload = {
-    "reload", "Plugins", "make a node apply its changed configuration file",
-    "  --dry-run             show what would happen, but change nothing\n\n"
+    "reload", "make a node apply its changed configuration file",
     "The node is the first one of --server. It reads its own file, as on SIGHUP, and\n"
     "adds, removes or replaces plugins. The command fails with CONFIG if the file is\n"
     "refused: nothing has changed then. It fails with PRECONDITION if some changes\n"
     "need a restart: the others are in effect then.\n\n"
     "Example:\n"
     "  streamit reload --dry-run\n",
-    run_reload};
+    run_reload, reload_options};
+
 const struct cli_command cli_plugin_list = {
-    "plugin list", "Plugins", "list the plugin instances that a node runs",
+    "plugin list", "list the plugin instances that a node runs",
     "The node is the first one of --server. GENERATION grows when a reload replaces an\n"
     "instance. RESTART-NEEDED is what the last reload could not apply.\n\n"
     "Example:\n"
     "  streamit plugin list\n",
-    run_list};
+    run_list, NULL};

@@ -24,9 +24,6 @@ struct remote_args {
     uint32_t timeout_ms; /* 0: none */
 };
 
-static const struct option topic_options[] = {
-    CLI_GLOBAL_OPTIONS, CLI_TOPIC_OPTIONS, {NULL, 0, NULL, 0}};
-
 /* Parse 32 hex digits. Dashes are ignored. */
 static bool parse_id(const struct cli *cli, const char *text, uint8_t id[16])
 {
@@ -70,12 +67,11 @@ static bool take_option(struct cli *cli, struct remote_args *args, int option)
 }
 
 /* Parse the options, and connect. Returns -1 on success, otherwise the exit status. */
-static int parse(struct cli *cli, int argc, char **argv, const struct option *options,
-                 struct remote_args *args)
+static int parse(struct cli *cli, int argc, char **argv, struct remote_args *args)
 {
     int status, option;
     *args = (struct remote_args){.partition = -1};
-    while ((option = cli_next_option(cli, argc, argv, options, &status)) >= 0) {
+    while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         if (!take_option(cli, args, option)) {
             return CLI_USAGE;
         }
@@ -126,7 +122,7 @@ static int run_upload(struct cli *cli, int argc, char **argv)
     struct sti_admin_description *topic;
     struct remote_args args;
     struct sti_err err;
-    int status = parse(cli, argc, argv, topic_options, &args);
+    int status = parse(cli, argc, argv, &args);
     if (status >= 0) {
         return status;
     }
@@ -179,7 +175,7 @@ static int run_list(struct cli *cli, int argc, char **argv)
     struct sti_admin_remote *remote;
     struct remote_args args;
     struct sti_err err;
-    int status = parse(cli, argc, argv, topic_options, &args);
+    int status = parse(cli, argc, argv, &args);
     if (status >= 0) {
         return status;
     }
@@ -252,15 +248,10 @@ static bool print_damage(const struct sti_admin_remote *remote, const char *leve
 
 static int run_verify(struct cli *cli, int argc, char **argv)
 {
-    static const struct option options[] = {CLI_GLOBAL_OPTIONS,
-                                            CLI_TOPIC_OPTIONS,
-                                            {"partition", required_argument, NULL, OPT_PARTITION},
-                                            {"records", no_argument, NULL, OPT_RECORDS},
-                                            {NULL, 0, NULL, 0}};
     struct sti_admin_remote *remote;
     struct remote_args args;
     struct sti_err err;
-    int status = parse(cli, argc, argv, options, &args);
+    int status = parse(cli, argc, argv, &args);
     if (status >= 0) {
         return status;
     }
@@ -333,19 +324,10 @@ static void print_restored(const struct cli *cli, const struct sti_admin_restore
 
 static int run_restore(struct cli *cli, int argc, char **argv)
 {
-    static const struct option options[] = {
-        CLI_GLOBAL_OPTIONS,
-        CLI_TOPIC_OPTIONS,
-        {"id", required_argument, NULL, OPT_ID},
-        {"as", required_argument, NULL, OPT_AS},
-        {"replication", required_argument, NULL, OPT_REPLICATION},
-        {"take-over", no_argument, NULL, OPT_TAKE_OVER},
-        {"dry-run", no_argument, NULL, OPT_DRY_RUN},
-        {NULL, 0, NULL, 0}};
     struct sti_admin_remote *remote;
     struct remote_args args;
     struct sti_err err;
-    int status = parse(cli, argc, argv, options, &args);
+    int status = parse(cli, argc, argv, &args);
     if (status >= 0) {
         return status;
     }
@@ -373,48 +355,63 @@ static int run_restore(struct cli *cli, int argc, char **argv)
 
 /* ---- the commands ---------------------------------------------------------------------------- */
 
-#define TIERED "Tiered storage"
 #define WAIT_HELP                                                                                  \
     "There is no time limit unless you give --timeout-ms. The command fails if the\n"              \
     "object store cannot be reached.\n\n"
 
+static const struct cli_option upload_options[] = {
+    CLI_TOPIC_OPTIONS,
+    {0},
+};
 const struct cli_command cli_upload = {
-    "upload", TIERED, "upload the records of a topic to the object store now",
-    CLI_TOPIC_HELP "\n"
-                   "The topic needs remote.storage.enable=true. The upload stops at the oldest\n"
-                   "open transaction of a partition.\n" WAIT_HELP "Example:\n"
-                   "  streamit upload orders\n",
-    run_upload};
+    "upload", "upload the records of a topic to the object store now",
+    "The topic needs remote.storage.enable=true. The upload stops at the oldest\n"
+    "open transaction of a partition.\n" WAIT_HELP "Example:\n"
+    "  streamit upload orders\n",
+    run_upload, upload_options};
+
+static const struct cli_option list_remote_options[] = {
+    CLI_TOPIC_OPTIONS_WITH("only those with this name (default: all)"),
+    {0},
+};
 const struct cli_command cli_list_remote = {
-    "list-remote", TIERED, "list the topics in the object store",
-    "  --topic T             only those with this name (default: all)\n\n"
+    "list-remote", "list the topics in the object store",
     "STATE is in_use if a topic of this cluster has the records, deleting while this\n"
     "cluster deletes them, and unknown if they belong to another or a lost cluster.\n" WAIT_HELP
     "Example:\n"
     "  streamit list-remote\n",
-    run_list};
+    run_list, list_remote_options};
+
+static const struct cli_option verify_remote_options[] = {
+    CLI_TOPIC_OPTIONS,
+    {"partition", "P", OPT_PARTITION, "only this partition (default: all)"},
+    {"records", NULL, OPT_RECORDS, "also read all records, and check their checksums"},
+    {0},
+};
 const struct cli_command cli_verify_remote = {
-    "verify-remote", TIERED, "check that the object store has all objects of a topic",
-    CLI_TOPIC_HELP
-    "  --partition P         only this partition (default: all)\n"
-    "  --records             also read all records, and check their checksums\n\n"
+    "verify-remote", "check that the object store has all objects of a topic",
     "If objects are missing or corrupted, the command fails with DATA_LOSS, and names\n"
     "the first damaged range of offsets in each partition. Records that are not\n"
     "uploaded yet are not checked: `streamit upload` uploads them.\n" WAIT_HELP "Example:\n"
     "  streamit verify-remote orders --records\n",
-    run_verify};
+    run_verify, verify_remote_options};
+
+static const struct cli_option restore_topic_options[] = {
+    CLI_TOPIC_OPTIONS,
+    {"id", "ID", OPT_ID, "from `list-remote`; needed if several have the name"},
+    {"as", "NEW", OPT_AS, "the name of the new topic (default: T)"},
+    {"replication", "R", OPT_REPLICATION, "replicas of each partition (default: the server's)"},
+    {"take-over", NULL, OPT_TAKE_OVER,
+     "let the new topic delete the objects of the old one; use it only if the old cluster will "
+     "never run again"},
+    {"dry-run", NULL, OPT_DRY_RUN,
+     "show the result, but change nothing; it fails with DATA_LOSS if records would be missing"},
+    {0},
+};
 const struct cli_command cli_restore_topic = {
-    "restore-topic", TIERED, "create a topic from its records in the object store",
-    CLI_TOPIC_HELP
-    "  --id ID               from `list-remote`; needed if several have the name\n"
-    "  --as NEW              the name of the new topic (default: T)\n"
-    "  --replication R       replicas of each partition (default: the server's)\n"
-    "  --take-over           let the new topic delete the objects of the old one; use\n"
-    "                        it only if the old cluster will never run again\n"
-    "  --dry-run             show the result, but change nothing; it fails with\n"
-    "                        DATA_LOSS if records would be missing\n\n"
+    "restore-topic", "create a topic from its records in the object store",
     "No records are copied. Records that were not uploaded, group offsets and users\n"
     "are not restored. Retention of the new topic is switched off; the command prints\n"
     "how to bring it back.\n" WAIT_HELP "Example:\n"
     "  streamit restore-topic orders --as orders-restored --dry-run\n",
-    run_restore};
+    run_restore, restore_topic_options};

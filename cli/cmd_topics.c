@@ -73,13 +73,12 @@ static bool take_option(struct cli *cli, struct topic_args *args, int option, bo
 
 /* Parse the options of a topic command, and connect. Returns -1 on success, otherwise the exit
  * status. */
-static int parse(struct cli *cli, int argc, char **argv, const struct option *options,
-                 struct topic_args *args, bool alter)
+static int parse(struct cli *cli, int argc, char **argv, struct topic_args *args, bool alter)
 {
     int status, option;
     memset(args, 0, sizeof *args);
     args->partition = -1;
-    while ((option = cli_next_option(cli, argc, argv, options, &status)) >= 0) {
+    while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         if (!take_option(cli, args, option, alter)) {
             return CLI_USAGE;
         }
@@ -98,35 +97,13 @@ static int parse(struct cli *cli, int argc, char **argv, const struct option *op
     return cli_connect(cli) == CLI_OK ? -1 : CLI_FAILED;
 }
 
-static const struct option change_options[] = {
-    CLI_GLOBAL_OPTIONS,
-    CLI_TOPIC_OPTIONS,
-    {"partitions", required_argument, NULL, OPT_PARTITIONS},
-    {"replication", required_argument, NULL, OPT_REPLICATION},
-    {"config", required_argument, NULL, OPT_CONFIG},
-    {NULL, 0, NULL, 0}};
-static const struct option alter_options[] = {
-    CLI_GLOBAL_OPTIONS,
-    CLI_TOPIC_OPTIONS,
-    {"defaults", no_argument, NULL, OPT_DEFAULTS},
-    {"allow-data-loss", no_argument, NULL, OPT_ALLOW_DATA_LOSS},
-    {"partitions", required_argument, NULL, OPT_PARTITIONS},
-    {"config", required_argument, NULL, OPT_CONFIG},
-    {NULL, 0, NULL, 0}};
-static const struct option describe_options[] = {CLI_GLOBAL_OPTIONS,
-                                                 CLI_TOPIC_OPTIONS,
-                                                 {"defaults", no_argument, NULL, OPT_DEFAULTS},
-                                                 {NULL, 0, NULL, 0}};
-static const struct option name_options[] = {
-    CLI_GLOBAL_OPTIONS, CLI_TOPIC_OPTIONS, {NULL, 0, NULL, 0}};
-
 static int run_create(struct cli *cli, int argc, char **argv)
 {
     struct topic_args args;
     struct sti_admin_created created;
     struct sti_err err;
     char id[37];
-    int status = parse(cli, argc, argv, change_options, &args, false);
+    int status = parse(cli, argc, argv, &args, false);
     if (status >= 0) {
         return status;
     }
@@ -153,7 +130,7 @@ static int run_alter(struct cli *cli, int argc, char **argv)
 {
     struct topic_args args;
     struct sti_err err;
-    int status = parse(cli, argc, argv, alter_options, &args, true);
+    int status = parse(cli, argc, argv, &args, true);
     if (status >= 0) {
         return status;
     }
@@ -179,7 +156,7 @@ static int run_delete(struct cli *cli, int argc, char **argv)
 {
     struct topic_args args;
     struct sti_err err;
-    int status = parse(cli, argc, argv, name_options, &args, false);
+    int status = parse(cli, argc, argv, &args, false);
     if (status >= 0) {
         return status;
     }
@@ -419,7 +396,7 @@ static int run_describe(struct cli *cli, int argc, char **argv)
     struct topic_args args;
     struct sti_admin_description *d = NULL;
     struct sti_err err;
-    int status = parse(cli, argc, argv, describe_options, &args, false);
+    int status = parse(cli, argc, argv, &args, false);
     if (status >= 0) {
         return status;
     }
@@ -435,14 +412,10 @@ static int run_describe(struct cli *cli, int argc, char **argv)
 
 static int run_find_leader(struct cli *cli, int argc, char **argv)
 {
-    static const struct option options[] = {CLI_GLOBAL_OPTIONS,
-                                            CLI_TOPIC_OPTIONS,
-                                            {"partition", required_argument, NULL, OPT_PARTITION},
-                                            {NULL, 0, NULL, 0}};
     struct sti_admin_leader leader;
     struct topic_args args;
     struct sti_err err;
-    int status = parse(cli, argc, argv, options, &args, false);
+    int status = parse(cli, argc, argv, &args, false);
     if (status >= 0) {
         return status;
     }
@@ -512,15 +485,10 @@ static int check_deletion(struct cli *cli, const struct sti_assigned *before, in
 
 static int run_delete_records(struct cli *cli, int argc, char **argv)
 {
-    static const struct option options[] = {CLI_GLOBAL_OPTIONS,
-                                            CLI_TOPIC_OPTIONS,
-                                            {"partition", required_argument, NULL, OPT_PARTITION},
-                                            {"before", required_argument, NULL, OPT_BEFORE},
-                                            {NULL, 0, NULL, 0}};
     struct sti_admin_description *d;
     struct topic_args args;
     struct sti_err err;
-    int status = parse(cli, argc, argv, options, &args, false);
+    int status = parse(cli, argc, argv, &args, false);
     if (status >= 0) {
         return status;
     }
@@ -548,40 +516,51 @@ static int run_delete_records(struct cli *cli, int argc, char **argv)
 
 /* ---- the commands -------------------------------------------------------------------------- */
 
-#define TOPICS "Topics"
-
+static const struct cli_option create_topic_options[] = {
+    CLI_TOPIC_OPTIONS,
+    {"partitions", "N", OPT_PARTITIONS, "default: the server's, 1 unless configured"},
+    {"replication", "R", OPT_REPLICATION,
+     "replicas of each partition; default: 3, at most one per broker"},
+    {"config", "K=V", OPT_CONFIG,
+     "a setting, repeatable: retention.ms=7d, retention.bytes=10G, segment.bytes, "
+     "max.message.bytes, cleanup.policy=compact, min.insync.replicas, flush.policy=commit and "
+     "others, which `describe-topic` lists"},
+    {0},
+};
 const struct cli_command cli_create_topic = {
-    "create-topic", TOPICS, "create a topic",
-    CLI_TOPIC_HELP
-    "  --partitions N        default: the server's, 1 unless configured\n"
-    "  --replication R       replicas of each partition; default: 3, at most one per broker\n"
-    "  --config K=V          a setting, repeatable: retention.ms=7d, retention.bytes=10G,\n"
-    "                        segment.bytes, max.message.bytes, cleanup.policy=compact,\n"
-    "                        min.insync.replicas, flush.policy=commit and others, which\n"
-    "                        `describe-topic` lists\n\n"
+    "create-topic", "create a topic",
     "A name has up to 249 letters, digits, '.', '_' and '-'.\n\n"
     "Example:\n"
     "  streamit create-topic orders --partitions 6 --config retention.ms=30d\n",
-    run_create};
+    run_create, create_topic_options};
+
+static const struct cli_option alter_topic_options[] = {
+    CLI_TOPIC_OPTIONS,
+    {"partitions", "N", OPT_PARTITIONS, "the new total; it cannot be reduced"},
+    {"config", "K=V", OPT_CONFIG, "a setting, repeatable; an empty V restores the default"},
+    {"defaults", NULL, OPT_DEFAULTS,
+     "instead of a topic: change the cluster's defaults, which apply at once to all topics that do "
+     "not set a value themselves"},
+    {"allow-data-loss", NULL, OPT_ALLOW_DATA_LOSS,
+     "the new storage may be one that is not durable"},
+    {0},
+};
 const struct cli_command cli_alter_topic = {
-    "alter-topic", TOPICS, "add partitions, change settings",
-    CLI_TOPIC_HELP
-    "  --partitions N        the new total; it cannot be reduced\n"
-    "  --config K=V          a setting, repeatable; an empty V restores the default\n"
-    "  --defaults            instead of a topic: change the cluster's defaults, which apply at "
-    "once\n"
-    "                        to all topics that do not set a value themselves\n"
-    "  --allow-data-loss     the new storage may be one that is not durable\n\n"
+    "alter-topic", "add partitions, change settings",
     "With --config storage=INSTANCE, each node moves its replicas of the topic to that\n"
     "storage instance. Clients continue meanwhile. `describe-topic` shows the progress.\n\n"
     "Example:\n"
     "  streamit alter-topic orders --config retention.ms=12h\n"
     "  streamit alter-topic --defaults --config retention.ms=7d\n",
-    run_alter};
+    run_alter, alter_topic_options};
+
+static const struct cli_option describe_topic_options[] = {
+    CLI_TOPIC_OPTIONS,
+    {"defaults", NULL, OPT_DEFAULTS, "instead of a topic: the defaults of all topics"},
+    {0},
+};
 const struct cli_command cli_describe_topic = {
-    "describe-topic", TOPICS, "partitions, offsets and settings of a topic",
-    CLI_TOPIC_HELP
-    "  --defaults            instead of a topic: the defaults of all topics\n\n"
+    "describe-topic", "partitions, offsets and settings of a topic",
     "START is the first offset, HIGH-WATERMARK the offset after the last record\n"
     "that consumers can read. LSO, the last stable offset, is where the oldest open\n"
     "transaction begins: consumers of committed records wait there.\n\n"
@@ -591,33 +570,47 @@ const struct cli_command cli_describe_topic = {
     "there yet, with the bytes that each must still copy.\n\n"
     "Example:\n"
     "  streamit describe-topic orders\n",
-    run_describe};
-const struct cli_command cli_list_topics = {"list-topics", TOPICS, "list the topics",
+    run_describe, describe_topic_options};
+
+const struct cli_command cli_list_topics = {"list-topics", "list the topics",
                                             "Example:\n"
                                             "  streamit list-topics\n",
-                                            run_list};
-const struct cli_command cli_delete_topic = {"delete-topic", TOPICS,
-                                             "delete a topic and all its records",
-                                             CLI_TOPIC_HELP "\n"
-                                                            "Example:\n"
-                                                            "  streamit delete-topic orders\n",
-                                             run_delete};
+                                            run_list, NULL};
+
+static const struct cli_option delete_topic_options[] = {
+    CLI_TOPIC_OPTIONS,
+    {0},
+};
+const struct cli_command cli_delete_topic = {"delete-topic", "delete a topic and all its records",
+                                             "Example:\n"
+                                             "  streamit delete-topic orders\n",
+                                             run_delete, delete_topic_options};
+
+static const struct cli_option delete_records_options[] = {
+    CLI_TOPIC_OPTIONS,
+    {"partition", "P", OPT_PARTITION, "only this partition (default: all)"},
+    {"before", "W", OPT_BEFORE,
+     "the first record that stays: an offset, a time as for `consume --from`, or end, which "
+     "deletes all records"},
+    {0},
+};
 const struct cli_command cli_delete_records = {
-    "delete-records", TOPICS, "delete the oldest records of a topic",
-    CLI_TOPIC_HELP
-    "  --partition P         only this partition (default: all)\n"
-    "  --before W            the first record that stays: an offset, a time as for `consume\n"
-    "                        --from`, or end, which deletes all records\n\n"
+    "delete-records", "delete the oldest records of a topic",
     "Without --partition, an offset applies to every partition. All partitions are checked first:\n"
     "if one ends before the offset or has no leader, the command fails and deletes nothing.\n"
     "The deletion stops at the oldest open transaction of a partition.\n"
     "Consumer groups continue at the first record that is left.\n\n"
     "Example:\n"
     "  streamit delete-records orders --before -7d\n",
-    run_delete_records};
-const struct cli_command cli_find_leader = {
-    "find-leader", TOPICS, "address of the node that leads a partition",
-    CLI_TOPIC_HELP "  --partition P         from 0\n\n"
-                   "Example:\n"
-                   "  streamit find-leader orders --partition 0\n",
-    run_find_leader};
+    run_delete_records, delete_records_options};
+
+static const struct cli_option find_leader_options[] = {
+    CLI_TOPIC_OPTIONS,
+    {"partition", "P", OPT_PARTITION, "from 0"},
+    {0},
+};
+const struct cli_command cli_find_leader = {"find-leader",
+                                            "address of the node that leads a partition",
+                                            "Example:\n"
+                                            "  streamit find-leader orders --partition 0\n",
+                                            run_find_leader, find_leader_options};

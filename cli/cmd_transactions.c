@@ -131,17 +131,12 @@ static json_t *rows_of(const struct cli *cli, struct sti_admin_transactions *fou
 
 static int run_list(struct cli *cli, int argc, char **argv)
 {
-    static const struct option options[] = {CLI_GLOBAL_OPTIONS,
-                                            CLI_TOPIC_OPTIONS,
-                                            {"older-than", required_argument, NULL, OPT_OLDER_THAN},
-                                            {"all", no_argument, NULL, OPT_ALL},
-                                            {NULL, 0, NULL, 0}};
     struct sti_admin_transactions *found;
     struct sti_err err;
     int64_t older_ms = 0;
     bool all = false;
     int status, option;
-    while ((option = cli_next_option(cli, argc, argv, options, &status)) >= 0) {
+    while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         all = all || option == OPT_ALL;
         if (option == OPT_OLDER_THAN &&
             !cli_quantity(cli, "older-than", "ms", optarg, 0, INT64_MAX, &older_ms)) {
@@ -175,14 +170,10 @@ static int run_list(struct cli *cli, int argc, char **argv)
  * status. */
 static int parse_id(struct cli *cli, int argc, char **argv, const char **id)
 {
-    static const struct option options[] = {CLI_GLOBAL_OPTIONS,
-                                            {"id", required_argument, NULL, OPT_ID},
-                                            {"transactional-id", required_argument, NULL, OPT_ID},
-                                            {NULL, 0, NULL, 0}};
     int status, option;
     *id = NULL;
     cli->arguments = 1;
-    while ((option = cli_next_option(cli, argc, argv, options, &status)) >= 0) {
+    while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         *id = optarg;
         cli->arguments = 0;
     }
@@ -256,31 +247,38 @@ static int run_abort(struct cli *cli, int argc, char **argv)
 
 /* ---- the commands ---- */
 
-#define TRANSACTIONS "Transactions"
-#define ID_HELP      "  --id ID               the transactional id, also just ID\n\n"
-
+static const struct cli_option list_transactions_options[] = {
+    CLI_TOPIC_OPTIONS_WITH("only those with a partition of this topic"),
+    {"older-than", "D", OPT_OLDER_THAN, "only those that began at least this long ago, such as 1m"},
+    {"all", NULL, OPT_ALL, "also the ids that have no transaction now (state idle)"},
+    {0},
+};
 const struct cli_command cli_list_transactions = {
-    "list-transactions", TRANSACTIONS, "list the transactions that have not ended",
-    "  --topic T             only those with a partition of this topic\n"
-    "  --older-than D        only those that began at least this long ago, such as 1m\n"
-    "  --all                 also the ids that have no transaction now (state idle)\n\n"
+    "list-transactions", "list the transactions that have not ended",
     "A transaction is open, or it is committing or aborting until all of its partitions have the "
     "outcome. Consumers of committed records wait for it in these partitions.\n\n"
     "Example:\n"
     "  streamit list-transactions --older-than 1m\n",
-    run_list};
+    run_list, list_transactions_options};
+
+static const struct cli_option id_options[] = {
+    {"id", "ID", OPT_ID, "the transactional id, also just ID"},
+    {"transactional-id", "ID", OPT_ID, NULL},
+    {0},
+};
 const struct cli_command cli_describe_transaction = {
-    "describe-transaction", TRANSACTIONS, "state, age and partitions of a transaction",
-    ID_HELP "FIRST-OFFSET is where the transaction begins in a partition. It is \"-\", and null in "
-            "JSON, if the partition has no open records of it, or if you may not read the topic. "
-            "The offsets of a group are a partition of __consumer_offsets.\n\n"
-            "Example:\n"
-            "  streamit describe-transaction --id payments-1\n",
-    run_describe};
+    "describe-transaction", "state, age and partitions of a transaction",
+    "FIRST-OFFSET is where the transaction begins in a partition. It is \"-\", and null in "
+    "JSON, if the partition has no open records of it, or if you may not read the topic. "
+    "The offsets of a group are a partition of __consumer_offsets.\n\n"
+    "Example:\n"
+    "  streamit describe-transaction --id payments-1\n",
+    run_describe, id_options};
+
 const struct cli_command cli_abort_transaction = {
-    "abort-transaction", TRANSACTIONS, "abort an open transaction, as its timeout would",
-    ID_HELP "Its records and offsets are discarded, and its producer gets an error. A transaction "
-            "that is already committing cannot be aborted.\n\n"
-            "Example:\n"
-            "  streamit abort-transaction --id payments-1\n",
-    run_abort};
+    "abort-transaction", "abort an open transaction, as its timeout would",
+    "Its records and offsets are discarded, and its producer gets an error. A transaction "
+    "that is already committing cannot be aborted.\n\n"
+    "Example:\n"
+    "  streamit abort-transaction --id payments-1\n",
+    run_abort, id_options};

@@ -262,16 +262,10 @@ static int watch_loop(struct watch *w)
 
 static int run_watch(struct cli *cli, int argc, char **argv)
 {
-    static const struct option options[] = {CLI_GLOBAL_OPTIONS,
-                                            {"topic", required_argument, NULL, OPT_TOPIC},
-                                            {"name", required_argument, NULL, OPT_TOPIC},
-                                            {"interval-ms", required_argument, NULL, OPT_INTERVAL},
-                                            {"count", required_argument, NULL, OPT_COUNT},
-                                            {NULL, 0, NULL, 0}};
     struct watch w = {.cli = cli, .interval_ms = 1000};
     int status, option;
     cli->arguments = TOPICS_NAMED_MAX / 2;
-    while ((option = cli_next_option(cli, argc, argv, options, &status)) >= 0) {
+    while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         bool ok = true;
         if (option == OPT_INTERVAL) {
             ok = cli_number(cli, "interval-ms", optarg, 10, 3600000, &w.interval_ms);
@@ -301,15 +295,20 @@ static int run_watch(struct cli *cli, int argc, char **argv)
     return status;
 }
 
+static const struct cli_option watch_options[] = {
+    {"topic", "T", OPT_TOPIC,
+     "only this topic, repeatable, also as argument (default: all topics)"},
+    {"interval-ms", "N", OPT_INTERVAL, "refresh interval (default 1000)"},
+    {"count", "N", OPT_COUNT, "stop after N tables (default: run until interrupted)"},
+    {"name", "T", OPT_TOPIC, NULL},
+    {0},
+};
 const struct cli_command cli_watch = {
-    "watch", "Measurement", "live throughput per topic, busiest first",
-    "  --topic T             only this topic, repeatable, also as argument (default: all topics)\n"
-    "  --interval-ms N       refresh interval (default 1000)\n"
-    "  --count N             stop after N tables (default: run until interrupted)\n\n"
+    "watch", "live throughput per topic, busiest first",
     "RECORDS/S counts new records since the last refresh, MB/S the growth of the logs on disk,\n"
     "OFFLINE the partitions that accept no records. On a terminal each table replaces the "
     "previous\n"
     "one and shows what fits; with --json each table is one line.\n\n"
     "Example:\n"
     "  streamit watch --interval-ms 2000\n",
-    run_watch};
+    run_watch, watch_options};

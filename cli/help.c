@@ -1,4 +1,4 @@
-/* help.c -- wraps help texts at 80 columns.
+/* help.c -- prints the help of a command from its options and its text, wrapped at 80 columns.
  *
  * Paragraphs, and option descriptions that start at column 24, are filled. Lines with any other
  * indentation, and the example at the end, are printed unchanged.
@@ -76,28 +76,34 @@ void cli_print_wrapped(const char *text, int indent)
     }
 }
 
+static void print_options(const struct cli_option *option)
+{
+    for (; option->name != NULL; option++) {
+        if (option->help == NULL) {
+            continue;
+        }
+        int column = printf("  %s%s", option->code == CLI_ARGUMENT ? "" : "--", option->name);
+        if (option->value != NULL) {
+            column += printf(" %s", option->value);
+        }
+        if (column + 2 > INDENT) {
+            putchar('\n');
+            column = 0;
+        }
+        printf("%*s", INDENT - column, "");
+        (void)put_words(option->help, strchrnul(option->help, '\n'), INDENT, INDENT);
+        putchar('\n');
+    }
+}
+
 void cli_print_help(const struct cli_command *command)
 {
     printf("streamit %s: %s\n\n", command->name, command->summary);
+    if (command->options != NULL && command->options->help != NULL) {
+        print_options(command->options);
+        putchar('\n');
+    }
     print_filled(command->help);
     printf("\nOptions of every command:\n");
-    print_filled(
-        "  --server HOST:PORT    broker to connect to, or several with commas (default: "
-        "$STREAMIT_SERVER, then localhost:8080)\n"
-        "  --json                print results as JSON\n"
-        "  --timeout-ms N        how long to wait for the servers (default 30000)\n"
-        "  --trace-id ID         trace ID to include in the server's logs\n"
-        "  --client-id ID        name of this client in logs and quotas (default "
-        "streamit-cli)\n"
-        "  --tls                 connect with TLS and trust the system's CAs ($STREAMIT_TLS=1)\n"
-        "  --tls-ca F            connect with TLS and trust the CAs in F ($STREAMIT_TLS_CA)\n"
-        "  --tls-certificate F   client certificate ($STREAMIT_TLS_CERTIFICATE)\n"
-        "  --tls-key F           its private key ($STREAMIT_TLS_KEY)\n"
-        "  --user NAME           log in as this user ($STREAMIT_USER)\n"
-        "  --password-file F     its password (default: $STREAMIT_PASSWORD_FILE or "
-        "$STREAMIT_PASSWORD, then a prompt)\n"
-        "  --token-file F        a token from `streamit login`, instead of a user (default: "
-        "$STREAMIT_TOKEN_FILE or $STREAMIT_TOKEN)\n"
-        "  --allow-plaintext     send passwords and tokens also without TLS "
-        "($STREAMIT_ALLOW_PLAINTEXT=1)\n");
+    print_options(cli_global_options);
 }

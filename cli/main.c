@@ -12,55 +12,58 @@
 
 volatile sig_atomic_t cli_interrupted;
 
-static const struct cli_command *const commands[] = {
-    &cli_create_topic,
-    &cli_alter_topic,
-    &cli_describe_topic,
-    &cli_list_topics,
-    &cli_delete_topic,
-    &cli_delete_records,
-    &cli_find_leader,
-    &cli_produce,
-    &cli_consume,
-    &cli_copy,
-    &cli_list_groups,
-    &cli_describe_group,
-    &cli_reset_offsets,
-    &cli_delete_group,
-    &cli_list_transactions,
-    &cli_describe_transaction,
-    &cli_abort_transaction,
-    &cli_upload,
-    &cli_list_remote,
-    &cli_verify_remote,
-    &cli_restore_topic,
-    &cli_bench_produce,
-    &cli_bench_consume,
-    &cli_bench_latency,
-    &cli_bench_end_to_end,
-    &cli_watch,
-    &cli_cluster_init,
-    &cli_cluster_recover,
-    &cli_cluster_finalize,
-    &cli_cluster,
-    &cli_doctor,
-    &cli_drain,
-    &cli_undrain,
-    &cli_remove_broker,
-    &cli_elect_leaders,
-    &cli_reassign,
-    &cli_login,
-    &cli_user_create,
-    &cli_user_delete,
-    &cli_user_list,
-    &cli_acl_add,
-    &cli_acl_remove,
-    &cli_acl_list,
-    &cli_dump,
-    &cli_reload,
-    &cli_plugin_list,
-    &cli_plugin_new,
-    &cli_plugin_check,
+static const struct {
+    const struct cli_command *command;
+    const char *heading; /* starts a section of the list; NULL: none */
+} commands[] = {
+    {&cli_create_topic, "Topics"},
+    {&cli_alter_topic, NULL},
+    {&cli_describe_topic, NULL},
+    {&cli_list_topics, NULL},
+    {&cli_delete_topic, NULL},
+    {&cli_delete_records, NULL},
+    {&cli_find_leader, NULL},
+    {&cli_produce, "Records"},
+    {&cli_consume, NULL},
+    {&cli_copy, NULL},
+    {&cli_list_groups, "Consumer groups"},
+    {&cli_describe_group, NULL},
+    {&cli_reset_offsets, NULL},
+    {&cli_delete_group, NULL},
+    {&cli_list_transactions, "Transactions"},
+    {&cli_describe_transaction, NULL},
+    {&cli_abort_transaction, NULL},
+    {&cli_upload, "Tiered storage"},
+    {&cli_list_remote, NULL},
+    {&cli_verify_remote, NULL},
+    {&cli_restore_topic, NULL},
+    {&cli_bench_produce, "Measurement"},
+    {&cli_bench_consume, NULL},
+    {&cli_bench_latency, NULL},
+    {&cli_bench_end_to_end, NULL},
+    {&cli_watch, NULL},
+    {&cli_cluster_init, "Cluster"},
+    {&cli_cluster_recover, NULL},
+    {&cli_cluster_finalize, NULL},
+    {&cli_cluster, NULL},
+    {&cli_doctor, NULL},
+    {&cli_drain, NULL},
+    {&cli_undrain, NULL},
+    {&cli_remove_broker, NULL},
+    {&cli_elect_leaders, NULL},
+    {&cli_reassign, NULL},
+    {&cli_login, "Users and rights"},
+    {&cli_user_create, NULL},
+    {&cli_user_delete, NULL},
+    {&cli_user_list, NULL},
+    {&cli_acl_add, NULL},
+    {&cli_acl_remove, NULL},
+    {&cli_acl_list, NULL},
+    {&cli_dump, "Files of a node"},
+    {&cli_reload, "Plugins"},
+    {&cli_plugin_list, NULL},
+    {&cli_plugin_new, NULL},
+    {&cli_plugin_check, NULL},
 };
 enum { COMMAND_COUNT = sizeof commands / sizeof *commands };
 
@@ -123,16 +126,14 @@ static void print_help(const struct cli_command *command)
         cli_print_help(command);
         return;
     }
-    const char *purpose = "";
     printf("streamit: work with a StreamIt node or cluster\n\n"
            "  streamit [--server HOST:PORT[,...]] [--json] [--timeout-ms N] [--trace-id ID]\n"
            "           [--client-id ID] [--tls-ca F] [--user NAME] COMMAND [OPTIONS]\n");
     for (int i = 0; i < COMMAND_COUNT; i++) {
-        if (strcmp(purpose, commands[i]->purpose) != 0) {
-            purpose = commands[i]->purpose;
-            printf("\n%s\n", purpose);
+        if (commands[i].heading != NULL) {
+            printf("\n%s\n", commands[i].heading);
         }
-        printf("  %-25s %s\n", commands[i]->name, commands[i]->summary);
+        printf("  %-25s %s\n", commands[i].command->name, commands[i].command->summary);
     }
     printf("\n`streamit help COMMAND` explains the options of a command, with an example.\n"
            "Exit status: 0 done; 1 failed, after `error: CODE: sentence`; 2 wrong usage;\n"
@@ -144,16 +145,16 @@ static void print_help(const struct cli_command *command)
 static const struct cli_command *command_find(int argc, char **argv, int *words)
 {
     for (int i = 0; i < COMMAND_COUNT; i++) {
-        const char *name = commands[i]->name;
+        const char *name = commands[i].command->name;
         const char *space = strchr(name, ' ');
         if (space == NULL && strcmp(argv[0], name) == 0) {
             *words = 1;
-            return commands[i];
+            return commands[i].command;
         }
         if (space != NULL && argc > 1 && strncmp(argv[0], name, (size_t)(space - name)) == 0 &&
             argv[0][space - name] == '\0' && strcmp(argv[1], space + 1) == 0) {
             *words = 2;
-            return commands[i];
+            return commands[i].command;
         }
     }
     return NULL;
@@ -167,13 +168,13 @@ static int missing_subcommand(const struct cli *cli, const char *word, bool help
     char list[256] = "";
     size_t len = strlen(word);
     for (int i = 0; i < COMMAND_COUNT; i++) {
-        const char *name = commands[i]->name;
+        const char *name = commands[i].command->name;
         if (strncmp(name, word, len) == 0 && name[len] == ' ') {
             size_t used = strlen(list);
             snprintf(list + used, sizeof list - used, "%s%s", used == 0 ? "" : ", ",
                      name + len + 1);
             if (help) {
-                printf("  streamit %-20s %s\n", name, commands[i]->summary);
+                printf("  streamit %-20s %s\n", name, commands[i].command->summary);
             }
         }
     }
@@ -193,10 +194,11 @@ static int unknown_command(const struct cli *cli, const char *word)
 {
     struct suggestion near = {.word = word};
     for (int i = 0; i < COMMAND_COUNT; i++) {
-        suggestion_try(&near, commands[i]->name);
+        suggestion_try(&near, commands[i].command->name);
     }
     for (int i = 0; i < COMMAND_COUNT && near.nearest == NULL; i++) {
-        near.nearest = strstr(commands[i]->name, word) != NULL ? commands[i]->name : NULL;
+        near.nearest =
+            strstr(commands[i].command->name, word) != NULL ? commands[i].command->name : NULL;
     }
     return cli_usage(cli, "unknown command \"%s\"%s%s%s", word,
                      near.nearest == NULL ? "" : "\nDid you mean `streamit ",
@@ -205,9 +207,10 @@ static int unknown_command(const struct cli *cli, const char *word)
 
 static int run(struct cli *cli, int argc, char **argv)
 {
-    static const struct option options[] = {
-        CLI_GLOBAL_OPTIONS, {"version", no_argument, NULL, CLI_OPT_OWN}, {NULL, 0, NULL, 0}};
+    static const struct cli_option own[] = {{"version", NULL, CLI_OPT_OWN, NULL}, {0}};
+    struct option options[CLI_OPTIONS_MAX];
     int status, words = 0;
+    cli_getopt_table(options, own);
     for (;;) {
         status = -1;
         int option = getopt_long(argc, argv, "+:h", options, NULL);

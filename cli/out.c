@@ -89,8 +89,7 @@ int cli_connect(struct cli *cli)
 
 bool cli_begin(struct cli *cli, int argc, char **argv, int *status)
 {
-    static const struct option options[] = {CLI_GLOBAL_OPTIONS, {NULL, 0, NULL, 0}};
-    if (cli_next_option(cli, argc, argv, options, status) == -2) {
+    if (cli_next_option(cli, argc, argv, status) == -2) {
         return false;
     }
     *status = cli_connect(cli);
