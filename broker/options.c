@@ -41,14 +41,14 @@ const struct sti_option *const brk_options[] = {
                   "Auth plugin that authenticates clients and authorizes requests. Without it, "
                   "everything is allowed.",
                   .iface = STI_AUTH_ID),
-    OPTION_INT(CONF, "coordinator_log_bytes_max", partitions.coordinator_log_bytes_max, "64M", 0,
-               INT64_MAX, "bytes",
-               "Limit on the bytes that are not compacted yet in a partition of an internal topic. "
-               "Beyond it, each client may write 8 MB/s, or 1 MB/s while the partition waits for "
-               "other compactions or has six times the limit; that needs authentication and "
-               "pause_heavy_owners. A transaction "
-               "is aborted if it stays open for over 15 s after committing offsets, and about this "
-               "much is written to that partition meanwhile. At least 64M, or 0 for no limit."),
+    OPTION_INT(
+        CONF, "coordinator_log_bytes_max", partitions.coordinator_log_bytes_max, "64M", 0,
+        INT64_MAX, "bytes",
+        "Limit on the bytes that are not compacted yet in a partition of an internal topic. "
+        "Beyond it, a client may write a quarter of this size, and then gets THROTTLED until "
+        "compaction advances, for at most a minute. A transaction "
+        "is aborted if it stays open for over 15 s after committing offsets, and about this "
+        "much is written to that partition meanwhile. At least 64M, or 0 for no limit."),
     OPTION_INT(
         CONF, "logins_waiting_max", limits.logins_waiting_max, "2048", 1, 65536, NULL,
         "Limit on logins that wait for their password to be checked. Beyond it, a login whose "
@@ -127,13 +127,6 @@ const struct sti_option *const brk_options[] = {
                "How long an empty classic group waits for more members after each one that joins, "
                "before its first rebalance. Kafka's clients use classic groups by default."),
     OPTION_INT(
-        CONF, "group_match_steps_per_client_per_s", groups.match_steps_per_client_per_s,
-        "100000000", 0, INT64_C(1000000000000), NULL,
-        "Limit on the work of finding the topics that the subscriptions of one client match, "
-        "and of assigning its large groups. "
-        "A step takes a few nanoseconds, and a pattern about 10 to 100 steps for each topic "
-        "of the cluster. Beyond it, the assignments of its groups are delayed. 0: no limit."),
-    OPTION_INT(
         CONF, "group_members_max", groups.members_max, "10000", 1, 1000000, NULL,
         "Limit on the members of one consumer group. Beyond it, only a client with less than "
         "a sixteenth of this number can add one."),
@@ -163,11 +156,6 @@ const struct sti_option *const brk_options[] = {
                "When the batches of one produce request have decompressed to this many bytes, its "
                "remaining batches fail with THROTTLED. A Kafka request pauses instead, and "
                "continues until produce_timeout_ms."),
-    OPTION_INT(
-        CONF, "inflate_threads_max", requests.inflate_threads_max, "4", 1, TURNS_MAX, NULL,
-        "Limit on the threads that decompress produced batches, each to 16 MiB. One batch at a "
-        "time may take up to 128 MiB. Clients take turns. One client leaves a thread and a core "
-        "for the others."),
     OPTION_INT(
         CONF, "inflight_bytes_max", limits.inflight_bytes_max, "64M", 1, INT64_MAX, "bytes",
         "Limit on the bytes of produce requests in flight; further requests fail with THROTTLED. "
@@ -231,13 +219,6 @@ const struct sti_option *const brk_options[] = {
                "alter the cluster; 0: no limit."),
     OPTION_INT(CONF, "partitions_per_topic_max", topics.partitions_per_topic_max, "1000", 1,
                1000000, NULL, "Limit on the partitions of one topic."),
-    OPTION_BOOL(
-        CONF, "pause_heavy_owners", partitions.pause_heavy_owners, "true",
-        "With authentication, a client with a heavy write load, or one that uses over a third of "
-        "the cores, waits for about half of every 97 ms while that speeds up the writes of a much "
-        "lighter client, or while they are slow on an overloaded node. A client's transactional "
-        "batches are also throttled while coordinators refuse over 1,000 of them a second. Turn "
-        "this off if the users trust each other and the total rate matters most."),
     OPTION_STRING(CONF, "peer", cluster.peer, NULL, 1, TOPIC_CONFIG_STORAGE_MAX,
                   "Peer instance for calls to other nodes; needed only if several are configured.",
                   .iface = STI_PEER_ID),

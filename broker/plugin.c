@@ -55,7 +55,6 @@ static const struct brk_partitions_callbacks partition_callbacks = {
     .confirm_leadership = brk_confirm_leadership,
     .ask = brk_transactions_ask,
     .transaction_ended = brk_groups_on_marker,
-    .heavy = brk_report_heavy,
     .remote_changed = brk_tiering_changed};
 
 /* Start the background work and accept requests. The partitions may still be opening. */
@@ -106,6 +105,7 @@ static void broker_destroy(void *self)
     pthread_mutex_destroy(&broker->catalog->mu);
     pthread_mutex_destroy(&broker->admin_mu);
     sti_work_free(broker->pending);
+    brk_queues_fini(&broker->queues);
     brk_timeouts_fini(&broker->timeouts);
     free(broker);
 }
@@ -175,6 +175,7 @@ static int broker_create(const struct sti_host *host, const void *options, void 
                               .requests = &block->requests,
                               .groups = &block->groups,
                               .transactions = &block->transactions};
+    brk_queues_init(&broker->queues, host);
     brk_timeouts_init(&broker->timeouts, host);
     broker->pending = sti_work_new();
     pthread_mutex_init(&broker->admin_mu, NULL);
@@ -238,9 +239,6 @@ static int broker_bind(struct broker *broker, struct sti_err *err)
     }
     if (rc == STI_OK) {
         rc = brk_limits_start(broker, err);
-        broker->partitions->pauses.enabled =
-            broker->limits->has_auth && broker->partitions->conf->pause_heavy_owners;
-        brk_requests_set_meter(broker, brk_pauses_meter(broker));
     }
     return rc;
 }
@@ -263,7 +261,6 @@ static void quiesce(struct broker *broker)
     brk_tiering_stop(broker);
     brk_reopen_stop(broker);
     brk_moves_stop(broker);
-    brk_pauses_stop(broker);
     brk_disk_stop(broker);
     brk_groups_drain(broker);
     brk_transactions_drain(broker);
@@ -406,11 +403,17 @@ static const struct sti_broker vtable = {
     .remote = brk_remote_call,
     .plugins = brk_plugins,
 };
-static const struct gate_provider gate_vtable = {
-    .iface = {.struct_size = sizeof gate_vtable, .major = GATE_MAJOR, .id = GATE_ID},
-    .gate = brk_requests_gate,
-    .meter = brk_pauses_meter};
-static const struct sti_iface *const provides[] = {&vtable.iface, &gate_vtable.iface,
+
+static struct turns *large_queue(void *self)
+{
+    return &((struct broker *)self)->queues.large;
+}
+
+static const struct large_batches large_vtable = {.iface = {.struct_size = sizeof large_vtable,
+                                                            .major = LARGE_BATCHES_MAJOR,
+                                                            .id = LARGE_BATCHES_ID},
+                                                  .queue = large_queue};
+static const struct sti_iface *const provides[] = {&vtable.iface, &large_vtable.iface,
                                                    &brk_reload_vtable.iface, NULL};
 
 #define NEED(name, prefix, oldest, how)                                                            \

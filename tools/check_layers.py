@@ -56,7 +56,7 @@ FOLDER_ORDER = {
 FILE_ORDER = {
     "broker/catalog": ["image", "command", "draft", "access", "remote_logs", "elections", "nodes", "placement", "room", "topic_config", "catalog"],
 
-    "broker/partition": ["pauses", "state", "table", "places", "clock", "producer_id", "producer_state", "remote_frame", "remote_base", "epochs", "cleaner_checkpoint",
+    "broker/partition": ["state", "table", "places", "clock", "producer_id", "producer_state", "remote_frame", "remote_base", "epochs", "cleaner_checkpoint",
                          "watermark_checkpoint", "timestamp", "transaction_log", "stable", "refusals", "idempotence", "joins",
                          "open_queue", "acks", "replica_failure", "stall", "append", "discarded", "reset", "remote retention", "role", "isr", "replica_verify", "forward", "replica", "repair", "epoch_bump", "open", "reopen",
                          "move", "move_queue", "partition", "manager"],

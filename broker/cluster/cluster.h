@@ -313,9 +313,6 @@ int brk_query_call(struct broker *broker, int32_t node_id, struct sti_peer_call 
  * @return as brk_query_call, or STI_E_NO_MEMORY */
 int brk_query_send(struct broker *broker, int32_t node_id, struct sti_peer_call *call,
                    const struct ProtobufCMessage *message);
-/* The callback `heavy` of struct brk_partitions_callbacks. A report may be lost.
- * @locks takes the controller's mu */
-void brk_report_heavy(struct broker *broker, uint64_t owner, uint32_t load);
 /* Ping the other nodes if the controller has not been in contact for half a session timeout. */
 void brk_probe_peers_if_no_controller(struct broker *broker, uint64_t now_us);
 /* True if none of these nodes can have taken over a partition that this node leads. This is a

@@ -620,40 +620,6 @@ int brk_query_send(struct broker *broker, int32_t node_id, struct sti_peer_call 
     return rc;
 }
 
-static void report_done(struct sti_peer_call *call, int status, const struct sti_err *err)
-{
-    (void)status;
-    (void)err;
-    free(call);
-}
-
-void brk_report_heavy(struct broker *broker, uint64_t owner, uint32_t load)
-{
-    enum { TIMEOUT_MS = 1000 };
-    if (!broker->clustered) {
-        return;
-    }
-    Streamit__Internal__HeavyOwner m = STREAMIT__INTERNAL__HEAVY_OWNER__INIT;
-    m.owner = owner;
-    m.load = load;
-    const struct cat_image *image = cat_get(broker->catalog);
-    for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
-        const struct cat_node *node = image->nodes->rows[i];
-        bool serves = !node->fenced && !node->controller_only;
-        struct sti_peer_call *call =
-            serves && node->id != broker->host->node->node_id ? malloc(sizeof *call) : NULL;
-        if (call == NULL) {
-            continue;
-        }
-        *call = (struct sti_peer_call){
-            .timeout_ms = TIMEOUT_MS, .method = "heavy", .done = report_done};
-        if (brk_query_send(broker, node->id, call, &m.base) != STI_OK) {
-            free(call);
-        }
-    }
-    cat_unref(image);
-}
-
 void brk_probe_peers_if_no_controller(struct broker *broker, uint64_t now_us)
 {
     if (controller_is_silent(broker, now_us)) {

@@ -120,19 +120,6 @@ static void serve_ends(struct broker *broker, const struct sti_peer *peer,
     streamit__internal__ends_request__free_unpacked(request, NULL);
 }
 
-static void serve_heavy(struct broker *broker, const struct sti_peer *peer,
-                        struct sti_peer_incoming *incoming)
-{
-    Streamit__Internal__HeavyOwner *m = brk_peer_unpack(
-        &streamit__internal__heavy_owner__descriptor, incoming->request, incoming->request_count);
-    bool valid = m != NULL && m->owner != 0;
-    if (valid) {
-        brk_load_reported(broker, m->owner, m->load);
-    }
-    peer->respond(incoming, valid ? STI_OK : STI_E_INVALID_ARGUMENT, NULL, NULL, 0);
-    streamit__internal__heavy_owner__free_unpacked(m, NULL);
-}
-
 /* Dispatch a peer call by its method. @thread the peer plugin's */
 static void handle(void *ctx, struct sti_peer_incoming *incoming)
 {
@@ -143,7 +130,7 @@ static void handle(void *ctx, struct sti_peer_incoming *incoming)
     } else if (strcmp(incoming->method, "ends") == 0) {
         serve_ends(broker, peer, incoming);
     } else if (strcmp(incoming->method, "heavy") == 0) {
-        serve_heavy(broker, peer, incoming);
+        peer->respond(incoming, STI_OK, NULL, NULL, 0); /* only version 0.2.0 sends it */
     } else if (strcmp(incoming->method, "positions") == 0) {
         broker->cluster->callbacks->log_offsets(broker, incoming);
     } else if (strcmp(incoming->method, "lags") == 0) {

@@ -1,8 +1,31 @@
-/* broker.c -- fatal errors. */
+/* broker.c -- the fair queues of the broker, and its exit after a fatal error. */
 #include "broker/common/broker.h"
 
 #include <stdlib.h>
+#include <sys/param.h>
 #include <unistd.h>
+
+#include "lib/base/cores.h"
+
+enum { CORES_MIN = 8 }; /* the executor has two threads for each core, and for at least this many */
+
+void brk_queues_init(struct brk_queues *queues, const struct sti_host *host)
+{
+    uint32_t cores = (uint32_t)MAX(cores_available(), CORES_MIN);
+    uint32_t reads = MIN(cores * 3 / 2, (uint32_t)TURNS_MAX);
+    turns_init_cpu(&queues->cpu, host);
+    turns_init(&queues->reads, host, reads, reads - 1);
+    turns_init(&queues->syncs, host, reads / 2, reads / 4);
+    turns_init(&queues->large, host, 1, 1);
+}
+
+void brk_queues_fini(struct brk_queues *queues)
+{
+    turns_fini(&queues->cpu);
+    turns_fini(&queues->reads);
+    turns_fini(&queues->syncs);
+    turns_fini(&queues->large);
+}
 
 void brk_fatal(const struct broker *broker, const char *what)
 {

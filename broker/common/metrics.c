@@ -42,10 +42,9 @@ static const struct {
      "Appends to storage, each of one or more batches"},
     {M(appends_inline), COUNTER, "streamit_produce_appends_inline_total", NULL,
      "Appends to storage that ran on the thread of their request"},
-    {M(pauses), COUNTER, "streamit_produce_pauses_total", NULL,
-     "Pauses in which heavy writers, or clients that used much CPU time, waited for light writers"},
     {M(coordinator_writes_delayed), COUNTER, "streamit_coordinator_writes_delayed_total", NULL,
-     "Changes of groups and transactions that waited because of broker.coordinator_log_bytes_max"},
+     "Changes of groups and transactions that were throttled because of "
+     "broker.coordinator_log_bytes_max"},
     {M(acks_waiting), GAUGE, "streamit_produce_acks_waiting", NULL,
      "Appended batches that wait for acknowledgements"},
     {M(refused_timestamps), COUNTER, "streamit_produce_timestamps_refused_total", NULL,

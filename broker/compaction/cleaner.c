@@ -17,8 +17,7 @@
  * the data that it has read is then stale.
  *
  * A few bytes on disk can decompress to gigabytes. A run that decompresses far more than it reads
- * therefore fails when another owner waits for its place. The time for batches also counts at the
- * meter for the owner of the topic, and the run waits in the pauses of that meter (decision 0093).
+ * therefore fails when another owner waits for its place.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -120,28 +119,13 @@ static void pace(struct run *run, uint64_t bytes)
     run->paced_bytes += bytes + (atomic_load(&all->running) > parallel ? bytes / parallel : 0);
 }
 
-/* Count time for the owner of the topic. Internal topics have no pauses. */
-static struct meter_pause spend(const struct run *run, uint64_t used_us)
-{
-    const struct meter *meter = brk_pauses_meter(run->broker);
-    return meter == NULL || run->part->load == NULL
-               ? (struct meter_pause){0}
-               : meter->spend(meter->ctx, strand_owner(&run->part->strand), used_us);
-}
-
-/* Schedule the next step, delayed by the rate limit and by a pause. The caller must not use `run`
- * afterwards. */
+/* Schedule the next step, delayed by the rate limit. The caller must not use `run` afterwards. */
 static void resume(struct run *run)
 {
     const struct sti_host *host = run->broker->host;
     uint64_t rate = (uint64_t)run->broker->compaction->conf->bytes_per_s;
     uint64_t due_us = run->started_us + run->paced_bytes * 1000 / (rate / 1000);
-    uint64_t now_us = sti_now_us(host);
-    struct meter_pause pause = spend(run, 0);
-    if (meter_is_paused(pause, MAX(due_us, now_us))) {
-        due_us = pause.until_us;
-    }
-    if (due_us > now_us) {
+    if (due_us > sti_now_us(host)) {
         host->timer_arm(host->ctx, &run->timer, due_us);
     } else {
         host->post(host->ctx, &run->timer.task);
@@ -213,7 +197,6 @@ static int each_batch(struct run *run, int (*visit)(struct run *run, const uint8
         return rc;
     }
     uint64_t pos = 0, inflated_end = run->filter.inflated + TASK_INFLATED;
-    uint64_t began_us = sti_now_us(run->broker->host);
     bool listed = false;
     run->filter.aborted.len = 0;
     while (rc == STI_OK && pos < run->slice.len && run->filter.inflated < inflated_end) {
@@ -243,7 +226,6 @@ static int each_batch(struct run *run, int (*visit)(struct run *run, const uint8
     }
     run->read_bytes += pos;
     pace(run, pos);
-    (void)spend(run, sti_now_us(run->broker->host) - began_us);
     sti_slice_release(&run->slice);
     run->read.slice_count = 0;
     return rc;
@@ -706,7 +688,7 @@ bool brk_compact_begin(const struct brk_compact_plan *plan)
     run->instance = brk_partition_snapshot(part).storage.self;
     run->store = plan->store;
     run->started_us = sti_now_us(broker->host);
-    run->filter.pass.gate = &broker->compaction->gate;
+    run->filter.large_mu = &broker->compaction->large_mu;
     run->filter.end = plan->end;
     run->filter.now_ms = plan->now_ms;
     run->filter.delete_retention_ms = MIN(plan->delete_retention_ms, INT64_MAX - plan->now_ms);

@@ -257,7 +257,7 @@ static uint64_t tick(void *ctx)
 void brk_compaction_init(struct broker *broker, const struct brk_compaction_conf *conf)
 {
     broker->compaction->conf = conf;
-    gate_init(&broker->compaction->gate);
+    pthread_mutex_init(&broker->compaction->large_mu, NULL);
     brk_ticker_init(&broker->compaction->ticker, broker->host, tick, broker);
     brk_ticker_init(&broker->compaction->stale, broker->host, brk_stale_run, broker);
 }
@@ -266,7 +266,7 @@ void brk_compaction_fini(struct broker *broker)
 {
     brk_ticker_fini(&broker->compaction->ticker);
     brk_ticker_fini(&broker->compaction->stale);
-    gate_fini(&broker->compaction->gate);
+    pthread_mutex_destroy(&broker->compaction->large_mu);
 }
 
 void brk_compaction_start(struct broker *broker)

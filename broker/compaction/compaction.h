@@ -42,8 +42,8 @@ struct brk_compaction {
     uint64_t last_owner;      /* of the newest run; only the ticker uses it */
     uint64_t rest_us;         /* the ticker checks no partitions before this time */
     uint64_t roll_us;         /* and closes no segments before this one */
-    /* For large batches. Rewriting one can take seconds, so requests have another gate. */
-    struct gate gate;
+    /* One run at a time has a large batch. That can take seconds, so it does not use queues.large. */
+    pthread_mutex_t large_mu;
     struct brk_compact_place places[BRK_COMPACTION_PARALLEL_MAX + 1];
 };
 

@@ -18,11 +18,15 @@ void filter_fini(struct filter *filter)
 
 void filter_end_batch(struct filter *filter)
 {
-    if (filter->pass.inside) {
+    if (filter->large) {
         sti_batch_builder_free(filter->builder);
         filter->builder = NULL;
+        sti_batch_iter_fini(&filter->iter);
+        filter->large = false;
+        if (filter->large_mu != NULL) {
+            pthread_mutex_unlock(filter->large_mu);
+        }
     }
-    gate_iter_end(&filter->pass, &filter->iter);
 }
 
 /* Begin to read the records of a batch, and count what that has decompressed. */
@@ -30,7 +34,19 @@ static int open_batch(struct filter *filter, const uint8_t *data, size_t len, st
 {
     struct sti_batch_iter *iter = &filter->iter;
     const struct sti_slice batch = sti_slice_borrow(data, len);
-    int rc = gate_iter_begin(&filter->pass, iter, &batch, 1, err);
+    int rc = filter->large ? STI_OK
+                           : sti_batch_iter_init_slices(iter, &batch, 1, STI_BATCH_SMALL_MAX, err);
+    if (rc == STI_E_MESSAGE_TOO_LARGE) {
+        sti_err_clear(err);
+        sti_batch_iter_fini(iter);
+        filter->large = true;
+        if (filter->large_mu != NULL) {
+            pthread_mutex_lock(filter->large_mu);
+        }
+    }
+    if (filter->large) {
+        rc = sti_batch_iter_init_slices(iter, &batch, 1, STI_BATCH_INFLATED_MAX, err);
+    }
     if (rc == STI_OK && (iter->header.attributes & STI_BATCH_CODEC_MASK) != STI_CODEC_NONE) {
         filter->inflated += (uintptr_t)iter->end - (uintptr_t)iter->pos;
     }
@@ -134,7 +150,7 @@ static int rewrite(struct filter *filter, const struct sti_batch_header *header,
             rc = sti_batch_builder_keep(filter->builder, &record, err);
         }
     }
-    if (filter->pass.inside) { /* make room for the compressor's output */
+    if (filter->large) { /* make room for the compressor's output */
         sti_batch_iter_fini(&filter->iter);
     }
     return rc == STI_E_END ? sti_batch_builder_finish(filter->builder, out, out_len, err) : rc;

@@ -10,7 +10,7 @@
  * STI_BATCH_TRANSACTIONAL, so that they no longer need their marker.
  *
  * A rewritten batch keeps its offsets and the rest of its header. The filter uses no I/O or
- * clock, but a large batch waits at a gate. The caller serializes all calls.
+ * clock, but a large batch waits for `large_mu`. The caller serializes all calls.
  */
 #ifndef STREAMIT_BROKER_COMPACTION_FILTER_H
 #define STREAMIT_BROKER_COMPACTION_FILTER_H
@@ -18,7 +18,6 @@
 #include "broker/compaction/offset_map.h"
 #include "broker/partition/producer_state.h"
 #include "lib/base/buffer.h"
-#include "lib/base/gate.h"
 #include "streamit/record_batch.h"
 
 struct filter {
@@ -29,7 +28,8 @@ struct filter {
     int64_t markers_end;                 /* likewise for markers; at most `safe_end` */
     struct buffer aborted;               /* struct sti_aborted, for the next batches below `end` */
     int64_t now_ms, delete_retention_ms; /* their sum does not overflow */
-    struct gate_pass pass;
+    pthread_mutex_t *large_mu;           /* held while `large` is set; may be NULL */
+    bool large;         /* the open batch decompresses to more than STI_BATCH_SMALL_MAX */
     int64_t horizon_ms; /* out: earliest time to remove a kept tombstone; 0: none */
     uint64_t removed;   /* out: number of records removed */
     uint64_t inflated;  /* out: bytes that were decompressed */

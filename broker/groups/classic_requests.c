@@ -151,12 +151,7 @@ static int join(struct grp_shard *shard, struct sti_group_classic *call, struct 
     struct grp_group *group = grp_find(&shard->groups, call->group);
     struct ledger_account *payer = NULL;
     struct grp_member *member = NULL;
-    struct grp_work work; /* the protocols of the call are compared with those of all members */
-    int rc = grp_work_admit(shard->broker, call->request, call->group, &work, &call->retry_after_ms,
-                            err);
-    if (rc == STI_OK) {
-        rc = join_check(shard, group, call, &member, err);
-    }
+    int rc = join_check(shard, group, call, &member, err);
     if (rc == STI_OK) {
         rc = grp_payer_open(shard->broker, call->request, &payer, err);
     }
@@ -164,13 +159,12 @@ static int join(struct grp_shard *shard, struct sti_group_classic *call, struct 
         rc = grp_admit_group(shard, call->group, payer, &group, err);
     }
     if (rc == STI_OK && group != NULL) {
-        rc = grp_admit_join(shard->broker, group, member, call, payer, err);
+        rc = grp_admit_join(shard, group, member, call, payer, err);
     }
     if (rc == STI_OK && group != NULL) {
         rc = join_admitted(shard, group, member, call, payer, err);
     }
     ledger_close(payer);
-    grp_work_end(shard->broker, &work);
     return rc;
 }
 

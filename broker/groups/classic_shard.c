@@ -358,7 +358,7 @@ bool grp_classic_refresh(struct grp_shard *shard, struct grp_group *group,
     }
     for (; consumes && classic->parsed_count < group->member_count; classic->parsed_count++) {
         struct grp_member *member = group->members[classic->parsed_count];
-        if (!grp_may_spend(shard, group, &member->charge)) {
+        if (grp_slice_is_over(shard)) {
             return false;
         }
         note_member(shard, group, member, image);

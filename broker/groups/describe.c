@@ -350,8 +350,6 @@ static void list_end(struct sti_task *task)
 {
     struct listing *list = STI_CONTAINER_OF(task, struct listing, turn.task);
     struct sti_group_call *call = list->call;
-    struct brk_journal_time *time = &list->broker->groups->time;
-    uint64_t began_us = sti_now_us(list->broker->host);
     const struct sti_group_info **pointers = calloc(list->count + 1u, sizeof(*pointers));
     if (list->count > 0) {
         qsort(list->groups, list->count, sizeof *list->groups, by_name);
@@ -373,8 +371,7 @@ static void list_end(struct sti_task *task)
     free((void *)pointers);
     free(list->groups);
     grp_charge_end(&list->charge);
-    brk_journal_time_charge(time, list->turn.owner, began_us, sti_now_us(list->broker->host));
-    turns_leave(&time->turns, list->turn.owner);
+    turns_leave(&list->broker->queues.cpu, list->turn.owner);
     turns_leave(&list->broker->groups->listing, list->turn.owner);
     sti_work_end(list->broker->groups->pending);
     free(list);
@@ -530,7 +527,7 @@ static void listing_next(struct listing *list)
     pthread_mutex_unlock(&groups->mu);
     if (shard == NULL) { /* the calls of the last shard must not wait for the response */
         list->turn.task.run = list_end;
-        turns_enter(&groups->time.turns, &list->turn);
+        turns_enter(&list->broker->queues.cpu, &list->turn);
     }
 }
 

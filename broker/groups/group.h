@@ -232,7 +232,6 @@ struct grp_group {
     bool deleting;               /* the tombstone of the group is queued or being written */
     /* writer.c */
     struct list_node turn;       /* in shard->backlog, while it is dirty or has calls */
-    uint64_t payer;              /* the last client that caused a write; it pays for the time */
     struct list_node committing; /* in shard->committing, while it has calls */
     struct sti_group_call *calls, *last_call; /* commits and deletions that wait for a batch */
     struct sti_group_call *cleared; /* the last of them that waits for no change, or NULL */

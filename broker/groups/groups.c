@@ -5,23 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum {
-    BURST_MS = 1000,
-    CLIENTS_MAX = 10000, /* the clients whose rate is tracked */
-    LISTINGS_MAX = 4     /* that run at the same time */
-};
-
-static bool matching_init(struct brk_groups *groups)
-{
-    groups->matching_rule.principal = "*";
-    groups->matching_rule.rate[QUOTA_REQUESTS] = groups->conf->match_steps_per_client_per_s;
-    groups->matching_rules[0] = &groups->matching_rule;
-    const struct quota_conf rate = {.rules = {.count = 1, .rows = groups->matching_rules},
-                                    .window_ms = BURST_MS,
-                                    .entities_max = CLIENTS_MAX};
-    quota_init(&groups->matching, groups->broker->host);
-    return quota_set(&groups->matching, &rate, NULL) == STI_OK;
-}
+enum { LISTINGS_MAX = 4 /* that run at the same time */ };
 
 bool brk_groups_init(struct broker *broker, const struct brk_groups_conf *conf)
 {
@@ -46,14 +30,13 @@ bool brk_groups_init(struct broker *broker, const struct brk_groups_conf *conf)
                                                .total_option = "broker.group_lookups_max",
                                                .total = (uint64_t)conf->lookups_max});
     turns_init(&groups->listing, broker->host, LISTINGS_MAX, 1);
-    brk_journal_time_init(&groups->time, broker->host);
     pthread_mutex_init(&groups->mu, NULL);
     pthread_mutex_init(&groups->lags_mu, NULL);
     brk_ticker_init(&groups->polling, broker->host, grp_reports_poll, groups);
     brk_journal_topic_init(&groups->topic, broker, BRK_OFFSETS_TOPIC, (int32_t)conf->partitions,
                            "offsets_in_memory");
     groups->pending = sti_work_new();
-    return matching_init(groups) && groups->pending != NULL;
+    return groups->pending != NULL;
 }
 
 void brk_groups_fini(struct broker *broker)
@@ -70,8 +53,6 @@ void brk_groups_fini(struct broker *broker)
     ledger_fini(&groups->queries);
     ledger_fini(&groups->lookups);
     turns_fini(&groups->listing);
-    brk_journal_time_fini(&groups->time);
-    quota_fini(&groups->matching);
     brk_journal_topic_fini(&groups->topic);
     brk_ticker_fini(&groups->polling);
     grp_reports_clear(groups);

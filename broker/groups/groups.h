@@ -26,7 +26,6 @@ struct brk_groups_conf {
     int64_t members_max;      /* per group */
     int64_t groups_max;       /* per partition of the offsets topic */
     int64_t bytes_max;
-    int64_t match_steps_per_client_per_s;
     int64_t query_bytes_max;
     int64_t lookups_max;
 };
@@ -43,18 +42,13 @@ struct brk_groups {
     _Atomic uint32_t assigning;         /* calls of an assignment plugin that are in progress */
     _Atomic bool wanted[GRP_ASSIGNORS]; /* a group has used it since the start */
     struct ledger state;                /* the bytes of all groups: see charge.h */
-    struct ledger queries;        /* the bytes of descriptions, listings and resets in progress */
-    struct ledger lookups;        /* counts open queries for offsets: see grp_query_open */
-    struct turns listing;         /* one listing of each client at a time */
-    struct brk_journal_time time; /* the coordinators of transactions use it too */
-    struct quota matching;        /* the steps of each owner, as QUOTA_REQUESTS */
-    struct quota_rule matching_rule;
-    const void *matching_rules[1];
-    /* Protects `shards`, the flags, `rest_us`, and the `waiting` and `ended` of each shard. */
+    struct ledger queries; /* the bytes of descriptions, listings and resets in progress */
+    struct ledger lookups; /* counts open queries for offsets: see grp_query_open */
+    struct turns listing;  /* one listing of each client at a time */
+    /* Protects `shards`, the flags, and the `waiting` and `ended` of each shard. */
     pthread_mutex_t mu;
     struct grp_shard *shards[BRK_OFFSETS_PARTITIONS_MAX]; /* created on first use */
     bool draining, stopping;
-    uint64_t rest_us; /* when the ticks of all shards have had their rest: see shard.c */
     _Atomic(struct grp_shard *) overdrawing; /* the one whose load may exceed `state`, or NULL */
     struct sti_work *pending;                /* running shards, listings and peer queries */
     struct brk_journal_topic topic;

@@ -378,9 +378,6 @@ int grp_heartbeat(struct grp_shard *shard, struct grp_group *group, struct sti_g
         leave(&beat);
         return STI_OK;
     }
-    if (rc == STI_OK && beat.fields->regex != NULL && beat.fields->regex[0] != '\0') {
-        rc = grp_admit_regex(shard->broker, call, payer, err);
-    }
     if (rc == STI_OK) {
         rc = assignor_find(&beat, err);
     }

@@ -169,22 +169,20 @@ static bool needs_search(const struct grp_log_offset *row)
 static void lookup_searched(struct sti_list_offsets *list)
 {
     struct lookup *lookup = list->user;
-    turns_enter(&lookup->broker->groups->time.turns, &lookup->turn);
+    turns_enter(&lookup->broker->queues.cpu, &lookup->turn);
 }
 
 static void lookup_run(struct sti_task *task)
 {
     struct lookup *lookup = STI_CONTAINER_OF(task, struct lookup, turn.task);
     const struct sti_host *host = lookup->broker->host;
-    struct brk_journal_time *time = &lookup->broker->groups->time;
     uint64_t began_us = sti_now_us(host), now = began_us;
     while (now < began_us + TURN_US && lookup->resolved < lookup->count) {
         struct grp_log_offset *row = lookup->rows[lookup->resolved++];
         resolve_row(lookup, row, needs_search(row) ? &lookup->searches[lookup->found++] : NULL);
         now = sti_now_us(host);
     }
-    brk_journal_time_charge(time, lookup->turn.owner, began_us, now);
-    turns_leave(&time->turns, lookup->turn.owner);
+    turns_leave(&lookup->broker->queues.cpu, lookup->turn.owner);
     if (lookup->resolved < lookup->count) {
         lookup_searched(&lookup->list);
     } else {

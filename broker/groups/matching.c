@@ -142,7 +142,7 @@ static void search_begin(struct grp_shard *shard, struct grp_group *group,
     }
 }
 
-/* Begin or continue the search for the topics of a member, if its owner may spend the time. Patterns
+/* Begin or continue the search for the topics of a member, unless the slice is over. Patterns
  * are compared with new topics only. @return as grp_match_topics */
 static int find_matches(struct grp_shard *shard, struct grp_group *group,
                         const struct grp_member *member, const struct cat_image *image,
@@ -152,7 +152,7 @@ static int find_matches(struct grp_shard *shard, struct grp_group *group,
     uint64_t work = 0;
     bool has_regex = grp_regex_of(s) != NULL;
     struct grp_patterns patterns;
-    if (!grp_may_spend(shard, group, &member->charge)) {
+    if (grp_slice_is_over(shard)) {
         return STI_E_THROTTLED;
     }
     if (has_regex && !shard->on_executor) {
@@ -187,8 +187,7 @@ bool grp_has_old_rules(struct broker *broker, const struct grp_member *member)
 
 /* Authorize the names and patterns of a member as its join did. Its group would otherwise reveal the
  * changes of topics that new rules hide from it. @return as grp_match_topics */
-static int authorize_again(struct grp_shard *shard, const struct grp_group *group,
-                           struct grp_member *member, struct sti_err *err)
+static int authorize_again(struct grp_shard *shard, struct grp_member *member, struct sti_err *err)
 {
     struct grp_subscription *s = member->subscription;
     const struct sti_request request = grp_member_request(member);
@@ -197,7 +196,7 @@ static int authorize_again(struct grp_shard *shard, const struct grp_group *grou
                                       .operation = member->kafka ? STI_OP_DESCRIBE : STI_OP_READ};
     bool is_known = s->allowed.rules == now.rules && s->allowed.owner == now.owner &&
                     s->allowed.operation == now.operation;
-    if (!is_known && !grp_may_spend(shard, group, &member->charge)) {
+    if (!is_known && grp_slice_is_over(shard)) {
         return STI_E_THROTTLED;
     }
     if (!is_known) {
@@ -238,13 +237,11 @@ int grp_match_topics(struct grp_shard *shard, struct grp_group *group, struct gr
 {
     struct grp_subscription *s = member->subscription;
     uint64_t index = MIN(s->named_index, s->checked_index);
-    shard->following = s->checked_index != 0;
-    int rc = grp_has_old_rules(shard->broker, member) ? authorize_again(shard, group, member, err)
-                                                      : STI_OK;
+    int rc =
+        grp_has_old_rules(shard->broker, member) ? authorize_again(shard, member, err) : STI_OK;
     if (rc == STI_OK && (index == 0 || index < group->created_index)) {
         rc = find_matches(shard, group, member, image, err);
     }
-    shard->following = false;
     if (s->since_index == 0) { /* it was loaded without one */
         s->since_index = image->index;
     }

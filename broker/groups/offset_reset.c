@@ -258,7 +258,7 @@ bool grp_init_offsets(struct grp_shard *shard, struct grp_group *group,
                 continue;
             }
             if (member->start.timestamp_ms == STI_OFFSET_LATEST && /* it searches subscriptions */
-                !grp_may_spend(shard, group, &member->charge)) {
+                grp_slice_is_over(shard)) {
                 return false;
             }
             if (!start_topic(shard, group, topic, member,
@@ -323,7 +323,7 @@ static int reset_admit(const struct grp_offset_query *query, struct sti_group_ca
     struct ledger_account *payer = NULL;
     struct grp_group *group = NULL;
     size_t len = 0;
-    int rc = grp_quota_check(shard->broker, call->request, &call->retry_after_ms, err);
+    int rc = grp_quota_check(shard, call->request, &call->retry_after_ms, err);
     if (rc == STI_OK) {
         rc = grp_payer_open(shard->broker, call->request, &payer, err);
     }

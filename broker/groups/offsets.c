@@ -302,7 +302,7 @@ int grp_delete_partitions(struct grp_shard *shard, struct sti_group_call *call, 
     }
     cat_unref(image);
     if (may_repeat_tombstones(group, call)) {
-        rc = grp_quota_check(shard->broker, call->request, &call->retry_after_ms, err);
+        rc = grp_quota_check(shard, call->request, &call->retry_after_ms, err);
     }
     if (rc == STI_OK) {
         grp_commit_rows(shard, call, len);

@@ -499,7 +499,7 @@ static int commit_begin(struct grp_shard *shard, struct sti_group_call *call, in
         rc = grp_admit_commit(shard, call, err);
     }
     if (rc == STI_OK) {
-        rc = grp_quota_check(shard->broker, call->request, &call->retry_after_ms, err);
+        rc = grp_quota_check(shard, call->request, &call->retry_after_ms, err);
     }
     if (rc == STI_OK) {
         rc = grp_payer_open(shard->broker, call->request, &payer, err);
@@ -578,7 +578,7 @@ static int delete_begin(struct grp_shard *shard, struct sti_group_call *call, st
     }
     /* Even a refused call can leave an empty group, so its tombstone was never paid for. */
     if (grp_is_empty(group) &&
-        grp_quota_check(shard->broker, call->request, &call->retry_after_ms, err) != STI_OK) {
+        grp_quota_check(shard, call->request, &call->retry_after_ms, err) != STI_OK) {
         return err->code;
     }
     sti_log(shard->broker->host, STI_LOG_INFO | STI_LOG_EVERY, "group_deleted",

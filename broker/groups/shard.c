@@ -17,8 +17,6 @@
 
 enum {
     LATE_US = 500000,  /* a timer that is this late indicates a pause of the process */
-    VISIT_US = 2,      /* the pause after a tick, for each group and member that it has visited */
-    REST_FACTOR = 3,   /* the pause is also at least this many times as long as the tick */
     SEARCH_FREE = 256, /* a search for cancelled polls that visits no more needs no pause */
     ROOM_RECORDS = 8,  /* a load checks the memory of the node after this many records */
     DAY_MS = 86400000
@@ -197,7 +195,7 @@ static bool is_settled(struct broker *broker, const struct grp_member *member)
 
 /* Match the subscriptions of all members, or of those that are not settled. A member whose topics are
  * forbidden is removed. So is one whose owner has no room for them: it would miss their records.
- * @return false if a subscription must wait for the time of its owner, or for the next slice */
+ * @return false if a subscription must wait for the next slice */
 static bool match_members(struct grp_shard *shard, struct grp_group *group,
                           const struct cat_image *image, bool with_settled)
 {
@@ -244,9 +242,7 @@ static int plugin_assign(struct brk_groups *groups, struct grp_group *group, str
 static bool assign(struct grp_shard *shard, struct grp_group *group, const struct cat_image *image)
 {
     struct broker *broker = shard->broker;
-    struct grp_work work;
     struct sti_err err;
-    grp_work_begin(broker, group, &work);
     group->prepaid = false;
     group->assigned_epoch = group->epoch;
     grp_mark_subscribed(group);
@@ -261,7 +257,6 @@ static bool assign(struct grp_shard *shard, struct grp_group *group, const struc
         const struct cat_topic *cat = topic->subscribed ? cat_find(image, topic->name) : NULL;
         group->stale = cat != NULL && topic->count < cat->partition_count;
     }
-    grp_work_end(broker, &work);
     return !failed;
 }
 
@@ -280,8 +275,7 @@ static bool follow_topics(struct grp_shard *shard, struct grp_group *group,
         if (cat != NULL && memcmp(cat->id, topic->id, sizeof topic->id) == 0) {
             topic->matched = topic->subscribed && topic->count < cat->partition_count;
             grown = grown || topic->matched;
-        } else if (grp_may_spend(shard, group, &topic->charge) &&
-                   grp_rewrite_wait_ms(shard->broker, group) == 0) {
+        } else if (!grp_slice_is_over(shard) && grp_rewrite_wait_ms(shard->broker, group) == 0) {
             if (topic->subscribed && group->classic != NULL) { /* its name is missing now */
                 group->classic->parsed_index = MIN(group->classic->parsed_index, UINT64_C(1));
             }
@@ -337,17 +331,6 @@ bool grp_refresh(struct grp_shard *shard, struct grp_group *group)
     return done;
 }
 
-/* Note the time of a tick or a refresh. One client can keep all shards busy, so their rests add up.
- * @return when these rests end */
-static uint64_t rest_add(struct brk_groups *groups, uint64_t began, uint64_t end)
-{
-    pthread_mutex_lock(&groups->mu);
-    uint64_t rest_us = groups->rest_us =
-        MIN(MAX(groups->rest_us, end) + (end - began) * REST_FACTOR, end + GRP_TICK_US / 2);
-    pthread_mutex_unlock(&groups->mu);
-    return rest_us;
-}
-
 /* The task of grp_refresh_later. Its group may be gone. */
 struct refresh {
     struct sti_task task;
@@ -361,7 +344,6 @@ static void refresh_run(struct sti_task *task)
     struct grp_shard *shard = refresh->shard;
     struct grp_group *group =
         shard->state == GRP_SERVING ? grp_find(&shard->groups, refresh->group) : NULL;
-    uint64_t began = sti_now_us(shard->broker->host);
     free(refresh);
     if (group == NULL) {
         return;
@@ -373,9 +355,6 @@ static void refresh_run(struct sti_task *task)
     shard->on_executor = false;
     grp_mark_dirty(shard, group);
     grp_flush(shard);
-    uint64_t rest_us = rest_add(shard->broker->groups, began, sti_now_us(shard->broker->host));
-    /* Without a limit, the refreshes of one group could delay those of all others forever. */
-    shard->round_us = MAX(shard->round_us, MIN(rest_us, shard->last_round_us + GRP_TICK_US));
 }
 
 void grp_refresh_later(struct grp_shard *shard, struct grp_group *group, const char *owner)
@@ -652,14 +631,6 @@ static void expire(struct grp_shard *shard, uint64_t now)
     }
 }
 
-/* How long a shard rests after a tick. The rests of other shards extend that only in proportion
- * to the length of this tick. */
-static uint64_t rest_after(struct brk_groups *groups, uint64_t began, uint64_t end)
-{
-    uint64_t all = rest_add(groups, began, end) - end;
-    return MIN(all, (end - began) * REST_FACTOR * (uint64_t)groups->conf->partitions);
-}
-
 /* Queue the refresh of a group, if it needs one. @return true if that is left to the next round */
 static bool plan_refresh(struct grp_shard *shard, struct grp_group *group,
                          const struct cat_image *image, bool is_round)
@@ -715,7 +686,6 @@ static void tick(struct grp_shard *shard)
         }
     }
     if (is_round) {
-        shard->last_round_us = now;
         shard->round_us = now + GRP_RETRY_US;
     }
     if (expires) {
@@ -726,9 +696,7 @@ static void tick(struct grp_shard *shard)
     grp_flush(shard);
     grp_changes_reset(shard, is_round ? image : NULL);
     cat_unref(image);
-    uint64_t end = sti_now_us(shard->broker->host);
-    shard->rest_us = end + MAX(MIN(visited * VISIT_US, (uint64_t)GRP_RETRY_US),
-                               rest_after(shard->broker->groups, now, end));
+    shard->rest_us = sti_now_us(shard->broker->host) + brk_journal_tick_gap_us(visited);
     if (shard->groups.by_name.count > 0) {
         grp_shard_schedule(shard, due);
     }
@@ -782,7 +750,7 @@ void grp_end_cancelled_polls(struct grp_shard *shard)
         }
     }
     if (visited > SEARCH_FREE) {
-        shard->cancels_us = now + MIN(visited * VISIT_US, (uint64_t)GRP_RETRY_US);
+        shard->cancels_us = now + brk_journal_tick_gap_us(visited);
     }
     grp_shard_schedule(shard, soon);
 }
@@ -864,8 +832,7 @@ static struct grp_shard *shard_new(struct broker *broker, int32_t index)
     shard->backlog.broker = broker;
     shard->backlog.topic = CAT_OFFSETS_TOPIC;
     ledger_init(&shard->queued, &(struct ledger_limits){.resource = "queued_commit_bytes"});
-    brk_journal_queue_init(&shard->waiting, &broker->groups->time, &shard->strand,
-                           &broker->groups->mu, calls_ran);
+    brk_journal_queue_init(&shard->waiting, broker, &shard->strand, &broker->groups->mu, calls_ran);
     sti_work_begin(broker->groups->pending);
     return shard;
 }

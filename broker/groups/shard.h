@@ -85,12 +85,6 @@ static inline const struct sti_transaction *grp_transaction_of(const struct sti_
     return call->operation == STI_GROUP_COMMIT ? call->transaction : NULL;
 }
 
-/* Work on the strand whose time is charged to a client, like that of matching. */
-struct grp_work {
-    uint64_t began_us, cpu_us; /* began_us is GRP_NEVER if the work is free */
-    char owner[LEDGER_OWNER_SIZE];
-};
-
 enum { GRP_ENDED_MAX = 64, GRP_VIEWS = 8 };
 
 /* The producers whose transactions may have ended. */
@@ -137,8 +131,8 @@ struct grp_shard {
     uint64_t tick_due_us;
     uint64_t rest_us; /* no tick begins before this time */
     /* A round is a tick that refreshes all groups with work left, not only those that have just
-     * changed. These are the time of the last one, and the earliest time of the next. */
-    uint64_t last_round_us, round_us;
+ * changed. This is the earliest time of the next one. */
+    uint64_t round_us;
     uint64_t steps;      /* the work of the running task; grp_flush resets it */
     uint64_t cancels_us; /* no search for cancelled polls begins before this time */
     uint64_t expire_us;  /* time of the next search for expired groups and lost permissions */
@@ -148,9 +142,8 @@ struct grp_shard {
     char spender[LEDGER_OWNER_SIZE]; /* the last payer of grp_spend in this refresh, or "" */
     enum grp_shard_state state;
     bool draining, ending;
-    bool on_executor;    /* the running task is known not to be on a network thread */
-    bool following;      /* steps are charged to the second account: see grp_second_account */
-    uint32_t generation; /* grows with each unload; detects stale completions */
+    bool on_executor;           /* the running task is known not to be on a network thread */
+    uint32_t generation;        /* grows with each unload; detects stale completions */
     struct brk_partition *part; /* holds a reference; NULL while UNLOADED */
     int32_t leader_epoch;
     struct grp_changes changes;
@@ -254,9 +247,9 @@ int grp_run_poll(struct broker *broker, struct grp_group *group, const struct st
                  struct grp_member **out, struct sti_err *err);
 /* Check the limits for the JOIN of a classic member, which is NULL if it is new.
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_THROTTLED */
-int grp_admit_join(struct broker *broker, struct grp_group *group, const struct grp_member *member,
-                   struct sti_group_classic *call, struct ledger_account *payer,
-                   struct sti_err *err);
+int grp_admit_join(struct grp_shard *shard, struct grp_group *group,
+                   const struct grp_member *member, struct sti_group_classic *call,
+                   struct ledger_account *payer, struct sti_err *err);
 /* Check the limits for the SYNC of a leader.
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_THROTTLED */
 int grp_admit_assignments(struct broker *broker, struct grp_group *group,
@@ -264,32 +257,18 @@ int grp_admit_assignments(struct broker *broker, struct grp_group *group,
                           struct sti_err *err);
 /* The limit on the names and patterns of a subscription. @thread any */
 uint32_t grp_names_max(const struct broker *broker);
-/* The name under which an owner pays for work that other clients can cause by changing topics. It has
- * its own share of steps and of time, so that work delays no call of the owner. @return `name` */
+/* The name under which work of an owner waits if other clients have caused it by changing topics.
+ * That work then delays no call of the owner. @return `name` */
 const char *grp_second_account(const char *owner, char name[LEDGER_OWNER_SIZE]);
-/* True if the slice is not over, and the owner of `payer` has time left. Logs it if it has none. */
-bool grp_may_spend(struct grp_shard *shard, const struct grp_group *group,
-                   const struct grp_charge *payer);
-/* Count work in the slice, and charge it to the owner of `payer`. */
+/* Count work in the slice. The next slice takes a turn of the owner of `payer`. */
 void grp_spend(struct grp_shard *shard, const struct grp_charge *payer, uint64_t steps);
-/* Charge a heartbeat that has a regular expression, if its client has time left.
- * @return STI_OK, STI_E_THROTTLED */
-int grp_admit_regex(struct broker *broker, struct sti_group_poll *call,
-                    const struct ledger_account *payer, struct sti_err *err);
 /* True if the group is server-driven, and its assignment can take a millisecond or more. */
 bool grp_is_large(const struct grp_group *group);
 /* How long until a client can pay for writing the records of the members again; 0 if one can. */
 uint32_t grp_rewrite_wait_ms(struct broker *broker, struct grp_group *group);
-/* True if a server-driven group may get a new assignment now. A large one needs time. Unless a poll
+/* True if a server-driven group may get a new assignment now. Unless a poll
  * has just paid, it also needs produce quota. Otherwise the timer tries again. */
 bool grp_may_assign(struct grp_shard *shard, struct grp_group *group);
-/* Start to measure work for a group, if it is large. The cause of its rebalance pays. */
-void grp_work_begin(struct broker *broker, const struct grp_group *group, struct grp_work *work);
-/* Start to measure a call, if its client has time left. @return STI_OK, STI_E_THROTTLED */
-int grp_work_admit(struct broker *broker, const struct sti_request *request, const char *group,
-                   struct grp_work *work, uint32_t *retry_after_ms, struct sti_err *err);
-/* Charge the time since either of them, on the same thread. */
-void grp_work_end(struct broker *broker, const struct grp_work *work);
 /* The steps to visit all partitions of a group once. */
 uint64_t grp_scan_steps(const struct grp_group *group);
 /* Check that the client has at most GRP_WRITE_MAX bytes in the queue of commits.
@@ -301,9 +280,9 @@ int grp_admit_query(struct broker *broker, const struct sti_request *request, si
                     struct grp_charge *charge, uint32_t *retry_after_ms, struct sti_err *err);
 /* True if the cluster's feature level allows split groups (records.h). */
 bool grp_may_split(struct broker *broker);
-/* Check that the caller is within its produce quota, and its share of a full disk.
+/* Check that the caller is within its produce quota, and its limits for a full disk and a long log.
  * @return STI_OK, STI_E_THROTTLED */
-int grp_quota_check(struct broker *broker, const struct sti_request *request,
+int grp_quota_check(struct grp_shard *shard, const struct sti_request *request,
                     uint32_t *retry_after_ms, struct sti_err *err);
 /* Like grp_quota_check, but the quota may be overdrawn by some seconds, because producers use it up. */
 int grp_debt_check(struct broker *broker, const struct sti_request *request,
@@ -389,7 +368,7 @@ bool grp_may_evict(struct grp_shard *shard, uint32_t *removed);
 void grp_evict_denied(struct grp_shard *shard, struct grp_group *group);
 /* Update the topics of a group from the cluster metadata, and compute a new assignment if
  * needed. A member is removed if its owner has no room for its topics.
- * @return false if that must wait (grp_may_spend, grp_may_assign); only known topics may then move */
+ * @return false if that must wait (grp_slice_is_over, grp_may_assign); only known topics may then move */
 bool grp_refresh(struct grp_shard *shard, struct grp_group *group);
 /* Refresh and reconcile a group in a task of its own, which takes a turn of `owner`, or of its
  * second account if the group is `following`.
@@ -572,7 +551,7 @@ void grp_query_send(struct grp_offset_query *query);
 
 /* Look up and store the missing start offsets of a server-driven group, whose subscriptions are
  * matched. The first subscriber that has polled decides, and pays.
- * @return false if that has to wait (grp_may_spend) */
+ * @return false if that has to wait (grp_slice_is_over) */
 bool grp_init_offsets(struct grp_shard *shard, struct grp_group *group,
                       const struct cat_image *image);
 /* Run STI_GROUP_RESET on a group without members, and complete the call. */

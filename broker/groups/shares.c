@@ -18,15 +18,12 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
-#include <time.h>
 
 #include "broker/topics/topics.h"
 
 enum {
     OFFSET_RECORD_BYTES = 64,
     RETRY_MS = 50,
-    FREE_US = 100, /* shorter work is not charged */
-    STEPS_PER_US = 250,
     SCAN_STEPS = 256, /* to visit a group, and a topic of it */
     TOPIC_STEPS = 4,
     LARGE_STEPS = 1 << 18 /* an assignment of this size can take a millisecond */
@@ -40,10 +37,14 @@ static bool has_quota(const struct broker *broker, const struct sti_request *req
            quota_active(&broker->limits->quota, QUOTA_PRODUCE_BYTES);
 }
 
-int grp_quota_check(struct broker *broker, const struct sti_request *request,
+int grp_quota_check(struct grp_shard *shard, const struct sti_request *request,
                     uint32_t *retry_after_ms, struct sti_err *err)
 {
+    struct broker *broker = shard->broker;
     struct quota_refusal refusal;
+    if (brk_backlog_admit(&shard->backlog, request, retry_after_ms, err) != STI_OK) {
+        return STI_E_THROTTLED;
+    }
     if (!has_quota(broker, request) ||
         quota_take(&broker->limits->quota, request, QUOTA_PRODUCE_BYTES, 0,
                    sti_now_us(broker->host), &refusal)) {
@@ -363,7 +364,7 @@ int grp_admit_poll(struct grp_shard *shard, struct grp_group *group, struct sti_
                             poll_cost(group, member, call, len), err);
     }
     if (rc == STI_OK) {
-        rc = grp_quota_check(broker, call->request, &call->retry_after_ms, err);
+        rc = grp_quota_check(shard, call->request, &call->retry_after_ms, err);
     }
     if (rc == STI_OK) {
         grp_quota_charge(broker, call->request, len);
@@ -410,9 +411,9 @@ static int check_record_len(const struct grp_group *group, size_t len, size_t ma
                              group->name, max >> 20);
 }
 
-int grp_admit_join(struct broker *broker, struct grp_group *group, const struct grp_member *member,
-                   struct sti_group_classic *call, struct ledger_account *payer,
-                   struct sti_err *err)
+int grp_admit_join(struct grp_shard *shard, struct grp_group *group,
+                   const struct grp_member *member, struct sti_group_classic *call,
+                   struct ledger_account *payer, struct sti_err *err)
 {
     struct grp_pending **pending = grp_pending_find(group, call->member_id);
     const struct grp_charge *paid = member != NULL    ? &member->charge
@@ -422,7 +423,7 @@ int grp_admit_join(struct broker *broker, struct grp_group *group, const struct 
     size_t stored = grp_metadata_len_max(call->entries, call->entry_count);
     size_t old = member == NULL ? 0 : member->classic->metadata_len;
     size_t assigned = group->classic == NULL ? 0 : group->classic->charge.bytes;
-    int rc = paid == NULL ? check_member_count(broker, group, payer, err) : STI_OK;
+    int rc = paid == NULL ? check_member_count(shard->broker, group, payer, err) : STI_OK;
     if (rc == STI_OK && member == NULL) {
         rc = check_record_len(group, stored, GRP_WRITE_MAX, err);
     }
@@ -436,7 +437,7 @@ int grp_admit_join(struct broker *broker, struct grp_group *group, const struct 
     bool follows = member != NULL && call->member_id[0] != '\0' && group->classic != NULL &&
                    group->classic->phase == GRP_JOINING;
     if (rc == STI_OK && !follows) {
-        rc = grp_quota_check(broker, call->request, &call->retry_after_ms, err);
+        rc = grp_quota_check(shard, call->request, &call->retry_after_ms, err);
         if (rc == STI_OK) {
             grp_set_cause(group, call->request);
         }
@@ -462,32 +463,6 @@ int grp_admit_assignments(struct broker *broker, struct grp_group *group,
 
 /* ---- the time to match and to assign -------------------------------------------------------- */
 
-/* @return how long an owner must wait for more time, in ms; 0 if it has some left */
-static uint32_t time_wait_ms(struct broker *broker, const char *group, const char *owner)
-{
-    const struct sti_request request = owner_request(owner);
-    struct quota_refusal refusal;
-    if (quota_take(&broker->groups->matching, &request, QUOTA_REQUESTS, 0, sti_now_us(broker->host),
-                   &refusal)) {
-        return 0;
-    }
-    if (refusal.should_log) {
-        sti_log(broker->host, STI_LOG_WARN, "group_matching_delayed",
-                "the groups of a client exceed broker.group_match_steps_per_client_per_s: "
-                "their assignments are delayed",
-                STI_F_STR("group", group), STI_F_STR("principal", owner),
-                STI_F_INT("limit", refusal.rate));
-    }
-    return refusal.retry_after_ms;
-}
-
-static void charge_steps(struct broker *broker, const char *owner, uint64_t steps)
-{
-    const struct sti_request request = owner_request(owner);
-    quota_charge(&broker->groups->matching, &request, QUOTA_REQUESTS, steps,
-                 sti_now_us(broker->host));
-}
-
 uint32_t grp_names_max(const struct broker *broker)
 {
     return (uint32_t)MAX(broker->topics->conf->topics_max, (int64_t)GRP_NAMES_MAX);
@@ -501,87 +476,10 @@ const char *grp_second_account(const char *owner, char name[LEDGER_OWNER_SIZE])
     return name;
 }
 
-static const char *account_of(const struct grp_shard *shard, const struct grp_charge *payer,
-                              char name[LEDGER_OWNER_SIZE])
-{
-    return shard->following ? grp_second_account(grp_owner(payer), name) : grp_owner(payer);
-}
-
-bool grp_may_spend(struct grp_shard *shard, const struct grp_group *group,
-                   const struct grp_charge *payer)
-{
-    char name[LEDGER_OWNER_SIZE];
-    return !grp_slice_is_over(shard) &&
-           time_wait_ms(shard->broker, group->name, account_of(shard, payer, name)) == 0;
-}
-
 void grp_spend(struct grp_shard *shard, const struct grp_charge *payer, uint64_t steps)
 {
-    char name[LEDGER_OWNER_SIZE];
     shard->steps += steps;
     (void)snprintf(shard->spender, sizeof shard->spender, "%s", grp_owner(payer));
-    charge_steps(shard->broker, account_of(shard, payer, name), steps);
-}
-
-int grp_admit_regex(struct broker *broker, struct sti_group_poll *call,
-                    const struct ledger_account *payer, struct sti_err *err)
-{
-    enum { REGEX_STEPS = 1 << 17 }; /* mostly for passing the call between threads */
-    call->retry_after_ms = time_wait_ms(broker, call->group, payer->owner);
-    if (call->retry_after_ms > 0) {
-        return sti_err_set(err, STI_E_THROTTLED,
-                           "the regular expressions of %.80s exceed "
-                           "broker.group_match_steps_per_client_per_s",
-                           payer->owner);
-    }
-    charge_steps(broker, payer->owner, REGEX_STEPS);
-    return STI_OK;
-}
-
-static uint64_t thread_cpu_us(void)
-{
-    struct timespec ts = {.tv_sec = 0};
-    (void)clock_gettime(CLOCK_THREAD_CPUTIME_ID, &ts);
-    return (uint64_t)ts.tv_sec * 1000000u + (uint64_t)ts.tv_nsec / 1000u;
-}
-
-static void work_begin(struct broker *broker, const struct sti_request *request,
-                       struct grp_work *work)
-{
-    ledger_owner_of(request, work->owner);
-    work->began_us = sti_now_us(broker->host);
-    work->cpu_us = thread_cpu_us();
-}
-
-void grp_work_begin(struct broker *broker, const struct grp_group *group, struct grp_work *work)
-{
-    work->began_us = GRP_NEVER;
-    if (grp_is_large(group)) {
-        const struct sti_request request = payer_request(group);
-        work_begin(broker, &request, work);
-    }
-}
-
-int grp_work_admit(struct broker *broker, const struct sti_request *request, const char *group,
-                   struct grp_work *work, uint32_t *retry_after_ms, struct sti_err *err)
-{
-    work_begin(broker, request, work);
-    *retry_after_ms = time_wait_ms(broker, group, work->owner);
-    return *retry_after_ms == 0
-               ? STI_OK
-               : sti_err_set(err, STI_E_THROTTLED,
-                             "the groups of %.80s exceed broker.group_match_steps_per_client_per_s",
-                             work->owner);
-}
-
-/* CPU time leaves out pauses of the thread. The host's clock keeps simulations deterministic. */
-void grp_work_end(struct broker *broker, const struct grp_work *work)
-{
-    uint64_t now = sti_now_us(broker->host);
-    if (work->began_us != GRP_NEVER && now > work->began_us + FREE_US) {
-        uint64_t cpu_us = thread_cpu_us() - work->cpu_us;
-        charge_steps(broker, work->owner, MIN(cpu_us, now - work->began_us) * STEPS_PER_US);
-    }
 }
 
 bool grp_is_large(const struct grp_group *group)
@@ -621,12 +519,6 @@ bool grp_may_assign(struct grp_shard *shard, struct grp_group *group)
 {
     struct broker *broker = shard->broker;
     uint32_t wait_ms = group->prepaid ? 0 : grp_rewrite_wait_ms(broker, group);
-    if (wait_ms == 0 && grp_is_large(group)) {
-        const struct sti_request request = payer_request(group);
-        char owner[LEDGER_OWNER_SIZE];
-        ledger_owner_of(&request, owner);
-        wait_ms = time_wait_ms(broker, group->name, owner);
-    }
     if (wait_ms > 0) {
         grp_shard_schedule(shard, sti_now_us(broker->host) + wait_ms * UINT64_C(1000));
     }

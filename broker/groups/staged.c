@@ -277,10 +277,7 @@ void grp_write_staged(struct grp_shard *shard, int64_t now_ms)
     for (struct list_node *node; (node = list_pop_front(&shard->unwritten)) != NULL;) {
         struct grp_staged *staged = STI_CONTAINER_OF(node, struct grp_staged, node);
         list_push_back(&shard->writing, node);
-        uint64_t payer =
-            brk_journal_work_for(&shard->waiting, ledger_owner_key(staged->client->request));
         staged->writer.status = fill_batch(staged, now_ms, &staged->writer.err);
-        (void)brk_journal_work_for(&shard->waiting, payer);
         if (staged->writer.status != STI_OK ||
             brk_journal_write(&staged->writer, shard->part, &staged->transaction,
                               staged->client->request)) {

@@ -87,9 +87,6 @@ uint64_t grp_session_due(struct grp_shard *shard, const struct grp_member *membe
 void grp_await_turn(struct grp_shard *shard, struct grp_group *group)
 {
     STI_ASSERT_ON_STRAND(&shard->strand);
-    if (shard->waiting.payer != BRK_JOURNAL_NOBODY) {
-        group->payer = shard->waiting.payer;
-    }
     if (list_is_linked(&group->turn)) {
         return;
     }

@@ -383,7 +383,6 @@ static int send_call(struct grp_shard *shard, struct grp_group *group,
     int rc = STI_OK;
     grp_charge_end(&state->queued);
     if (grp_transaction_of(call) != NULL) {
-        brk_backlog_charge_batch(&shard->backlog);
         brk_backlog_charge(&shard->backlog, len);
         grp_staged_dequeue(shard, call);
         return STI_OK;
@@ -415,7 +414,6 @@ static int fill_batch(struct grp_shard *shard, int64_t now_ms, struct sti_err *e
     while (rc == STI_OK && brk_journal_has_room(&shard->writer) &&
            (node = brk_backlog_next(&shard->backlog)) != NULL) {
         struct grp_group *group = STI_CONTAINER_OF(node, struct grp_group, turn);
-        (void)brk_journal_work_for(&shard->waiting, group->payer);
         size_t len = sti_batch_builder_len(shard->writer.builder);
         if (group->cleared != NULL) {
             rc = send_call(shard, group, &sent_end, now_ms, err);
@@ -425,15 +423,12 @@ static int fill_batch(struct grp_shard *shard, int64_t now_ms, struct sti_err *e
         }
         len = sti_batch_builder_len(shard->writer.builder) - len;
         if (len > 0) { /* a commit in a transaction has a batch of its own */
-            brk_backlog_hold(&shard->backlog);
-            brk_backlog_write(&shard->backlog, shard->writer.builder);
             brk_backlog_charge(&shard->backlog, len);
         }
         if (group->dirty || group->calls != NULL) {
             grp_await_turn(shard, group);
         }
     }
-    (void)brk_journal_work_for(&shard->waiting, BRK_JOURNAL_NOBODY);
     return rc;
 }
 
@@ -562,14 +557,6 @@ int grp_write_error(struct grp_shard *shard, const struct brk_journal_writer *wr
                : sti_err_set(err, STI_E_UNAVAILABLE, "not stored: %.200s", writer->err.msg);
 }
 
-/* The client of a call. For an internal call, it is the one that has caused the write. */
-static uint64_t payer_of(const struct grp_shard *shard, const struct sti_group_call *call)
-{
-    const struct grp_group *group =
-        call->request == NULL ? grp_find(&shard->groups, call->group) : NULL;
-    return group != NULL ? group->payer : ledger_owner_key(call->request);
-}
-
 static void write_done(struct grp_shard *shard)
 {
     struct sti_group_call *call = shard->sent, *next;
@@ -578,7 +565,6 @@ static void write_done(struct grp_shard *shard)
     struct sti_err err = shard->writer.err;
     int32_t leader = -1;
     int rc = shard->writer.status;
-    brk_backlog_release(&shard->backlog);
     shard->sent = NULL;
     shard->sent_groups = NULL;
     stored = rc == STI_OK;
@@ -593,7 +579,6 @@ static void write_done(struct grp_shard *shard)
     }
     for (; call != NULL; call = next) {
         next = grp_call_state(call)->next;
-        (void)brk_journal_work_for(&shard->waiting, payer_of(shard, call));
         if (current) {
             grp_apply_call(shard, call, stored ? shard->writer.batch.entry.base_offset : -1,
                            brk_clock_stamp(shard->broker));
@@ -602,7 +587,6 @@ static void write_done(struct grp_shard *shard)
     }
     for (; groups != NULL; groups = next_group) { /* the list is empty after an unload */
         next_group = groups->sent_next;
-        (void)brk_journal_work_for(&shard->waiting, groups->payer);
         if (stored) {
             grp_set_stored(groups, groups->sent_epoch);
             notify(shard, groups);
@@ -614,7 +598,6 @@ static void write_done(struct grp_shard *shard)
             grp_mark_dirty(shard, groups);
         }
     }
-    (void)brk_journal_work_for(&shard->waiting, BRK_JOURNAL_NOBODY);
 }
 
 void grp_flush(struct grp_shard *shard)
@@ -628,14 +611,11 @@ void grp_flush(struct grp_shard *shard)
     }
     while (!shard->writer.busy && shard->state == GRP_SERVING &&
            sti_now_us(shard->broker->host) >= shard->retry_us) {
-        uint64_t due_us;
         brk_backlog_watch(&shard->backlog, shard->part);
-        if (!brk_backlog_begin(&shard->backlog, &due_us)) {
-            grp_shard_schedule(shard, due_us);
+        if (!brk_backlog_begin(&shard->backlog)) {
             break;
         }
         int64_t now_ms = brk_clock_stamp(shard->broker);
-        uint64_t payer = shard->waiting.payer; /* nobody pays for the time of the disk */
         sti_batch_builder_reset(shard->writer.builder);
         int rc = fill_batch(shard, now_ms, &shard->writer.err);
         shard->write_generation = shard->generation;
@@ -645,7 +625,6 @@ void grp_flush(struct grp_shard *shard)
         if (ended) {
             write_done(shard);
         }
-        (void)brk_journal_work_for(&shard->waiting, payer);
     }
     shard->steps = 0;
 }

@@ -118,92 +118,58 @@ static inline bool brk_journal_is_appended(const struct brk_journal_writer *writ
 
 /* ---- queue.c --------------------------------------------------------------------------------- */
 
-enum { BRK_JOURNAL_LANES = 512, BRK_JOURNAL_CLIENTS = 2048, BRK_JOURNAL_NOBODY = 0 };
+enum { BRK_JOURNAL_LANES = 512 };
 
-/* The last client of a strand or node, and the times until which it and other clients are active. */
-struct brk_journal_activity {
-    _Atomic uint64_t last, last_us, others_us;
-};
+/* A tick of a coordinator visits all its entries. So with many of them, close deadlines share a tick.
+ * @return the shortest time until the next one */
+static inline uint64_t brk_journal_tick_gap_us(uint64_t entries)
+{
+    return entries > 256 ? 20000 : 2;
+}
 
-/* The time that clients have used in all coordinators of a node. An owner is a ledger_owner_key. */
-struct brk_journal_time {
-    struct turns turns; /* the threads for heavy clients, and for lookups of offsets */
-    uint64_t nobody;    /* the owner of the node's own requests, which never wait */
-    struct brk_journal_activity activity;
-    _Atomic uint64_t owners[BRK_JOURNAL_CLIENTS], paid_us[BRK_JOURNAL_CLIENTS]; /* see owner_slot */
-};
-
-/* Initialize a zeroed struct, and release its resources. */
-void brk_journal_time_init(struct brk_journal_time *time, const struct sti_host *host);
-void brk_journal_time_fini(struct brk_journal_time *time);
-/* Charge work that a coordinator has passed to another thread. @thread any */
-void brk_journal_time_charge(struct brk_journal_time *time, uint64_t owner, uint64_t began_us,
-                             uint64_t now);
-
-/* The calls of one client that wait for a strand. @locks queue->mu, except for `paid_us` */
+/* The calls of one client that wait for a strand. @locks queue->mu */
 struct brk_journal_lane {
     struct sti_task *first, *last;
-    uint32_t count;
-    bool resting;
-    uint64_t owner;
-    uint64_t paid_us;      /* when its work on this strand is paid for. @thread the strand */
-    struct list_node node; /* in `waiting`, unless it has no calls or waits for a place */
-    struct brk_journal_queue *queue;
-    struct turn turn;
-    uint64_t placed_us;    /* when its place in time->turns ends; 0: it has none */
+    struct list_node node; /* in `waiting`, unless it has no calls */
     uint64_t served_us;    /* no waiting call has arrived before this time */
     struct sti_task *mark; /* the last call that had arrived at `mark_us` */
     uint64_t mark_us;
 };
 
-/* The calls that wait for the strand of a coordinator, and the time that their clients have used. */
+/* The calls that wait for the strand of a coordinator. */
 struct brk_journal_queue {
     const struct sti_host *host;
-    struct brk_journal_time *time;
+    struct broker *broker;
     struct sti_strand *strand;
     void (*ran)(struct brk_journal_queue *queue);
     _Atomic bool busy;                          /* the strand must not end */
     _Atomic uint64_t owners[BRK_JOURNAL_LANES]; /* of the lanes: see owner_slot */
     pthread_mutex_t *mu;                        /* protects the fields from here to `posted` */
     struct brk_journal_lane lanes[BRK_JOURNAL_LANES];
-    struct list waiting;      /* lanes, in the order of their turns */
-    uint32_t count;           /* the number of calls */
-    bool posted;              /* `task` is posted or running */
-    struct sti_task task;     /* runs the calls */
-    struct sti_timer timer;   /* ends a rest */
-    uint64_t timer_us;        /* its due time until its task runs, else BRK_NEVER */
-    uint64_t payer, began_us; /* the owner for which the strand works, and since when */
-    struct brk_journal_activity activity;
+    struct list waiting;  /* lanes, in the order of their turns */
+    uint32_t count;       /* the number of calls */
+    bool posted;          /* `task` is posted or running */
+    struct sti_task task; /* runs the calls */
 };
 
 /* Initialize a zeroed queue and its strand. `ran` runs on the strand, after some calls. */
-void brk_journal_queue_init(struct brk_journal_queue *queue, struct brk_journal_time *time,
+void brk_journal_queue_init(struct brk_journal_queue *queue, struct broker *broker,
                             struct sti_strand *strand, pthread_mutex_t *mu,
                             void (*ran)(struct brk_journal_queue *queue));
 /* Run the task of a call on the strand, at the cost of its client. Clients take turns, and the
  * calls of each keep their order. @thread any @locks queue->mu held */
 void brk_journal_enqueue(struct brk_journal_queue *queue, const struct sti_request *request,
                          struct sti_task *task);
-/* Like brk_journal_enqueue, but on this thread unless the client must wait. `ran` is not always called.
+/* Like brk_journal_enqueue, but on this thread unless the client has waiting calls. `ran` is not always called.
  * @return false if the strand is busy; the task is then not queued
  * @thread any @locks none */
 bool brk_journal_try_run(struct brk_journal_queue *queue, const struct sti_request *request,
                          struct sti_task *task);
-/* Charge the time from now on to an owner, or to BRK_JOURNAL_NOBODY. For work outside of a call.
- * @return the previous payer, which the caller must restore @thread the strand */
-uint64_t brk_journal_work_for(struct brk_journal_queue *queue, uint64_t owner);
 /* True if a call of an owner that has arrived before `at_us` may still be waiting.
  * @thread any @locks none */
 bool brk_journal_is_behind(struct brk_journal_queue *queue, uint64_t owner, uint64_t at_us);
 
 /* ---- backlog.c: on the strand of the coordinator --------------------------------------------- */
-
-/* How the bytes of a partition that are not compacted compare with broker.coordinator_log_bytes_max. */
-enum brk_log_length {
-    BRK_LOG_SHORT,
-    BRK_LOG_LONG,   /* beyond it, while compaction runs or waits for an open transaction */
-    BRK_LOG_OVERDUE /* far beyond it, or compaction has not begun for another reason */
-};
 
 /* The entries that a coordinator has to write. Those of one owner keep their order. The caller sets
  * `broker` and `topic`, and zeroes the other fields. */
@@ -213,21 +179,17 @@ struct brk_backlog {
     struct brk_backlog_lane {
         struct list entries;
         struct list_node node;
-        uint64_t owner;
-        uint64_t pos;          /* where its last entry has ended */
-        uint64_t paid_us;      /* the end of its debt for writes to a long log */
-        uint64_t warn_us;      /* the earliest time of the next warning about a long log */
-        bool limited;          /* the rate of its owner applied to its last entry */
-        struct brk_load *load; /* while it is held */
-        struct brk_backlog_lane *next_held;
+        uint64_t pos;    /* where its last entry has ended */
+        uint64_t excess; /* the bytes that it has added to a long log */
+        bool warned;     /* about `excess` */
     } lanes[BRK_JOURNAL_LANES];
     struct list due, resting;            /* the lanes before and after their turn in this batch */
     uint64_t start, end;                 /* the range of this batch */
     const struct brk_backlog_lane *last; /* the last one that has written */
-    struct brk_backlog_lane *held;       /* the first lane that is busy with this batch */
-    uint64_t tag_rank;                   /* of the owner whose tag this batch has */
     uint64_t shared_us;                  /* turns are short until this time */
-    enum brk_log_length length;          /* see brk_backlog_watch */
+    bool is_long;                        /* see brk_backlog_watch */
+    int64_t compacted;                   /* the end of the compacted part when `excess` was reset */
+    uint64_t excess_us;                  /* the time of the next reset */
     const char *topic;                   /* of the watched partition */
     int32_t partition;
     uint64_t watch_us, unwatched; /* time of the next check; bytes since the last */
@@ -235,24 +197,16 @@ struct brk_backlog {
 
 /* Queue an entry that is in no list. list_remove takes it out again. */
 void brk_backlog_add(struct brk_backlog *backlog, const char *owner, struct list_node *entry);
-/* Call this before a batch. While over broker.coordinator_log_bytes_max of the coordinator's partition
- * are not compacted, the rate of each owner is limited. At half of that, the partition is due for compaction. */
+/* Call this before a batch. The log is long while over broker.coordinator_log_bytes_max of the
+ * coordinator's partition are not compacted. At half of that, the partition is due for compaction. */
 void brk_backlog_watch(struct brk_backlog *backlog, struct brk_partition *part);
-/* Begin a batch. @return false if no entry may be written now
- * @param due_us  out: when to try again for an owner that is paused, or BRK_NEVER */
-bool brk_backlog_begin(struct brk_backlog *backlog, uint64_t *due_us);
+/* Check that a client has not added too much to a long log. @return STI_OK, STI_E_THROTTLED */
+int brk_backlog_admit(struct brk_backlog *backlog, const struct sti_request *request,
+                      uint32_t *retry_after_ms, struct sti_err *err);
+/* Begin a batch. @return false if there is no entry */
+bool brk_backlog_begin(struct brk_backlog *backlog);
 /* Take the next entry for this batch. @return NULL if all owners have had their turns */
 struct list_node *brk_backlog_next(struct brk_backlog *backlog);
-/* Count the last entry as a write of its owner, for which heavy owners may be paused. The write also
- * waits for the followers. So the batch gets the tag of its lightest owner, as its base sequence. */
-void brk_backlog_write(struct brk_backlog *backlog, struct sti_batch_builder *builder);
-/* Make the owner of the last entry busy here until brk_backlog_release. */
-void brk_backlog_hold(struct brk_backlog *backlog);
-/* Count an entry that gets a batch of its own, as a commit in a transaction does. Beyond 500 a second
- * on a node, such batches are a load of their owner. Fewer must not compete with its own topics. */
-void brk_backlog_charge_batch(struct brk_backlog *backlog);
-/* The batch is stored, or has failed. */
-void brk_backlog_release(struct brk_backlog *backlog);
 /* Count the bytes that were written for that entry. */
 void brk_backlog_charge(struct brk_backlog *backlog, size_t bytes);
 

@@ -81,10 +81,7 @@ bool brk_journal_write(struct brk_journal_writer *writer, struct brk_partition *
     writer->busy = true;
     brk_partition_ref(part);
     atomic_store(&writer->handoff, 0);
-    int rc = transaction == NULL ? STI_OK : brk_transaction_admit(&writer->batch, &writer->err);
-    if (rc == STI_OK) {
-        rc = batch_fill(writer);
-    }
+    int rc = batch_fill(writer);
     if (rc == STI_OK) {
         rc = brk_log_append(part, &writer->batch, BRK_APPEND_INLINE, &writer->err);
     }

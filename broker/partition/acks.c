@@ -23,7 +23,6 @@ static bool awaits_sync(const struct brk_partition *part, const struct brk_batch
 /* A sync in progress. It holds a reference, a read and a turn. */
 struct sync {
     struct turn turn;
-    struct sti_task resume; /* after a pause of the owner */
     struct sti_storage_sync op;
     struct brk_partition *part;
     struct sti_storage_partition *store;
@@ -60,19 +59,9 @@ static void sync_done(struct sti_storage_sync *op, int status, const struct sti_
     brk_partition_unref(part);
 }
 
-static void sync_resume(struct sti_task *task)
-{
-    struct sync *sync = STI_CONTAINER_OF(task, struct sync, resume);
-    const struct sti_host *host = sync->part->broker->host;
-    host->post(host->ctx, &sync->turn.task);
-}
-
 static void sync_run(struct sti_task *task)
 {
     struct sync *sync = STI_CONTAINER_OF(task, struct sync, turn.task);
-    if (brk_pause_wait(sync->part, &sync->resume)) {
-        return;
-    }
     int rc = brk_storage_of(sync->part, sync->store)->sync(sync->store, &sync->op);
     if (rc != STI_OK) {
         sync_done(&sync->op, rc, NULL);
@@ -89,7 +78,6 @@ static void sync_start(struct brk_partition *part)
         /* An owner has separate turns on each disk, because one of them may be slow. */
         uint64_t owner = strand_owner(&part->strand) + (uintptr_t)part->storage.self;
         *sync = (struct sync){.turn = {.task.run = sync_run, .owner = owner},
-                              .resume.run = sync_resume,
                               .op = {.struct_size = sizeof sync->op, .done = sync_done},
                               .part = part,
                               .store = part->store,
@@ -217,7 +205,6 @@ void brk_acks_resolve(struct brk_partition *part)
             at = &batch->next;
         }
     }
-    brk_load_update(part);
     pthread_mutex_unlock(&part->mu);
     while (ready != NULL) {
         struct brk_batch *batch = ready;
@@ -275,7 +262,6 @@ void brk_set_high_watermark(void *ctx, uint32_t generation, int64_t offset, int3
         count_readable(part, offset);
         part->acks.replicas = replicas;
         part->acks.replicas_synced = synced;
-        brk_load_update(part);
     }
     bool waiting = part->acks.queue.head != NULL;
     bool fetches = moved && !list_is_empty(&part->fetch.waiters);
@@ -305,7 +291,7 @@ void brk_partition_progress(struct brk_partition *part, uint32_t generation, int
 void brk_partition_fail_acks(struct brk_partition *part, int status, const char *reason)
 {
     pthread_mutex_lock(&part->mu);
-    struct brk_batch *batches = brk_batches_take(part, &part->acks.queue);
+    struct brk_batch *batches = brk_batches_take(&part->acks.queue);
     pthread_mutex_unlock(&part->mu);
     sti_metric_sub(part->broker->metrics.acks_waiting, brk_batches_count(batches));
     brk_batches_fail(part, batches, status, reason);

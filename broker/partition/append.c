@@ -15,8 +15,6 @@
  * append.active is set before the strand is entered, so a task that holds the log waits for an
  * inline append too. An inline append that would block is deferred to the strand.
  *
- * While the owner of the topic is paused (pauses.c), new batches stay in the queue.
- *
  * A timeout can cancel a batch that is QUEUED or WAITING. Storage uses an APPENDING batch.
  */
 #include <stdlib.h>
@@ -29,7 +27,6 @@
 enum {
     APPEND_BATCHES_MAX = 512,   /* the most batches in one storage append */
     APPEND_BYTES_MAX = 8 << 20, /* the most bytes, unless a single batch is larger */
-    PAUSED_BYTES_MAX = 1 << 20  /* the same in a period with a pause, so that it ends soon */
 };
 
 /* Remove from the queue as many batches as one append may contain. @locks part->mu held */
@@ -37,11 +34,11 @@ static struct brk_batch *queue_take(struct brk_partition *part, uint32_t *count)
 {
     STI_ASSERT_LOCKED(&part->mu);
     struct brk_batch *first = part->append.queue.head, *last = NULL;
-    bool paused = part->load != NULL && atomic_load(&part->load->paused);
-    uint64_t bytes = 0, bytes_max = paused ? PAUSED_BYTES_MAX : APPEND_BYTES_MAX;
+    uint64_t bytes = 0;
     *count = 0;
     for (struct brk_batch *batch = first; batch != NULL; batch = batch->next) {
-        if (*count > 0 && (*count == APPEND_BATCHES_MAX || bytes + batch->entry.len > bytes_max)) {
+        if (*count > 0 &&
+            (*count == APPEND_BATCHES_MAX || bytes + batch->entry.len > APPEND_BYTES_MAX)) {
             break;
         }
         bytes += batch->entry.len;
@@ -169,12 +166,7 @@ static uint32_t append_hints(const struct brk_partition *part)
 {
     const struct brk_batch *first = part->append.batches;
     bool unread = first != NULL && first->replicated && !atomic_load(&part->config.keyed);
-    uint32_t hints = unread ? STI_APPEND_NO_READERS : 0;
-    if (part->load != NULL && atomic_load(&part->load->syncs_soon) && first != NULL &&
-        !first->replicated) {
-        hints |= STI_APPEND_SYNC_SOON;
-    }
-    return hints;
+    return unread ? STI_APPEND_NO_READERS : 0;
 }
 
 static void entries_free(struct brk_partition *part)
@@ -324,7 +316,6 @@ static void append_succeeded(struct brk_partition *part, struct brk_batch *batch
     __atomic_store_n(&part->counts.bytes, part->counts.bytes + part->append.bytes,
                      __ATOMIC_RELAXED);
     atomic_store(&part->offsets.written_end, part->append.next_offset);
-    brk_load_written(part, part->append.bytes, count);
     int64_t synced = atomic_load(&part->offsets.synced_end);
     uint32_t generation = part->offsets.generation;
     /* A sync may have failed before these batches were in the queue. */
@@ -402,7 +393,6 @@ static bool append_end(struct brk_partition *part)
         brk_strand_post(part, task);
     }
     brk_append_post(part);
-    brk_load_update(part);
     pthread_mutex_unlock(&part->mu);
     return wake;
 }
@@ -473,41 +463,15 @@ static void append_done(struct sti_storage_append *op, int status, const struct 
     append_finish(part, status == STI_OK);
 }
 
-void brk_append_resume(struct sti_task *task)
-{
-    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, append.resume_task);
-    pthread_mutex_lock(&part->mu);
-    part->append.posted = part->append.paused = false;
-    brk_append_post(part);
-    brk_load_update(part);
-    pthread_mutex_unlock(&part->mu);
-    brk_partition_unref(part);
-}
-
-/* Let the queue wait if its owner is paused. A follower does not wait, because that would stop the
- * fetch of all owners. @return true if it waits @locks part->mu held */
-static bool append_pause(struct brk_partition *part)
-{
-    const struct brk_batch *first = part->append.queue.head;
-    if (first == NULL || first->replicated || part->append.posted || part->append.active ||
-        !brk_pause_wait_append(part, &part->append.resume_task)) {
-        return false;
-    }
-    brk_partition_ref(part);
-    part->append.posted = part->append.paused = true;
-    brk_load_update(part);
-    return true;
-}
-
 void brk_append_run(struct sti_task *task)
 {
     struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, append.task);
     pthread_mutex_lock(&part->mu);
     bool start = part->append.deferred;
     part->append.posted = part->append.deferred = false;
-    /* A reopen can begin, or fail, during a pause. The end of a reopen posts this task again. */
+    /* A reopen may have begun or failed. The end of a reopen posts this task again. */
     if (!part->append.active && part->append.holds == 0 && part->state != BRK_PART_OPENING &&
-        part->store != NULL && !append_pause(part)) {
+        part->store != NULL) {
         part->append.batches = queue_take(part, &part->append.count);
         part->append.active = start = part->append.batches != NULL;
     }
@@ -588,12 +552,8 @@ static bool queue_add(struct brk_partition *part, struct brk_batch *batches,
         batch->prev = part->append.queue.tail;
         part->append.queue.tail = batch;
     }
-    brk_load_append(part);
     if (part->state != BRK_PART_ONLINE) {
         brk_open_queue_prioritize(part); /* the append starts when the partition is open */
-        return false;
-    }
-    if (part->load != NULL && append_pause(part)) {
         return false;
     }
     bool run_inline = (mode & BRK_APPEND_INLINE) != 0 && can_inline(part, batches);
@@ -705,7 +665,6 @@ bool brk_batch_cancel(struct brk_partition *part, struct brk_batch *batch)
     }
     if (out) {
         batch->state = BRK_BATCH_DONE;
-        brk_load_update(part);
     }
     pthread_mutex_unlock(&part->mu);
     return out;

@@ -30,8 +30,8 @@ enum {
     SAVE_AFTER = 128 << 20,         /* bytes between snapshots: 8,000 small batches */
     SAVE_AT_CLOSE = SAVE_AFTER / 8, /* below this, a snapshot costs more than it saves */
     PRODUCER_COST = 128 << 10,      /* added to SAVE_AFTER for each producer */
-    UNWRITTEN_MAX = 16 << 20, /* bytes of the snapshots of an owner; further ones are made later */
-    FULL_RETRY_AFTER_MS = 1000, /* room for producers returns slowly */
+    UNWRITTEN_MAX = 64 << 20,       /* bytes of waiting snapshots; further ones are made later */
+    FULL_RETRY_AFTER_MS = 1000,     /* room for producers returns slowly */
     RELOAD_US = 100000,      /* from a failed append until a leader loads its transactions again */
     PROGRESS_COST = 4 << 20, /* a load reports progress after each such part of the log */
     DESCRIPTIONS_MAX = 8,    /* at a time in a partition; only one while batches wait */
@@ -368,10 +368,9 @@ int brk_producers_describe(struct brk_partition *part, struct sti_transaction_ca
 
 /* A snapshot that is written while appends continue. One request can make it due in thousands of
  * partitions, on every replica. So the owners of the topics take turns. A snapshot is larger than
- * its state, so UNWRITTEN_MAX limits the waiting snapshots of an owner. */
+ * its state, so UNWRITTEN_MAX limits the waiting snapshots of the node. */
 struct snapshot_job {
     struct turn turn;
-    struct sti_task resume; /* after a pause of the owner */
     struct brk_partition *part;
     struct sti_storage_partition *store;
     const char *file;
@@ -391,26 +390,13 @@ static void write_snapshot(const struct snapshot_job *s)
     free(s->data);
 }
 
-static void snapshot_resume(struct sti_task *task)
-{
-    struct snapshot_job *s = STI_CONTAINER_OF(task, struct snapshot_job, resume);
-    const struct sti_host *host = s->part->broker->host;
-    host->post(host->ctx, &s->turn.task);
-}
-
 static void snapshot_run(struct sti_task *task)
 {
     struct snapshot_job *s = STI_CONTAINER_OF(task, struct snapshot_job, turn.task);
     struct brk_partition *part = s->part;
-    s->resume.run = snapshot_resume;
-    if (brk_pause_wait(part, &s->resume)) {
-        return;
-    }
     write_snapshot(s);
-    if (part->load != NULL) {
-        atomic_fetch_sub(&part->load->snapshot_bytes, s->len);
-    }
-    turns_leave(&part->broker->partitions->saving, s->turn.owner);
+    atomic_fetch_sub(&part->broker->partitions->snapshot_bytes, s->len);
+    turns_leave(&part->broker->queues.syncs, s->turn.owner);
     free(s);
     atomic_store(&part->producers.saving, false);
     brk_partition_read_end(part); /* the broker may be freed after this */
@@ -464,7 +450,7 @@ void brk_producers_save(struct brk_partition *part)
         (void)load_state(part, &err); /* this may find a recent snapshot */
     }
     if (!brk_producers_snapshot_is_due(part) || atomic_load(&part->producers.saving) ||
-        (part->load != NULL && atomic_load(&part->load->snapshot_bytes) >= UNWRITTEN_MAX)) {
+        atomic_load(&part->broker->partitions->snapshot_bytes) >= UNWRITTEN_MAX) {
         return;
     }
     struct snapshot_job *s = malloc(sizeof *s);
@@ -476,12 +462,10 @@ void brk_producers_save(struct brk_partition *part)
     *s = snapshot;
     s->turn = (struct turn){.task.run = snapshot_run, .owner = strand_owner(&part->strand)};
     atomic_store(&part->producers.saving, true);
-    if (part->load != NULL) {
-        atomic_fetch_add(&part->load->snapshot_bytes, s->len);
-    }
+    atomic_fetch_add(&part->broker->partitions->snapshot_bytes, s->len);
     brk_partition_ref(part);
     (void)brk_partition_read_begin(part);
-    turns_enter(&part->broker->partitions->saving, &s->turn);
+    turns_enter(&part->broker->queues.syncs, &s->turn);
 }
 
 void brk_producers_close(struct brk_partition *part)

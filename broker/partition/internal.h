@@ -133,36 +133,6 @@ static inline const struct sti_replication *brk_replication(const struct broker 
     return sti_replication_of(&broker->partitions->replication);
 }
 
-/* ---- pauses.c -------------------------------------------------------------------------------- */
-
-/* Count batches that were added to the queue. @locks part->mu held */
-void brk_load_append(struct brk_partition *part);
-/* Count the bytes and batches of an append that has succeeded. @locks part->mu held */
-void brk_load_written(struct brk_partition *part, uint64_t bytes, uint32_t batches);
-/* Count a sync that has succeeded. @locks part->mu held */
-void brk_load_synced(struct brk_partition *part);
-/* The function of the node's meter. */
-struct meter_pause brk_pauses_spend(void *ctx, uint64_t owner, uint64_t used_us);
-/* Note that a sync begins or ends. @param flags  STI_SYNCING_* @locks none */
-void brk_load_syncing(struct brk_log *log, uint32_t flags);
-/* Count a read for a follower that has succeeded. @locks none */
-void brk_load_served(struct brk_partition *part, const struct sti_storage_read *read);
-/* Call this when the partition may no longer be busy. @locks part->mu held */
-void brk_load_update(struct brk_partition *part);
-/* Count the creation or the removal of a partition's files as load, from its beginning to its end.
- * @locks none */
-void brk_load_files(struct brk_partition *part, bool begins);
-/* The same for a move of the log start offset. */
-void brk_load_trim(struct brk_partition *part, bool begins);
-/* If the owner is paused, run `resume` at the end of the pause, without locks. It must not block.
- * @return false if the owner is not paused; `resume` then does not run */
-bool brk_pause_wait(struct brk_partition *part, struct sti_task *resume);
-/* The same for an append, which also waits while its owner is far ahead of the followers.
- * @locks part->mu held */
-bool brk_pause_wait_append(struct brk_partition *part, struct sti_task *resume);
-/* The function of the ticker. @param ctx  the broker */
-uint64_t brk_pauses_tick(void *ctx);
-
 /* ---- state.c, table.c ------------------------------------------------------------------------ */
 
 /* Store the reason why the partition refuses appends. @locks part->mu held */
@@ -182,7 +152,7 @@ void brk_append_post(struct brk_partition *part);
 /* brk_log_try_hold without its check. Tasks run in order. @locks part->mu held */
 void brk_log_hold(struct brk_partition *part, struct sti_task *task);
 /* Empty a queue, and return its batches as a list. @locks part->mu held */
-struct brk_batch *brk_batches_take(struct brk_partition *part, struct brk_batch_queue *queue);
+struct brk_batch *brk_batches_take(struct brk_batch_queue *queue);
 /* Return the length of a list of batches. */
 uint32_t brk_batches_count(const struct brk_batch *batches);
 /* Call `done` for each batch of a list. brk_batches_fail builds the message from the name of the
@@ -469,8 +439,6 @@ void brk_gap_shorten(struct brk_batch *batch, int64_t from, int64_t last);
 /* The strand tasks of a queued append and of an inline append. */
 void brk_append_run(struct sti_task *task);
 void brk_inline_run(struct sti_task *task);
-/* Post the append after a pause. @thread any */
-void brk_append_resume(struct sti_task *task);
 /* Set part->role, which is given, and the fields that are derived from it.
  * @locks part->mu held, unless the partition is new */
 void brk_role_set(struct brk_partition *part, struct brk_role *role);

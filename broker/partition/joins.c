@@ -12,10 +12,6 @@
  *
  * A join has at most one question. The answer to a cancelled question is ignored.
  *
- * A question costs far more than its batch, and a client can cause one with each batch: it only has
- * to invent producer IDs. So a client pays for each refusal with time, and its transactional batches
- * wait while it owes more than CREDIT_US.
- *
  * Threads. Joins belong to the active append, or to a task that holds the log.
  */
 #include <search.h>
@@ -34,11 +30,6 @@ enum {
     URGENT_RETRY_US = 500000,
     RETRIED_MAX = 64, /* batches of a client that are checked again after its question has failed */
     GRACE_US = 500000 /* after its timeout, the coordinator normally ends a transaction itself */
-};
-
-enum {
-    REFUSAL_US = 1000,  /* the price of a refused question */
-    CREDIT_US = 1000000 /* a fenced producer with 1,000 partitions does not wait */
 };
 
 #define NUMBER_LOCAL UINT64_MAX /* names a transaction that this leader ends itself */
@@ -191,8 +182,8 @@ static void parked_release(struct brk_partition *part, struct join *join,
     }
     queue_prepend(part, &last);
     queue_prepend(part, &again);
-    struct brk_batch *failed = brk_batches_take(part, &refused);
-    struct brk_batch *dropped = brk_batches_take(part, &excess);
+    struct brk_batch *failed = brk_batches_take(&refused);
+    struct brk_batch *dropped = brk_batches_take(&excess);
     pthread_mutex_unlock(&part->mu);
     if (q->status != STI_OK) {
         brk_batches_complete(failed, q->status, &q->err);
@@ -351,26 +342,8 @@ static void answer_run(struct sti_task *task)
     question_free(q);
 }
 
-/* Charge the client of a batch if the coordinator has refused it, even if the reason was its quota.
- * These errors are not the client's fault, and are free: a failover, a transaction that is still
- * ending, and a question for which this node had no room. */
-static void charge_refusal(const struct brk_question *q)
-{
-    if (q->kind != BRK_ASK_JOIN || !q->admitted || q->status == STI_OK ||
-        q->status == STI_E_UNAVAILABLE || q->status == STI_E_CONCURRENT_TRANSACTIONS) {
-        return;
-    }
-    struct broker *broker = q->part->broker;
-    const struct sti_request asker = brk_question_request(q);
-    struct brk_load *load = brk_load_of(broker, ledger_owner_key(&asker));
-    if (load != NULL) {
-        meter_add_debt(&load->refusals_paid_us, sti_now_us(broker->host), REFUSAL_US, BRK_NEVER);
-    }
-}
-
 static void answered(struct brk_question *q)
 {
-    charge_refusal(q);
     if (!brk_log_try_hold(q->part, &q->task)) {
         question_free(q); /* the close fails the parked batches */
     }
@@ -565,25 +538,6 @@ void brk_joins_clear(struct brk_partition *part)
 }
 
 /* ---- batches --------------------------------------------------------------------------------- */
-
-int brk_transaction_admit(const struct brk_batch *batch, struct sti_err *err)
-{
-    struct broker *broker = batch->part->broker;
-    const struct brk_load *load = brk_load_of(broker, ledger_owner_key(batch->request));
-    uint64_t paid = load == NULL ? 0 : atomic_load(&load->refusals_paid_us);
-    if (paid == 0 || paid <= sti_now_us(broker->host) + CREDIT_US) {
-        return STI_OK;
-    }
-    char owner[LEDGER_OWNER_SIZE];
-    ledger_owner_of(batch->request, owner);
-    if (batch->row != NULL) {
-        batch->row->retry_after_ms = RETRY_US / 1000;
-    }
-    return sti_err_set(err, STI_E_THROTTLED,
-                       "%.60s-%d: transaction coordinators have refused too many batches of %.60s; "
-                       "try again later (broker.pause_heavy_owners)",
-                       batch->part->topic, batch->part->index, owner);
-}
 
 int brk_transaction_check(const struct brk_batch *batch, struct sti_err *err)
 {

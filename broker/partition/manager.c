@@ -1,7 +1,7 @@
 /* manager.c -- initializes and destroys the state of this folder. */
 #include "broker/partition/internal.h"
 
-enum { SYNCS_PER_OWNER_MAX = 16, SNAPSHOTS_MAX = 6 };
+enum { SYNCS_PER_OWNER_MAX = 16 };
 
 void brk_partitions_init(struct broker *broker, const struct brk_partitions_conf *conf,
                          const struct brk_partitions_callbacks *callbacks)
@@ -16,8 +16,6 @@ void brk_partitions_init(struct broker *broker, const struct brk_partitions_conf
     pthread_mutex_init(&parts->epoch_bump.mu, NULL);
     pthread_mutex_init(&parts->isr.mu, NULL);
     pthread_mutex_init(&parts->refusals.mu, NULL);
-    pthread_mutex_init(&parts->pauses.mu, NULL);
-    parts->pauses.meter = (struct meter){.spend = brk_pauses_spend, .ctx = broker};
     ledger_init_shared(&parts->producer_bytes, broker->host,
                        &(struct ledger_limits){.resource = "producer_state_bytes",
                                                .what = "bytes of remembered producers",
@@ -30,7 +28,6 @@ void brk_partitions_init(struct broker *broker, const struct brk_partitions_conf
     ledger_init(&parts->span_bytes, &spans);
     pthread_mutex_init(&parts->reports.mu, NULL);
     turns_init(&parts->syncing, broker->host, TURNS_MAX, SYNCS_PER_OWNER_MAX);
-    turns_init(&parts->saving, broker->host, SNAPSHOTS_MAX, SNAPSHOTS_MAX / 2);
     brk_open_queue_init(broker);
     brk_clock_init(broker);
     brk_places_init(&parts->moves.places);
@@ -39,7 +36,6 @@ void brk_partitions_init(struct broker *broker, const struct brk_partitions_conf
     brk_ticker_init(&parts->checkpoint.ticker, broker->host, brk_checkpoint_run, broker);
     atomic_init(&parts->checkpoint.scheduled, true);
     brk_ticker_init(&parts->verify.ticker, broker->host, brk_verify_run, broker);
-    brk_ticker_init(&parts->pauses.ticker, broker->host, brk_pauses_tick, broker);
     brk_ticker_init(&parts->retention, broker->host, brk_retention_tick, broker);
 }
 
@@ -50,18 +46,15 @@ void brk_partitions_fini(struct broker *broker)
     brk_table_clear(broker);
     brk_ticker_fini(&parts->checkpoint.ticker);
     brk_ticker_fini(&parts->retention);
-    brk_ticker_fini(&parts->pauses.ticker);
     brk_ticker_fini(&parts->reopening);
     brk_ticker_fini(&parts->moves.ticker);
     brk_places_fini(&parts->moves.places);
     brk_open_queue_fini(broker);
     pthread_mutex_destroy(&parts->reports.mu);
     turns_fini(&parts->syncing);
-    turns_fini(&parts->saving);
     ledger_fini(&parts->producer_bytes);
     ledger_fini(&parts->span_bytes);
     pthread_mutex_destroy(&parts->clock.mu);
-    pthread_mutex_destroy(&parts->pauses.mu);
     pthread_mutex_destroy(&parts->refusals.mu);
     pthread_mutex_destroy(&parts->isr.mu);
     pthread_mutex_destroy(&parts->epoch_bump.mu);

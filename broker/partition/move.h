@@ -33,7 +33,6 @@ struct brk_moves {
 struct brk_log {
     struct brk_partition *part;
     _Atomic bool counts; /* it is the log of the partition, not the other copy of a move */
-    bool sync_counts;    /* its running sync is in load->background_syncs. @locks part->mu */
 };
 
 /* How a move holds the appends of its log. */

@@ -12,8 +12,7 @@
  * records, or the log is newer than the metadata.
  *
  * The close is the last task of the strand, and drops the strand's reference. It runs when no
- * append is active. If reads are still active, the last of them posts the task again. So does the
- * end of a pause that a removal waits for.
+ * append is active. If reads are still active, the last of them posts the task again.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -85,7 +84,6 @@ void brk_partition_set_state(struct brk_partition *part, int state, const struct
     STI_ASSERT_LOCKED(&part->mu);
     bool was_offline = part->state == BRK_PART_OFFLINE, is_offline = state == BRK_PART_OFFLINE;
     part->state = state;
-    brk_load_update(part);
     if (reason != NULL) {
         brk_partition_set_offline_reason(part, reason);
     }
@@ -117,7 +115,6 @@ static void on_synced(void *ctx, int64_t synced_end)
     }
     pthread_mutex_lock(&part->mu);
     brk_stall_synced(part);
-    brk_load_synced(part);
     uint32_t generation;
     do {
         struct sti_storage_state state = {.struct_size = sizeof state, .synced_end = synced_end};
@@ -204,18 +201,12 @@ static int on_recovering(void *ctx, uint64_t bytes)
     return closed ? 1 : 0;
 }
 
-static void on_syncing(void *ctx, uint32_t flags)
-{
-    brk_load_syncing(ctx, flags);
-}
-
 static const struct sti_storage_events events = {
     .struct_size = sizeof events,
     .synced = on_synced,
     .failed = on_failed,
     .damaged = on_damaged,
     .recovering = on_recovering,
-    .syncing = on_syncing,
 };
 
 /* ---- opening ------------------------------------------------------------------------------- */
@@ -506,10 +497,10 @@ static void open_finish(struct brk_partition *part, int state, const struct sti_
         brk_partition_offline_reason(part, &found);
         brk_partition_set_state(part, state, reason);
         if (state != BRK_PART_ONLINE) {
-            failed = brk_batches_take(part, &part->append.queue);
+            failed = brk_batches_take(&part->append.queue);
         } else if (part->health.records_lost && part->leads && part->role->replica_count > 1) {
             /* New records would make this log look newer than a complete one. */
-            failed = brk_batches_take(part, &part->append.queue);
+            failed = brk_batches_take(&part->append.queue);
             (void)brk_records_lost_error(part, &lost);
             reason = &lost;
         }
@@ -700,7 +691,7 @@ void brk_partition_fail_all(struct brk_partition *part, bool closed)
     STI_ASSERT_ON_STRAND(&part->strand);
     pthread_mutex_lock(&part->mu);
     brk_joins_unpark(part);
-    struct brk_batch *queued = brk_batches_take(part, &part->append.queue);
+    struct brk_batch *queued = brk_batches_take(&part->append.queue);
     bool moved = part->close.moved, remove = part->close.remove && !moved;
     pthread_mutex_unlock(&part->mu);
     if (closed || remove) { /* after a reassignment, the role change has failed them */
@@ -736,9 +727,6 @@ void brk_close_run(struct sti_task *task)
     if (!stop_reads(part)) {
         return; /* the last read posts this task again */
     }
-    if (part->close.remove && brk_pause_wait(part, &part->close.resume_task)) {
-        return;
-    }
     brk_joins_clear(part);
     brk_producers_close(part);
     if (part->close.store != NULL) {
@@ -772,7 +760,6 @@ void brk_close_run(struct sti_task *task)
         if (!part->close.moved) {
             brk_discarded_remove(part);
         }
-        brk_load_files(part, false);
     }
     /* The broker may be freed after this call. */
     part->broker->partitions->callbacks->settled(part, true, rc, &err);

@@ -11,7 +11,7 @@
  *
  * At most `parallel` partitions are opened at a time. That limits the memory and the executor
  * threads that recovery uses. After a crash, each open can take long. So if one owner has all slots,
- * the others share one more. New partitions do not start while their owner is paused (pauses.c).
+ * the others share one more.
  *
  * Progress is logged at most once per second (recovery_progress), and once at the end
  * (recovery_done). /ready shows how many partitions are left. Neither counts a topic that waits for
@@ -25,8 +25,6 @@
 
 enum { PROGRESS_US = 1000000, HEALTH_US = 100000, PARALLEL_MIN = 2, PARALLEL_MAX = 64 };
 
-static void resume_run(struct sti_task *task);
-
 void brk_open_queue_init(struct broker *broker)
 {
     struct brk_open_queue *queue = &broker->partitions->open_queue;
@@ -37,7 +35,6 @@ void brk_open_queue_init(struct broker *broker)
     }
     pthread_mutex_init(&queue->mu, NULL);
     queue->parallel = (uint32_t)parallel;
-    queue->resume.run = resume_run;
 }
 
 void brk_open_queue_fini(struct broker *broker)
@@ -75,16 +72,6 @@ static void push_urgent(struct brk_open_queue *queue, struct brk_partition *part
     list_insert_after(after != NULL ? after : list_sentinel(lane), &part->open.node);
 }
 
-/* True if a partition must wait for the end of a pause. @locks queue->mu held */
-static bool is_paused(struct brk_open_queue *queue, struct brk_partition *part)
-{
-    if (part->open.at_startup || brk_pause_left_us(part) == 0) {
-        return false;
-    }
-    queue->waits = queue->waits || brk_pause_wait(part, &queue->resume);
-    return queue->waits;
-}
-
 /* True if there is a slot for an urgent partition. @locks queue->mu held */
 static bool has_slot(struct brk_open_queue *queue, const struct brk_partition *part)
 {
@@ -110,7 +97,7 @@ static struct brk_partition *next_urgent(struct brk_open_queue *queue)
         queue->lane = (queue->lane + 1) % BRK_OPEN_LANES;
         struct brk_partition *part =
             LIST_OBJECT(list_first(&queue->urgent[queue->lane]), struct brk_partition, open.node);
-        if (part != NULL && has_slot(queue, part) && !is_paused(queue, part)) {
+        if (part != NULL && has_slot(queue, part)) {
             return part;
         }
     }
@@ -132,15 +119,6 @@ static void start_next(struct brk_open_queue *queue)
         start_open(queue,
                    LIST_OBJECT(list_first(&queue->background), struct brk_partition, open.node));
     }
-}
-
-static void resume_run(struct sti_task *task)
-{
-    struct brk_open_queue *queue = STI_CONTAINER_OF(task, struct brk_open_queue, resume);
-    pthread_mutex_lock(&queue->mu);
-    queue->waits = false;
-    start_next(queue);
-    pthread_mutex_unlock(&queue->mu);
 }
 
 /* True if `period` has passed since *last. Only one of several concurrent callers gets true. */
@@ -215,9 +193,6 @@ void brk_open_queue_resume(struct broker *broker)
 void brk_open_queue_add(struct brk_partition *part, bool urgent)
 {
     struct brk_open_queue *queue = &part->broker->partitions->open_queue;
-    if (urgent) {
-        brk_load_files(part, true);
-    }
     pthread_mutex_lock(&queue->mu);
     part->open.queue_state = urgent ? BRK_OPEN_URGENT : BRK_OPEN_BACKGROUND;
     part->open.at_startup = !urgent;
@@ -292,7 +267,6 @@ void brk_open_queue_finish(struct brk_partition *part, bool failed, uint64_t cut
     start_next(queue);
     pthread_mutex_unlock(&queue->mu);
     if (!at_startup) {
-        brk_load_files(part, false);
         return;
     }
     atomic_fetch_add(&queue->failed, failed ? 1 : 0);

@@ -12,7 +12,7 @@ void brk_partition_drain(struct brk_partition *part)
     struct brk_batch *batches = NULL;
     pthread_mutex_lock(&part->mu);
     if (part->state == BRK_PART_OPENING) {
-        batches = brk_batches_take(part, &part->append.queue);
+        batches = brk_batches_take(&part->append.queue);
     }
     pthread_mutex_unlock(&part->mu);
     brk_batches_fail(part, batches, STI_E_UNAVAILABLE, "was not opened yet: this node is stopping");
@@ -27,13 +27,6 @@ void brk_partition_abandon_acks(struct brk_partition *part)
                                 "has no contact to its replicas, and this node is stopping; the "
                                 "records may be stored");
     }
-}
-
-/* Post the removal again after a pause. The strand still has its reference. @thread any */
-static void close_resume(struct sti_task *task)
-{
-    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, close.resume_task);
-    brk_strand_post(part, &part->close.task);
 }
 
 static void fail_run(struct sti_task *task)
@@ -83,16 +76,11 @@ struct brk_partition *brk_partition_new(struct brk_topic *parent, int32_t index,
     part->open.task.run = brk_open_run;
     part->append.task.run = brk_append_run;
     part->append.inline_task.run = brk_inline_run;
-    part->append.resume_task.run = brk_append_resume;
     part->role_task.run = brk_role_run;
     part->transactions.task.run = brk_joins_run;
     part->isolated = strcmp(part->topic, CAT_OFFSETS_TOPIC) != 0;
-    if (part->isolated && strcmp(part->topic, CAT_TRANSACTIONS_TOPIC) != 0) {
-        part->load = brk_load_of(broker, parent->owner);
-    }
     part->config.task.run = brk_settings_run;
     part->close.fail_task.run = fail_run;
-    part->close.resume_task.run = close_resume;
     part->close.task.run = brk_close_run;
     pthread_mutex_init(&part->mu, NULL);
     broker->host->strand_init(broker->host->ctx, &part->strand);
@@ -114,9 +102,6 @@ void brk_partition_open(struct brk_partition *part, bool urgent)
 
 void brk_partition_close(struct brk_partition *part, bool remove)
 {
-    if (remove) {
-        brk_load_files(part, true);
-    }
     pthread_mutex_lock(&part->mu);
     part->close.requested = true;
     part->close.remove = remove;

@@ -16,7 +16,6 @@
 #include "broker/limits/limits.h"
 #include "broker/partition/clock.h"
 #include "broker/partition/move.h"
-#include "broker/partition/pauses.h"
 #include "broker/partition/producer_state.h"
 #include "broker/partition/transaction_log.h"
 #include "lib/base/buffer.h"
@@ -50,7 +49,6 @@ struct brk_partitions_conf {
     int64_t producer_bytes_max;
     int64_t transactions_open_max, transactions_aborted_max; /* in one partition */
     int64_t coordinator_log_bytes_max;
-    bool pause_heavy_owners;
 };
 
 /* Traffic counters for the metrics of a topic. Any thread may read them. */
@@ -108,8 +106,6 @@ struct brk_open_queue {
     uint32_t running;  /* the length of `posted`. @locks mu */
     uint32_t parallel; /* the limit of `running`, except for one more slot */
     uint32_t pauses;   /* no open starts while this is above 0. @locks mu */
-    bool waits;        /* `resume` waits for the end of an owner's pause. @locks mu */
-    struct sti_task resume;
     uint64_t started_us;
     _Atomic uint32_t total, pending, failed; /* counts of the partitions found at startup */
     _Atomic uint64_t bytes, cut_bytes;       /* bytes that recovery has read and truncated */
@@ -150,9 +146,6 @@ struct brk_partitions_callbacks {
     /* A marker of this leader is below the high watermark, or with the producer ID -1, the
      * transactions were loaded. */
     void (*transaction_ended)(struct brk_partition *part, int64_t producer_id);
-    /* Send the load of a heavy owner to the other nodes, which call brk_load_reported.
-     * @thread the ticker of the pauses */
-    void (*heavy)(struct broker *broker, uint64_t owner, uint32_t load);
     /* A tiered partition may have work for the store: see remote.h. It must not block. */
     void (*remote_changed)(struct brk_partition *part, bool attach);
 };
@@ -190,11 +183,11 @@ struct brk_partitions {
     struct brk_moves moves;
     struct brk_clock clock;
     struct brk_refusals refusals;
-    struct brk_pauses pauses;
-    struct ledger producer_bytes; /* the memory of remembered producers: producer_state.h */
-    struct ledger span_bytes;     /* the part of it for transactions, by the owner of the topic */
-    struct turns syncing;         /* the syncs of transactions, by the owner of the topic: acks.c */
-    struct turns saving;          /* the snapshots of producers, by the same: idempotence.c */
+    _Atomic uint64_t snapshot_bytes; /* of producers, that wait to be written: idempotence.c */
+    _Atomic uint32_t markers;        /* the sum of `markers` of all partitions */
+    struct ledger producer_bytes;    /* the memory of remembered producers: producer_state.h */
+    struct ledger span_bytes; /* the part of it for transactions, by the owner of the topic */
+    struct turns syncing;     /* the syncs of transactions, by the owner of the topic: acks.c */
     struct brk_reports reports;
     _Atomic uint64_t checks_without_read; /* runs of stall.c since a follower last read */
     _Atomic bool progressed;              /* some work on a disk has ended since stall.c last ran */
@@ -319,7 +312,6 @@ struct brk_question {
     /* JOIN: the client of the batch, as in struct sti_request. It pays for the question. */
     char principal[LEDGER_OWNER_SIZE], client_id[QUOTA_NAME_MAX + 1], peer[LEDGER_OWNER_SIZE];
     struct ledger_account *account; /* for the callback `ask` */
-    bool admitted;                  /* result: the client had room for it */
     /* The answer. With STI_OK, `number` is 0 if the transaction is unknown. Otherwise it has an
      * outcome, or is open for left_ms more. */
     int status, outcome;
@@ -374,8 +366,7 @@ struct brk_partition {
     int32_t index;
     struct broker *broker;
     struct brk_topic *parent; /* holds a reference from the open to the end of the close */
-    struct brk_load *load;    /* of the topic's owner; NULL if it is never paused */
-    _Atomic uint32_t markers; /* from coordinators, not answered yet; 0 without `load` */
+    _Atomic uint32_t markers; /* from coordinators, not answered yet */
     char *topic;              /* the name of the topic */
     uint8_t topic_id[16];
     /* Readers of committed records stop at the last stable offset. In __consumer_offsets they do
@@ -429,19 +420,14 @@ struct brk_partition {
 
     struct {                          /* append.c */
         struct brk_batch_queue queue; /* batches that wait for the strand */
-        struct sti_task task, inline_task, resume_task;
-        struct sti_task *held;   /* tasks that wait for the end of the active append */
-        uint32_t holds;          /* brk_log_hold: no append starts while this is above 0 */
-        bool posted;             /* `task` is posted, or `paused` is set */
-        bool paused;             /* `resume_task` waits for the end of a pause, with a reference */
-        bool busy, appending;    /* the partition counts in these fields of its load */
-        bool active;             /* an append is in progress */
-        bool is_inline;          /* the active append runs on the thread of its request */
-        bool deferred;           /* the active append was passed on to the strand */
-        bool wake_pending;       /* wake the fetches when the inline append ends */
-        uint64_t backlog;        /* about the bytes above the high watermark, for pauses.c */
-        int64_t backlog_start;   /* the high watermark when `backlog` began or last shrank */
-        uint64_t sync_caused_us; /* when pauses.c last counted an append that causes a sync */
+        struct sti_task task, inline_task;
+        struct sti_task *held; /* tasks that wait for the end of the active append */
+        uint32_t holds;        /* brk_log_hold: no append starts while this is above 0 */
+        bool posted;           /* `task` is posted */
+        bool active;           /* an append is in progress */
+        bool is_inline;        /* the active append runs on the thread of its request */
+        bool deferred;         /* the active append was passed on to the strand */
+        bool wake_pending;     /* wake the fetches when the inline append ends */
         /* The fields from here on belong to the active append, and need no lock. */
         bool assigned; /* the batches of a deferred append already have their offsets */
         uint32_t count;
@@ -566,7 +552,7 @@ struct brk_partition {
 
     struct {
         struct sti_storage_partition *store; /* the log while it is being closed. Strand writes */
-        struct sti_task task, fail_task, resume_task;
+        struct sti_task task, fail_task;
         bool requested;
         bool remove;          /* delete the log after the close */
         bool moved;           /* the log is deleted because the replica was reassigned */
@@ -574,7 +560,6 @@ struct brk_partition {
     } close;
 
     struct brk_move move;
-    uint8_t file_jobs; /* its creation and its removal, while they count as load. @locks mu */
 };
 
 /* The role and the offsets of a partition at one moment. See the fields of struct brk_partition. */
@@ -674,44 +659,6 @@ void brk_retention_stop(struct broker *broker);
 void brk_verify_start(struct broker *broker);
 void brk_verify_stop(struct broker *broker);
 void brk_reopen_stop(struct broker *broker);
-/* Return the load of a client or of the owner of a topic, or NULL on a node without pauses.
- * @param owner  as ledger_owner_key */
-struct brk_load *brk_load_of(struct broker *broker, uint64_t owner);
-/* Count a batch at the meter, unless `client` is the topic's owner. The partition must have a load.
- * @thread any */
-void brk_load_writer(struct brk_partition *part, uint64_t client, uint64_t bytes);
-/* Count a write of a coordinator like an append of its client. `load` may be NULL. @thread any */
-void brk_load_write(struct broker *broker, struct brk_load *load);
-/* The tag of an owner. A coordinator stores it as the base sequence of a batch without a producer. */
-static inline int32_t brk_load_tag(uint64_t owner)
-{
-    return (int32_t)(owner & INT32_MAX);
-}
-/* Count a batch that a follower copies like brk_load_write, if it is new and has a tag. @thread any */
-void brk_load_copied(struct brk_partition *part, const struct sti_batch_header *header);
-/* Note that an owner is heavy on another node. @param amount  its load there @thread any */
-void brk_load_reported(struct broker *broker, uint64_t owner, uint32_t amount);
-/* Count bytes that a coordinator has written from a backlog. `load` may be NULL. @thread any */
-void brk_load_journaled(struct broker *broker, struct brk_load *load, uint64_t bytes);
-/* The rest of the owner's pause; 0 outside of one, and for NULL. @thread any */
-uint32_t brk_load_pause_left_us(const struct broker *broker, const struct brk_load *load);
-/* The time until a pause of the owner would begin in this period; 0 after that. @thread any */
-uint32_t brk_load_open_left_us(const struct broker *broker, const struct brk_load *load);
-/* Note a call that counts in load->busy. If its client is paused, run `resume` at the end of the
- * pause, without locks. It must not block. @return false if `resume` does not run @thread any */
-bool brk_pause_wait_call(struct broker *broker, struct brk_load *load, struct sti_task *resume);
-/* True while several owners append, and one of them may be heavy. @thread any */
-bool brk_owners_compete(const struct broker *broker);
-/* Count bytes that were decompressed for a partition. Any thread may call this. */
-void brk_load_inflated(struct brk_partition *part, uint64_t bytes);
-/* Return how long the owner of the partition must start no work, or 0. Any thread may call this. */
-uint32_t brk_pause_left_us(const struct brk_partition *part);
-/* Return the time until that owner's pause in this period; 0 if it has none, or it has begun. */
-uint32_t brk_pause_ahead_us(const struct brk_partition *part);
-/* A function of struct gate_provider. */
-const struct meter *brk_pauses_meter(void *self);
-/* End the current pause, and begin no more. */
-void brk_pauses_stop(struct broker *broker);
 
 /* ---- the table of topics --------------------------------------------------------------------- */
 
@@ -942,17 +889,11 @@ int brk_transaction_outcome(struct brk_partition *part, struct sti_storage_parti
 /* Return the end of the last segment that has, with all later ones, more than `bytes_max`. It is 0 if
  * the log is not that long, or if its storage cannot compact. @thread any */
 int64_t brk_log_far_end(struct brk_partition *part, uint64_t bytes_max);
-/* True if a transaction is open, and compaction has at most `bytes_max` left before it.
- * @thread any @locks takes part->mu */
-bool brk_compaction_is_blocked(struct brk_partition *part, uint64_t bytes_max);
 /* Ask the coordinators to abort the open transactions that began below `before`, and have more than
  * `bytes_max` of the log after them. A coordinator spares those younger than BRK_EVICT_US.
  * Markers can be slow, so the leader also asks for the outcome, and ends aborted transactions itself.
  * @thread any @locks takes part->mu */
 void brk_transactions_evict(struct brk_partition *part, int64_t before, uint64_t bytes_max);
-/* Check that the client of a transactional batch has paid for its refused joins.
- * @return STI_OK, or STI_E_THROTTLED with retry_after_ms in its row, if any. @thread any */
-int brk_transaction_admit(const struct brk_batch *batch, struct sti_err *err);
 /* Check that the header of a batch fits batch->transaction and its acks.
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
 int brk_transaction_check(const struct brk_batch *batch, struct sti_err *err);

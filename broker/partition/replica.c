@@ -34,9 +34,6 @@ static bool may_wait(const struct sti_replica_read *op)
 static void read_done(struct sti_storage_read *read, int status, const struct sti_err *err)
 {
     struct sti_replica_read *op = read->user;
-    if (status == STI_OK && may_wait(op)) {
-        brk_load_served(op->state, read);
-    }
     brk_partition_read_end(op->state);
     op->done(op, status, err);
 }
@@ -106,9 +103,6 @@ static int read_prepare(struct brk_partition *part, struct sti_replica_read *op)
 static int replica_read(void *ctx, struct sti_replica_read *op)
 {
     struct brk_partition *part = ctx;
-    if (may_wait(op) && (op->wait_us = brk_pause_left_us(part)) > 0) {
-        return STI_E_THROTTLED;
-    }
     struct sti_storage_partition *store = brk_partition_read_begin(part);
     struct sti_err err;
     if (store == NULL) {
@@ -286,7 +280,6 @@ static int replica_append(void *ctx, struct sti_replica_append *op)
     for (uint32_t i = 0; i < set->count; i++) {
         set->rows[i].batch.part = part;
         set->rows[i].batch.replicated_epoch = op->leader_epoch;
-        brk_load_copied(part, &set->rows[i].batch.header);
         small =
             small && set->rows[i].batch.header.record_count > 0; /* an empty one writes a file */
     }

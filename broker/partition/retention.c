@@ -13,8 +13,6 @@
  * In a tiered partition, broker/tiering applies the retention settings to the remote log. Each
  * replica here deletes what lies below its base (remote.h): by the local settings, on a low disk,
  * and if it is corrupted.
- *
- * Deletions are load of the topic's owner, and wait in its pauses (pauses.c), also on a follower.
  */
 #include <stdlib.h>
 
@@ -59,9 +57,7 @@ static int move_start(struct brk_partition *part, struct sti_storage_partition *
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     struct sti_storage_state state = {.struct_size = sizeof state};
-    brk_load_trim(part, true);
     int rc = sti_storage_of(&part->storage)->trim(store, start, err);
-    brk_load_trim(part, false);
     if (rc == STI_E_DISK_FULL && part->disk != NULL) {
         atomic_store(&part->disk->trim_failed, true); /* retention tries again soon */
     }
@@ -234,25 +230,10 @@ static void roll_if_idle(struct brk_partition *part, struct sti_storage_partitio
     }
 }
 
-/* A pause has ended. The partition may have closed meanwhile. */
-static void retention_resume(struct sti_task *task)
-{
-    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, retention.task);
-    pthread_mutex_lock(&part->mu);
-    part->retention.posted = false;
-    pthread_mutex_unlock(&part->mu);
-    brk_retention_post(part);
-    brk_partition_unref(part);
-}
-
 /* Apply retention, expire producers, and save the epoch checkpoint. @thread strand */
 static void retention_run(struct sti_task *task)
 {
     struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, retention.task);
-    task->run = retention_resume;
-    if (brk_pause_wait(part, task)) {
-        return;
-    }
     pthread_mutex_lock(&part->mu);
     part->retention.posted = false;
     struct sti_storage_partition *store = part->health.poisoned ? NULL : part->store;
@@ -390,21 +371,11 @@ static int records_delete(struct brk_partition *part, int64_t *offset, struct st
     return rc;
 }
 
-static void deletion_resume(struct sti_task *task)
-{
-    struct brk_deletion *deletion = STI_CONTAINER_OF(task, struct brk_deletion, task);
-    brk_records_delete(deletion->part, deletion);
-}
-
 static void deletion_run(struct sti_task *task)
 {
     struct brk_deletion *deletion = STI_CONTAINER_OF(task, struct brk_deletion, task);
     struct brk_partition *part = deletion->part;
     struct sti_err err;
-    task->run = deletion_resume;
-    if (brk_pause_wait(part, task)) {
-        return;
-    }
     sti_err_clear(&err);
     pthread_mutex_lock(&part->mu);
     int rc = check_open(part, &err); /* a reopen may have failed since the task was posted */

@@ -116,8 +116,8 @@ void brk_role_run(struct sti_task *task)
         atomic_store(&part->offsets.high_known, false);
     }
     if (must_fail) {
-        queued = brk_batches_take(part, &part->append.queue);
-        written = brk_batches_take(part, &part->acks.queue);
+        queued = brk_batches_take(&part->append.queue);
+        written = brk_batches_take(&part->acks.queue);
     }
     pthread_mutex_unlock(&part->mu);
     free(old);

@@ -294,27 +294,6 @@ int64_t brk_log_far_end(struct brk_partition *part, uint64_t bytes_max)
     return end;
 }
 
-bool brk_compaction_is_blocked(struct brk_partition *part, uint64_t bytes_max)
-{
-    const struct brk_partition_snapshot now = brk_partition_snapshot(part);
-    pthread_mutex_lock(&part->mu);
-    int64_t stable = brk_stable_offset(part);
-    pthread_mutex_unlock(&part->mu);
-    struct sti_storage_partition *store =
-        stable >= 0 && stable < now.high_watermark ? brk_partition_read_begin(part) : NULL;
-    if (store == NULL) {
-        return false;
-    }
-    const struct sti_storage *vt = brk_storage_of(part, store);
-    int64_t end = now.compacted.end, newest_ms;
-    uint64_t total = 0, bytes;
-    while (vt->segment(store, end, &end, &bytes, &newest_ms) == STI_OK && end <= stable) {
-        total += bytes;
-    }
-    brk_partition_read_end(part);
-    return total <= bytes_max;
-}
-
 static void evicted(struct brk_question *question)
 {
     free(question); /* after a failure the transaction is still open, and the caller asks again */

@@ -2,7 +2,7 @@
  *
  * A hung disk. An append has not ended, or a sync that acknowledgements wait for has not advanced.
  * An append that waits for a thread does not count while other partitions make progress: its owner
- * has a backlog. Nor does it count while it is paused, or while its log is being synced further.
+ * has a backlog. Nor does it count while its log is being synced further.
  * A move that holds appends waits for its target, and move_queue.c limits that time.
  * A sync does not count while its storage instance completes other syncs, or while the settings that
  * ask for it wait in such a backlog. This file only counts hung partitions;
@@ -55,7 +55,7 @@ static bool is_hung(struct brk_partition *part, const struct check *check)
     STI_ASSERT_LOCKED(&part->mu);
     int64_t synced_end = atomic_load(&part->offsets.synced_end);
     bool online = part->state == BRK_PART_ONLINE;
-    bool backlog = part->append.paused || (check->progressed && strand_is_queued(&part->strand));
+    bool backlog = check->progressed && strand_is_queued(&part->strand);
     bool appends = (part->append.active || part->append.queue.head != NULL) && !backlog &&
                    part->move.hold != BRK_MOVE_HELD;
     /* The sync still counts after the requests that waited for it have timed out. */

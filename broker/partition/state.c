@@ -340,14 +340,13 @@ void brk_log_release(struct brk_partition *part)
     pthread_mutex_unlock(&part->mu);
 }
 
-struct brk_batch *brk_batches_take(struct brk_partition *part, struct brk_batch_queue *queue)
+struct brk_batch *brk_batches_take(struct brk_batch_queue *queue)
 {
     struct brk_batch *first = queue->head;
     for (struct brk_batch *batch = first; batch != NULL; batch = batch->next) {
         batch->state = BRK_BATCH_DONE;
     }
     queue->head = queue->tail = NULL;
-    brk_load_update(part);
     return first;
 }
 

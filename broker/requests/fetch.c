@@ -35,7 +35,7 @@
  * Turns. One append or one tick can wake all fetches of a client. So if a fetch, or the other fetches
  * of its client, hold more than BRK_FETCH_ROWS_FREE partitions, it begins and continues in the turns
  * of that client. So does one that reads the same records again, after it has waited for min_bytes.
- * Reads that must wait for the disk have other turns (fetch_disk.c). The thread that moves a high
+ * Reads that must wait for the disk have turns in another queue. The thread that moves a high
  * watermark also replicates other topics, so it checks only BRK_FETCH_CHECKS_MAX waiting rows. If
  * there are more, they move to the list `unchecked`, and come back in turns of that size.
  *
@@ -197,7 +197,7 @@ static void fetch_turn_run(struct sti_task *task)
     } else {
         fetch_begin_in_turn(f);
     }
-    fetch_turn_leave(broker, &broker->requests->fetching, owner);
+    fetch_turn_leave(broker, &broker->queues.cpu, owner);
 }
 
 /* Continue a claimed fetch on another thread. */
@@ -205,8 +205,7 @@ static void fetch_resume(struct brk_fetch *f)
 {
     struct broker *broker = f->broker;
     if (f->takes_turns) {
-        fetch_turn_enter(broker, &broker->requests->fetching, &f->turn, f->claim.owner, TURNS_MAX,
-                         fetch_turn_run);
+        fetch_turn_enter(broker, &broker->queues.cpu, &f->turn, f->claim.owner, fetch_turn_run);
     } else {
         f->turn.task.run = fetch_task_run;
         broker->host->post(broker->host->ctx, &f->turn.task);
@@ -270,8 +269,8 @@ static void check_later(struct brk_partition *part)
     if (row != NULL && !part->fetch.checking) {
         part->fetch.checking = true;
         brk_partition_ref(part);
-        fetch_turn_enter(part->broker, &part->broker->requests->fetching, &part->fetch.turn,
-                         row->owner, TURNS_MAX, check_turn_run);
+        fetch_turn_enter(part->broker, &part->broker->queues.cpu, &part->fetch.turn, row->owner,
+                         check_turn_run);
     }
 }
 
@@ -294,7 +293,7 @@ static void check_turn_run(struct sti_task *task)
     check_later(part);
     pthread_mutex_unlock(&part->mu);
     brk_partition_unref(part);
-    fetch_turn_leave(broker, &broker->requests->fetching, owner);
+    fetch_turn_leave(broker, &broker->queues.cpu, owner);
 }
 
 void brk_fetch_wake(struct brk_partition *part, enum brk_wake reason)
@@ -762,26 +761,31 @@ static void read_rows(struct brk_fetch *f)
             brk_fetch_post_read(f);
             return;
         }
-        bool was_refused = f->would_block;
         f->would_block = false;
         atomic_store(&f->read_step, 0);
-        uint64_t began_us = f->may_block ? sti_now_us(f->broker->host) : 0;
         if (!read_start(f, memory | (f->may_block ? 0u : STI_READ_NO_WAIT))) {
             f->next_row += f->would_block ? 0 : 1;
         } else if (atomic_exchange(&f->read_step, 1) == 0) {
             return; /* read_done continues */
-        } else if (f->may_block) {
-            brk_fetch_count_read(f, was_refused, sti_now_us(f->broker->host) - began_us);
         }
     }
     fetch_finish(f);
 }
 
-void brk_fetch_read_blocking(struct brk_fetch *f)
+static void read_turn_run(struct sti_task *task)
 {
+    struct brk_fetch *f = STI_CONTAINER_OF(task, struct brk_fetch, turn.task);
+    struct broker *broker = f->broker;
+    uint64_t owner = f->turn.owner;
     f->may_block = true;
     f->next_row = fetch_cancelled(f) ? f->row_count : f->next_row;
     read_rows(f);
+    fetch_turn_leave(broker, &broker->queues.reads, owner);
+}
+
+void brk_fetch_post_read(struct brk_fetch *f)
+{
+    fetch_turn_enter(f->broker, &f->broker->queues.reads, &f->turn, f->claim.owner, read_turn_run);
 }
 
 /* Start to read from the first row. */

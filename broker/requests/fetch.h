@@ -52,14 +52,13 @@ struct brk_fetch {
     uint32_t row_count, next_row;
     uint64_t started_us, due_us, open_due_us, bytes;
     struct brk_fetch_times times;
-    uint64_t copied;              /* bytes that fetch_copies.c has copied */
-    uint64_t cached_us;           /* time of fast reads that fetch_disk.c has not counted yet */
-    uint64_t storage_copied;      /* bytes that storage may have copied */
-    uint64_t listed;              /* bytes of the lists of aborted transactions */
-    bool is_full;                 /* no further row is read, for lack of memory or of room */
-    bool needs_scan, may_scan;    /* the current row: see brk_fetch_post_scan */
-    uint64_t quota_left;          /* the client's remaining quota when reading began */
-    struct sti_storage_read read; /* the read of row next_row */
+    uint64_t copied;                     /* bytes that fetch_copies.c has copied */
+    uint64_t storage_copied;             /* bytes that storage may have copied */
+    uint64_t listed;                     /* bytes of the lists of aborted transactions */
+    bool is_full;                        /* no further row is read, for lack of memory or of room */
+    bool needs_scan, may_scan;           /* the current row: see brk_fetch_post_scan */
+    uint64_t quota_left;                 /* the client's remaining quota when reading began */
+    struct sti_storage_read read;        /* the read of row next_row */
     struct sti_storage_partition *store; /* the log of that row */
     struct brk_remote_read remote;       /* more results of that read, if the row is remote */
     struct brk_fetch_row **rows;
@@ -88,16 +87,14 @@ static inline bool fetch_claim(struct brk_fetch *f)
     return atomic_compare_exchange_strong(&f->state, &expected, FETCH_RUNNING);
 }
 
-/* A turn ends after its fetch has responded, so the broker's stop must wait for it.
- * @param owner_max  as for turns_enter_limited */
+/* A turn ends after its fetch has responded, so the broker's stop must wait for it. */
 static inline void fetch_turn_enter(struct broker *broker, struct turns *turns, struct turn *turn,
-                                    uint64_t owner, uint32_t owner_max,
-                                    void (*run)(struct sti_task *))
+                                    uint64_t owner, void (*run)(struct sti_task *))
 {
     turn->task.run = run;
     turn->owner = owner;
     sti_work_begin(broker->pending);
-    turns_enter_limited(turns, turn, owner_max);
+    turns_enter(turns, turn);
 }
 
 static inline void fetch_turn_leave(struct broker *broker, struct turns *turns, uint64_t owner)
@@ -169,15 +166,8 @@ int brk_fetch_list_aborted(struct brk_fetch_row *row, struct sti_storage_partiti
  * aborted transactions. That can take long even for one small batch. */
 void brk_fetch_post_scan(struct brk_fetch *f);
 
-/* ---- fetch_disk.c */
-
 /* Read the remaining rows in a turn of the client, in which it may wait for the disk. */
 void brk_fetch_post_read(struct brk_fetch *f);
-/* Record how long a read took that was allowed to wait.
- * @param was_refused  the non-blocking read had returned STI_E_WOULD_BLOCK */
-void brk_fetch_count_read(struct brk_fetch *f, bool was_refused, uint64_t duration_us);
-/* The work of such a turn or of a scan, in fetch.c. The fetch may be freed when this returns. */
-void brk_fetch_read_blocking(struct brk_fetch *f);
 
 /* ---- fields that older transports lack */
 

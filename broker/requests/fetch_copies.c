@@ -214,19 +214,9 @@ int brk_fetch_list_aborted(struct brk_fetch_row *row, struct sti_storage_partiti
     return rc;
 }
 
-static void scan_turn_run(struct sti_task *task)
-{
-    struct brk_fetch *f = STI_CONTAINER_OF(task, struct brk_fetch, turn.task);
-    struct broker *broker = f->broker;
-    uint64_t owner = f->turn.owner;
-    f->may_scan = true;
-    f->needs_scan = false;
-    brk_fetch_read_blocking(f);
-    fetch_turn_leave(broker, &broker->requests->scanning, owner);
-}
-
 void brk_fetch_post_scan(struct brk_fetch *f)
 {
-    fetch_turn_enter(f->broker, &f->broker->requests->scanning, &f->turn, f->claim.owner, TURNS_MAX,
-                     scan_turn_run);
+    f->may_scan = true;
+    f->needs_scan = false;
+    brk_fetch_post_read(f);
 }

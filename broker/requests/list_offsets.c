@@ -14,11 +14,10 @@
  * are repeated after a pause. So are deletions and uploads, until they are committed.
  *
  * Fairness. A request that may read a log, or has many rows, takes turns with those of other clients
- * (lib/base/turns.h). So they use at most BRK_SEARCHES_MAX threads of the executor, one client uses
- * at most one, and a short search does not wait for a long one. If the client cancels or its
+ * (lib/base/turns.h), so a short search does not wait for a long one. If the client cancels or its
  * deadline passes, the request ends before its next batch. Deletions sync files, so they always take
- * turns, in a queue of their own. A row keeps its turn while it is on the partition's strand. A batch
- * that must pass the gate (lib/base/gate.h) is read again in a turn of the queue for large batches.
+ * turns. A row keeps its turn while it is on the partition's strand. A large batch is read again in a
+ * turn of the queue for large batches.
  * A client can make its own turns wait for long. So a search does not keep the log open between its
  * reads: that would stop the deletion of the partition, and its reopening after a failure.
  */
@@ -60,9 +59,9 @@ struct brk_list_offsets {
     struct sti_slice slices[STI_FETCH_SLICES_MAX];
     struct sti_err read_err;
     int read_status;
-    bool searched;         /* the last batch that was read has been searched */
-    bool located;          /* storage's time index has moved read.offset */
-    bool large;            /* the batch at read.offset decompresses to more than GATE_FREE_BYTES */
+    bool searched; /* the last batch that was read has been searched */
+    bool located;  /* storage's time index has moved read.offset */
+    bool large;    /* the batch at read.offset decompresses to more than STI_BATCH_SMALL_MAX */
     _Atomic int read_step; /* decides whether search_read or its callback continues */
     bool deletes, deleted; /* the request is a deletion or an upload; the current row's has ended */
     bool uploads;
@@ -78,7 +77,8 @@ struct brk_list_offsets {
 static void turn_enter(struct brk_list_offsets *o)
 {
     if (o->turns != NULL) {
-        turns_enter(o->turns, &o->turn);
+        /* A search decompresses, so more of them than cores would only take memory. */
+        turns_enter_limited(o->turns, &o->turn, o->broker->queues.cpu.per_owner_max);
     } else {
         o->broker->host->post(o->broker->host->ctx, &o->turn.task);
     }
@@ -95,14 +95,14 @@ static void turn_leave(struct turns *turns, uint64_t owner)
  * Returns true if so; `o` must then not be used. */
 static bool turn_yield(struct brk_list_offsets *o)
 {
-    struct brk_requests *requests = o->broker->requests;
-    bool moves = o->large != (o->turns == &requests->large);
+    struct brk_queues *queues = &o->broker->queues;
+    bool moves = o->large != (o->turns == &queues->large);
     if (o->turns == NULL || (!moves && sti_now_us(o->broker->host) < o->turn_ends_us)) {
         return false;
     }
     turns_leave(o->turns, o->turn.owner);
     if (moves) {
-        o->turns = o->large ? &requests->large : &requests->searching;
+        o->turns = o->large ? &queues->large : &queues->reads;
     }
     turn_enter(o);
     return true;
@@ -329,8 +329,6 @@ static int batch_find(const struct brk_list_offsets *o, bool markers, struct sti
 {
     const struct sti_storage_read *read = &o->read;
     int64_t timestamp_ms = o->timestamp_ms;
-    struct brk_requests *requests = o->broker->requests;
-    struct gate_pass pass = {.gate = &requests->gate, .owner = o->turn.owner};
     struct sti_batch_iter iter = {.pos = NULL};
     struct sti_batch_header header;
     int rc = sti_batch_check(read->slices, read->slice_count, 0, read->bytes, &header, err);
@@ -343,11 +341,11 @@ static int batch_find(const struct brk_list_offsets *o, bool markers, struct sti
         rc = sti_batch_check(read->slices, read->slice_count, STI_CHECK_CRC, read->bytes, &header,
                              err);
     }
-    if (rc == STI_OK && o->turns == &requests->large) {
-        gate_enter(&pass);
-        rc = gate_iter_begin(&pass, &iter, read->slices, read->slice_count, err);
+    if (rc == STI_OK && o->turns == &o->broker->queues.large) {
+        rc = sti_batch_iter_init_slices(&iter, read->slices, read->slice_count,
+                                        STI_BATCH_INFLATED_MAX, err);
     } else if (rc == STI_OK) {
-        rc = sti_batch_iter_init_slices(&iter, read->slices, read->slice_count, GATE_FREE_BYTES,
+        rc = sti_batch_iter_init_slices(&iter, read->slices, read->slice_count, STI_BATCH_SMALL_MAX,
                                         err);
         rc = rc == STI_E_MESSAGE_TOO_LARGE ? FOUND_LARGE : rc;
     }
@@ -355,7 +353,6 @@ static int batch_find(const struct brk_list_offsets *o, bool markers, struct sti
            (record->offset < read->offset || record->timestamp < timestamp_ms)) {
     }
     sti_batch_iter_fini(&iter);
-    gate_leave(&pass);
     return rc >= STI_OK || rc == STI_E_END || rc == STI_E_NO_MEMORY ? rc : STI_E_DATA_LOSS;
 }
 
@@ -778,13 +775,13 @@ static struct turns *turns_of(struct broker *broker, const struct sti_list_offse
                               bool deletes)
 {
     if (deletes) {
-        return &broker->requests->deleting;
+        return &broker->queues.syncs;
     }
     bool slow = call->row_count > BRK_QUICK_ROWS_MAX;
     for (uint32_t i = 0; i < call->row_count && !slow; i++) {
         slow = is_search(call->rows[i]) || reads_headers(call->rows[i]);
     }
-    return slow ? &broker->requests->searching : NULL;
+    return slow ? &broker->queues.reads : NULL;
 }
 
 static void offsets_throttle(struct sti_list_offsets *call, const char *reason,

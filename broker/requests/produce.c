@@ -7,9 +7,8 @@
  *
  * A request with a compressed batch or very many rows is checked on the executor instead
  * (produce_queue.c). Its remaining rows fail when its client has gone, or when it has reached
- * inflate_bytes_max. It waits while the owner of its next topic is paused (partition/pauses.c).
- * A batch that must pass the gate (lib/base/gate.h) has its turn in another queue, so that smaller
- * batches do not wait for its thread.
+ * inflate_bytes_max.
+ * A large batch has its turn in another queue, so that smaller batches do not wait for it.
  *
  * A request that is over a quota (limits/quota.c) or a limit on requests in flight
  * (limits/admission.c) fails with THROTTLED in all rows. A disk that fills up only affects the rows
@@ -30,8 +29,7 @@
 
 enum {
     PAUSE_MAX_MS = 100, /* a paused request sees a cancellation or a stop after this time */
-    OWNER_PAUSED = 1,   /* a result of batch_submit: repeat the row after its retry_after_ms */
-    FOUND_LARGE = 2     /* another one: repeat the row with `large` set */
+    FOUND_LARGE = 1     /* a result of batch_submit: repeat the row with `large` set */
 };
 
 /* ---- answering ----------------------------------------------------------------------------- */
@@ -63,11 +61,6 @@ static void produce_row_finished(struct brk_produce *p)
     sti_histogram_record(broker->metrics.produce_us, now - p->started_us);
     brk_timings_produced(p, now);
     struct sti_produce *call = p->call;
-    const struct brk_partition *first = p->rows[0].batch.part;
-    uint32_t ahead_us = first == NULL ? 0 : brk_pause_ahead_us(first);
-    if (ahead_us > 0) {
-        call->pause_at_us = now + ahead_us;
-    }
     /* Release the budget first, because the broker may be freed after its last response. */
     brk_admission_leave(broker, &p->claim);
     call->done(call);
@@ -145,33 +138,19 @@ static void row_clear(struct sti_produce_row *row)
     sti_err_clear(&row->err);
 }
 
-/* Check a batch again that has decompressed to more than GATE_FREE_BYTES. @thread executor */
-__attribute__((noinline)) static int large_check(struct brk_produce *p, struct brk_batch *batch,
-                                                 uint32_t checks, uint64_t max, struct sti_err *err)
-{
-    struct gate_pass pass = {.gate = &p->broker->requests->gate, .owner = p->turn.owner};
-    gate_enter(&pass);
-    int rc = sti_batch_check_counted(batch->row->slices, batch->row->slice_count, checks, max,
-                                     &batch->header, &p->inflated, err);
-    gate_leave(&pass);
-    return rc;
-}
-
 /* Lower *oldest to the oldest timestamp of a checked batch, which its header does not have. -1 is no
- * timestamp. This waits at the gate only if the check did. */
-__attribute__((noinline)) static int find_oldest(struct brk_produce *p,
-                                                 const struct brk_batch *batch, int64_t *oldest,
+ * timestamp. */
+__attribute__((noinline)) static int find_oldest(const struct brk_batch *batch, int64_t *oldest,
                                                  struct sti_err *err)
 {
-    struct gate_pass pass = {.gate = &p->broker->requests->gate, .owner = p->turn.owner};
     struct sti_batch_iter iter = {0};
     struct sti_record record;
-    int rc = gate_iter_begin(&pass, &iter, batch->row->slices, batch->row->slice_count, err);
+    int rc = sti_batch_iter_init_slices(&iter, batch->row->slices, batch->row->slice_count,
+                                        STI_BATCH_INFLATED_MAX, err);
     while (rc == STI_OK && (rc = sti_batch_iter_next(&iter, &record, err)) == STI_OK) {
         *oldest = record.timestamp == -1 ? *oldest : MIN(*oldest, record.timestamp);
     }
     sti_batch_iter_fini(&iter);
-    gate_leave(&pass);
     return rc == STI_E_END ? STI_OK : rc;
 }
 
@@ -204,13 +183,9 @@ static int batch_check(struct brk_produce *p, struct brk_batch *batch, bool queu
         checks |= STI_CHECK_KEYS;
     }
     uint64_t inflated = p->inflated;
-    int rc = p->large
-                 ? large_check(p, batch, checks, max, err)
-                 : sti_batch_check_counted(in->slices, in->slice_count, checks | STI_CHECK_SMALL,
-                                           max, &batch->header, &p->inflated, err);
-    if (p->inflated > inflated) {
-        brk_load_inflated(part, p->inflated - inflated);
-    }
+    int rc = sti_batch_check_counted(in->slices, in->slice_count,
+                                     p->large ? checks : checks | STI_CHECK_SMALL, max,
+                                     &batch->header, &p->inflated, err);
     if (rc == STI_E_MESSAGE_TOO_LARGE && queued && !p->large) {
         p->inflated = inflated;
         return FOUND_LARGE;
@@ -234,7 +209,7 @@ static int batch_check(struct brk_produce *p, struct brk_batch *batch, bool queu
         atomic_load_explicit(&part->config.timestamp_type, memory_order_relaxed) ==
             TOPIC_CREATE_TIME) {
         p->inflated += p->inflated - inflated; /* it is decompressed twice */
-        rc = find_oldest(p, batch, &oldest, err);
+        rc = find_oldest(batch, &oldest, err);
     }
     return rc != STI_OK ? rc : brk_timestamp_check(batch, oldest, err);
 }
@@ -263,14 +238,6 @@ static int batch_submit(struct brk_produce *p, struct brk_batch *batch, bool que
     if (rc == STI_OK) {
         rc = brk_topic_check_not_reserved(topic, err);
     }
-    uint32_t pause_us = rc == STI_OK && queued ? brk_pause_left_us(batch->part) : 0;
-    if (pause_us > 0) {
-        batch->row->retry_after_ms = pause_us / 1000u + 1;
-        return OWNER_PAUSED;
-    }
-    if (rc == STI_OK && batch->transaction != NULL) {
-        rc = brk_transaction_admit(batch, err);
-    }
     if (rc == STI_OK) {
         rc = batch_check(p, batch, queued, err);
     }
@@ -286,9 +253,6 @@ static int batch_submit(struct brk_produce *p, struct brk_batch *batch, bool que
         }
     }
     if (rc == STI_OK) {
-        if (batch->part->load != NULL) {
-            brk_load_writer(batch->part, p->claim.owner, batch->header.total_len);
-        }
         brk_batch_set_payload(batch, in->slices, in->slice_count);
         rc = brk_log_append(batch->part, batch, p->may_inline ? BRK_APPEND_INLINE : BRK_APPEND_NEW,
                             err);
@@ -347,7 +311,7 @@ static bool may_pause(const struct brk_produce *p)
 
 static struct turns *turns_of(const struct brk_produce *p)
 {
-    return p->large ? &p->broker->requests->large : &p->broker->requests->inflating;
+    return p->large ? &p->broker->queues.large : &p->broker->queues.cpu;
 }
 
 static void pause_ended(struct sti_task *task)
@@ -388,9 +352,6 @@ static bool row_submit(struct brk_produce *p, bool queued)
         batch->part = NULL;
         p->large = true;
         return true;
-    }
-    if (rc == OWNER_PAUSED) {
-        return false;
     }
     if (rc == STI_E_THROTTLED && may_pause(p)) {
         p->inflated = 0;

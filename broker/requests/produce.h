@@ -16,7 +16,7 @@ struct brk_produce {
     _Atomic uint32_t refs;
     struct brk_timeout timeout;
     bool timer_armed, may_inline;
-    bool large; /* the next row decompresses to more than GATE_FREE_BYTES */
+    bool large; /* the next row decompresses to more than STI_BATCH_SMALL_MAX */
     uint32_t row_count, next_row;
     uint64_t started_us, bytes;
     uint64_t inflated;      /* bytes that its batches have decompressed to */

@@ -71,7 +71,7 @@ bool brk_produce_enqueue(struct brk_produce *p)
     }
     pthread_mutex_unlock(&queue->mu);
     if (first == NULL && slow) {
-        turns_enter(&p->broker->requests->inflating, &p->turn);
+        turns_enter(&p->broker->queues.cpu, &p->turn);
     }
     return first != NULL || slow;
 }
@@ -99,6 +99,6 @@ void brk_produce_dequeue(struct brk_produce *p)
     }
     pthread_mutex_unlock(&queue->mu);
     if (next != NULL) {
-        turns_enter(&p->broker->requests->inflating, &next->turn);
+        turns_enter(&p->broker->queues.cpu, &next->turn);
     }
 }

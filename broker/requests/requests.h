@@ -4,7 +4,6 @@
 
 #include "broker/partition/partition.h"
 #include "broker/topics/topics.h"
-#include "lib/base/gate.h"
 #include "lib/base/ledger.h"
 #include "lib/base/turns.h"
 
@@ -15,13 +14,11 @@ enum {
     BRK_FETCH_ROWS_FREE = 1024,   /* the partitions that a client's fetches hold without turns */
     BRK_FETCH_CHECKS_MAX = 128,   /* the most waiting rows that are checked under one lock */
     BRK_AWAIT_SLOTS = 1024,       /* for the clients whose requests wait in await.c */
-    BRK_READER_SLOTS = 1024,      /* for the clients whose fetches wait for the disk */
-    BRK_SEARCHES_MAX = 4 /* threads for searches by timestamp; again for scans of headers */
 };
 
 struct brk_requests_conf {
     int64_t slow_request_ms;
-    int64_t produce_timeout_ms, inflate_bytes_max, inflate_threads_max;
+    int64_t produce_timeout_ms, inflate_bytes_max;
     int64_t fetch_bytes_max, fetch_wait_max_ms;
     int64_t fetch_copy_bytes_max;
 };
@@ -38,12 +35,7 @@ struct brk_requests {
     /* For cancelling fetches; chosen by the call's address. */
     pthread_mutex_t parked_mu[BRK_SHARDS];
     struct brk_produce_queue queues[BRK_SHARDS];
-    struct turns inflating, large, searching, scanning, deleting, fetching, reading;
     struct ledger copies; /* fetch_copies.c */
-    struct gate gate;     /* for the large batches of all requests */
-    /* fetch_disk.c: for each client, recent fast reads minus slow reads. */
-    _Atomic uint64_t readers[BRK_READER_SLOTS];
-    _Atomic int32_t reader_scores[BRK_READER_SLOTS];
     /* await.c: for each client, the number of its requests that wait for their next check. */
     _Atomic uint64_t paused_owners[BRK_AWAIT_SLOTS];
     _Atomic uint32_t paused_counts[BRK_AWAIT_SLOTS];
@@ -51,10 +43,6 @@ struct brk_requests {
 
 void brk_requests_init(struct broker *broker, const struct brk_requests_conf *conf);
 void brk_requests_fini(struct broker *broker);
-/* Report the turns that keep a core busy to a meter. @param meter  may be NULL */
-void brk_requests_set_meter(struct broker *broker, const struct meter *meter);
-/* A function of struct gate_provider. */
-struct gate *brk_requests_gate(void *self);
 /* Wake the fetches that are parked at a partition. This is a callback of broker/partition. */
 void brk_fetch_wake(struct brk_partition *part, enum brk_wake reason);
 

@@ -426,10 +426,10 @@ static void run(struct sti_task *task)
     } else {
         t->in_turn = true;
         sti_work_begin(broker->pending);
-        turns_enter(&broker->requests->fetching, &t->turn);
+        turns_enter(&broker->queues.cpu, &t->turn);
     }
     if (had_turn) {
-        turns_leave(&broker->requests->fetching, owner);
+        turns_leave(&broker->queues.cpu, owner);
         sti_work_end(broker->pending);
     }
 }

@@ -1,6 +1,10 @@
 /* group_fixture.c -- starts the node, and makes the calls of members and other clients. */
 #include "group_fixture.h"
 
+#include <time.h>
+
+#include "broker/groups/shard.h"
+
 #include <stdio.h>
 #include <string.h>
 
@@ -212,4 +216,23 @@ void leave(struct fixture *fix, const struct reader *r)
     struct offsets o;
     offsets_init(&o, STI_GROUP_LEAVE, "g", r);
     assert_int_equal(offsets_run(fix, &o), STI_OK);
+}
+
+static void (*calls_ran)(struct brk_journal_queue *queue);
+
+static void ran_slowly(struct brk_journal_queue *queue)
+{
+    assert_int_equal(nanosleep(&(struct timespec){.tv_nsec = GRP_RETRY_US * 1000L}, NULL), 0);
+    calls_ran(queue);
+}
+
+void slow_down(struct brk_journal_queue *queue)
+{
+    calls_ran = queue->ran;
+    queue->ran = ran_slowly;
+}
+
+void slow_down_slices(struct fixture *fix)
+{
+    slow_down(&((struct broker *)fix->self)->groups->shards['g' % 2]->waiting);
 }

@@ -66,4 +66,9 @@ void leave(struct fixture *fix, const struct reader *r);
 #define TEST(name)             cmocka_unit_test_setup_teardown(name, setup, teardown)
 #define TEST_FIRST_LEVEL(name) cmocka_unit_test_setup_teardown(name, setup_first_level, teardown)
 
+/* From now on, a coordinator blocks for 100 ms after each round of its waiting calls. */
+void slow_down(struct brk_journal_queue *queue);
+/* The same for the coordinator of "g". */
+void slow_down_slices(struct fixture *fix);
+
 #endif /* STREAMIT_BROKER_TESTS_GROUP_FIXTURE_H */

@@ -436,30 +436,6 @@ static void the_write_after_the_deletion_of_a_topic_needs_quota(void **state)
     assert_int_equal(group->topic_count, 0);
 }
 
-static void the_leader_pays_for_reading_the_assignments(void **state)
-{
-    enum { LEN = 100000 };
-    static const uint8_t large[LEN];
-    struct fixture *fix = *state;
-    struct member a, b;
-    fix->conf.groups.match_steps_per_client_per_s = LEN / 10;
-    fix_restart(fix);
-    member_init(&a, "");
-    member_init(&b, "");
-    b.request.principal = "User:b";
-    assert_int_equal(call(fix, &a, STI_CLASSIC_JOIN), STI_E_WOULD_BLOCK);
-    assert_int_equal(call(fix, &b, STI_CLASSIC_JOIN), STI_E_WOULD_BLOCK);
-    virtual_host_run(vh, SECOND_US / 2);
-    memcpy(a.sent_id, a.id, sizeof a.id);
-    a.entry = (struct sti_classic_entry){
-        .struct_size = sizeof a.entry, .len = LEN, .data = large, .name = b.id};
-    a.call.operation = STI_CLASSIC_SYNC;
-    assert_int_equal(fix->vt->group_classic(fix->self, &a.call, NULL), STI_OK);
-    virtual_host_run(vh, TICK_US);
-    assert_int_equal(call(fix, &b, STI_CLASSIC_JOIN), STI_OK);
-    assert_int_equal(call(fix, &a, STI_CLASSIC_JOIN), STI_E_THROTTLED);
-}
-
 static void an_assignment_adds_no_topic_at_the_cost_of_a_member(void **state)
 {
     static const uint8_t foreign[] = {0, 0, 0, 0, 0, 1, 0, 1, 'u', 0, 0, 0, 1, 0, 0, 0, 0};
@@ -608,7 +584,6 @@ int main(void)
         TEST(an_empty_classic_group_is_charged_for_all_its_memory),
         TEST(the_sync_after_a_departure_needs_quota),
         TEST(the_write_after_the_deletion_of_a_topic_needs_quota),
-        TEST(the_leader_pays_for_reading_the_assignments),
         TEST(an_assignment_adds_no_topic_at_the_cost_of_a_member),
         TEST(a_missing_topic_is_authorized_like_a_hidden_one),
         TEST(a_subscription_is_read_up_to_the_limit_on_names),

@@ -568,7 +568,7 @@ static void turns_hold_of(struct turns *turns, bool hold)
 
 static void turns_hold(struct fixture *fix, bool hold)
 {
-    turns_hold_of(&((struct broker *)fix->self)->requests->fetching, hold);
+    turns_hold_of(&((struct broker *)fix->self)->queues.cpu, hold);
 }
 
 /* Send fetches for partition 0 of "t", and wait until they are parked. */
@@ -605,7 +605,7 @@ static const struct sti_request bob = {.struct_size = sizeof bob,
 static void test_reads_from_disk_take_turns(void **state)
 {
     struct fixture *fix = with_topic(state, 1);
-    struct turns *reading = &((struct broker *)fix->self)->requests->reading;
+    struct turns *reading = &((struct broker *)fix->self)->queues.reads;
     struct fetch_call f[2];
     fix_produce(fix, "t", 0, 1);
     turns_hold_of(reading, true);
@@ -665,41 +665,10 @@ static void test_copies_of_storage_have_a_share(void **state)
     assert_int_equal(atomic_load(&((struct broker *)fix->self)->requests->copies.used), 0);
 }
 
-static void test_fast_reads_leave_a_core(void **state)
-{
-    struct fixture *fix = with_topic(state, 1);
-    struct turns *reading = &((struct broker *)fix->self)->requests->reading;
-    struct brk_fetch earlier = {.broker = fix->self, .claim.owner = ledger_owner_key(NULL)};
-    uint32_t count = MIN(turns_cores_but_one(), reading->per_owner_max);
-    struct turn running[TURNS_MAX];
-    struct fetch_call f;
-    fix_produce(fix, "t", 0, 1);
-    brk_fetch_count_read(&earlier, true, 5000); /* one row from the disk, and many cached ones */
-    for (int i = 0; i < 20; i++) {
-        brk_fetch_count_read(&earlier, false, 20);
-    }
-    for (uint32_t i = 0; i < count; i++) {
-        running[i] = (struct turn){.task.run = do_nothing, .owner = earlier.claim.owner};
-        turns_enter(reading, &running[i]);
-    }
-    FAKE_SET(fix->fs, would_block, 1);
-    fetch_init(&f, 0);
-    fetch_add(&f, "t", 0, 0);
-    fetch_send(fix, &f);
-    test_host_settle(fix->th, NULL);
-    unsigned done = flag_get(&f.done);
-    for (uint32_t i = 0; i < count; i++) {
-        turns_leave(reading, earlier.claim.owner);
-    }
-    fetch_wait(&f);
-    fetch_fini(&f);
-    assert_int_equal(done, 0);
-}
-
 static void test_a_woken_fetch_waits_for_the_disk_in_a_turn(void **state)
 {
     struct fixture *fix = with_topic(state, 1);
-    struct turns *reading = &((struct broker *)fix->self)->requests->reading;
+    struct turns *reading = &((struct broker *)fix->self)->queues.reads;
     struct fetch_call *f = park_many(fix, 2);
     turns_hold_of(reading, true);
     FAKE_SET(fix->fs, would_block, 2);
@@ -860,7 +829,6 @@ int main(void)
         TEST(many_wait),
         TEST(reads_from_disk_take_turns),
         TEST(copies_of_storage_have_a_share),
-        TEST(fast_reads_leave_a_core),
         TEST(a_woken_fetch_waits_for_the_disk_in_a_turn),
         TEST(reading_the_same_records_again_takes_turns),
         TEST(a_client_with_many_fetches_takes_turns),

@@ -370,7 +370,8 @@ static void test_searches_for_other_nodes_take_the_turns_of_their_clients(void *
     struct positions slow, other;
     (void)state;
     cl_start(fix);
-    struct turns *turns = &((struct broker *)fix->self)->requests->searching;
+    struct turns *turns = &((struct broker *)fix->self)->queues.reads;
+    turns->per_owner_max = 1;
     fix->fp->vtable.respond = on_positions;
     turns_enter(turns, &turn);
     ask_positions(fix, &slow, eve.principal);

@@ -195,27 +195,6 @@ static void a_throttled_member_keeps_its_session(void **state)
     assert_int_equal(group_g(fix)->epoch, epoch);
 }
 
-static void a_client_that_has_used_its_matching_time_delays_only_itself(void **state)
-{
-    struct fixture *fix = *state;
-    struct reader first, delayed, other;
-    fix->conf.groups.match_steps_per_client_per_s = 50;
-    fix_restart(fix);
-    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
-    assert_int_equal(join_as(fix, &first, &eve, "e", "*"), STI_OK); /* c, e, g: the same shard */
-    assert_int_equal(join_as(fix, &delayed, &eve, "g", "t*"), STI_OK);
-    assert_int_equal(join_as(fix, &other, &bob, "c", "t*"), STI_OK);
-    reader_await(fix, &other, 1);
-    assert_int_equal(group_g(fix)->topic_count, 0);
-    reader_await(fix, &delayed, 1);
-    /* A new coordinator must wait too, and takes no partition away meanwhile. */
-    fix_restart(fix);
-    assert_int_equal(run_as(fix, &bob, STI_GROUP_LIST, NULL, NULL), STI_OK);
-    virtual_host_run(vh, TICK_US);
-    assert_true(group_g(fix)->stale);
-    assert_int_equal(group_g(fix)->moving, 0);
-}
-
 static void members_that_were_never_matched_are_limited_after_a_load(void **state)
 {
     enum { SHARE = 1000000, TOPICS = 400 };
@@ -227,14 +206,15 @@ static void members_that_were_never_matched_are_limited_after_a_load(void **stat
         assert_int_equal(fix_create(fix, name, 1, NULL, NULL), STI_OK);
     }
     fix->conf.groups.bytes_max = fix_total_for(fix, SHARE);
-    fix->conf.groups.match_steps_per_client_per_s = 1;
     fix_restart(fix);
-    struct broker *broker = fix->self;
-    quota_charge(&broker->groups->matching, &eve, QUOTA_REQUESTS, 100, sti_now_us(broker->host));
+    assert_int_equal(join_as(fix, &r, &eve, "g", "none"), STI_OK);
+    virtual_host_run(vh, TICK_US);
+    struct grp_group *group =
+        grp_find(&((struct broker *)fix->self)->groups->shards['g' % 2]->groups, "g");
+    group->behind = group->queued = true;         /* no refresh runs */
     while (held(fix, &eve) < SHARE - SHARE / 4) { /* the rest is for the topics of the group */
         assert_int_equal(join_as(fix, &r, &eve, "g", "t*"), STI_OK);
     }
-    fix->conf.groups.match_steps_per_client_per_s = 0;
     fix_restart(fix);
     assert_int_equal(run_as(fix, &bob, STI_GROUP_LIST, NULL, NULL), STI_OK);
     virtual_host_run(vh, 10 * TICK_US);
@@ -305,33 +285,6 @@ static void frequent_ticks_do_not_refresh_a_waiting_group(void **state)
     assert_true(refreshes < POLLS / 2);
     virtual_host_run(vh, TICK_US);
     assert_true(topic->ready);
-}
-
-static void the_assignment_of_a_large_group_needs_time(void **state)
-{
-    enum { PARTITIONS = 70000 };
-    struct fixture *fix = *state;
-    struct reader first, second, other;
-    fix->conf.groups.match_steps_per_client_per_s = 1000000;
-    fix_restart(fix);
-    const struct broker *broker = fix->self;
-    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
-    assert_int_equal(fix_create(fix, "unread", 1, NULL, NULL), STI_OK);
-    assert_int_equal(join_as(fix, &first, &eve, "g", "t"), STI_OK);
-    reader_await(fix, &first, 1);
-    struct grp_group *group = grp_find(&broker->groups->shards['g' % 2]->groups, "g");
-    struct grp_topic *unread = grp_topic_put(group, "unread", (uint8_t[16]){0}, PARTITIONS, NULL);
-    unread->partitions[0].offset = 0; /* keeps the topic in the group */
-    quota_charge(&broker->groups->matching, &eve, QUOTA_REQUESTS,
-                 4 * (uint64_t)fix->conf.groups.match_steps_per_client_per_s,
-                 sti_now_us(broker->host));
-    assert_int_equal(join_as(fix, &second, &eve, "g", "t"), STI_OK);
-    assert_int_equal(join_as(fix, &other, &bob, "c", "t"), STI_OK);
-    reader_await(fix, &other, 1);
-    virtual_host_run(vh, TICK_US);
-    assert_true(group->stale);
-    virtual_host_run(vh, 2 * TICK_US);
-    assert_false(group->stale);
 }
 
 static void the_queries_of_a_client_are_limited(void **state)
@@ -450,7 +403,8 @@ static void keep_turn(struct sti_task *task)
 static void a_search_takes_the_turns_of_its_client_until_its_deadline(void **state)
 {
     struct fixture *fix = *state;
-    struct turns *turns = &((struct broker *)fix->self)->requests->searching;
+    struct turns *turns = &((struct broker *)fix->self)->queues.reads;
+    turns->per_owner_max = 1;
     struct turn turn = {.task.run = keep_turn, .owner = ledger_owner_key(&eve)};
     struct sti_request hurried = eve;
     struct offsets slow, o;
@@ -478,7 +432,7 @@ static void a_search_takes_the_turns_of_its_client_until_its_deadline(void **sta
 static void the_start_offsets_of_a_deleted_group_do_not_reach_its_successor(void **state)
 {
     struct fixture *fix = *state;
-    struct turns *turns = &((struct broker *)fix->self)->groups->time.turns;
+    struct turns *turns = &((struct broker *)fix->self)->queues.cpu;
     struct turn turn = {.task.run = keep_turn, .owner = ledger_owner_key(&eve)};
     struct reader r;
     turns->per_owner_max = 1;
@@ -883,13 +837,11 @@ int main(void)
         TEST(the_offsets_topic_is_created_beyond_the_limits),
         TEST(several_loaded_shares_do_not_stop_another_client),
         TEST(members_that_were_never_matched_are_limited_after_a_load),
-        TEST(the_assignment_of_a_large_group_needs_time),
         TEST(a_release_in_parts_needs_quota),
         TEST(frequent_ticks_do_not_refresh_a_waiting_group),
         TEST(a_join_writes_what_has_changed_and_counts_against_the_quota),
         TEST(a_join_without_room_for_its_topics_does_not_change_the_group),
         TEST(a_throttled_member_keeps_its_session),
-        TEST(a_client_that_has_used_its_matching_time_delays_only_itself),
         TEST(the_queries_of_a_client_are_limited),
         TEST(a_listing_does_not_pay_for_hidden_groups),
         TEST(the_lookups_of_a_client_are_limited),

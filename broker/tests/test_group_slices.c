@@ -1,4 +1,4 @@
-/* test_group_slices.c -- costly work for a group is paid by its client, and is done in slices. */
+/* test_group_slices.c -- costly work for a group is done in slices. */
 #include <stdio.h>
 #include <string.h>
 
@@ -29,13 +29,10 @@ static void create_topics(struct fixture *fix, bool create)
     }
 }
 
-/* Give "g" a member that reads "t*", and the longest past subscriptions. Eve may take a slice in
- * each second. */
+/* Give "g" a member that reads "t*", and the longest past subscriptions. */
 static struct grp_group *group_with_a_past(struct fixture *fix, struct reader *r)
 {
     static const char *names[PAST_NAMES];
-    fix->conf.groups.match_steps_per_client_per_s = GRP_SLICE_STEPS;
-    fix_restart(fix);
     reader_init(r, "g", "t*");
     r->call.request = &eve;
     r->call.session_timeout_ms = 300000;
@@ -48,6 +45,7 @@ static struct grp_group *group_with_a_past(struct fixture *fix, struct reader *r
     for (uint32_t i = 0; i < GRP_PAST_MAX; i++) {
         grp_subscribe(group, NULL, names, PAST_NAMES - i, NULL)->since_index = 1;
     }
+    slow_down_slices(fix);
     return group;
 }
 
@@ -60,13 +58,15 @@ static uint32_t started(const struct grp_group *group)
     return count;
 }
 
-static void new_and_deleted_topics_take_the_time_of_the_groups_client(void **state)
+static void new_and_deleted_topics_are_handled_in_slices(void **state)
 {
     struct fixture *fix = *state;
     struct reader r, other;
     const struct grp_group *group = group_with_a_past(fix, &r);
     create_topics(fix, true);
-    virtual_host_run(vh, 2 * TICK_US);
+    for (int i = 0; i < 100 && started(group) == 0; i++) {
+        virtual_host_run(vh, GRP_RETRY_US);
+    }
     assert_in_range(started(group), 1, TOPICS / 2);
     reader_init(&other, "c", "t*"); /* in the same shard */
     reader_await(fix, &other, TOPICS);
@@ -74,7 +74,9 @@ static void new_and_deleted_topics_take_the_time_of_the_groups_client(void **sta
     virtual_host_run(vh, TOPICS * TICK_US);
     assert_int_equal(started(group), TOPICS);
     create_topics(fix, false);
-    virtual_host_run(vh, 2 * TICK_US);
+    for (int i = 0; i < 100 && group->topic_count == TOPICS; i++) {
+        virtual_host_run(vh, GRP_RETRY_US);
+    }
     assert_in_range(group->topic_count, TOPICS / 2, TOPICS - 1);
     virtual_host_run(vh, TOPICS * TICK_US);
     assert_int_equal(group->topic_count, 0);
@@ -171,11 +173,9 @@ static void lookups_of_start_offsets_do_not_wait_for_rounds(void **state)
     assert_int_equal(started(grp_find(&shard_of_g(fix)->groups, "g")), MANY);
 }
 
-/* Refresh "g" while the node's coordinators have the longest possible rest. */
 static void refresh_busily(struct sti_task *task)
 {
     (void)task;
-    watcher.shard->broker->groups->rest_us = virtual_host_now_us(vh) + TICK_US;
     grp_refresh_later(watcher.shard, grp_find(&watcher.shard->groups, "g"), "");
 }
 
@@ -232,7 +232,7 @@ static void only_changes_of_its_own_topics_refresh_a_group(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        TEST(new_and_deleted_topics_take_the_time_of_the_groups_client),
+        TEST(new_and_deleted_topics_are_handled_in_slices),
         TEST(a_topic_created_before_the_first_refresh_is_read_from_its_start),
         TEST(only_changes_of_its_own_topics_refresh_a_group),
         TEST(lookups_of_start_offsets_do_not_wait_for_rounds),

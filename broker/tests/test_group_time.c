@@ -1,5 +1,4 @@
 /* test_group_time.c -- clients share the time of the coordinators, whatever their calls are. */
-#include <sys/param.h>
 #include <time.h>
 
 #include "broker/groups/shard.h"
@@ -15,16 +14,13 @@ static const struct sti_request eve = USER("eve"), bob = USER("bob");
 enum { CALLS = 20, CALL_US = 200000 };
 
 static struct offsets slow[CALLS];
-static unsigned answers, running, running_max;
+static unsigned answers;
 
 /* A response that takes long to encode. */
 static void answer_slowly(struct sti_group_call *call)
 {
     assert_int_equal(call->status, STI_OK);
-    running++;
-    running_max = MAX(running_max, running);
     assert_int_equal(nanosleep(&(struct timespec){.tv_nsec = CALL_US * 1000L}, NULL), 0);
-    running--;
     answers++;
 }
 
@@ -41,7 +37,7 @@ static int run_as(struct fixture *fix, const struct sti_request *who, int operat
 /* Create the groups "g" and "h", which have different coordinators. */
 static void prepare(struct fixture *fix)
 {
-    answers = running_max = 0;
+    answers = 0;
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(run_as(fix, &eve, STI_GROUP_COMMIT, "g"), STI_OK);
     assert_int_equal(run_as(fix, &eve, STI_GROUP_COMMIT, "h"), STI_OK);
@@ -68,45 +64,18 @@ static void a_client_alone_does_not_rest(void **state)
     assert_int_equal(answers, CALLS);
 }
 
-static void a_client_with_one_call_at_a_time_keeps_most_of_the_time(void **state)
+static void clients_alternate_and_the_strand_never_idles(void **state)
 {
     struct fixture *fix = *state;
-    unsigned served = 0;
-    prepare(fix);
-    uint64_t began_us = virtual_host_now_us(vh);
-    assert_int_equal(run_as(fix, &bob, STI_GROUP_OFFSETS, "c"), STI_OK);
-    uint64_t alone_us = virtual_host_now_us(vh) - began_us;
-    flood(fix, "g", "g");
-    for (began_us = virtual_host_now_us(vh); answers < CALLS; served++) {
-        assert_int_equal(run_as(fix, &bob, STI_GROUP_OFFSETS, "c"), STI_OK);
-    }
-    assert_in_range(100 * served * alone_us / (virtual_host_now_us(vh) - began_us), 60, 70);
-}
-
-static void a_heavy_client_gets_no_thread_in_each_coordinator(void **state)
-{
-    struct fixture *fix = *state;
-    ((struct broker *)fix->self)->groups->time.turns.per_owner_max = 1;
-    prepare(fix);
-    flood(fix, "g", "h");
-    virtual_host_run(vh, 3 * CALL_US);
-    running_max = 0;
-    virtual_host_run(vh, CALLS * CALL_US);
-    assert_int_equal(answers, CALLS);
-    assert_int_equal(running_max, 1);
-}
-
-static void a_heavy_client_rests_for_the_clients_of_other_coordinators(void **state)
-{
-    struct fixture *fix = *state;
-    ((struct broker *)fix->self)->groups->time.turns.per_owner_max = 1;
     prepare(fix);
     uint64_t began_us = virtual_host_now_us(vh);
     flood(fix, "g", "g");
     while (answers < CALLS) {
-        assert_int_equal(run_as(fix, &bob, STI_GROUP_OFFSETS, "h"), STI_OK);
+        unsigned before = answers;
+        assert_int_equal(run_as(fix, &bob, STI_GROUP_OFFSETS, "c"), STI_OK);
+        assert_in_range(answers - before, 0, 2);
     }
-    assert_in_range(100 * CALLS * CALL_US / (virtual_host_now_us(vh) - began_us), 30, 40);
+    assert_in_range(virtual_host_now_us(vh) - began_us, CALLS * CALL_US, (CALLS + 1) * CALL_US);
 }
 
 static void a_session_lasts_while_its_poll_waits_for_a_turn(void **state)
@@ -153,9 +122,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(a_client_alone_does_not_rest),
-        TEST(a_client_with_one_call_at_a_time_keeps_most_of_the_time),
-        TEST(a_heavy_client_gets_no_thread_in_each_coordinator),
-        TEST(a_heavy_client_rests_for_the_clients_of_other_coordinators),
+        TEST(clients_alternate_and_the_strand_never_idles),
         TEST(a_session_lasts_while_its_poll_waits_for_a_turn),
         TEST(a_drained_member_outlasts_a_disconnected_one),
     };

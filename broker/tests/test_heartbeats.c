@@ -167,21 +167,6 @@ static void a_pause_changes_nothing_else(void **state)
     assert_int_equal(reader_poll(*state, &r), STI_OK);
 }
 
-static void heartbeats_with_a_regular_expression_have_a_rate(void **state)
-{
-    struct sti_group_heartbeat cheap = {.struct_size = sizeof cheap, .regex = "t"};
-    struct fixture *fix = *state;
-    struct reader r;
-    fix->conf.groups.match_steps_per_client_per_s = 100000;
-    fix_restart(fix);
-    kafka_init(&r, "k");
-    r.call.heartbeat = &cheap;
-    assert_int_equal(reader_poll(fix, &r), STI_OK);
-    assert_int_equal(reader_poll(fix, &r), STI_E_THROTTLED);
-    r.call.heartbeat = &heartbeat;
-    assert_int_equal(reader_poll(fix, &r), STI_OK);
-}
-
 static void repeated_pauses_of_the_node_do_not_keep_a_dead_member(void **state)
 {
     struct fixture *fix = *state;
@@ -205,8 +190,6 @@ static void a_search_in_slices_finds_all_topics_while_they_change(void **state)
     struct fixture *fix = *state;
     struct reader r;
     char name[32];
-    fix->conf.groups.match_steps_per_client_per_s = GRP_SLICE_STEPS;
-    fix_restart(fix);
     const struct broker *broker = fix->self;
     for (int i = 0; i < TOPICS; i++) {
         snprintf(name, sizeof name, "%030d", i);
@@ -215,6 +198,7 @@ static void a_search_in_slices_finds_all_topics_while_they_change(void **state)
     kafka_init(&r, "k");
     assert_int_equal(reader_poll(fix, &r), STI_OK);
     struct grp_shard *shard = broker->groups->shards['g' % 2];
+    slow_down_slices(fix);
     r.call.heartbeat = &slow;
     assert_int_equal(reader_poll(fix, &r), STI_OK);
     const struct grp_subscription *s = grp_find(&shard->groups, "g")->members[0]->subscription;
@@ -232,8 +216,6 @@ static void a_search_among_new_topics_does_not_delay_a_rebalance(void **state)
     struct fixture *fix = *state;
     struct reader first, second;
     char name[64];
-    fix->conf.groups.match_steps_per_client_per_s = GRP_SLICE_STEPS;
-    fix_restart(fix);
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
     kafka_init(&first, "k");
     kafka_init(&second, "l");
@@ -242,7 +224,8 @@ static void a_search_among_new_topics_does_not_delay_a_rebalance(void **state)
     assert_int_equal(reader_poll(fix, &second), STI_OK);
     first.call.heartbeat = second.call.heartbeat = &heartbeat;
     reader_await(fix, &first, 1);
-    for (int i = 0; i < 100; i++) {
+    slow_down_slices(fix);
+    for (int i = 0; i < 200; i++) {
         snprintf(name, sizeof name, "%040d", i);
         assert_int_equal(fix_create(fix, name, 1, NULL, NULL), STI_OK);
     }
@@ -480,7 +463,7 @@ static void the_prefix_of_an_expression_starts_all_its_matches(void **state)
     }
 }
 
-/* Another client creates topics that are slow to match, more than the member has time for. */
+/* Another client creates topics that are slow to match. */
 static void a_deletion_of_offsets_waits_for_new_topics(void **state)
 {
     struct sti_group_heartbeat slow = {.struct_size = sizeof slow, .regex = ".*.{0,30}x"};
@@ -488,11 +471,10 @@ static void a_deletion_of_offsets_waits_for_new_topics(void **state)
     struct reader r;
     struct offsets o;
     char name[32];
-    fix->conf.groups.match_steps_per_client_per_s = GRP_SLICE_STEPS;
-    fix_restart(fix);
     kafka_init(&r, "k");
     r.call.heartbeat = &slow;
     assert_int_equal(reader_poll(fix, &r), STI_OK);
+    slow_down_slices(fix);
     for (int i = 0; i < 40; i++) {
         snprintf(name, sizeof name, "%030d", i);
         assert_int_equal(fix_create(fix, name, 1, NULL, NULL), STI_OK);
@@ -506,7 +488,7 @@ static void a_deletion_of_offsets_waits_for_new_topics(void **state)
     assert_true(grp_find(&shard->groups, "g")->behind);
     flag_wait(&o.done, 1);
     assert_int_equal(o.call.status, STI_OK);
-    reader_send(fix, &r); /* the search has not used up the steps for its calls */
+    reader_send(fix, &r);
     flag_wait(&r.done, r.polls);
     assert_int_equal(r.call.status, STI_OK);
 }
@@ -521,7 +503,6 @@ int main(void)
         TEST(members_do_not_pause_faster_than_they_are_stored),
         TEST(in_a_mixed_group_only_other_members_get_start_offsets),
         TEST(a_pause_changes_nothing_else),
-        TEST(heartbeats_with_a_regular_expression_have_a_rate),
         TEST(repeated_pauses_of_the_node_do_not_keep_a_dead_member),
         TEST(a_search_in_slices_finds_all_topics_while_they_change),
         TEST(a_search_is_repeated_when_the_plugin_has_loaded_new_rules),

@@ -67,14 +67,14 @@ static void test_a_busy_client_delays_only_its_connection(void **state)
 {
     enum { BUSY = 3 };
     struct fixture *fix = *state;
-    struct turns *turns = &((struct broker *)fix->self)->requests->inflating;
+    struct turns *turns = &((struct broker *)fix->self)->queues.cpu;
     struct sti_request heavy = from("User:heavy", 1), gone = heavy, second = from("User:heavy", 2);
     struct sti_request other = from("User:other", 1 + BRK_SHARDS);
     static struct produce_call first, cancelled, behind, plain, polite;
     struct busy busy[BUSY];
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
-    assert_int_equal(turns->per_owner_max, turns_cores_but_one());
-    turns->per_owner_max = BUSY; /* as on a machine with four cores */
+    turns->max = BUSY + 1;
+    turns->per_owner_max = BUSY; /* as on a machine with three cores */
     for (int i = 0; i < BUSY; i++) {
         busy[i] = (struct busy){.turn = {.task.run = on_busy, .owner = ledger_owner_key(&heavy)}};
         turns_enter(turns, &busy[i].turn);
@@ -120,16 +120,16 @@ static void test_a_request_has_a_limit(void **state)
                         "(broker.inflate_bytes_max = 20000); send the batch again");
 }
 
-static void wait_for_waiters(struct gate *gate, size_t count)
+static void wait_for_waiters(struct turns *queue, size_t count)
 {
     for (size_t found = 0; found < count; (void)sched_yield()) {
         found = 0;
-        pthread_mutex_lock(&gate->mu);
-        for (struct list_node *node = list_first(&gate->waiting); node != NULL;
-             node = list_next(&gate->waiting, node)) {
+        pthread_mutex_lock(&queue->mu);
+        for (struct list_node *node = list_first(&queue->waiting); node != NULL;
+             node = list_next(&queue->waiting, node)) {
             found++;
         }
-        pthread_mutex_unlock(&gate->mu);
+        pthread_mutex_unlock(&queue->mu);
     }
 }
 
@@ -156,10 +156,11 @@ static struct sti_list_offsets search_of(const struct sti_request *r,
                                      .user = found};
 }
 
-static void test_only_large_batches_wait_at_the_gate(void **state)
+static void test_only_large_batches_wait_for_the_single_slot(void **state)
 {
     struct fixture *fix = *state;
-    struct gate_pass pass = {.gate = brk_requests_gate(fix->self)};
+    struct turns *queue = &((struct broker *)fix->self)->queues.large;
+    static struct busy held = {.turn.task.run = on_busy};
     struct sti_request heavy = from("User:heavy", 1), other = from("User:other", 2);
     struct sti_request second = from("User:heavy", 3);
     static struct produce_call large, small;
@@ -167,35 +168,27 @@ static void test_only_large_batches_wait_at_the_gate(void **state)
     struct sti_list_offsets_row row = row_of_time(1), *rows[] = {&row};
     struct sti_list_offsets search = search_of(&other, rows, &found);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
-    ((struct broker *)fix->self)->requests->inflating.per_owner_max = 1; /* as with two cores */
-    send_zeros(fix, &large, &heavy, STI_CODEC_ZSTD, 1, GATE_FREE_BYTES);
+    ((struct broker *)fix->self)->queues.cpu.per_owner_max = 1;
+    send_zeros(fix, &large, &heavy, STI_CODEC_ZSTD, 1, STI_BATCH_SMALL_MAX);
     produce_fini(&large);
-    gate_enter(&pass);
-    send_zeros(fix, &large, &heavy, STI_CODEC_ZSTD, 1, GATE_FREE_BYTES);
+    turns_enter(queue, &held.turn);
+    flag_wait(&held.started, 1);
+    send_zeros(fix, &large, &heavy, STI_CODEC_ZSTD, 1, STI_BATCH_SMALL_MAX);
     assert_int_equal(brk_list_offsets(fix->self, &search, NULL), STI_OK);
-    wait_for_waiters(pass.gate, 2);
+    wait_for_waiters(queue, 2);
     send_rows(fix, &small, &second, STI_CODEC_ZSTD, 1);
     produce_fini(&small);
     struct sti_list_offsets_row late = row_of_time(INT64_MAX), *late_rows[] = {&late};
     struct sti_list_offsets quick = search_of(&other, late_rows, &found);
     assert_int_equal(brk_list_offsets(fix->self, &quick, NULL), STI_OK);
     flag_wait(&found, 1);
-    gate_leave(&pass);
+    turns_leave(queue, held.turn.owner);
     produce_fini(&large);
     flag_wait(&found, 2);
     assert_int_equal(small.rows[0].base_offset, 1);
     assert_int_equal(large.rows[0].base_offset, 2);
     assert_int_equal(row.status, STI_OK);
     assert_int_equal(row.offset, 0);
-}
-
-static void wait_for_a_waiting_turn(struct turns *turns)
-{
-    for (bool waits = false; !waits; (void)sched_yield()) {
-        pthread_mutex_lock(&turns->mu);
-        waits = list_first(&turns->waiting) != NULL;
-        pthread_mutex_unlock(&turns->mu);
-    }
 }
 
 /* A search that waits for its turn at a large batch. */
@@ -212,19 +205,19 @@ static struct waiting_search *search_behind_a_turn(struct fixture *fix)
 {
     static struct produce_call large;
     static struct waiting_search s;
-    s = (struct waiting_search){.turns = &((struct broker *)fix->self)->requests->large,
+    s = (struct waiting_search){.turns = &((struct broker *)fix->self)->queues.large,
                                 .request = from("User:heavy", 1),
                                 .row = row_of_time(1),
                                 .rows = {&s.row},
                                 .call = search_of(&s.request, s.rows, &s.found)};
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
-    send_zeros(fix, &large, &s.request, STI_CODEC_ZSTD, 1, GATE_FREE_BYTES);
+    send_zeros(fix, &large, &s.request, STI_CODEC_ZSTD, 1, STI_BATCH_SMALL_MAX);
     produce_fini(&large);
     s.held.turn = (struct turn){.task.run = on_busy, .owner = ledger_owner_key(&s.request)};
     turns_enter(s.turns, &s.held.turn);
     flag_wait(&s.held.started, 1);
     assert_int_equal(brk_list_offsets(fix->self, &s.call, NULL), STI_OK);
-    wait_for_a_waiting_turn(s.turns);
+    wait_for_waiters(s.turns, 1);
     return &s;
 }
 
@@ -256,7 +249,7 @@ static void test_a_search_that_was_cancelled_while_it_waited_reads_nothing(void 
 static void test_a_request_without_a_deadline_does_not_wait_forever(void **state)
 {
     struct fixture *fix = *state;
-    struct turns *turns = &((struct broker *)fix->self)->requests->inflating;
+    struct turns *turns = &((struct broker *)fix->self)->queues.cpu;
     struct sti_request r = from("User:heavy", 1);
     struct busy held = {.turn = {.task.run = on_busy, .owner = ledger_owner_key(&r)}};
     struct produce_call p;
@@ -274,76 +267,6 @@ static void test_a_request_without_a_deadline_does_not_wait_forever(void **state
     assert_non_null(strstr(p.rows[0].err.msg, "(broker.produce_timeout_ms = 1)"));
 }
 
-struct visitor {
-    struct gate_pass pass;
-    pthread_t thread;
-    int *passed, place;
-};
-
-static void *visit(void *arg)
-{
-    struct visitor *v = arg;
-    gate_enter(&v->pass);
-    v->place = (*v->passed)++;
-    gate_leave(&v->pass);
-    return NULL;
-}
-
-static void test_owners_take_turns_at_the_gate(void **state)
-{
-    struct gate_pass pass = {.gate = brk_requests_gate(((struct fixture *)*state)->self),
-                             .owner = 1};
-    struct visitor visitors[3];
-    int passed = 0;
-    gate_enter(&pass);
-    for (size_t i = 0; i < 3; i++) {
-        visitors[i] = (struct visitor){.pass = {.gate = pass.gate, .owner = i < 2 ? 1 : 2},
-                                       .passed = &passed};
-        assert_int_equal(pthread_create(&visitors[i].thread, NULL, visit, &visitors[i]), 0);
-        wait_for_waiters(pass.gate, i + 1);
-    }
-    gate_leave(&pass);
-    for (size_t i = 0; i < 3; i++) {
-        pthread_join(visitors[i].thread, NULL);
-        assert_int_equal(visitors[i].place, (i + 1) % 3);
-    }
-}
-
-static void test_an_owner_rests_after_it_kept_another_one_waiting(void **state)
-{
-    struct gate *gate = brk_requests_gate(((struct fixture *)*state)->self);
-    struct gate_pass pass = {.gate = gate, .owner = 1};
-    int passed = 0;
-    struct visitor other = {.pass = {.gate = gate, .owner = 2}, .passed = &passed};
-    gate_enter(&pass);
-    gate_leave(&pass);
-    assert_int_equal(gate->rests[0].until_us, 0); /* it was alone */
-    gate_enter(&pass);
-    assert_int_equal(pthread_create(&other.thread, NULL, visit, &other), 0);
-    wait_for_waiters(gate, 1);
-    gate_leave(&pass);
-    pthread_join(other.thread, NULL);
-    assert_int_equal(gate->rests[0].owner, 1);
-    uint64_t until_us = gate->rests[0].until_us = gate->entered_us + 10000; /* a longer batch */
-    gate_enter(&pass);
-    assert_true(gate->entered_us >= until_us);
-    gate_leave(&pass);
-}
-
-static void test_a_long_rest_ends_at_an_unused_gate(void **state)
-{
-    struct gate *gate = brk_requests_gate(((struct fixture *)*state)->self);
-    struct gate_pass pass = {.gate = gate, .owner = 1}, other = {.gate = gate, .owner = 2};
-    gate->rests[0] = (struct gate_rest){pass.owner, UINT64_MAX};
-    gate_enter(&other);
-    gate_leave(&other);
-    gate->entered_us -= GATE_REST_MAX_US - 10000;
-    uint64_t until_us = gate->entered_us + GATE_REST_MAX_US;
-    gate_enter(&pass);
-    assert_true(gate->entered_us >= until_us);
-    gate_leave(&pass);
-}
-
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, fix_setup, fix_teardown)
 
 int main(void)
@@ -351,12 +274,9 @@ int main(void)
     const struct CMUnitTest tests[] = {
         TEST(a_busy_client_delays_only_its_connection),
         TEST(a_request_has_a_limit),
-        TEST(only_large_batches_wait_at_the_gate),
+        TEST(only_large_batches_wait_for_the_single_slot),
         TEST(a_waiting_search_does_not_keep_its_log_open),
         TEST(a_search_that_was_cancelled_while_it_waited_reads_nothing),
-        TEST(a_request_without_a_deadline_does_not_wait_forever),
-        TEST(owners_take_turns_at_the_gate),
-        TEST(an_owner_rests_after_it_kept_another_one_waiting),
-        TEST(a_long_rest_ends_at_an_unused_gate)};
+        TEST(a_request_without_a_deadline_does_not_wait_forever)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -618,7 +618,7 @@ static void test_many_waits_of_a_client_are_checked_less_often(void **state)
     }
     holds_timers = false;
     eve.cancelled = bob.cancelled = 1;
-    struct turns *turns = &((struct broker *)fix->self)->requests->fetching;
+    struct turns *turns = &((struct broker *)fix->self)->queues.cpu;
     static struct turn kept[TURNS_MAX]; /* all turns that eve can get */
     for (uint32_t i = 0; i < turns->per_owner_max; i++) {
         kept[i] = (struct turn){.task.run = keep_turn, .owner = ledger_owner_key(&eve)};

@@ -423,14 +423,6 @@ static int teardown_compacted(void **state)
     return 0;
 }
 
-static struct meter_pause always_pause(void *ctx, uint64_t owner, uint64_t used_us)
-{
-    (void)ctx;
-    (void)owner;
-    (void)used_us;
-    return (struct meter_pause){.until_us = virtual_host_now_us(vh) + SECOND_US};
-}
-
 static void test_aborted_records_go_first_and_markers_later(void **state)
 {
     struct fixture *fix = *state;
@@ -452,69 +444,6 @@ static void test_aborted_records_go_first_and_markers_later(void **state)
     assert_string_equal(shape(fix), ".r....r..");
 }
 
-static void test_compaction_waits_for_the_meter(void **state)
-{
-    struct fixture *fix = *state;
-    struct brk_pauses *pauses = &((struct broker *)fix->self)->partitions->pauses;
-    put(fix, "x");
-    put(fix, "x");
-    pauses->enabled = true;
-    pauses->meter.spend = always_pause;
-    struct brk_partition *part = partition_of(fix, 0);
-    part->load = brk_load_of(fix->self, strand_owner(&part->strand));
-    brk_partition_unref(part);
-    virtual_host_run(vh, SECOND_US);
-    assert_string_equal(shape(fix), "rr");
-    virtual_host_run(vh, 30 * SECOND_US);
-    assert_string_equal(shape(fix), ".r");
-}
-
-/* Abort a transaction whose first partition is stalled, `at_us` after the start of a period.
- * @return the markers that are sent at once */
-static uint32_t markers_sent_at(struct fixture *fix, uint64_t at_us, int partitions)
-{
-    const struct sti_host *host = ((struct broker *)fix->self)->host;
-    struct producer p = start(fix, "a", 0);
-    struct brk_load *load = brk_load_of(fix->self, ledger_owner_key(&p.request));
-    for (int i = 0; i < partitions; i++) {
-        assert_int_equal(call(fix, &p, STI_TRANSACTION_ADD, i), STI_OK);
-    }
-    struct brk_partition *stalled = partition_of(fix, 0);
-    pthread_mutex_lock(&stalled->mu);
-    stalled->append.holds++;
-    pthread_mutex_unlock(&stalled->mu);
-    virtual_host_run(vh, BRK_PERIOD_US + at_us -
-                             host->clock_us(host->ctx, STI_CLOCK_REALTIME) % BRK_PERIOD_US);
-    uint32_t before = atomic_load(&load->markers_sent);
-    assert_int_equal(end(fix, &p, false), STI_OK);
-    virtual_host_run(vh, 1000);
-    uint32_t sent = atomic_load(&load->markers_sent) - before;
-    brk_log_release(stalled);
-    brk_partition_unref(stalled);
-    virtual_host_run(vh, SECOND_US);
-    assert_int_equal(atomic_load(&load->markers_sent), before);
-    return sent;
-}
-
-static void test_the_window_of_markers_shrinks_before_a_pause(void **state)
-{
-    enum { WIDE = 5 * TXN_WINDOW_SHARED };
-    struct fixture *fix = *state;
-    struct brk_pauses *pauses = &((struct broker *)fix->self)->partitions->pauses;
-    (void)fix_create(fix, "t", WIDE, NULL, NULL);
-    pauses->enabled = true;
-    atomic_store(&pauses->ticking, true);
-    atomic_store(&pauses->shared, true);
-    assert_int_equal(markers_sent_at(fix, 0, WIDE), WIDE);
-    assert_int_equal(markers_sent_at(fix, BRK_OPEN_TICKS * BRK_SAMPLE_US - 1500, WIDE),
-                     TXN_WINDOW_SHARED);
-    /* The other shards of the client have used the rest of the open part. */
-    struct brk_load *load = brk_load_of(fix->self, ledger_owner_key(&brk_internal_request));
-    atomic_store(&load->markers_sent, TXN_WINDOW);
-    assert_int_equal(markers_sent_at(fix, 0, WIDE), TXN_WINDOW_SHARED);
-    atomic_store(&pauses->ticking, false);
-}
-
 static void test_no_compaction_begins_during_a_load(void **state)
 {
     struct fixture *fix = *state;
@@ -530,7 +459,7 @@ static void test_no_compaction_begins_during_a_load(void **state)
     assert_string_equal(shape(fix), ".r");
 }
 
-static void test_only_bytes_that_are_not_compacted_make_a_log_long(void **state)
+static void test_a_long_log_throttles_its_large_writers(void **state)
 {
     static struct brk_backlog backlog;
     static const char *const keys[] = {"a", "b", "c", "d", "e", "f"};
@@ -541,42 +470,29 @@ static void test_only_bytes_that_are_not_compacted_make_a_log_long(void **state)
     for (size_t i = 0; i < sizeof keys / sizeof *keys; i++) {
         put(fix, keys[i]);
     }
-    brk_backlog_watch(&backlog, part);
-    assert_int_equal(backlog.length, BRK_LOG_OVERDUE);
+    const struct sti_request eve = {.principal = "User:eve"}, bob = {.principal = "User:bob"};
+    struct list_node entry = {0};
+    uint32_t retry_ms = 0;
+    backlog.topic = "t";
+    atomic_store(&part->compaction.loads, 1); /* no compaction begins */
+    for (int minute = 0; minute < 2; minute++) {
+        virtual_host_run(vh, minute == 0 ? 0 : 60 * SECOND_US);
+        brk_backlog_watch(&backlog, part);
+        assert_int_equal(brk_backlog_admit(&backlog, &eve, &retry_ms, NULL), STI_OK);
+        brk_backlog_add(&backlog, eve.principal, &entry);
+        assert_true(brk_backlog_begin(&backlog));
+        assert_ptr_equal(brk_backlog_next(&backlog), &entry);
+        brk_backlog_charge(&backlog, 51);
+        assert_int_equal(brk_backlog_admit(&backlog, &eve, &retry_ms, NULL), STI_E_THROTTLED);
+        assert_true(retry_ms > 0);
+        assert_int_equal(brk_backlog_admit(&backlog, &bob, &retry_ms, NULL), STI_OK);
+    }
+    atomic_store(&part->compaction.loads, 0);
     virtual_host_run(vh, 30 * SECOND_US);
     assert_string_equal(shape(fix), "rrrrrr");
     brk_backlog_watch(&backlog, part);
-    assert_int_equal(backlog.length, BRK_LOG_SHORT);
-    brk_partition_unref(part);
-}
-
-/* Any client can open a transaction, so that must not give the others the low rate. */
-static void test_a_compaction_behind_an_open_transaction_is_not_overdue(void **state)
-{
-    static struct brk_backlog backlog;
-    struct fixture *fix = *state;
-    struct brk_partition *part = partition_of(fix, 0);
-    struct producer p = start(fix, "a", 0);
-    backlog.broker = fix->self;
-    p.key = "k";
-    SEND(&p, 0);
-    for (int i = 0; i < 6; i++) {
-        put(fix, "x");
-    }
-    fix->conf.partitions.coordinator_log_bytes_max = 200;
-    brk_backlog_watch(&backlog, part);
-    assert_int_equal(backlog.length, BRK_LOG_LONG);
-    fix->conf.partitions.coordinator_log_bytes_max = 20;
-    backlog.watch_us = 0;
-    brk_backlog_watch(&backlog, part);
-    assert_int_equal(backlog.length, BRK_LOG_OVERDUE);
-    fix->conf.partitions.coordinator_log_bytes_max = 200;
-    atomic_store(&part->compaction.loads, 1); /* no compaction begins */
-    assert_int_equal(end(fix, &p, true), STI_OK);
-    virtual_host_run(vh, SECOND_US);
-    brk_backlog_watch(&backlog, part);
-    assert_int_equal(backlog.length, BRK_LOG_OVERDUE);
-    atomic_store(&part->compaction.loads, 0);
+    assert_false(backlog.is_long);
+    assert_int_equal(brk_backlog_admit(&backlog, &eve, &retry_ms, NULL), STI_OK);
     brk_partition_unref(part);
 }
 
@@ -865,15 +781,12 @@ int main(void)
         TEST(test_deletion_needs_no_replicated_commit),
         TEST(test_nothing_expires_by_a_clock_that_has_jumped),
         TEST(test_a_search_by_timestamp),
-        TEST(test_the_window_of_markers_shrinks_before_a_pause),
         TEST(test_a_snapshot_through_a_restart),
         TEST(test_storage_without_blobs),
         TEST(test_a_corrupted_log_fails_and_can_be_deleted),
         COMPACTED(test_aborted_records_go_first_and_markers_later),
-        COMPACTED(test_compaction_waits_for_the_meter),
         COMPACTED(test_an_evicted_transaction_ends_without_its_marker),
-        COMPACTED(test_only_bytes_that_are_not_compacted_make_a_log_long),
-        COMPACTED(test_a_compaction_behind_an_open_transaction_is_not_overdue),
+        COMPACTED(test_a_long_log_throttles_its_large_writers),
         COMPACTED(test_no_compaction_begins_during_a_load),
         COMPACTED(test_extra_checks_do_not_repeat_retention),
         COMPACTED(test_a_fetch_overlaps_a_compaction),

@@ -133,22 +133,6 @@ static void a_refused_commit_changes_nothing(void **state)
     assert_int_equal(atomic_load(&((struct broker *)fix->self)->groups->state.used), 0);
 }
 
-static void a_client_pays_for_refused_commits(void **state)
-{
-    struct fixture *fix = *state;
-    struct broker *broker = fix->self;
-    struct producer p = start(fix, "a", 0), forged = p;
-    broker->partitions->pauses.enabled = true; /* the fixture has no auth plugin */
-    struct brk_load *load = brk_load_of(broker, ledger_owner_key(&p.request));
-    forged.t.producer_id += 1000;
-    assert_int_equal(stage(fix, &forged, NULL, 0, 1), STI_E_UNKNOWN_PRODUCER);
-    assert_true(atomic_load(&load->refusals_paid_us) > 0);
-    atomic_fetch_add(&load->refusals_paid_us, 2000000); /* 2,000 more */
-    assert_int_equal(stage(fix, &p, NULL, 0, 1), STI_E_THROTTLED);
-    virtual_host_run(vh, 1000000);
-    STAGE(&p, NULL, 0, 1);
-}
-
 static void a_pending_partition_goes_to_no_grpc_member(void **state)
 {
     struct fixture *fix = *state;
@@ -243,33 +227,23 @@ static void later_transactions_do_not_starve_a_read(void **state)
     assert_true(o.rows[0].status == STI_OK && o.rows[0].offset == 1);
 }
 
-static void keep_turn(struct sti_task *task)
-{
-    (void)task;
-}
-
 static void a_read_that_resumes_after_a_reload_is_not_stable(void **state)
 {
     struct fixture *fix = *state;
     struct brk_groups *groups = ((struct broker *)fix->self)->groups;
     struct producer p = start(fix, "a", 0);
-    struct sti_request heavy = p.request;
     struct offsets o;
-    heavy.principal = "User:heavy";
-    struct turn turn = {.task.run = keep_turn, .owner = ledger_owner_key(&heavy)};
     STAGE(&p, NULL, 0, 1);
     offsets_init(&o, STI_GROUP_OFFSETS, "g", NULL);
     offsets_add(&o, "t", 0, 0);
     o.call.flags = STI_GROUP_AWAIT_STABLE;
-    o.call.request = &heavy;
     send_call(fix, &o);
-    groups->time.turns.per_owner_max = 1;
-    turns_enter(&groups->time.turns, &turn);
-    brk_journal_time_charge(&groups->time, turn.owner, 0, sti_now_us(&fix->host) + TICK_US);
+    struct brk_journal_queue *queue = &groups->shards['g' % 2]->waiting;
+    queue->posted = true; /* its calls wait */
     groups->shards['g' % 2]->leader_epoch--;
     virtual_host_run(vh, TICK_US);
     assert_true(groups->shards['g' % 2]->state == GRP_SERVING && flag_get(&o.done) == 0);
-    turns_leave(&groups->time.turns, turn.owner);
+    fix->host.strand_post(fix->host.ctx, queue->strand, &queue->task);
     flag_wait(&o.done, 1);
     assert_int_equal(o.rows[0].status, STI_E_UNSTABLE_OFFSET);
 }
@@ -597,7 +571,6 @@ int main(void)
         TEST(the_later_record_wins),
         TEST(a_commit_overtakes_no_earlier_one),
         TEST(a_refused_commit_changes_nothing),
-        TEST(a_client_pays_for_refused_commits),
         TEST(a_pending_partition_goes_to_no_grpc_member),
         TEST(a_kafka_member_gets_a_pending_partition),
         TEST(reset_deletion_and_expiry_wait),

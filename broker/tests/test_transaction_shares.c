@@ -399,11 +399,10 @@ static void a_listing_in_slices_shows_each_id_once(void **state)
     p.t.id = ""; /* no pattern */
     assert_int_equal(call(fix, &p, STI_TRANSACTION_LIST, 0), STI_OK);
     assert_int_equal(p.visits, IDS);
-    uint64_t began_us = virtual_host_now_us(vh);
-    p.t.id = "(.?){1000}"; /* it is slow, and the listing rests for that */
+    p.t.id = "(.?){1000}"; /* it is slow, so the listing takes many slices */
     assert_int_equal(call(fix, &p, STI_TRANSACTION_LIST, 0), STI_OK);
     assert_int_equal(p.visits, IDS);
-    assert_true(virtual_host_now_us(vh) - began_us > IDS * UINT64_C(100));
+    slow_down(&((struct broker *)fix->self)->transactions->shards[0]->requests);
     p.request.deadline_us = virtual_host_now_us(vh) + IDS * UINT64_C(50);
     assert_int_equal(call(fix, &p, STI_TRANSACTION_LIST, 0), STI_E_TIMED_OUT);
 }
@@ -489,10 +488,11 @@ static uint32_t count_markers(const struct txn *txn, enum txn_marker state)
 
 static void markers_have_a_window_that_a_stalled_partition_cannot_block(void **state)
 {
-    enum { WIDE = 2 * TXN_WINDOW_SHARED + 1 };
+    enum { WIDE = TXN_WINDOW + 2 };
     struct fixture *fix = *state;
     const struct broker *broker = fix->self;
-    (void)fix_create(fix, "t", WIDE, NULL, NULL);
+    fix->conf.topics.partitions_per_topic_max = fix->conf.topics.partitions_max = 2 * WIDE;
+    assert_int_equal(fix_create(fix, "t", WIDE, NULL, NULL), STI_OK);
     (void)start_as(fix, "User:bob", "creates the topics");
     struct producer eve = start_as(fix, "User:eve", id_of(fix, 0));
     struct producer bob = start_as(fix, "User:bob", id_of(fix, 1));
@@ -505,28 +505,24 @@ static void markers_have_a_window_that_a_stalled_partition_cannot_block(void **s
     pthread_mutex_lock(&stalled->mu);
     stalled->append.holds++;
     pthread_mutex_unlock(&stalled->mu);
-    atomic_store(&broker->partitions->pauses.ticking, true);
-    atomic_store(&broker->partitions->pauses.shared, true);
     virtual_host_run(vh, TXN_ROUND_US - virtual_host_now_us(vh) % TXN_ROUND_US);
     assert_int_equal(end(fix, &eve, false), STI_OK);
     assert_int_equal(end(fix, &bob, false), STI_OK);
     virtual_host_run(vh, MOMENT_US);
-    assert_int_equal(count_markers(txn, TXN_MARKER_SENT), TXN_WINDOW_SHARED);
+    assert_int_equal(count_markers(txn, TXN_MARKER_SENT), TXN_WINDOW);
     assert_int_equal(count_markers(txn, TXN_MARKER_WRITTEN), 0);
     assert_int_equal(txn_find(broker->transactions->shards[0], bob.t.id)->row_count, 0);
     virtual_host_run(vh, TXN_ROUND_US);
-    assert_int_equal(count_markers(txn, TXN_MARKER_WRITTEN), WIDE - TXN_WINDOW_SHARED);
+    assert_int_equal(count_markers(txn, TXN_MARKER_WRITTEN), WIDE - TXN_WINDOW);
     brk_log_release(stalled);
     virtual_host_run(vh, MOMENT_US);
     assert_int_equal(txn->state, STI_TRANSACTION_IDLE);
     assert_int_equal(txn->owner->flying, 0);
-    atomic_store(&broker->partitions->pauses.ticking, false);
     brk_partition_unref(stalled);
 }
 
 static void a_leader_with_many_markers_takes_one_for_each_partition(void **state)
 {
-    static struct brk_load load = {.markers = TXN_MARKERS_HELD};
     struct fixture *fix = *state;
     const struct broker *broker = fix->self;
     struct producer eve[2];
@@ -536,7 +532,7 @@ static void a_leader_with_many_markers_takes_one_for_each_partition(void **state
         assert_int_equal(call(fix, &eve[i], STI_TRANSACTION_ADD, 0), STI_OK);
     }
     struct brk_partition *stalled = partition_of(fix, 0);
-    stalled->load = &load;
+    atomic_store(&broker->partitions->markers, TXN_MARKERS_HELD);
     pthread_mutex_lock(&stalled->mu);
     stalled->append.holds++;
     pthread_mutex_unlock(&stalled->mu);
@@ -550,7 +546,7 @@ static void a_leader_with_many_markers_takes_one_for_each_partition(void **state
         const struct txn *txn = txn_find(broker->transactions->shards[0], eve[i].t.id);
         assert_int_equal(txn->state, STI_TRANSACTION_IDLE);
     }
-    assert_int_equal(atomic_load(&load.markers), TXN_MARKERS_HELD);
+    assert_int_equal(atomic_load(&broker->partitions->markers), TXN_MARKERS_HELD);
     brk_partition_unref(stalled);
 }
 
@@ -734,8 +730,8 @@ static void scans_for_aborted_transactions_wait_for_their_turn(void **state)
     struct fixture *fix = *state;
     fix->conf.partitions.transactions_aborted_max = 2;
     struct producer eve = start_as(fix, "User:eve", "a");
-    const struct broker *broker = fix->self;
-    struct turns *scanning = &broker->requests->scanning;
+    struct broker *broker = fix->self;
+    struct turns *scanning = &broker->queues.reads;
     struct fetch_call f;
     for (int i = 0; i < 3; i++) { /* the first two are merged */
         SEND(&eve, 0);

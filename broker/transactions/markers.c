@@ -6,18 +6,11 @@
  *
  * A small END can cause thousands of markers. So each client has a *window* in a shard: while that
  * many of its markers are in flight, its transactions wait, and then take turns with one window each.
- * A pause of the client on the leaders thereby stops its work here too. Markers count only in the
- * *round* in which they were sent, so that a partition that does not answer cannot block the others.
+ * Markers count only in the *round* in which they were sent, so that a partition that does not answer
+ * cannot block the others.
  *
  * Slow markers thus leave the window, and are sent again after a timeout. So the leader has a limit
- * too: once it holds TXN_MARKERS_HELD for an owner of topics, it takes only one for each partition.
- *
- * __consumer_offsets has no owner that could be paused, and only its leader counts the commits of a
- * client. So a request with a marker for it counts as a call of the transaction's client on that node.
- *
- * While owners compete, markers must not outlast the start of a pause, so the window is small.
- * Together, the shards of this node may send more: as many markers as can be written before the next
- * pause. This node does not know whether the leaders pause, so it assumes that they do.
+ * too: once it holds TXN_MARKERS_HELD, it takes only one for each partition.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -60,26 +53,22 @@ static void appends_put(struct appends *appends)
     }
 }
 
-/* Count a marker for its partition and the owner. @return false if the leader must refuse it */
+/* Count a marker for its partition and the node. @return false if the leader must refuse it */
 static bool marker_hold(struct brk_partition *part)
 {
-    if (part->load == NULL) {
-        return true;
-    }
-    if (atomic_load(&part->load->markers) >= TXN_MARKERS_HELD && atomic_load(&part->markers) > 0) {
+    _Atomic uint32_t *all = &part->broker->partitions->markers;
+    if (atomic_load(all) >= TXN_MARKERS_HELD && atomic_load(&part->markers) > 0) {
         return false;
     }
-    atomic_fetch_add(&part->load->markers, 1);
+    atomic_fetch_add(all, 1);
     atomic_fetch_add(&part->markers, 1);
     return true;
 }
 
 static void marker_release(struct brk_partition *part)
 {
-    if (part->load != NULL) {
-        atomic_fetch_sub(&part->load->markers, 1);
-        atomic_fetch_sub(&part->markers, 1);
-    }
+    atomic_fetch_sub(&part->broker->partitions->markers, 1);
+    atomic_fetch_sub(&part->markers, 1);
 }
 
 static void append_done(struct brk_marker *marker, int status)
@@ -142,50 +131,13 @@ static bool append_all(struct broker *broker, const Streamit__Internal__MarkersR
     return true;
 }
 
-/* The request of another node. */
-struct served {
-    struct sti_task task;
-    struct broker *broker;
-    struct sti_peer_incoming *incoming;
-    struct brk_load *load; /* counts this request; may be NULL */
-    Streamit__Internal__MarkersRequest *m;
-};
-
-static void served_free(struct served *served)
-{
-    if (served->load != NULL) {
-        atomic_fetch_sub(&served->load->busy, 1);
-    }
-    free(served);
-}
-
 static void served_done(struct appends *appends)
 {
-    struct served *served = appends->user;
-    struct sti_peer_incoming *incoming = served->incoming;
+    struct sti_peer_incoming *incoming = appends->user;
     Streamit__Internal__MarkersAnswer m = STREAMIT__INTERNAL__MARKERS_ANSWER__INIT;
     m.n_written = appends->count;
     m.written = appends->written;
-    served_free(served);
     brk_peer_reply(appends->broker, incoming, &m.base);
-}
-
-static void refuse(struct broker *broker, struct sti_peer_incoming *incoming)
-{
-    sti_peer_of(&broker->cluster->peer)->respond(incoming, STI_E_UNAVAILABLE, NULL, NULL, 0);
-}
-
-static void served_run(struct sti_task *task)
-{
-    struct served *served = STI_CONTAINER_OF(task, struct served, task);
-    struct broker *broker = served->broker;
-    struct sti_peer_incoming *incoming = served->incoming;
-    Streamit__Internal__MarkersRequest *m = served->m;
-    if (brk_check_serving(broker, NULL) != STI_OK || !append_all(broker, m, served_done, served)) {
-        served_free(served);
-        refuse(broker, incoming);
-    }
-    streamit__internal__markers_request__free_unpacked(m, NULL);
 }
 
 void brk_transactions_serve_markers(struct broker *broker, struct sti_peer_incoming *incoming)
@@ -194,21 +146,11 @@ void brk_transactions_serve_markers(struct broker *broker, struct sti_peer_incom
         brk_peer_unpack(&streamit__internal__markers_request__descriptor, incoming->request,
                         incoming->request_count);
     bool valid = m != NULL && m->number != 0 && producer_id_is_transactional(m->producer_id);
-    struct served *served = valid ? malloc(sizeof *served) : NULL;
-    if (served == NULL) {
-        refuse(broker, incoming);
-        streamit__internal__markers_request__free_unpacked(m, NULL);
-        return;
+    if (!valid || brk_check_serving(broker, NULL) != STI_OK ||
+        !append_all(broker, m, served_done, incoming)) {
+        sti_peer_of(&broker->cluster->peer)->respond(incoming, STI_E_UNAVAILABLE, NULL, NULL, 0);
     }
-    struct brk_load *load = m->owner != 0 ? brk_load_of(broker, m->owner) : NULL;
-    *served = (struct served){
-        .task.run = served_run, .broker = broker, .incoming = incoming, .load = load, .m = m};
-    if (load != NULL) {
-        atomic_fetch_add(&load->busy, 1);
-    }
-    if (load == NULL || !brk_pause_wait_call(broker, load, &served->task)) {
-        served_run(&served->task);
-    }
+    streamit__internal__markers_request__free_unpacked(m, NULL);
 }
 
 /* ---- on the coordinator ---------------------------------------------------------------------- */
@@ -218,7 +160,6 @@ struct delivery {
     struct sti_task task;
     struct sti_peer_call call;
     struct txn_shard *shard;
-    struct brk_load *load; /* of the client; NULL on a node without pauses */
     uint32_t generation;
     uint64_t round;
     struct txn *txn; /* valid within the generation; its rows stay until all markers are written */
@@ -268,9 +209,6 @@ static void delivered_run(struct sti_task *task)
     struct delivery *delivery = STI_CONTAINER_OF(task, struct delivery, task);
     struct txn_shard *shard = delivery->shard;
     shard->deliveries--;
-    if (delivery->load != NULL) {
-        atomic_fetch_sub(&delivery->load->markers_sent, delivery->count);
-    }
     if (delivery->generation == shard->generation) {
         for (uint32_t i = 0; i < delivery->count; i++) {
             delivery->txn->rows[delivery->rows[i].index].marker =
@@ -314,9 +252,8 @@ static void delivered_there(struct sti_peer_call *call, int status, const struct
 
 /* A marker that is about to be sent. */
 struct target {
-    uint32_t index;  /* in txn->rows */
-    int32_t leader;  /* -1: it was sent */
-    bool of_offsets; /* it is for __consumer_offsets */
+    uint32_t index; /* in txn->rows */
+    int32_t leader; /* -1: it was sent */
 };
 
 /* Send the markers of all targets that have the leader of the first one. */
@@ -337,7 +274,6 @@ static void deliver(struct txn_shard *shard, struct txn *txn, struct target *tar
         .task.run = delivered_run,
         .call = {.timeout_ms = TIMEOUT_MS, .method = "markers", .done = delivered_there},
         .shard = shard,
-        .load = brk_load_of(shard->broker, txn_owner_key(txn)),
         .generation = shard->generation,
         .round = txn->owner->round,
         .txn = txn};
@@ -350,9 +286,6 @@ static void deliver(struct txn_shard *shard, struct txn *txn, struct target *tar
     m.commit = txn->state == STI_TRANSACTION_COMMITTING;
     for (struct target *target = targets; target < targets + count; target++) {
         if (target->leader == node) {
-            if (target->of_offsets && txn->failed_us == 0) { /* retries could pile up as load */
-                m.owner = txn_owner_key(txn);
-            }
             uint32_t i = target->index;
             struct brk_joined *row = &txn->rows[i].joined;
             target->leader = -1;
@@ -367,9 +300,6 @@ static void deliver(struct txn_shard *shard, struct txn *txn, struct target *tar
     delivery->count = (uint32_t)m.n_rows;
     txn->owner->flying += delivery->count;
     shard->deliveries++;
-    if (delivery->load != NULL) {
-        atomic_fetch_add(&delivery->load->markers_sent, delivery->count);
-    }
     if (node == shard->broker->host->node->node_id
             ? !append_all(shard->broker, &m, delivered_here, delivery)
             : !txn_relay(shard->broker, node, txn_owner_key(txn), &delivery->call, &m.base)) {
@@ -378,13 +308,13 @@ static void deliver(struct txn_shard *shard, struct txn *txn, struct target *tar
     free((void *)m.rows);
 }
 
-/* Send up to `max` markers that are due, from txn->next_row on. */
-static void send_some(struct txn_shard *shard, struct txn *txn, uint32_t max)
+/* Send up to TXN_WINDOW markers that are due, from txn->next_row on. */
+static void send_some(struct txn_shard *shard, struct txn *txn)
 {
     struct target targets[TXN_WINDOW];
     uint32_t count = 0;
     const struct cat_image *image = cat_get(shard->broker->catalog);
-    for (; txn->next_row < txn->row_count && count < max; txn->next_row++) {
+    for (; txn->next_row < txn->row_count && count < TXN_WINDOW; txn->next_row++) {
         struct txn_row *row = &txn->rows[txn->next_row];
         if (row->marker != TXN_MARKER_DUE) {
             continue;
@@ -393,10 +323,8 @@ static void send_some(struct txn_shard *shard, struct txn *txn, uint32_t max)
         /* The ID of a deleted topic can return, as a topic that takes no markers. */
         if (topic != NULL && row->joined.partition < topic->partition_count &&
             topic->partitions[row->joined.partition].added <= row->joined.added) {
-            targets[count++] =
-                (struct target){.index = txn->next_row,
-                                .leader = topic->partitions[row->joined.partition].leader,
-                                .of_offsets = strcmp(topic->name, CAT_OFFSETS_TOPIC) == 0};
+            targets[count++] = (struct target){
+                .index = txn->next_row, .leader = topic->partitions[row->joined.partition].leader};
         } else if (image->index >= row->joined.added) {
             row->marker = TXN_MARKER_WRITTEN; /* the partition was deleted, and is not too new */
         }
@@ -409,22 +337,6 @@ static void send_some(struct txn_shard *shard, struct txn *txn, uint32_t max)
     }
 }
 
-/* Return how many markers a transaction may send in its turn; 0 if its client's window is full. */
-static uint32_t turn_size(const struct txn_shard *shard, const struct txn *txn)
-{
-    bool compete = brk_owners_compete(shard->broker);
-    uint32_t window = compete ? TXN_WINDOW_SHARED : TXN_WINDOW;
-    const struct brk_load *load = compete ? brk_load_of(shard->broker, txn_owner_key(txn)) : NULL;
-    if (load != NULL) {
-        uint32_t fit = brk_load_open_left_us(shard->broker, load) / TXN_MARKER_US;
-        uint32_t sent = atomic_load(&load->markers_sent);
-        if (fit > sent + window) {
-            return MIN(fit - sent, TXN_TURN_MAX); /* other shards may have read the same `sent` */
-        }
-    }
-    return txn->owner->flying < window ? window : 0;
-}
-
 /* Let the transactions of a client take turns until its window is full. One that leaves the list
  * advances with its deliveries, or at the end of the round. */
 static void send_waiting(struct txn_shard *shard, struct txn_owner *owner)
@@ -434,14 +346,10 @@ static void send_waiting(struct txn_shard *shard, struct txn_owner *owner)
         owner->round = round;
         owner->flying = 0;
     }
-    while (!list_is_empty(&owner->ending)) {
+    while (!list_is_empty(&owner->ending) && owner->flying < TXN_WINDOW) {
         struct txn *txn = STI_CONTAINER_OF(list_first(&owner->ending), struct txn, by_owner);
-        uint32_t size = turn_size(shard, txn);
-        if (size == 0) {
-            break;
-        }
         list_remove(&txn->by_owner);
-        send_some(shard, txn, size);
+        send_some(shard, txn);
         if (txn->next_row < txn->row_count) {
             list_push_back(&owner->ending, &txn->by_owner);
         }

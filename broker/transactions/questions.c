@@ -115,7 +115,6 @@ static int admit(struct broker *broker, struct brk_question *q, struct sti_err *
     }
     ledger_force(account, QUESTION_BYTES);
     q->account = account;
-    q->admitted = true;
     return STI_OK;
 }
 

@@ -1,8 +1,7 @@
 /* requests.c -- validates, authorizes and routes the calls of clients, on their threads.
  *
  * An *inquiry* is a listing or a description. A small one can visit thousands of ids, partitions or
- * producers, and no pause holds it back. So a client runs one at a time, on the executor.
- * A listing rests after each slice, so it takes about a fifth of a thread at most.
+ * producers. So a client runs one at a time, on the executor.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -12,10 +11,6 @@
 #include "broker/transactions/shard.h"
 
 enum { TIMEOUT_DEFAULT_MS = 60000, STARTED = 1 /* the call completes later */ };
-enum {
-    REST_STEPS_PER_US = 64, /* a listing rests about four times as long as it has worked */
-    REST_US = 100           /* and this much more, for each turn on a strand */
-};
 
 static bool is_inquiry(const struct sti_transaction_call *call)
 {
@@ -81,7 +76,7 @@ static struct txn_request *request_new(struct broker *broker, struct sti_transac
 /* Continue a listing with the next slice, or the next shard that this node leads. */
 static void listing_next(struct sti_task *task)
 {
-    struct txn_request *request = STI_CONTAINER_OF(task, struct txn_request, listing.rest.task);
+    struct txn_request *request = STI_CONTAINER_OF(task, struct txn_request, listing.next);
     struct broker *broker = request->broker;
     int rc = brk_request_check_alive(broker, request->call->request);
     if (rc != STI_OK && request->err.code == STI_OK) {
@@ -108,12 +103,11 @@ static void listing_next(struct sti_task *task)
     request_end(request);
 }
 
-static void listing_rest(struct txn_request *request)
+static void listing_post(struct txn_request *request)
 {
     const struct sti_host *host = request->broker->host;
-    uint64_t rest_us = REST_US + request->listing.steps / REST_STEPS_PER_US;
-    request->listing.rest.task.run = listing_next;
-    host->timer_arm(host->ctx, &request->listing.rest, sti_now_us(host) + rest_us);
+    request->listing.next.run = listing_next;
+    host->post(host->ctx, &request->listing.next);
 }
 
 static int list(struct broker *broker, struct sti_transaction_call *call)
@@ -129,9 +123,8 @@ static int list(struct broker *broker, struct sti_transaction_call *call)
         (void)grp_regex_new(pattern, &request->listing.regex, &request->err);
     }
     request->index = request->leader = -1;
-    request->listing.steps = grp_regex_steps(request->listing.regex);
-    request->done = listing_rest;
-    listing_rest(request);
+    request->done = listing_post;
+    listing_post(request);
     return STARTED;
 }
 

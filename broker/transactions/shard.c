@@ -5,8 +5,6 @@
 
 #include "broker/groups/shard.h"
 
-enum { REST_US = 1 /* the pause after a tick, for each id that it has visited */ };
-
 #define COUNTER_MASK ((UINT64_C(1) << TXN_COUNTER_BITS) - 1)
 
 /* ---- answers --------------------------------------------------------------------------------- */
@@ -50,10 +48,6 @@ static void answer(struct txn_request *request)
 {
     list_remove(&request->node);
     list_remove(&request->by_id);
-    if (request->load != NULL) {
-        atomic_fetch_sub(&request->load->busy, 1);
-        request->load = NULL;
-    }
     request->done(request);
 }
 
@@ -94,12 +88,13 @@ static void answer_when_stored(struct txn_shard *shard, struct txn_request *requ
 /* Check that the client of a request may write. @return STI_OK, STI_E_THROTTLED */
 static int check_quota(struct txn_shard *shard, struct txn_request *request)
 {
-    uint32_t unused;
-    return txn_is_exempt(shard, request)
-               ? STI_OK
-               : grp_debt_check(shard->broker, txn_client(request),
-                                request->call != NULL ? &request->call->retry_after_ms : &unused,
-                                &request->err);
+    if (txn_is_exempt(shard, request)) {
+        return STI_OK;
+    }
+    const struct sti_request *client = txn_client(request);
+    uint32_t unused, *retry_ms = request->call != NULL ? &request->call->retry_after_ms : &unused;
+    int rc = brk_backlog_admit(&shard->backlog, client, retry_ms, &request->err);
+    return rc != STI_OK ? rc : grp_debt_check(shard->broker, client, retry_ms, &request->err);
 }
 
 /* Charge the client for the record that its request has queued, and in advance for its markers.
@@ -261,23 +256,6 @@ static void add_record(struct txn_shard *shard, struct txn *txn, struct list *to
     }
 }
 
-/* True if a transaction is being committed, and has only offsets. One with records counts as a write
- * through those, so that its client does not compete with the topics to which it writes. */
-static bool commits_only_offsets(struct broker *broker, const struct txn *txn)
-{
-    if (txn->state != STI_TRANSACTION_COMMITTING || txn->row_count == 0) {
-        return false;
-    }
-    const struct cat_image *image = cat_get(broker->catalog);
-    const struct cat_topic *offsets = cat_find(image, CAT_OFFSETS_TOPIC);
-    const struct txn_row *last = &txn->rows[txn->row_count - 1]; /* rows are sorted by topic */
-    bool only = offsets != NULL &&
-                memcmp(txn->rows[0].joined.topic_id, offsets->id, sizeof offsets->id) == 0 &&
-                memcmp(last->joined.topic_id, offsets->id, sizeof offsets->id) == 0;
-    cat_unref(image);
-    return only;
-}
-
 static bool has_room(const struct txn_shard *shard)
 {
     return shard->writer.status == STI_OK && brk_journal_has_room(&shard->writer);
@@ -290,10 +268,8 @@ static bool fill_batch(struct txn_shard *shard)
     struct brk_journal_writer *writer = &shard->writer;
     struct list gone = {0};
     struct list_node *node;
-    uint64_t due_us;
     brk_backlog_watch(&shard->backlog, shard->part);
-    bool changes = brk_backlog_begin(&shard->backlog, &due_us);
-    txn_schedule(shard, due_us);
+    bool changes = brk_backlog_begin(&shard->backlog);
     sti_batch_builder_reset(writer->builder);
     writer->status = STI_OK;
     while (has_room(shard) && (node = list_pop_front(&shard->dropped)) != NULL) {
@@ -301,12 +277,7 @@ static bool fill_batch(struct txn_shard *shard)
     }
     while (changes && has_room(shard) && (node = brk_backlog_next(&shard->backlog)) != NULL) {
         struct txn *txn = STI_CONTAINER_OF(node, struct txn, unstored);
-        uint64_t payer = brk_journal_work_for(&shard->requests, txn_owner_key(txn));
         add_record(shard, txn, &shard->writing);
-        (void)brk_journal_work_for(&shard->requests, payer);
-        if (commits_only_offsets(shard->broker, txn)) {
-            brk_backlog_write(&shard->backlog, writer->builder);
-        }
         brk_backlog_charge(&shard->backlog, txn_record_len(txn));
     }
     if (list_is_empty(&shard->dropped)) { /* an answer may be about the absence of an id */
@@ -340,9 +311,7 @@ static void write_done(struct txn_shard *shard)
     }
     for (struct list_node *node; (node = list_pop_front(&shard->writing)) != NULL;) {
         struct txn *txn = STI_CONTAINER_OF(node, struct txn, unstored);
-        uint64_t payer = brk_journal_work_for(&shard->requests, txn_owner_key(txn));
         txn_send_markers(shard, txn);
-        (void)brk_journal_work_for(&shard->requests, payer);
     }
 }
 
@@ -417,7 +386,7 @@ static void tick(struct txn_shard *shard)
         due = MIN(due, next);
     }
     /* Many transactions with different timeouts must not keep the strand busy with ticks. */
-    shard->rest_us = sti_now_us(shard->broker->host) + (uint64_t)open_count * REST_US;
+    shard->rest_us = sti_now_us(shard->broker->host) + brk_journal_tick_gap_us(open_count);
     atomic_store(&shard->oldest_ms, oldest_ms);
     atomic_store(&shard->open_count, open_count);
     sti_err_set(&err, STI_E_UNAVAILABLE,
@@ -464,10 +433,12 @@ static void requests_ran(struct brk_journal_queue *queue)
     txn_task_end(STI_CONTAINER_OF(queue, struct txn_shard, requests));
 }
 
-static void enqueue_run(struct sti_task *task)
+void txn_submit(struct txn_request *request, int32_t index)
 {
-    struct txn_request *request = STI_CONTAINER_OF(task, struct txn_request, task);
     struct broker *broker = request->broker;
+    request->index = index;
+    request->arrived_us = sti_now_us(broker->host);
+    request->leader = -1;
     request->task.run = request_run;
     pthread_mutex_lock(&broker->transactions->mu);
     struct txn_shard *shard = request->shard = txn_shard_get(broker, request->index);
@@ -478,26 +449,6 @@ static void enqueue_run(struct sti_task *task)
     if (shard == NULL) {
         sti_err_set(&request->err, STI_E_UNAVAILABLE, "the node is stopping");
         answer(request);
-    }
-}
-
-void txn_submit(struct txn_request *request, int32_t index)
-{
-    struct broker *broker = request->broker;
-    request->task.run = enqueue_run;
-    request->index = index;
-    request->arrived_us = sti_now_us(broker->host);
-    request->leader = -1;
-    if (request->call != NULL || request->question->kind == BRK_ASK_JOIN) {
-        request->load = brk_load_of(broker, ledger_owner_key(txn_client(request)));
-    }
-    if (request->load != NULL) {
-        atomic_fetch_add(&request->load->busy, 1);
-    }
-    /* Other clients can wait for the answer to a question, so only calls are paused. */
-    if (request->load == NULL || request->call == NULL || only_reads(request->call) ||
-        !brk_pause_wait_call(broker, request->load, &request->task)) {
-        enqueue_run(&request->task);
     }
 }
 
@@ -556,8 +507,7 @@ struct txn_shard *txn_shard_get(struct broker *broker, int32_t index)
     shard->load =
         (struct brk_journal_load){.strand = &shard->strand, .replay = replay, .done = loaded};
     host->random(host->ctx, shard->secret, sizeof shard->secret);
-    brk_journal_queue_init(&shard->requests, &broker->groups->time, &shard->strand, &all->mu,
-                           requests_ran);
+    brk_journal_queue_init(&shard->requests, broker, &shard->strand, &all->mu, requests_ran);
     sti_work_begin(all->pending);
     all->shards[index] = shard;
     return shard;

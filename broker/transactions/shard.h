@@ -22,10 +22,7 @@ enum {
     TXN_COUNTER_BITS = 40,    /* of the number of a transaction, below the leader epoch */
     TXN_INDEX_SIZE = 1024,    /* lists in the indexes of a shard */
     TXN_WINDOW = 1024,        /* markers that a client has in flight: see markers.c */
-    TXN_WINDOW_SHARED = 8,    /* the same near a pause, while owners compete for the node */
-    TXN_TURN_MAX = 64,        /* markers that a transaction sends at a time beyond that window */
-    TXN_MARKER_US = 200,      /* the estimated time of a marker on all replicas */
-    TXN_MARKERS_HELD = 4096,  /* by a leader for one owner of topics: see markers.c */
+    TXN_MARKERS_HELD = 16384, /* by the leaders of a node: see markers.c */
     TXN_ROUND_US = 200000,    /* a marker counts for at most this long */
     TXN_BLOCKED = 1           /* a result of txn_apply */
 };
@@ -100,7 +97,7 @@ struct txn_listing {
     uint32_t bucket;         /* the next one; 0 at the start and the end of a shard */
     uint32_t generation;     /* of the shard, at the last slice */
     uint64_t steps;          /* the work of the last slice */
-    struct sti_timer rest;
+    struct sti_task next;
 };
 
 /* The call of a client, or the question of a leader. */
@@ -113,7 +110,6 @@ struct txn_request {
     struct sti_transaction_call *call; /* one of these two is NULL */
     struct brk_question *question;
     struct sti_request asker; /* the client of `question` */
-    struct brk_load *load;    /* of its client; a call or a join counts there until its answer */
     uint64_t arrived_us;
     struct txn_listing listing;
     size_t marker_bytes;    /* result: what the partitions that it has added will cost */
@@ -272,8 +268,7 @@ void txn_send_markers(struct txn_shard *shard, struct txn *txn);
  * @thread any @locks transactions->mu held */
 struct txn_shard *txn_shard_get(struct broker *broker, int32_t index);
 void txn_shard_free(struct txn_shard *shard);
-/* Run a request on a shard of this node. Its `done` always runs. A call that writes waits for
- * the end of a pause of its client. @thread any */
+/* Run a request on a shard of this node. Its `done` always runs. @thread any */
 void txn_submit(struct txn_request *request, int32_t index);
 /* Run the requests of a list again. */
 void txn_resume(struct txn_shard *shard, struct list *blocked);

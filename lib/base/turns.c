@@ -1,16 +1,8 @@
 /* turns.c -- a list of waiting owners, each represented by its first turn. */
 #include "lib/base/turns.h"
 
-#include <stdatomic.h>
-
 #include "lib/base/assert.h"
 #include "lib/base/cores.h"
-
-uint32_t turns_cores_but_one(void)
-{
-    int32_t cores = cores_available();
-    return cores > 2 ? (uint32_t)(cores - 1) : 1;
-}
 
 void turns_init(struct turns *turns, const struct sti_host *host, uint32_t max,
                 uint32_t per_owner_max)
@@ -18,6 +10,13 @@ void turns_init(struct turns *turns, const struct sti_host *host, uint32_t max,
     STI_ASSERT(max >= 1 && max <= TURNS_MAX && per_owner_max >= 1);
     *turns = (struct turns){.host = host, .max = max, .per_owner_max = per_owner_max};
     pthread_mutex_init(&turns->mu, NULL);
+}
+
+void turns_init_cpu(struct turns *turns, const struct sti_host *host)
+{
+    uint32_t cores = (uint32_t)cores_available();
+    cores = cores < TURNS_MAX ? cores : TURNS_MAX - 1;
+    turns_init(turns, host, cores + 1, cores);
 }
 
 void turns_fini(struct turns *turns)
@@ -71,58 +70,18 @@ static struct turn *take_next(struct turns *turns)
     return NULL;
 }
 
-static uint64_t now_us_of(const struct turns *turns)
-{
-    return turns->host->clock_us(turns->host->ctx, STI_CLOCK_MONOTONIC);
-}
-
-static void on_delay_over(struct sti_task *task)
-{
-    struct turn_delay *delay = STI_CONTAINER_OF(task, struct turn_delay, timer.task);
-    struct turn *turn = atomic_exchange(&delay->turn, NULL);
-    turn->task.run(&turn->task);
-}
-
-/* Start the clock of the newest running turn.
- * @return NULL if it runs now; otherwise its timer, which has its due time and must be armed
- * @locks turns->mu held */
-static struct sti_timer *meter_begin(struct turns *turns, struct turn *turn)
-{
-    struct meter_pause pause = turns->meter->spend(turns->meter->ctx, turn->owner, 0);
-    uint64_t *began_us = &turns->began_us[turns->running - 1];
-    *began_us = now_us_of(turns);
-    if (!meter_is_paused(pause, *began_us) || turns->running == turns->max) {
-        return NULL;
-    }
-    for (struct turn_delay *delay = turns->delays; delay < turns->delays + TURNS_DELAYS; delay++) {
-        if (atomic_load(&delay->turn) == NULL) {
-            atomic_store(&delay->turn, turn);
-            delay->timer = (struct sti_timer){.task.run = on_delay_over, .due_us = pause.until_us};
-            *began_us = pause.until_us;
-            return &delay->timer;
-        }
-    }
-    return NULL;
-}
-
 /* Start the turns that may start, and unlock. The queue may be freed after the last post. */
 static void start_and_unlock(struct turns *turns)
 {
     const struct sti_host *host = turns->host;
     struct turn *started[TURNS_MAX];
-    struct sti_timer *timers[TURNS_MAX];
     uint32_t count = 0;
     for (struct turn *turn; (turn = take_next(turns)) != NULL;) {
-        timers[count] = turns->meter != NULL ? meter_begin(turns, turn) : NULL;
         started[count++] = turn;
     }
     pthread_mutex_unlock(&turns->mu);
     for (uint32_t i = 0; i < count; i++) {
-        if (timers[i] != NULL) {
-            host->timer_arm(host->ctx, timers[i], timers[i]->due_us);
-        } else {
-            host->post(host->ctx, &started[i]->task);
-        }
+        host->post(host->ctx, &started[i]->task);
     }
 }
 
@@ -151,21 +110,12 @@ void turns_enter_limited(struct turns *turns, struct turn *turn, uint32_t owner_
 
 void turns_leave(struct turns *turns, uint64_t owner)
 {
-    uint32_t oldest = TURNS_MAX; /* the sum of the times does not depend on which turn has ended */
+    uint32_t slot = 0;
     pthread_mutex_lock(&turns->mu);
-    for (uint32_t i = 0; i < turns->running; i++) {
-        if (turns->owners[i] == owner &&
-            (oldest == TURNS_MAX || turns->began_us[i] < turns->began_us[oldest])) {
-            oldest = i;
-        }
+    while (slot < turns->running && turns->owners[slot] != owner) {
+        slot++;
     }
-    STI_ASSERT(oldest < turns->running);
-    if (turns->meter != NULL) {
-        (void)turns->meter->spend(turns->meter->ctx, owner,
-                                  now_us_of(turns) - turns->began_us[oldest]);
-    }
-    turns->running--;
-    turns->owners[oldest] = turns->owners[turns->running];
-    turns->began_us[oldest] = turns->began_us[turns->running];
+    STI_ASSERT(slot < turns->running);
+    turns->owners[slot] = turns->owners[--turns->running];
     start_and_unlock(turns);
 }

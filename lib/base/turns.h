@@ -6,9 +6,6 @@
  *
  * A turn is not interrupted. Long work should leave and enter again after TURN_US.
  *
- * With a meter, the time of each turn counts for its owner. A turn that would start in a pause of its
- * owner keeps its place until the pause ends. A turn in the last place starts at once.
- *
  * Threads. Any thread may enter and leave. Both take one leaf lock, and allocate nothing.
  */
 #ifndef STREAMIT_LIB_BASE_TURNS_H
@@ -18,10 +15,9 @@
 #include <stdint.h>
 
 #include "lib/base/list.h"
-#include "lib/base/meter.h"
 #include "streamit/plugin.h"
 
-enum { TURNS_MAX = 64, TURN_US = 1000, TURNS_BUCKETS = 251, TURNS_DELAYS = TURNS_MAX / 2 };
+enum { TURNS_MAX = 64, TURN_US = 1000, TURNS_BUCKETS = 251 };
 
 /* A piece of work, in the caller's memory. The queue does not use it once its task is posted. */
 struct turn {
@@ -33,31 +29,34 @@ struct turn {
     struct turn *in_bucket; /* there too: the first turn of the next owner in its bucket */
 };
 
-/* A turn that has its place, and waits for the end of a pause. */
-struct turn_delay {
-    struct sti_timer timer;
-    _Atomic(struct turn *) turn; /* NULL: unused */
-};
-
 struct turns {
     const struct sti_host *host;
-    const struct meter *meter; /* optional; set it before the first turn */
     uint32_t max, per_owner_max;
     pthread_mutex_t mu;  /* protects the fields below */
     struct list waiting; /* the first turn of each waiting owner */
     uint32_t running;
-    uint64_t owners[TURNS_MAX];   /* of the running turns */
-    uint64_t began_us[TURNS_MAX]; /* of the running turns, with a meter */
-    struct turn_delay delays[TURNS_DELAYS];
+    uint64_t owners[TURNS_MAX];          /* of the running turns */
     struct turn *buckets[TURNS_BUCKETS]; /* `waiting` by owner. Thousands of topics can wait. */
 };
 
-/* A `per_owner_max` for work that keeps a core busy. A free thread is no use without a free core. */
-uint32_t turns_cores_but_one(void);
+/* A few kilobytes can decompress to STI_BATCH_INFLATED_MAX, and only decompressing them shows that.
+ * So a task first tries with a limit of STI_BATCH_SMALL_MAX. If the batch needs more, it starts again
+ * in the node's queue for large batches, which has one slot. It frees its buffer before it leaves.
+ * The broker provides that queue to the transports of this tree. */
+#define LARGE_BATCHES_ID "streamit.internal.large_batches"
+enum { LARGE_BATCHES_MAJOR = 1 };
+
+struct large_batches {
+    struct sti_iface iface;
+    struct turns *(*queue)(void *self); /* borrowed until the provider is destroyed */
+};
 
 /* @param max  1 to TURNS_MAX */
 void turns_init(struct turns *turns, const struct sti_host *host, uint32_t max,
                 uint32_t per_owner_max);
+
+/* The same for work that keeps a core busy. One owner can use all cores. */
+void turns_init_cpu(struct turns *turns, const struct sti_host *host);
 
 /* No turn may wait or run. */
 void turns_fini(struct turns *turns);

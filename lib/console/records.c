@@ -20,18 +20,17 @@
 #include <string.h>
 
 #include "lib/base/cursor.h"
-#include "lib/base/gate.h"
 #include "streamit/record_batch.h"
 
 enum {
     RECORDS_MAX = 50,
     STEP_US = 25000,
-    STEP_BYTES = 8 << 20,             /* of stored batches */
-    FETCH_BYTES = 1 << 20,            /* one batch may be larger, up to the topic's limit */
-    INFLATED_BYTES = GATE_FREE_BYTES, /* a batch that decompresses to more is skipped */
-    TEXT_BYTES = 256,                 /* of `text`; it bounds the worst case of memmem */
-    SHOWN_BYTES = 256,                /* of a key or a value in a list */
-    PIECE_BYTES = 256 << 10           /* of each part of a whole record */
+    STEP_BYTES = 8 << 20,                 /* of stored batches */
+    FETCH_BYTES = 1 << 20,                /* one batch may be larger, up to the topic's limit */
+    INFLATED_BYTES = STI_BATCH_SMALL_MAX, /* a batch that decompresses to more is skipped */
+    TEXT_BYTES = 256,                     /* of `text`; it bounds the worst case of memmem */
+    SHOWN_BYTES = 256,                    /* of a key or a value in a list */
+    PIECE_BYTES = 256 << 10               /* of each part of a whole record */
 };
 
 struct records {

@@ -64,7 +64,6 @@ struct isr_replica {
     bool almost_in_sync;             /* not in the ISR yet, but holds back the high watermark */
     bool lost;                       /* it has lost committed records, and must leave the ISR */
     uint8_t ticks;                   /* lag checks since lag_target was set */
-    uint8_t excused;                 /* checks in a row that did not count, because of pauses */
     uint32_t request_id;
     int32_t last_epoch;
     uint64_t session;          /* the session of its position */
@@ -192,8 +191,7 @@ struct isr_fetcher {
 /* The replicas of one owner, or of a few, that have urgent updates for a follower. */
 struct isr_queue {
     struct list replicas;
-    struct list_node turn;            /* in `updates` or `paused`, unless `replicas` is empty */
-    _Atomic uint64_t paused_until_us; /* the end of the last pause that has delayed a read */
+    struct list_node turn; /* in `updates` or `paused`, unless `replicas` is empty */
 };
 
 /* This node as a leader of another node, on one lane. */
@@ -204,19 +202,19 @@ struct isr_responder {
     uint64_t number;                   /* the follower's number for the session */
     uint64_t incarnation;              /* the follower's process */
     struct list updates;               /* the queues that are not empty; they take turns */
-    struct list paused;                /* queues that wait for the timer `pause`, and `held` */
+    struct list paused;                /* `held`, once its turn has come */
     struct isr_queue *held;            /* the follower has no room for its records; NULL: none */
     struct list watermarks;            /* replicas whose updates are not urgent */
     struct sti_peer_incoming *waiting; /* the parked fetch, answered by deadline_us */
     uint64_t deadline_us;
     _Atomic uint64_t sent_us; /* the time of the last response; 0: none yet */
     uint64_t round_trip_us;   /* the session's shortest time from a response to the next fetch */
-    bool responding, posted, armed, pause_armed;
+    bool responding, posted, armed;
     bool offloaded;                      /* `task` must continue the current response */
     struct isr_responder *deferred_next; /* the chain in struct isr_deferred */
     struct isr_response *response;
     struct sti_task task;
-    struct sti_timer timer, pause;
+    struct sti_timer timer;
     _Atomic uint64_t owners[ISR_QUEUES]; /* of the queues: see owner_slot */
     struct isr_queue queues[ISR_QUEUES];
 };
@@ -341,9 +339,6 @@ void isr_queue_update(struct isr_replica *replica, enum isr_update what,
                       struct isr_deferred *deferred);
 /* Answer the parked fetch, on the calling thread if possible. Only isr_run_deferred calls this. */
 void isr_responder_flush(struct isr_responder *responder);
-/* True if a pause has delayed the owner's records for this follower since the last lag check.
- * @locks part->mu held */
-bool isr_was_paused(const struct isr_replica *r);
 /* Return the time between two lag checks. */
 static inline uint64_t isr_tick_us(const struct isr *isr)
 {

@@ -7,8 +7,6 @@
  * Lag is measured without reading a clock in an append. `lag_target` is a past end of this log that
  * the replica has not reached. When it does, the current end becomes the next target. `ticks`
  * counts the lag checks since the target was set, so it shows how long records have waited.
- * Pauses of an owner withhold its records for up to two thirds of the time. That is no fault of the
- * replica, so fewer checks count while they last.
  *
  * A replica may join the ISR when it has reached the high watermark. With an ISR of one, every
  * append moves the watermark, and no follower would reach it. So a replica that is almost_in_sync
@@ -17,8 +15,6 @@
 #include <stdlib.h>
 
 #include "isr.h"
-
-enum { PAUSED_TICKS = 3 }; /* this many lag checks count as one while an owner has pauses */
 
 struct isr_change {
     struct sti_isr_change op;   /* must be first */
@@ -338,8 +334,7 @@ static uint64_t check_lag(struct isr_partition *part, bool late)
     part->watched = false;
     if (part->leads && !atomic_load(&part->closed)) {
         for (struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
-            r->excused = (uint8_t)(isr_was_paused(r) ? (r->excused + 1) % PAUSED_TICKS : 0);
-            int ticks = r->ticks + (r->excused == 0 ? 1 : 0);
+            int ticks = r->ticks + 1;
             r->ticks = late || r->lag_target < 0 ? 0 : (uint8_t)MIN(ticks, UINT8_MAX);
             r->almost_in_sync = r->almost_in_sync && r->ticks <= 1 && atomic_load(&r->node->up);
             r->start_ticks = (uint8_t)MIN(r->start_ticks + 1, UINT8_MAX);

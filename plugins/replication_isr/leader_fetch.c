@@ -7,7 +7,7 @@
  * The owners of topics take turns in `updates`. A new record must still wait until the follower has
  * appended the previous response. So while owners compete, a response has only as many rows as can
  * be handled in one round trip. Fewer would leave both nodes waiting for the network. While
- * the broker pauses an owner, or the follower has no room for it, its queue takes no turns.
+ * the follower has no room for an owner, its queue takes no turns.
  *
  * A responder builds one response at a time. It takes replicas from the queues, reads the log for
  * those that want records, and adds their rows until the response is full. A read may complete
@@ -120,14 +120,6 @@ void isr_cancel_update(struct isr_replica *r)
     pthread_mutex_unlock(&responder->mu);
 }
 
-bool isr_was_paused(const struct isr_replica *r)
-{
-    STI_ASSERT_LOCKED(&r->part->mu);
-    const struct isr *isr = r->part->isr;
-    uint64_t until_us = atomic_load(&queue_of(r->responder, r)->paused_until_us);
-    return until_us != 0 && sti_now_us(isr->host) < until_us + isr_tick_us(isr);
-}
-
 /* Post a task if a parked fetch can be answered. @locks responder->mu held */
 static void schedule_response(struct isr_responder *responder)
 {
@@ -203,7 +195,7 @@ static struct isr_row *row_add(struct isr_response *resp, const struct isr_parti
 }
 
 /* True for a validation before the first high watermark of a leader epoch. A failover waits for these,
- * so they skip turns and pauses. Other validations must not: each change of the ISR or of the lane
+ * so they skip turns. Other validations must not: each change of the ISR or of the lane
  * needs one, so a client causes thousands when its replicas lag. */
 static bool is_takeover(const struct isr_replica *r)
 {
@@ -438,26 +430,6 @@ static void response_put_back(struct isr_response *resp)
     isr_unref(part);
 }
 
-/* Leave out the queue of the current replica until the pause of its owner ends. */
-static void response_pause_owner(struct isr_response *resp)
-{
-    struct isr_responder *responder = resp->responder;
-    struct isr *isr = responder->node->isr;
-    struct isr_queue *queue = queue_of(responder, resp->replica);
-    uint64_t until_us = sti_now_us(isr->host) + resp->read.wait_us;
-    atomic_store(&queue->paused_until_us, until_us);
-    response_put_back(resp);
-    pthread_mutex_lock(&responder->mu);
-    if (list_is_linked(&queue->turn)) {
-        isr_move_to(&responder->paused, &queue->turn);
-    }
-    if (!responder->pause_armed) { /* a stop waits for this short timer */
-        responder->pause_armed = true;
-        isr_arm(isr, &responder->pause, until_us);
-    }
-    pthread_mutex_unlock(&responder->mu);
-}
-
 /* Continue the response on the executor. */
 static void response_offload(struct isr_response *resp)
 {
@@ -487,10 +459,6 @@ static void response_continue(struct isr_response *resp)
         if (rc == STI_E_WOULD_BLOCK && resp->is_inline) {
             response_offload(resp);
             return;
-        }
-        if (rc == STI_E_THROTTLED) {
-            response_pause_owner(resp);
-            continue;
         }
         if (rc != STI_OK) {
             resp->status = rc;
@@ -578,17 +546,6 @@ static void timer_run(struct sti_task *task)
         response_begin(responder, true, false);
     }
     isr_task_ended(isr);
-}
-
-static void pause_run(struct sti_task *task)
-{
-    struct isr_responder *responder = STI_CONTAINER_OF(task, struct isr_responder, pause.task);
-    pthread_mutex_lock(&responder->mu);
-    responder->pause_armed = false;
-    list_move_all(&responder->updates, &responder->paused);
-    pthread_mutex_unlock(&responder->mu);
-    response_begin(responder, false, false);
-    isr_task_ended(responder->node->isr);
 }
 
 /* ---- requests -------------------------------------------------------------------------------- */
@@ -786,7 +743,6 @@ bool isr_responder_init(struct isr_responder *responder, struct isr_node *node)
     pthread_mutex_init(&responder->mu, NULL);
     responder->task.run = responder_run;
     responder->timer.task.run = timer_run;
-    responder->pause.task.run = pause_run;
     return true;
 }
 

@@ -21,9 +21,7 @@ static const struct sti_option *const options[] = {
         "Longest time that a leader waits for new records before it answers a follower's fetch."),
     OPTION_INT(
         CONF, "replica_lag_max_ms", replica_lag_max_ms, "2000", 100, 3600000, "ms",
-        "A replica is removed from the in-sync replicas when it has lacked records for this long. "
-        "While the owner of its topic has pauses (broker.pause_heavy_owners), the limit is up to "
-        "three times as long."),
+        "A replica is removed from the in-sync replicas when it has lacked records for this long."),
     OPTION_INT(CONF, "catch_up_bytes_per_second", catch_up_bytes_per_second, "0", 0, INT64_MAX,
                "bytes",
                "Limit on the bytes per second that replicas which are not in sync fetch from one "

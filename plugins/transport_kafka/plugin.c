@@ -5,13 +5,11 @@
 
 #include "connection.h"
 #include "lib/base/address.h"
-#include "lib/base/gate.h"
 #include "lib/tls/options.h"
 #include "streamit/transport.h"
 
 enum {
     CONNECTION_PART = 8, /* one connection may hold an eighth of memory_bytes_max */
-    OFFLOADS_MAX = 4     /* steps that run on the executor at a time */
 };
 
 static void destroy(void *self)
@@ -67,7 +65,7 @@ static int create(const struct sti_host *host, const void *options, void **self,
     }
     listener->host = host;
     listener->conf = conf;
-    turns_init(&listener->turns, host, OFFLOADS_MAX, turns_cores_but_one());
+    turns_init_cpu(&listener->turns, host);
     net_shares_init(&listener->shares);
     net_memory_init(&listener->memory, host, conf->memory_bytes_max);
     fetch_sessions_init(listener);
@@ -120,7 +118,6 @@ static int listen_for_clients(struct kfk_listener *listener, int *port, struct s
         .stall_ms = (uint32_t)conf->stall_timeout_ms,
         .gather_us = (uint32_t)conf->gather_us,
         .loop_share_percent = (uint32_t)conf->loop_share_percent,
-        .meter = listener->turns.meter,
         .authenticates = listener->auth,
         .handshake_ms = (uint32_t)conf->stall_timeout_ms,
         .tls = listener->tls};
@@ -142,7 +139,6 @@ static int start(void *self, struct sti_err *err)
         !address_advertised_host(listener->advertised_host, sizeof listener->advertised_host,
                                  conf->advertised_host, conf->host);
     kfk_metrics_init(listener);
-    listener->turns.meter = gate_bind_meter(host);
     int rc = host->bind(host->ctx, STI_BROKER_ID, NULL, STI_BROKER_MAJOR, STI_BROKER_MINOR_MIN,
                         &listener->broker, err);
     if (rc == STI_OK && listener->auth) {

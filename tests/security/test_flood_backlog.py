@@ -157,14 +157,6 @@ class Backlog(Case, cluster.ClusterCase):
         self.check("syncs of many partitions", OtherUser, node, shop, [writes(eve, "eve", range(i, WIDE, 8)) for i in range(8)])
         self.check("syncs of 16 partitions", OtherUser, node, shop, [writes(eve, "eve", range(i, 16, 2)) for i in range(2)])
 
-    def test_pauses_can_be_turned_off(self):
-        node = self.secured(*SETS, "broker.pause_heavy_owners=false").start()
-        eve, shop = self.users(node)
-        eve.call("CreateTopic", name="eve", partitions=64, config=COMMIT)
-        shop.call("CreateTopic", name="shop", partitions=1, config=COMMIT)
-        self.check("syncs without pauses", Writer, node, shop, [writes(eve, "eve", range(i, 64, 2)) for i in range(2)])
-        self.assertIn("streamit_produce_pauses_total 0\n", self.get(node, "/metrics", "admin")[1])
-
     def test_transactions(self):
         node = self.secured(*SETS).start()
         eve, shop = self.users(node)

@@ -16,8 +16,6 @@ struct bench {
     struct turn all[COUNT];
     char started[COUNT + 1]; /* the owners */
     size_t entered, count;
-    uint64_t now_us, spent_us;
-    struct sti_timer *armed;
 };
 
 static void post(void *ctx, struct sti_task *task)
@@ -104,66 +102,12 @@ static void test_owners_in_one_bucket_alternate(void **state)
     turns_fini(&b.turns);
 }
 
-enum { PAUSE_FROM_US = 100, PAUSE_UNTIL_US = 200 };
-
-static struct bench metered;
-
-static uint64_t clock_us(void *ctx, int clock_id)
-{
-    (void)clock_id;
-    return ((struct bench *)ctx)->now_us;
-}
-
-static void timer_arm(void *ctx, struct sti_timer *timer, uint64_t due_us)
-{
-    assert_int_equal(due_us, PAUSE_UNTIL_US);
-    ((struct bench *)ctx)->armed = timer;
-}
-
-/* Every owner has the same pause. Only the time of 'a' is counted. */
-static struct meter_pause spend(void *ctx, uint64_t owner, uint64_t used_us)
-{
-    ((struct bench *)ctx)->spent_us += owner == 'a' ? used_us : 0;
-    return (struct meter_pause){PAUSE_FROM_US, PAUSE_UNTIL_US};
-}
-
-static void run_delayed(struct sti_task *task)
-{
-    post(&metered, task);
-}
-
-static void test_a_paused_owner_waits_but_not_in_the_last_place(void **state)
-{
-    static const struct meter meter = {.spend = spend, .ctx = &metered};
-    struct bench *b = &metered;
-    (void)state;
-    begin(b, 2, 1, "aa");
-    b->host.clock_us = clock_us;
-    b->host.timer_arm = timer_arm;
-    b->turns.meter = &meter;
-    b->all[1].task.run = run_delayed;
-    b->now_us = PAUSE_FROM_US;
-    turns_leave(&b->turns, 'a');
-    b->all[2].owner = 'b';
-    turns_enter(&b->turns, &b->all[2]);
-    turns_leave(&b->turns, 'b');
-    assert_string_equal(b->started, "ab");
-    b->now_us = PAUSE_UNTIL_US + 7;
-    b->armed->task.run(&b->armed->task);
-    assert_string_equal(b->started, "aba");
-    turns_leave(&b->turns, 'a');
-    assert_int_equal(b->spent_us, PAUSE_FROM_US + 7); /* without its wait */
-    turns_fini(&b->turns);
-}
-
 int main(void)
 {
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_a_paused_owner_waits_but_not_in_the_last_place),
-        cmocka_unit_test(test_owners_alternate),
-        cmocka_unit_test(test_last_place_is_for_a_newcomer),
-        cmocka_unit_test(test_owners_in_one_bucket_alternate),
-        cmocka_unit_test(test_limit_of_an_owner),
-        cmocka_unit_test(test_limit_of_a_turn)};
+    const struct CMUnitTest tests[] = {cmocka_unit_test(test_owners_alternate),
+                                       cmocka_unit_test(test_last_place_is_for_a_newcomer),
+                                       cmocka_unit_test(test_owners_in_one_bucket_alternate),
+                                       cmocka_unit_test(test_limit_of_an_owner),
+                                       cmocka_unit_test(test_limit_of_a_turn)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

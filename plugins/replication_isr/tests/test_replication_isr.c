@@ -212,10 +212,12 @@ static void test_validations_take_turns(void **state)
     assert_int_equal(world_produce(w, 0, WIDE, 1), 1);
     world_run(w, SECOND);
     unsigned changes = w->isr_changes;
-    w->paused_until_us = UINT64_MAX;
+    w->holds_appends = WIDE;
     produce_wide(w, WIDE);
     for (int round = 2; round < 6 * LAG_MAX / (20 * MS); round++) {
-        w->paused_until_us = w->isr_changes > changes ? 0 : UINT64_MAX;
+        if (w->isr_changes > changes) {
+            world_release_appends(w);
+        }
         assert_int_equal(world_produce(w, 0, WIDE, 1), round);
         world_run(w, 20 * MS);
         assert_int_equal(committed(w, WIDE), round);
@@ -266,43 +268,6 @@ static void test_an_overtaken_position_is_refused(void **state)
     pthread_mutex_unlock(&part->mu);
     assert_int_equal(rc, STI_E_PRECONDITION);
     assert_int_equal(world_produce(w, 0, 0, 1), 1);
-    finish(w);
-}
-
-/* The records of a paused owner wait until the pause ends, and those of another owner do not. */
-static void test_a_paused_owner_waits(void **state)
-{
-    (void)state;
-    struct world *w = start_with((struct world_conf){.partitions = 4, .second_topic = 3});
-    world_run(w, SECOND);
-    for (int round = 1; round <= 2; round++) {
-        w->paused_until_us = sti_now_us(w->host) + 20 * MS;
-        assert_int_equal(world_produce(w, 0, 0, 1), round);
-        assert_int_equal(world_produce(w, 0, 3, 1), round);
-        world_run(w, 15 * MS);
-        assert_int_equal(committed(w, 0), round - 1);
-        assert_int_equal(committed(w, 3), round);
-        world_run(w, 20 * MS);
-        assert_int_equal(committed(w, 0), round);
-    }
-    finish(w);
-}
-
-/* A replica that lacks records in pauses has three times as long as otherwise, but no longer. */
-static void test_pauses_do_not_shrink_the_isr(void **state)
-{
-    (void)state;
-    struct world *w = start_with((struct world_conf){.partitions = 4, .second_topic = 3});
-    world_run(w, SECOND);
-    unsigned changes = w->isr_changes;
-    w->paused_until_us = UINT64_MAX;
-    assert_int_equal(world_produce(w, 0, 0, 1), 1);
-    world_run(w, 3 * LAG_MAX);
-    assert_int_equal(w->isr_changes, changes);
-    assert_int_equal(committed(w, 0), 0);
-    world_run(w, LAG_MAX);
-    assert_true(w->isr_changes > changes);
-    w->paused_until_us = 0;
     finish(w);
 }
 
@@ -808,8 +773,6 @@ int main(void)
         cmocka_unit_test(test_validations_take_turns),
         cmocka_unit_test(test_busy_partitions_rejoin_the_isr),
         cmocka_unit_test(test_an_overtaken_position_is_refused),
-        cmocka_unit_test(test_a_paused_owner_waits),
-        cmocka_unit_test(test_pauses_do_not_shrink_the_isr),
         cmocka_unit_test(test_one_owner_takes_no_turns),
         cmocka_unit_test(test_idle_costs_nothing),
         cmocka_unit_test(test_a_follower_lags),

@@ -69,7 +69,6 @@ struct world {
     struct disk *disks[WORLD_NODES_MAX];
     struct process *processes[WORLD_NODES_MAX];
     uint64_t incarnations[WORLD_NODES_MAX];
-    uint64_t paused_until_us; /* the broker pauses the owner of the first topic */
     int holds_appends; /* of followers, in the partitions below this one; see world_release_appends */
     struct job *held;
     uint64_t held_bytes;

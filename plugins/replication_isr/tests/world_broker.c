@@ -259,13 +259,6 @@ static int on_read(void *ctx, struct sti_replica_read *op)
 {
     struct replica *r = ctx;
     const struct world *w = r->process->world;
-    uint64_t now_us = sti_now_us(w->host);
-    if ((op->flags & STI_REPLICA_MAY_WAIT) != 0 && now_us < w->paused_until_us &&
-        r->partition < w->conf.second_topic) {
-        op->wait_us = w->paused_until_us - now_us < SECOND ? (uint32_t)(w->paused_until_us - now_us)
-                                                           : 50 * MS;
-        return STI_E_THROTTLED;
-    }
     block_for(w->conf.read_us);
     assert_non_null(r->repl);
     if (world_random(r->process->world, 4) == 0) { /* it has to wait for the disk */

@@ -170,8 +170,8 @@ static int decode_batch(struct gsv_decoding *d, struct writer *w, struct sti_bat
 {
     struct sti_record record;
     const struct sti_slice batch = sti_slice_borrow(data, len);
-    int rc = d->small_only ? sti_batch_iter_init_slices(iter, &batch, 1, GATE_FREE_BYTES, err)
-                           : gate_iter_begin(&d->pass, iter, &batch, 1, err);
+    size_t max = d->small_only ? STI_BATCH_SMALL_MAX : STI_BATCH_INFLATED_MAX;
+    int rc = sti_batch_iter_init_slices(iter, &batch, 1, max, err);
     bool compressed = (iter->header.attributes & STI_BATCH_CODEC_MASK) != STI_CODEC_NONE;
     if (compressed) {
         d->inflated += rc == STI_OK ? (size_t)(iter->end - iter->pos) : iter->inflated_capacity;
@@ -255,7 +255,6 @@ static int next_batch(struct gsv_decoding *d, struct writer *w, struct sti_batch
     }
     if (rc == STI_OK && sti_batch_is_visible(&header, d->aborted, d->aborted_count)) {
         rc = decode_batch(d, w, iter, data, (size_t)header.total_len, err);
-        gate_iter_end(&d->pass, iter);
     } else if (rc == STI_OK) { /* with an older epoch, the next fetch would seem to diverge */
         d->last_epoch = header.leader_epoch;
     }

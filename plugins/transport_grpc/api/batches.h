@@ -7,7 +7,6 @@
 
 #include <stdbool.h>
 
-#include "lib/base/gate.h"
 #include "streamit/record_batch.h"
 
 /* True if one of the batches is compressed. It reads only headers, and stops at an invalid one. */
@@ -24,8 +23,7 @@ struct gsv_decoding {
     bool allow_oversized;              /* return the first record even if it is larger */
     const struct sti_aborted *aborted; /* their batches are left out; decoding moves it on */
     size_t aborted_count;
-    struct gate_pass pass; /* for large batches */
-    bool small_only;       /* stop at a large batch instead of waiting at the gate */
+    bool small_only; /* stop at a large batch: see struct large_batches */
     /* Optional. Decides on an oversized record of a compressed batch before it is copied. */
     int (*admit)(void *arg, uint64_t bytes, struct sti_err *err);
     void *arg;

@@ -314,22 +314,16 @@ static void row_decode(struct gsv_fetch *fetch, struct sti_fetch_row *row,
         row_release(row);
         return;
     }
-    struct gsv_decoding d = {
-        .slices = row->slices,
-        .slice_count = row->slice_count,
-        .offset = row->offset,
-        .bytes_max = row->max_bytes < left ? row->max_bytes : left,
-        .allow_oversized = message->bytes == 0,
-        .small_only = !message->large,
-        .pass = {.gate = fetch->rpc->gsv->gate, .owner = fetch->rpc->turn.owner},
-        .admit = admit_record,
-        .arg = fetch->rpc};
+    struct gsv_decoding d = {.slices = row->slices,
+                             .slice_count = row->slice_count,
+                             .offset = row->offset,
+                             .bytes_max = row->max_bytes < left ? row->max_bytes : left,
+                             .allow_oversized = message->bytes == 0,
+                             .small_only = !message->large,
+                             .admit = admit_record,
+                             .arg = fetch->rpc};
     d.aborted = sti_fetch_aborted(row, &d.aborted_count);
-    if (message->large) {
-        gate_enter(&d.pass); /* saves a second attempt with a small buffer */
-    }
     int rc = gsv_batches_decode(&d, &row->err);
-    gate_leave(&d.pass);
     message->large = rc == GSV_FOUND_LARGE;
     if (message->large) {
         return;

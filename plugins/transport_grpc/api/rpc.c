@@ -93,7 +93,7 @@ static void on_turn(struct sti_task *turn_task)
 static void on_large_turn(struct sti_task *turn_task)
 {
     struct gsv_rpc *rpc = STI_CONTAINER_OF(turn_task, struct gsv_rpc, turn.task);
-    turn_run(rpc, &rpc->gsv->large);
+    turn_run(rpc, rpc->gsv->large);
 }
 
 static void post(struct gsv_rpc *rpc, struct sti_task *task, bool large)
@@ -102,7 +102,7 @@ static void post(struct gsv_rpc *rpc, struct sti_task *task, bool large)
     rpc->posted = task;
     rpc->turn.task.run = large ? on_large_turn : on_turn;
     rpc->turn.owner = ledger_owner_key(&rpc->request);
-    turns_enter(large ? &rpc->gsv->large : &rpc->gsv->turns, &rpc->turn);
+    turns_enter(large ? rpc->gsv->large : &rpc->gsv->turns, &rpc->turn);
 }
 
 void gsv_rpc_post(struct gsv_rpc *rpc, struct sti_task *task)

@@ -30,10 +30,6 @@
 /* Records of more bytes than this are encoded and decoded on the executor, not on a network thread.
  * Compressed records are always decoded there. */
 #define GSV_INLINE_BYTES (32u << 10)
-/* Threads that encode and decode records at a time. Each may decompress GATE_FREE_BYTES. */
-#define GSV_TURNS_MAX 4u
-/* Further threads for large batches: one passes the gate while the owner of the other one rests. */
-#define GSV_LARGE_TURNS_MAX 2u
 
 /* Limits for calls that need no credentials: the bytes and fields of a message, and, on a node with
  * authentication, their common fraction of calls_in_flight_max. */
@@ -136,8 +132,7 @@ struct gsv {
     atomic_uint streams;  /* health watches and reflection streams among them */
     atomic_uint places;   /* calls that count for calls_in_flight_max: all but the refused ones */
     struct turns turns;   /* see gsv_rpc_post */
-    struct turns large;   /* see gsv_rpc_post_large */
-    struct gate *gate;    /* the broker's, or NULL. Constant from gsv_start on */
+    struct turns *large;  /* the broker's queue, or else `turns`. Constant from gsv_start on */
     pthread_mutex_t wait_mu;
     pthread_cond_t wait_cond; /* signalled when `active` falls */
     atomic_bool waiting;      /* a thread waits on wait_cond */
@@ -168,7 +163,7 @@ void gsv_rpc_leave_place(struct gsv_rpc *rpc);
 /* Run long work of a call on the executor, when its client has a turn. The call is kept until the
  * task has returned. It may post again once the task has started. */
 void gsv_rpc_post(struct gsv_rpc *rpc, struct sti_task *task);
-/* As gsv_rpc_post, for a task that waits at the gate. Other work does not wait for its thread. */
+/* As gsv_rpc_post, for a task that decompresses a large batch. A node runs one at a time. */
 void gsv_rpc_post_large(struct gsv_rpc *rpc, struct sti_task *task);
 /* Call `work` of the wire, if it has one. @thread any */
 void gsv_rpc_work(struct gsv_rpc *rpc, uint64_t work_us);

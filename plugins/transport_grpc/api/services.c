@@ -5,7 +5,6 @@
 #include <time.h>
 
 #include "lib/base/address.h"
-#include "lib/base/gate.h"
 #include "lib/base/timespec.h"
 #include "plugin.h"
 #include "rpc.h"
@@ -34,8 +33,8 @@ int gsv_new(const struct sti_host *host, const struct gsv_conf *conf, const stru
     net_shares_init(&gsv->shares);
     net_memory_init(&gsv->memory, host, conf->memory_bytes_max);
     pthread_mutex_init(&gsv->wait_mu, NULL);
-    turns_init(&gsv->turns, host, GSV_TURNS_MAX, turns_cores_but_one());
-    turns_init(&gsv->large, host, GSV_LARGE_TURNS_MAX, 1);
+    turns_init_cpu(&gsv->turns, host);
+    gsv->large = &gsv->turns;
     pthread_cond_init(&gsv->wait_cond, NULL);
     for (unsigned i = 0; i < GSV_SHARDS; i++) {
         pthread_mutex_init(&gsv->shards[i].mu, NULL);
@@ -52,7 +51,6 @@ void gsv_free(struct gsv *gsv)
     }
     pthread_cond_destroy(&gsv->wait_cond);
     turns_fini(&gsv->turns);
-    turns_fini(&gsv->large);
     pthread_mutex_destroy(&gsv->wait_mu);
     gsv_watches_free(gsv);
     gsv_members_free(gsv);
@@ -116,10 +114,9 @@ int gsv_start(struct gsv *gsv, struct sti_err *err)
     int rc = host->bind(host->ctx, STI_BROKER_ID, NULL, STI_BROKER_MAJOR, STI_BROKER_MINOR_MIN,
                         &gsv->broker, err);
     struct sti_binding provider;
-    if (host->bind(host->ctx, GATE_ID, NULL, GATE_MAJOR, 0, &provider, NULL) == STI_OK) {
-        const struct gate_provider *calls = (const struct gate_provider *)provider.vtable;
-        gsv->gate = calls->gate(provider.self);
-        gsv->turns.meter = gsv->large.meter = calls->meter(provider.self);
+    if (host->bind(host->ctx, LARGE_BATCHES_ID, NULL, LARGE_BATCHES_MAJOR, 0, &provider, NULL) ==
+        STI_OK) {
+        gsv->large = ((const struct large_batches *)provider.vtable)->queue(provider.self);
     }
     host->each(host->ctx, STI_AUTH_ID, on_auth, gsv);
     gsv->sweep.task.run = sweep_run;

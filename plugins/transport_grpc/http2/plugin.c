@@ -7,7 +7,6 @@
 #include <sys/param.h>
 
 #include "../api/plugin.h"
-#include "lib/base/gate.h"
 #include "lib/tls/options.h"
 #include "streamit/metrics.h"
 
@@ -391,7 +390,6 @@ static int start(void *self, struct sti_err *err)
         net_listener_limit(listener->host, listener->conf->gsv.connections_max,
                            &listener->h2_conf.net);
         listener->h2_conf.net.authenticates = gsv_authenticates(listener->gsv);
-        listener->h2_conf.net.meter = gate_bind_meter(listener->host);
         rc = h2_new(listener->host, &listener->h2_conf, &events, listener, &listener->h2, err);
     }
     if (rc == STI_OK) {

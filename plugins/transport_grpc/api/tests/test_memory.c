@@ -15,7 +15,6 @@
 #include "fake_broker.h"
 #include "fetch.h"
 #include "lib/base/encoding.h"
-#include "lib/base/gate.h"
 #include "produce.h"
 #include "status_map.h"
 #include "test_host.h"
@@ -417,10 +416,10 @@ static void add_length(size_t len)
     request_len += store_uvarint(request + request_len, len);
 }
 
-/* Store a batch in "t" that decompresses to more than GATE_FREE_BYTES. */
+/* Store a batch in "t" that decompresses to more than STI_BATCH_SMALL_MAX. */
 static void produce_large(void)
 {
-    static const char zeros[GATE_FREE_BYTES / 256];
+    static const char zeros[STI_BATCH_SMALL_MAX / 256];
     struct sti_batch_builder *builder;
     const uint8_t *data;
     size_t len;
@@ -450,25 +449,27 @@ static void wait_for_running(struct turns *turns, uint32_t count)
     }
 }
 
-static void test_a_fetch_waits_for_the_gate_in_another_queue(void **state)
+static void test_a_fetch_of_a_large_batch_waits_in_another_queue(void **state)
 {
-    static struct gate gate;
-    struct gate_pass pass = {.gate = &gate};
+    static struct turns large;
     (void)state;
-    gate_init(&gate);
-    gsv->gate = &gate;
+    turns_init(&large, gsv->host, 1, 1);
+    gsv->large = &large;
     produce_large();
     ADD("\x30\x01\x2a\x03\x0a\x01t", 1); /* decode */
     for (int streamed = 0; streamed < 2; streamed++) {
-        gate_enter(&pass);
+        large.owners[large.running++] = 0; /* takes the only slot */
         struct call *call = start("10.0.0.1:1", streamed ? "FetchStream" : "Fetch");
-        wait_for_running(&gsv->large, 1);
+        for (bool waits = false; !waits; (void)sched_yield()) {
+            pthread_mutex_lock(&large.mu);
+            waits = !list_is_empty(&large.waiting);
+            pthread_mutex_unlock(&large.mu);
+        }
         wait_for_running(&gsv->turns, 0);
-        gate_leave(&pass);
-        wait_for_running(&gsv->large, 0);
-        assert_true(call->answer_bytes > GATE_FREE_BYTES / 256);
+        turns_leave(&large, 0);
+        wait_for_running(&large, 0);
+        assert_true(call->answer_bytes > STI_BATCH_SMALL_MAX / 256);
     }
-    gate_fini(&gate);
 }
 
 static void test_waiting_fetches(void **state)
@@ -602,7 +603,10 @@ static void test_cancelled_fetch_keeps_no_rows_while_it_waits(void **state)
     (void)state;
     produce_large();
     ADD("\x30\x01\x2a\x03\x0a\x01t", 1); /* decode */
-    occupy(&gsv->large, true);
+    static struct turns large;
+    turns_init(&large, gsv->host, 2, 1);
+    gsv->large = &large;
+    occupy(&large, true);
     for (int streamed = 0; streamed < 2; streamed++) {
         struct call *call = start("10.0.0.1:1", streamed ? "FetchStream" : "Fetch");
         wait_for_running(&gsv->turns, 0);
@@ -610,7 +614,7 @@ static void test_cancelled_fetch_keeps_no_rows_while_it_waits(void **state)
         gsv_closed(&call->rpc);
         assert_int_equal(fake_broker_facts(fb).slices_out, 0);
     }
-    occupy(&gsv->large, false);
+    occupy(&large, false);
 }
 
 static void test_queries_end_when_their_caller_has_gone(void **state)
@@ -829,7 +833,7 @@ int main(void)
         TEST(test_rows_of_offsets_are_charged_as_time),
         TEST(test_only_failed_work_is_charged_as_time),
         TEST(test_refusals_are_charged_but_no_failover),
-        TEST(test_a_fetch_waits_for_the_gate_in_another_queue),
+        TEST(test_a_fetch_of_a_large_batch_waits_in_another_queue),
         TEST(test_waiting_fetches),
         TEST(test_errors_of_a_stream_must_fit_into_the_share),
         TEST(test_followers_can_keep_only_a_small_part_of_a_share),

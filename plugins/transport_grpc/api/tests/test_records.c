@@ -257,7 +257,6 @@ static void test_control(void **state)
 }
 
 struct admission {
-    const struct gate *gate;
     int verdict;
 };
 
@@ -265,41 +264,40 @@ static int admit(void *arg, uint64_t bytes, struct sti_err *err)
 {
     const struct admission *admission = arg;
     (void)err;
-    assert_true(admission->gate->taken && bytes > GATE_FREE_BYTES);
+    assert_true(bytes > STI_BATCH_SMALL_MAX);
     return admission->verdict;
 }
 
-static void test_a_large_record_needs_the_gate_and_admission(void **state)
+static void test_a_large_record_needs_its_queue_and_admission(void **state)
 {
-    struct gate gate;
-    struct admission admission = {&gate, STI_E_THROTTLED};
+    struct admission admission = {STI_E_THROTTLED};
     struct sti_batch_builder *builder;
     struct sti_err err;
     const uint8_t *data;
     size_t len;
-    void *zeros = calloc(1, GATE_FREE_BYTES);
+    void *zeros = calloc(1, STI_BATCH_SMALL_MAX);
     (void)state;
-    gate_init(&gate);
     assert_int_equal(sti_batch_builder_new(&builder, STI_CODEC_LZ4, 0, NULL), STI_OK);
     assert_int_equal(
-        sti_batch_builder_append(builder, 1, NULL, 0, zeros, GATE_FREE_BYTES, NULL, 0, NULL),
+        sti_batch_builder_append(builder, 1, NULL, 0, zeros, STI_BATCH_SMALL_MAX, NULL, 0, NULL),
         STI_OK);
     assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
     struct sti_slice slice = sti_slice_borrow(data, len);
     struct gsv_decoding d = {.slices = &slice,
                              .slice_count = 1,
                              .allow_oversized = true,
-                             .pass.gate = &gate,
+                             .small_only = true,
                              .admit = admit,
                              .arg = &admission};
+    assert_int_equal(gsv_batches_decode(&d, &err), GSV_FOUND_LARGE);
+    d.small_only = false;
     assert_int_equal(gsv_batches_decode(&d, &err), STI_E_THROTTLED);
-    assert_true(d.next_offset == 0 && d.copied == 0 && !gate.taken);
+    assert_true(d.next_offset == 0 && d.copied == 0);
     admission.verdict = STI_OK;
     assert_int_equal(gsv_batches_decode(&d, &err), STI_OK);
-    assert_true(d.next_offset == 1 && d.records.len > GATE_FREE_BYTES && !gate.taken);
+    assert_true(d.next_offset == 1 && d.records.len > STI_BATCH_SMALL_MAX);
     sti_slice_release(&d.records);
     sti_batch_builder_free(builder);
-    gate_fini(&gate);
     free(zeros);
 }
 
@@ -308,6 +306,6 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_there_and_back), cmocka_unit_test(test_limits),
         cmocka_unit_test(test_damage), cmocka_unit_test(test_control),
-        cmocka_unit_test(test_a_large_record_needs_the_gate_and_admission)};
+        cmocka_unit_test(test_a_large_record_needs_its_queue_and_admission)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
