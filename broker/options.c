@@ -280,11 +280,6 @@ const struct sti_option *const brk_options[] = {
     OPTION_INT(CONF, "slow_request_ms", requests.slow_request_ms, "1000", 0, 3600000, "ms",
                "Produce and fetch requests that take this long are logged as slow_request with the "
                "time of each stage. Time spent waiting for records does not count. 0: never."),
-    OPTION_INT(CONF, "topic_changes_per_client_per_s", topics.changes_per_client_per_s, "20", 0,
-               1000000, NULL,
-               "Topics that one client may create, alter or delete per second, unless it may alter "
-               "the cluster. Every 10 partitions of the topic count as one more change. An idle "
-               "client may use the changes of a minute at once. 0: no limit."),
     OPTION_ROW(CONF, "topics", topics.declared, TABLE,
                "Topics that are created at the start of the node if they are missing. Existing "
                "topics are never changed; differences are logged as warnings.",

@@ -51,7 +51,7 @@ int grp_quota_check(struct grp_shard *shard, const struct sti_request *request,
         return brk_reserve_check(broker, request, retry_after_ms, err);
     }
     *retry_after_ms = refusal.retry_after_ms;
-    return brk_quota_refused(broker, request, &refusal, err);
+    return brk_quota_refused(request, &refusal, err);
 }
 
 void grp_quota_charge(struct broker *broker, const struct sti_request *request, size_t bytes)
@@ -128,7 +128,7 @@ int grp_debt_check(struct broker *broker, const struct sti_request *request,
         return brk_reserve_check(broker, request, retry_after_ms, err);
     }
     *retry_after_ms = refusal.retry_after_ms - QUOTA_GRACE_MS;
-    return brk_quota_refused(broker, request, &refusal, err);
+    return brk_quota_refused(request, &refusal, err);
 }
 
 /* Check that somebody can pay for storing a new assignment: the cause of the rebalance, or else the

@@ -146,9 +146,12 @@ int brk_check_serving(struct broker *broker, struct sti_err *err);
  * @return STI_OK, STI_E_UNAVAILABLE, STI_E_TIMED_OUT, STI_E_THROTTLED */
 int brk_request_enter(struct broker *broker, const struct sti_request *request, uint64_t now_us,
                       uint32_t *retry_after_ms, struct sti_err *err);
-/* Describe a quota's refusal in `err`, and log it at a limited rate. Returns STI_E_THROTTLED. */
-int brk_quota_refused(struct broker *broker, const struct sti_request *request,
-                      const struct quota_refusal *refusal, struct sti_err *err);
+/* These implement sti_broker.limits_time and sti_broker.charge_time. */
+bool brk_limits_time(void *self);
+uint32_t brk_charge_time(void *self, const struct sti_request *request, uint64_t time_us);
+/* Describe a quota's refusal in `err`. Returns STI_E_THROTTLED. */
+int brk_quota_refused(const struct sti_request *request, const struct quota_refusal *refusal,
+                      struct sti_err *err);
 /* The deadline of a request, or UINT64_MAX if it has none. */
 static inline uint64_t brk_deadline_us(const struct sti_request *request)
 {

@@ -20,7 +20,7 @@
 #include "lib/base/siphash.h"
 #include "streamit/status.h"
 
-enum { SLOTS_MIN = 16, LOG_INTERVAL_S = 10 };
+enum { SLOTS_MIN = 16, LOG_INTERVAL_S = 10, US_PER_PERCENT = 10000 };
 
 #define NS_PER_S    1000000000u
 #define DEBT_MAX_NS ((uint64_t)QUOTA_DEBT_MAX_MS * 1000000u)
@@ -47,12 +47,21 @@ const struct sti_option *const quota_rule_options[] = {
     OPTION_INT(CONF, "requests_per_s", rate[QUOTA_REQUESTS], "0", 0, RATE_MAX, NULL,
                "Requests of any kind that a client may send per second; 0: no limit.",
                .flags = STI_OPT_RELOADABLE),
+    OPTION_INT(CONF, "request_percentage", rate[QUOTA_TIME], "0", 0, 1000000, "%",
+               "Time that the threads of a node may work for a client, in percent of one thread; "
+               "0: no limit.",
+               .flags = STI_OPT_RELOADABLE),
+    OPTION_INT(CONF, "controller_mutation_rate", rate[QUOTA_MUTATIONS], "0", 0, RATE_MAX, NULL,
+               "Partitions that a client may create or delete per second. A change of a topic's "
+               "settings counts as one; 0: no limit.",
+               .flags = STI_OPT_RELOADABLE),
     NULL};
 
 const char *quota_kind_name(enum quota_kind kind)
 {
     static const char *const names[QUOTA_KINDS] = {"produce_bytes_per_s", "fetch_bytes_per_s",
-                                                   "requests_per_s"};
+                                                   "requests_per_s", "request_percentage",
+                                                   "controller_mutation_rate"};
     return names[kind];
 }
 
@@ -101,26 +110,26 @@ static int compare_stored(const void *a, const void *b)
 
 /* Overwrite the rates that are stored for a name. @return false if it has no stored rule */
 static bool stored_apply(const struct quota_rules *rules, enum quota_by by, const char *name,
-                         int64_t rate[QUOTA_KINDS])
+                         double rate[QUOTA_KINDS])
 {
     const struct quota_stored *row =
         rules->stored_count == 0 ? NULL
                                  : bsearch(&(struct stored_key){by, name}, rules->stored,
                                            rules->stored_count, sizeof *row, compare_stored);
     for (int k = 0; row != NULL && k < QUOTA_KINDS; k++) {
-        rate[k] = row->rate[k] > 0 ? MIN(row->rate[k], RATE_MAX) : rate[k];
+        rate[k] = row->rate[k] > 0 ? MIN(row->rate[k], (double)RATE_MAX) : rate[k];
     }
     return row != NULL;
 }
 
 /* Find the rates of a name. @return false if no rule applies to it */
 static bool rates_for(const struct quota_rules *rules, enum quota_by by, const char *name,
-                      int64_t rate[QUOTA_KINDS])
+                      double rate[QUOTA_KINDS])
 {
     const struct quota_rule *rule = rule_for(&rules->rows, by, name);
     bool found = rule != NULL;
     for (int k = 0; k < QUOTA_KINDS; k++) {
-        rate[k] = found ? rule->rate[k] : 0;
+        rate[k] = found ? (double)rule->rate[k] : 0;
     }
     if (rule == NULL || strcmp(rule_name(rule, by), ANY) == 0) {
         found |= stored_apply(rules, by, ANY, rate);
@@ -167,9 +176,9 @@ struct quota_entity {
     struct list_node lru;      /* in shard->lru */
     uint64_t generation;       /* of the rules that gave `rate` */
     uint64_t hash;
-    uint64_t full_ns[QUOTA_KINDS]; /* when the bucket is full again */
-    int64_t rate[QUOTA_KINDS];     /* the rate on which full_ns is based */
-    uint64_t logged_us;            /* when a refusal was last logged; 0: never */
+    uint64_t full_ns[QUOTA_KINDS];   /* when the bucket is full again */
+    double rate[QUOTA_KINDS];        /* the rate on which full_ns is based */
+    uint64_t logged_us[QUOTA_KINDS]; /* when a refusal was last logged; 0: never */
     char name[];
 };
 
@@ -226,15 +235,15 @@ static struct quota_entity *entity_new(struct quota *q, struct quota_shard *shar
 
 /* Give an entity its rates from the current rules, and convert its debt to them. */
 static void entity_apply_rule(struct quota_entity *e, const struct quota_rules *rules,
-                              const int64_t rates[QUOTA_KINDS], uint64_t now_ns)
+                              const double rates[QUOTA_KINDS], uint64_t now_ns)
 {
     e->generation = rules->generation;
     for (int k = 0; k < QUOTA_KINDS; k++) {
-        int64_t rate = rates[k];
+        double rate = rates[k];
         if (rate <= 0 || e->rate[k] <= 0 || e->full_ns[k] <= now_ns) {
             e->full_ns[k] = now_ns;
-        } else if (rate != e->rate[k]) {
-            double debt_ns = (double)(e->full_ns[k] - now_ns) * (double)e->rate[k] / (double)rate;
+        } else if (rate < e->rate[k] || rate > e->rate[k]) {
+            double debt_ns = (double)(e->full_ns[k] - now_ns) * e->rate[k] / rate;
             e->full_ns[k] =
                 now_ns + (debt_ns < (double)DEBT_MAX_NS ? (uint64_t)debt_ns : DEBT_MAX_NS);
         }
@@ -255,7 +264,7 @@ static struct quota_entity *entity_use(struct quota *q, const struct quota_rules
         e = e->next;
     }
     if (e == NULL || e->generation != rules->generation) {
-        int64_t rates[QUOTA_KINDS];
+        double rates[QUOTA_KINDS];
         if (rates_for(rules, by, name, rates) && e == NULL) {
             e = entity_new(q, shard, name, len, hash);
         }
@@ -319,16 +328,31 @@ static bool bucket_empty(const struct bucket *b, enum quota_kind kind)
     return b->entity->full_ns[kind] >= b->now_ns + b->window_ns;
 }
 
+/* How long the bucket stays empty; 0 if it is not empty. */
+static uint32_t bucket_wait_ms(const struct bucket *b, enum quota_kind kind)
+{
+    if (!bucket_empty(b, kind)) {
+        return 0;
+    }
+    return (uint32_t)((b->entity->full_ns[kind] - b->window_ns - b->now_ns) / 1000000u + 1u);
+}
+
+static double amount_per_s(const struct bucket *b, enum quota_kind kind)
+{
+    return b->entity->rate[kind] * (kind == QUOTA_TIME ? US_PER_PERCENT : 1);
+}
+
 static uint64_t cost_ns(const struct bucket *b, enum quota_kind kind, uint64_t amount)
 {
-    double cost = (double)amount * NS_PER_S / (double)b->entity->rate[kind];
+    double cost = (double)amount * NS_PER_S / amount_per_s(b, kind);
     return cost < (double)DEBT_MAX_NS ? (uint64_t)(cost + 0.5) : DEBT_MAX_NS;
 }
 
 static void bucket_use(struct bucket *b, enum quota_kind kind, uint64_t amount)
 {
     uint64_t *full = &b->entity->full_ns[kind];
-    uint64_t latest_ns = b->now_ns + b->window_ns + DEBT_MAX_NS;
+    uint64_t debt_max_ms = kind == QUOTA_TIME ? QUOTA_TIME_DEBT_MAX_MS : QUOTA_DEBT_MAX_MS;
+    uint64_t latest_ns = b->now_ns + b->window_ns + debt_max_ms * 1000000u;
     *full = MAX(*full, b->now_ns) + cost_ns(b, kind, amount);
     *full = MIN(*full, latest_ns);
 }
@@ -337,27 +361,43 @@ static void bucket_refuse(struct bucket *b, enum quota_by by, enum quota_kind ki
                           struct quota_refusal *out)
 {
     struct quota_entity *e = b->entity;
-    uint64_t wait_ns = e->full_ns[kind] - b->window_ns - b->now_ns;
-    *out = (struct quota_refusal){.kind = kind,
-                                  .by = by,
-                                  .rate = e->rate[kind],
-                                  .retry_after_ms = (uint32_t)(wait_ns / 1000000u + 1u)};
-    out->should_log =
-        e->logged_us == 0 || now_us - e->logged_us >= LOG_INTERVAL_S * UINT64_C(1000000);
+    *out = (struct quota_refusal){
+        .kind = kind, .by = by, .rate = e->rate[kind], .retry_after_ms = bucket_wait_ms(b, kind)};
+    out->should_log = e->logged_us[kind] == 0 ||
+                      now_us >= e->logged_us[kind] + LOG_INTERVAL_S * UINT64_C(1000000);
     if (out->should_log) {
-        e->logged_us = now_us;
+        e->logged_us[kind] = now_us;
     }
 }
 
-/* Tell the transport of a request with STI_REQUEST_DELAY how long an empty bucket stays empty. */
-static void bucket_delay(const struct bucket *b, enum quota_kind kind,
-                         const struct sti_request *request)
+/* Make it visible that a quota has refused or delayed a request. @locks none */
+static void report(struct quota *q, const struct sti_request *request,
+                   const struct quota_refusal *refusal)
 {
-    uint32_t ms = (uint32_t)((b->entity->full_ns[kind] - b->window_ns - b->now_ns) / 1000000u + 1u);
+    sti_metric_add(q->throttled[refusal->by][refusal->kind], 1);
+    if (!q->reports || !refusal->should_log || request == NULL) {
+        return;
+    }
+    char limit[32], option[64];
+    (void)snprintf(option, sizeof option, "quota %s", quota_kind_name(refusal->kind));
+    sti_limit_reached(q->host, option,
+                      refusal->by == QUOTA_CLIENT_ID ? request->client_id : request->principal);
+    (void)snprintf(limit, sizeof limit, "%.15g", refusal->rate);
+    sti_log(q->host, STI_LOG_INFO, "quota_exceeded", "throttled a client that is over its quota",
+            STI_F_STR("quota", quota_kind_name(refusal->kind)), STI_F_STR("limit", limit),
+            STI_F_UINT("retry_after_ms", refusal->retry_after_ms),
+            STI_F_STR("client_id", request->client_id), STI_F_STR("principal", request->principal),
+            STI_F_STR("peer", request->peer), STI_F_STR("trace_id", request->trace_id));
+}
+
+/* Raise the throttle time of a request with STI_REQUEST_DELAY. @return true if it had none */
+static bool delay_raise(const struct sti_request *request, uint32_t ms)
+{
     uint32_t seen = __atomic_load_n(request->delay_ms, __ATOMIC_RELAXED);
     while (seen < ms && !__atomic_compare_exchange_n(request->delay_ms, &seen, ms, true,
                                                      __ATOMIC_RELAXED, __ATOMIC_RELAXED)) {
     }
+    return seen == 0;
 }
 
 /* True if a bucket of the request is overdrawn by `overdraft_ms` or more. */
@@ -370,7 +410,7 @@ static bool is_overdrawn(struct quota *q, const struct sti_request *request, enu
             if (b.entity->full_ns[kind] >= b.now_ns + b.window_ns + overdraft_ms * 1000000u) {
                 bucket_refuse(&b, by, kind, now_us, refusal);
                 pthread_mutex_unlock(&b.shard->mu);
-                sti_metric_add(q->throttled[by][kind], 1);
+                report(q, request, refusal);
                 return true;
             }
             pthread_mutex_unlock(&b.shard->mu);
@@ -398,19 +438,55 @@ bool quota_in_debt(struct quota *q, const struct sti_request *request, enum quot
     return is_overdrawn(q, request, kind, QUOTA_GRACE_MS, now_us, refusal);
 }
 
-void quota_charge(struct quota *q, const struct sti_request *request, enum quota_kind kind,
-                  uint64_t amount, uint64_t now_us)
+uint32_t quota_charge(struct quota *q, const struct sti_request *request, enum quota_kind kind,
+                      uint64_t amount, uint64_t now_us)
 {
+    uint32_t longest_ms = 0;
     struct bucket b;
     for (enum quota_by by = 0; by < QUOTA_BYS; by++) {
-        if (bucket_lock(q, request, kind, by, now_us, &b)) {
-            bucket_use(&b, kind, amount);
-            if (sti_request_delays(request) && bucket_empty(&b, kind)) {
-                bucket_delay(&b, kind, request);
-                sti_metric_add(q->throttled[by][kind], amount > 0 ? 1 : 0);
-            }
-            pthread_mutex_unlock(&b.shard->mu);
+        if (!bucket_lock(q, request, kind, by, now_us, &b)) {
+            continue;
         }
+        struct quota_refusal refusal;
+        bucket_use(&b, kind, amount);
+        uint32_t ms = bucket_wait_ms(&b, kind);
+        /* A transport mutes a client that is far over its time, even if it makes no call. */
+        bool acts = sti_request_delays(request) ? ms > 0 && delay_raise(request, ms)
+                                                : kind == QUOTA_TIME && ms > QUOTA_OVERDRAFT_MS;
+        if (acts) {
+            bucket_refuse(&b, by, kind, now_us, &refusal);
+        }
+        pthread_mutex_unlock(&b.shard->mu);
+        if (acts) {
+            report(q, request, &refusal);
+        }
+        longest_ms = MAX(longest_ms, ms);
+    }
+    return longest_ms;
+}
+
+void quota_timer_start(struct quota_timer *timer, struct quota *q,
+                       const struct sti_request *request)
+{
+    timer->quota = NULL;
+    if (quota_active(q, QUOTA_TIME) && request != NULL && request->principal != NULL &&
+        request->principal[0] != '\0') {
+        (void)snprintf(timer->principal, sizeof timer->principal, "%s", request->principal);
+        (void)snprintf(timer->client_id, sizeof timer->client_id, "%s",
+                       request->client_id != NULL ? request->client_id : "");
+        timer->quota = q;
+        timer->began_us = sti_now_us(q->host);
+    }
+}
+
+void quota_timer_stop(const struct quota_timer *timer)
+{
+    if (timer->quota != NULL) {
+        const struct sti_request client = {.struct_size = sizeof client,
+                                           .principal = timer->principal,
+                                           .client_id = timer->client_id};
+        uint64_t now_us = sti_now_us(timer->quota->host);
+        quota_charge(timer->quota, &client, QUOTA_TIME, now_us - timer->began_us, now_us);
     }
 }
 
@@ -425,7 +501,7 @@ uint64_t quota_left(struct quota *q, const struct sti_request *request, enum quo
             uint64_t left_ns = bucket_empty(&b, kind) ? 0
                                : full <= now          ? b.window_ns
                                                       : now + b.window_ns - full;
-            double left = (double)left_ns * (double)b.entity->rate[kind] / NS_PER_S;
+            double left = (double)left_ns * amount_per_s(&b, kind) / NS_PER_S;
             smallest = MIN(smallest, (uint64_t)left);
             pthread_mutex_unlock(&b.shard->mu);
         }
@@ -455,11 +531,12 @@ void quota_metrics(struct quota *q)
             char labels[64];
             (void)snprintf(labels, sizeof labels, "quota=\"%s\",by=\"%s\"",
                            quota_kind_name((enum quota_kind)k), by_names[by]);
-            q->throttled[by][k] =
-                host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_quota_throttled_total",
-                             labels, "Requests refused because a client was over its quota");
+            q->throttled[by][k] = host->metric(
+                host->ctx, STI_METRIC_COUNTER, "streamit_quota_throttled_total", labels,
+                "Requests delayed or refused because a client was over its quota");
         }
     }
+    q->reports = true;
     q->entities = host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_quota_entities", NULL,
                                "Client IDs and principals whose usage is tracked");
     q->evicted = host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_quota_evictions_total", NULL,
@@ -516,7 +593,7 @@ static int rules_replace(struct quota *q, struct quota_rules next, struct sti_er
             active[k] |= rule->rate[k] == 0 ? 0 : 1u << by;
         }
         for (size_t i = 0; i < rules->stored_count; i++) {
-            active[k] |= rules->stored[i].rate[k] == 0 ? 0 : 1u << rules->stored[i].by;
+            active[k] |= rules->stored[i].rate[k] <= 0 ? 0 : 1u << rules->stored[i].by;
         }
     }
     atomic_store(&q->rules, rules);

@@ -1,4 +1,4 @@
-/* quota.h -- limits the bytes and requests per second of each client.
+/* quota.h -- limits the rates of each client on this node: bytes, requests, time and topic changes.
  *
  * A rule limits a client ID or a principal. The rule "*" applies separately to each one that has no
  * rule of its own. A request must be within the quotas of both its client ID and its principal.
@@ -9,7 +9,8 @@
  *
  * Each quota is a token bucket that holds rate x window tokens, and starts full. A request is
  * accepted while the bucket is not empty, and may overdraw it. So a batch that is larger than the
- * bucket only delays the next one, by at most QUOTA_DEBT_MAX_MS.
+ * bucket only delays the next one, by at most QUOTA_DEBT_MAX_MS. Measured time includes stalls of
+ * the machine, so it delays a client by at most QUOTA_TIME_DEBT_MAX_MS.
  *
  * Cost. Without rules, a check is one relaxed load. With rules, it takes a hash and one of 64
  * locks, once for the client ID and once for the principal.
@@ -27,6 +28,7 @@
 #include <stdatomic.h>
 
 #include "lib/base/list.h"
+#include "streamit/auth.h"
 #include "streamit/option.h"
 #include "streamit/plugin.h"
 #include "streamit/request.h"
@@ -35,7 +37,9 @@ enum quota_kind {
     QUOTA_PRODUCE_BYTES = 0,
     QUOTA_FETCH_BYTES = 1,
     QUOTA_REQUESTS = 2,
-    QUOTA_KINDS = 3
+    QUOTA_TIME = 3,      /* amounts are microseconds; the rate is in percent of one thread */
+    QUOTA_MUTATIONS = 4, /* partitions that are created or deleted */
+    QUOTA_KINDS = 5
 };
 
 enum quota_by { QUOTA_CLIENT_ID = 0, QUOTA_PRINCIPAL = 1, QUOTA_BYS = 2 };
@@ -44,6 +48,7 @@ enum {
     QUOTA_SHARDS = 64,
     QUOTA_NAME_MAX = 255,
     QUOTA_DEBT_MAX_MS = 86400000,
+    QUOTA_TIME_DEBT_MAX_MS = 10000,
     QUOTA_OVERDRAFT_MS = 1000,
     QUOTA_GRACE_MS = 10000 /* see quota_in_debt */
 };
@@ -57,7 +62,7 @@ struct quota_rule {
 /* A rule that is stored in the cluster. */
 struct quota_stored {
     enum quota_by by;
-    int64_t rate[QUOTA_KINDS]; /* per second; 0: not set */
+    double rate[QUOTA_KINDS]; /* per second; 0: not set */
     char name[QUOTA_NAME_MAX + 1];
 };
 
@@ -86,19 +91,20 @@ struct quota {
     uint32_t shard_max;       /* the most entities in a shard */
     struct quota_shard shards[QUOTA_BYS][QUOTA_SHARDS];
     struct sti_metric *throttled[QUOTA_BYS][QUOTA_KINDS], *entities, *evicted;
+    bool reports; /* see quota_metrics */
 };
 
 struct quota_refusal {
     enum quota_kind kind;
     enum quota_by by;
-    int64_t rate;
+    double rate;
     uint32_t retry_after_ms; /* >= 1 */
     bool should_log;         /* true at most once in 10 s for each client */
 };
 
 /* Initialize a zeroed struct. Call quota_set before any check. */
 void quota_init(struct quota *q, const struct sti_host *host);
-/* Register the metrics. */
+/* Register the metrics. From then on, clients that are throttled are also logged. */
 void quota_metrics(struct quota *q);
 void quota_fini(struct quota *q);
 /* Replace the rules; after an error the old rules stay. A client's debt is converted to its new
@@ -122,9 +128,10 @@ bool quota_take(struct quota *q, const struct sti_request *request, enum quota_k
  * check for work that must go on while the client's other requests keep the bucket empty. */
 bool quota_in_debt(struct quota *q, const struct sti_request *request, enum quota_kind kind,
                    uint64_t now_us, struct quota_refusal *refusal);
-/* Charge `amount` without a check. This is for an amount that is known only after the request. */
-void quota_charge(struct quota *q, const struct sti_request *request, enum quota_kind kind,
-                  uint64_t amount, uint64_t now_us);
+/* Charge `amount` without a check. This is for an amount that is known only after the request.
+ * @return the time for which the client is now over the quota, in ms; 0 if it is not */
+uint32_t quota_charge(struct quota *q, const struct sti_request *request, enum quota_kind kind,
+                      uint64_t amount, uint64_t now_us);
 /* Returns the amount that the request may still use, or UINT64_MAX if it is unlimited. */
 uint64_t quota_left(struct quota *q, const struct sti_request *request, enum quota_kind kind,
                     uint64_t now_us);
@@ -137,5 +144,18 @@ static inline bool quota_active(const struct quota *q, enum quota_kind kind)
 {
     return atomic_load_explicit(&q->active[kind], memory_order_relaxed) != 0;
 }
+
+/* Measures work for QUOTA_TIME. It has copies of the names, because the work may end the request. */
+struct quota_timer {
+    struct quota *quota; /* NULL: nothing is measured */
+    uint64_t began_us;
+    char principal[STI_PRINCIPAL_MAX + 1], client_id[QUOTA_NAME_MAX + 1];
+};
+
+/* Call these around work that a fair queue or a coordinator does for a request. They read no clock
+ * unless a rule limits time. A request that is NULL or has no principal is not measured. */
+void quota_timer_start(struct quota_timer *timer, struct quota *q,
+                       const struct sti_request *request);
+void quota_timer_stop(const struct quota_timer *timer);
 
 #endif /* STREAMIT_BROKER_LIMITS_QUOTA_H */

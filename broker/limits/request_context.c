@@ -1,7 +1,8 @@
 /* request_context.c -- the checks at the start of every request, and the log of topic changes.
  *
  * The order is fixed. brk_request_enter checks that the node is serving, that the deadline has not
- * passed, and the request quota. Then brk_authorize runs for each topic. It runs before the topic
+ * passed, and the quotas of time and of requests.
+ * Then brk_authorize runs for each topic. It runs before the topic
  * is looked up, so that a refusal does not reveal whether the topic exists.
  *
  * Without an auth plugin and quotas, the checks cost three loads and one reading of the clock.
@@ -58,13 +59,30 @@ int brk_request_enter(struct broker *broker, const struct sti_request *request, 
             err, STI_E_TIMED_OUT,
             "the deadline had passed before the request was started; it had no effect");
     }
-    if (request != &brk_internal_request && quota_active(&broker->limits->quota, QUOTA_REQUESTS) &&
-        !quota_take(&broker->limits->quota, request, QUOTA_REQUESTS, 1, now_us, &refusal)) {
+    struct quota *q = &broker->limits->quota;
+    if (request != &brk_internal_request &&
+        ((quota_active(q, QUOTA_TIME) &&
+          !quota_take(q, request, QUOTA_TIME, 0, now_us, &refusal)) ||
+         (quota_active(q, QUOTA_REQUESTS) &&
+          !quota_take(q, request, QUOTA_REQUESTS, 1, now_us, &refusal)))) {
         *retry_after_ms = refusal.retry_after_ms;
         brk_retry_after(request, refusal.retry_after_ms);
-        return brk_quota_refused(broker, request, &refusal, err);
+        return brk_quota_refused(request, &refusal, err);
     }
     return STI_OK;
+}
+
+bool brk_limits_time(void *self)
+{
+    const struct broker *broker = self;
+    return quota_active(&broker->limits->quota, QUOTA_TIME);
+}
+
+uint32_t brk_charge_time(void *self, const struct sti_request *request, uint64_t time_us)
+{
+    struct broker *broker = self;
+    return quota_charge(&broker->limits->quota, request, QUOTA_TIME, time_us,
+                        sti_now_us(broker->host));
 }
 
 static const char *or_empty(const char *text)
@@ -72,25 +90,16 @@ static const char *or_empty(const char *text)
     return text == NULL ? "" : text;
 }
 
-int brk_quota_refused(struct broker *broker, const struct sti_request *request,
-                      const struct quota_refusal *refusal, struct sti_err *err)
+int brk_quota_refused(const struct sti_request *request, const struct quota_refusal *refusal,
+                      struct sti_err *err)
 {
     const char *what = quota_kind_name(refusal->kind);
     const char *by = refusal->by == QUOTA_CLIENT_ID ? "client id" : "principal";
     const char *name = request == NULL                  ? ""
                        : refusal->by == QUOTA_CLIENT_ID ? or_empty(request->client_id)
                                                         : or_empty(request->principal);
-    if (refusal->should_log && request != NULL) {
-        sti_log(broker->host, STI_LOG_INFO, "quota_exceeded",
-                "refused a request of a client that is over its quota", STI_F_STR("quota", what),
-                STI_F_INT("per_s", refusal->rate),
-                STI_F_UINT("retry_after_ms", refusal->retry_after_ms),
-                STI_F_STR("client_id", request->client_id),
-                STI_F_STR("principal", request->principal), STI_F_STR("peer", request->peer),
-                STI_F_STR("trace_id", request->trace_id));
-    }
-    return sti_err_set(err, STI_E_THROTTLED, "%s \"%.60s\" is over its quota of %s = %lld", by,
-                       name, what, (long long)refusal->rate);
+    return sti_err_set(err, STI_E_THROTTLED, "%s \"%.60s\" is over its quota of %s = %.15g", by,
+                       name, what, refusal->rate);
 }
 
 void brk_log_change(struct broker *broker, const struct sti_topic_change *call, int operation,

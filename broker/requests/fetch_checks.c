@@ -67,7 +67,7 @@ int brk_fetch_enter(struct broker *broker, const struct sti_fetch *call, uint64_
         !quota_take(&broker->limits->quota, call->request, QUOTA_FETCH_BYTES, 0, now_us,
                     &refusal)) {
         *retry_after_ms = refusal.retry_after_ms;
-        rc = brk_quota_refused(broker, call->request, &refusal, err);
+        rc = brk_quota_refused(call->request, &refusal, err);
     }
     if (rc == STI_OK) {
         *retry_after_ms = BRK_RETRY_AFTER_MS;

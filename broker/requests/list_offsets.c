@@ -523,7 +523,7 @@ static int deletion_charge(struct brk_list_offsets *o, struct sti_list_offsets_r
     }
     if (quota_in_debt(quota, request, QUOTA_PRODUCE_BYTES, now_us, &refusal)) {
         row->retry_after_ms = refusal.retry_after_ms - QUOTA_GRACE_MS;
-        return brk_quota_refused(o->broker, request, &refusal, &row->err);
+        return brk_quota_refused(request, &refusal, &row->err);
     }
     quota_charge(quota, request, QUOTA_PRODUCE_BYTES, DELETION_BYTES, now_us);
     return STI_OK;

@@ -468,7 +468,7 @@ static int produce_admit(struct broker *broker, const struct sti_produce *call, 
     if (rc == STI_OK && quota_active(&limits->quota, QUOTA_PRODUCE_BYTES) &&
         !quota_take(&limits->quota, call->request, QUOTA_PRODUCE_BYTES, *bytes, now_us, &refusal)) {
         brk_admission_leave(broker, claim);
-        rc = brk_quota_refused(broker, call->request, &refusal, err);
+        rc = brk_quota_refused(call->request, &refusal, err);
         *retry_after_ms = refusal.retry_after_ms;
     }
     return rc;

@@ -305,16 +305,19 @@ static void test_rate(void **state)
 {
     struct fixture *fix = node_new();
     (void)state;
-    fix->conf.topics.changes_per_client_per_s = 1;
+    static const struct quota_rule rule = {.principal = "User:eve", .rate[QUOTA_MUTATIONS] = 10};
+    static const void *rules[] = {&rule};
+    fix->conf.limits.quota.rules = (struct sti_option_rows){.count = 1, .rows = rules};
     fix_start(fix);
-    assert_int_equal(create(fix, &root, "a", 10), STI_OK);
     fix_clock_stop();
-    for (int i = 0; i < 30; i++) { /* each counts twice, because of the 10 partitions */
-        assert_int_equal(grow(fix, &eve, "a", 10), STI_OK);
-    }
+    assert_int_equal(create(fix, &eve, "a", 6), STI_OK);
+    assert_int_equal(grow(fix, &eve, "a", 9), STI_OK);
+    assert_int_equal(grow(fix, &eve, "a", 9), STI_OK); /* any change counts as one */
     assert_int_equal(grow(fix, &eve, "a", 10), STI_E_THROTTLED);
-    assert_string_equal(last.call.err.msg, "User:eve changes topics too often "
-                                           "(broker.topic_changes_per_client_per_s = 1)");
+    assert_string_equal(
+        last.call.err.msg,
+        "principal \"User:eve\" is over its quota of controller_mutation_rate = 10");
+    assert_int_equal(last.call.refused, STI_TOPIC_PART_PARTITIONS);
     assert_true(last.call.retry_after_ms > 0);
     assert_int_equal(create(fix, &eve, "b", 1), STI_E_THROTTLED);
     assert_int_equal(change(fix, fix->vt->delete_topic, &eve, "a", -1, NULL, NULL),
@@ -323,72 +326,6 @@ static void test_rate(void **state)
     for (int i = 0; i < 31; i++) {
         assert_int_equal(grow(fix, &root, "a", 10), STI_OK);
     }
-    fix_clock_resume();
-    fix_free(fix);
-}
-
-static void test_rate_counts_partitions_that_were_added_meanwhile(void **state)
-{
-    struct fixture *fix = node_new();
-    struct topic_call growth, setting;
-    (void)state;
-    fix->conf.topics.changes_per_client_per_s = 1;
-    fix_start(fix);
-    assert_int_equal(create(fix, &root, "a", 1), STI_OK);
-    fix_clock_stop();
-    for (int i = 0; i < 52; i++) { /* leaves less than two changes and 10 partitions */
-        assert_int_equal(grow(fix, &eve, "a", 1), STI_OK);
-    }
-    FAKE_SET(fix->fm, hold, true);
-    topic_call_init(&growth, "a", 10);
-    topic_call_init(&setting, "a", -1);
-    topic_call_set(&setting, "retention.ms", "-1");
-    growth.call.request = setting.call.request = &eve;
-    topic_call_send(fix, fix->vt->alter_topic, &growth);
-    topic_call_send(fix, fix->vt->alter_topic, &setting);
-    FAKE_SET(fix->fm, hold, false);
-    assert_int_equal(fm_release(fix->fm), 2);
-    flag_wait(&setting.done, 1);
-    assert_int_equal(setting.call.status, STI_E_THROTTLED); /* when it ran again */
-    fix_clock_resume();
-    flag_wait(&growth.done, 1);
-    assert_int_equal(growth.call.status, STI_OK);
-    fix_free(fix);
-}
-
-/* Commit a deletion that another node has proposed for eve. It costs the changes of two minutes. */
-static void delete_elsewhere(struct fixture *fix, int64_t age_ms)
-{
-    static char client[] = "User:eve";
-    const uint8_t id[16] = {1};
-    Streamit__Internal__Bill bill = STREAMIT__INTERNAL__BILL__INIT;
-    uint8_t bytes[128];
-    struct sti_err err;
-    uint64_t index;
-    size_t len;
-    bill.client = client;
-    bill.cost = 1200;
-    bill.node_id = SECOND;
-    bill.time_ms = sti_now_ms(&fix->host) - age_ms;
-    uint8_t *command = cat_encode_delete(id, &len);
-    memcpy(bytes, command, len);
-    free(command);
-    len += streamit__internal__bill__pack(&bill, bytes + len);
-    assert_int_equal(fm_commit(fix->fm, bytes, len, &index, &err), STI_E_UNKNOWN_TOPIC);
-}
-
-static void test_rate_counts_other_nodes(void **state)
-{
-    struct fixture *fix = node_new();
-    (void)state;
-    fix->conf.topics.changes_per_client_per_s = 1;
-    fix_start(fix);
-    fix_clock_stop();
-    delete_elsewhere(fix, 60000);
-    assert_int_equal(create(fix, &eve, "a", 1), STI_OK);
-    delete_elsewhere(fix, -60000); /* a stall of the test cannot make it old */
-    assert_int_equal(create(fix, &eve, "b", 1), STI_E_THROTTLED);
-    assert_int_equal(create(fix, &bob, "b", 1), STI_OK);
     fix_clock_resume();
     fix_free(fix);
 }
@@ -544,8 +481,6 @@ int main(void)
         cmocka_unit_test(test_no_owner_before_the_level),
         cmocka_unit_test(test_a_repeat_cannot_be_larger),
         cmocka_unit_test(test_rate),
-        cmocka_unit_test(test_rate_counts_partitions_that_were_added_meanwhile),
-        cmocka_unit_test(test_rate_counts_other_nodes),
         cmocka_unit_test(test_clients_share_the_series_of_topics),
         cmocka_unit_test(test_partitions_and_settings_have_separate_rights),
         cmocka_unit_test(test_no_kafka_settings_before_the_level),

@@ -471,7 +471,6 @@ int brk_change_propose(struct broker *broker, struct sti_topic_change *call, con
                        uint8_t *command, size_t len, struct brk_bill bill,
                        enum brk_change_kind kind, int32_t reserve, struct sti_err *err)
 {
-    command = brk_owner_bill(broker, bill, command, &len);
     struct brk_change *change = change_new(broker, id, command, len, kind);
     if (change == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "topic %s: out of memory", call->name);

@@ -94,8 +94,7 @@ struct cat_limits brk_topic_limits(const struct broker *broker, const struct cat
 
 /* ---- owners.c: the owner "" is not limited -------------------------------------------------- */
 
-/* Returns false if out of memory. */
-bool brk_owners_init(struct broker *broker);
+void brk_owners_init(struct broker *broker);
 void brk_owners_fini(struct broker *broker);
 /* Write the owner of a request, or "" if its client may alter the cluster. */
 void brk_owner_of(struct broker *broker, const struct sti_request *request,
@@ -108,10 +107,10 @@ void brk_owner_recount(void *ctx, const struct cat_topic *before, const struct c
  * @locks admin_mu held */
 int brk_owner_shares_check(struct broker *broker, const char *owner, int32_t topics,
                            int32_t partitions, struct sti_err *err);
-/* Count the change of a topic with this many partitions against the rate of its caller.
+/* Count new or deleted partitions, but at least one, for controller_mutation_rate.
  * @return STI_OK, STI_E_THROTTLED (call->retry_after_ms is set) */
-int brk_owner_rate_take(struct broker *broker, struct sti_topic_change *call, const char *owner,
-                        int32_t partitions, struct sti_err *err);
+int brk_mutations_take(struct broker *broker, struct sti_topic_change *call, int32_t partitions,
+                       struct sti_err *err);
 
 /* The client that pays for a change, and the number of partitions that it pays for. */
 struct brk_bill {
@@ -121,13 +120,6 @@ struct brk_bill {
 
 /* The cost of a change, in partitions. It is 0 if the caller is not limited. */
 uint64_t brk_bill_cost(struct brk_bill bill);
-/* Append the cost of a change to its command.
- * @param command  given; may be NULL
- * @return the new command, or NULL if out of memory */
-uint8_t *brk_owner_bill(const struct broker *broker, struct brk_bill bill, uint8_t *command,
-                        size_t *len);
-/* Count a committed command of another node against the rate of its caller, if it has a bill. */
-void brk_owner_pay(struct broker *broker, const void *command, size_t len);
 /* Check that a caller may use settings in their stored form.
  * @return STI_OK, STI_E_PERMISSION_DENIED */
 int brk_owner_settings_check(const struct broker *broker, const char *owner,

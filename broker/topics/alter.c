@@ -312,7 +312,7 @@ static int alter_run(struct broker *broker, struct sti_topic_change *call, const
     }
     bool dry_run = (call->flags & STI_TOPIC_VALIDATE_ONLY) != 0;
     if (rc == STI_OK && !dry_run) {
-        rc = brk_owner_rate_take(broker, call, caller, target.partitions + target.more, err);
+        rc = brk_mutations_take(broker, call, target.more, err);
     }
     if (rc == STI_OK && dry_run) {
         brk_topic_call_answer(call, STI_OK, NULL);

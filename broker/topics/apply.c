@@ -588,7 +588,6 @@ static int fsm_apply(void *ctx, uint64_t index, const void *command, size_t len,
     /* Only this thread replaces the current image. */
     int rc = cat_apply(broker->catalog->image, index, command, len, &next, verdict, err);
     if (rc == STI_OK) {
-        brk_owner_pay(broker, command, len);
         image_install(broker, next);
     } else if (broker->topics->booted || broker->clustered) {
         brk_fatal(broker, err->msg);
@@ -789,7 +788,8 @@ bool brk_topics_init(struct broker *broker, const struct brk_topics_conf *conf)
     brk_ticker_init(&topics->declared_ticker, broker->host, brk_declared_run, broker);
     brk_ticker_init(&topics->recheck, broker->host, recheck_run, broker);
     brk_ticker_init(&topics->note_ticker, broker->host, brk_applied_index_run, broker);
-    return brk_owners_init(broker);
+    brk_owners_init(broker);
+    return true;
 }
 
 void brk_topics_fini(struct broker *broker)

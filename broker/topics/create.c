@@ -238,7 +238,7 @@ static int create_run(struct broker *broker, struct sti_topic_change *call, cons
     }
     bool dry_run = (call->flags & STI_TOPIC_VALIDATE_ONLY) != 0;
     if (rc == STI_OK && !dry_run) {
-        rc = brk_owner_rate_take(broker, call, caller, call->partitions, err);
+        rc = brk_mutations_take(broker, call, call->partitions, err);
     }
     if (rc == STI_OK) {
         settings->count = settings_pin(broker, image->defaults, settings->rows, settings->count);

@@ -24,7 +24,7 @@ static int delete_run(struct broker *broker, struct sti_topic_change *call, cons
     }
     bool dry_run = (call->flags & STI_TOPIC_VALIDATE_ONLY) != 0;
     if (rc == STI_OK && !dry_run) {
-        rc = brk_owner_rate_take(broker, call, caller, partitions, err);
+        rc = brk_mutations_take(broker, call, partitions, err);
     }
     if (rc == STI_OK && dry_run) {
         brk_topic_call_answer(call, STI_OK, NULL);

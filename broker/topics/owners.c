@@ -4,9 +4,9 @@
  * authentication that is every client. Any other client has
  *   - a share of the topics and of the partitions. A topic counts for its creator, which the
  *     cluster state stores from CAT_LEVEL_TOPIC_OWNERS on. Added partitions count too;
- *   - a rate of changes, because every node syncs and applies each. A command carries a bill, so
- *     that all nodes count it;
  *   - a smaller range for the settings that cost files, memory or time.
+ *
+ * The quota controller_mutation_rate applies to every client that has it.
  *
  * The ledgers count the applied topics, for the metrics and for a check before a proposal. The
  * check that decides is made when the command is applied (catalog/room.c).
@@ -16,18 +16,12 @@
 
 #include "broker/topics/admin.h"
 #include "lib/base/principal.h"
-#include "streamit/internal/cluster.pb-c.h"
 
-enum {
-    PARTITIONS_PER_CHANGE = 10, /* this many partitions of a topic cost as much as one change */
-    BURST_MS = 60000,
-    BILL_AGE_MAX_MS = 10000, /* a node that catches up does not count older changes */
-    CLIENTS_MAX = 10000      /* the clients whose rate is tracked */
-};
+enum { PARTITIONS_PER_CHANGE = 10 }; /* this many partitions cost as much as one change */
 
 /* ---- lifecycle ------------------------------------------------------------------------------ */
 
-bool brk_owners_init(struct broker *broker)
+void brk_owners_init(struct broker *broker)
 {
     const struct brk_topics_conf *conf = broker->topics->conf;
     struct brk_owners *owners = &broker->topics->owners;
@@ -47,14 +41,6 @@ bool brk_owners_init(struct broker *broker)
                                         .share = (uint64_t)conf->partitions_per_client_max});
     ledger_publish(&owners->topics, broker->host);
     ledger_publish(&owners->partitions, broker->host);
-    owners->rule.principal = "*";
-    owners->rule.rate[QUOTA_REQUESTS] = conf->changes_per_client_per_s * PARTITIONS_PER_CHANGE;
-    owners->rules[0] = &owners->rule;
-    const struct quota_conf rate = {.rules = {.count = 1, .rows = owners->rules},
-                                    .window_ms = BURST_MS,
-                                    .entities_max = CLIENTS_MAX};
-    quota_init(&owners->changes, broker->host);
-    return quota_set(&owners->changes, &rate, NULL) == STI_OK;
 }
 
 void brk_owners_fini(struct broker *broker)
@@ -67,7 +53,6 @@ void brk_owners_fini(struct broker *broker)
         brk_owner_recount(broker, topic, NULL);
     }
     pthread_mutex_unlock(&broker->admin_mu);
-    quota_fini(&owners->changes);
     ledger_fini(&owners->partitions);
     ledger_fini(&owners->topics);
 }
@@ -164,56 +149,18 @@ uint64_t brk_bill_cost(struct brk_bill bill)
     return bill.caller[0] == '\0' ? 0 : PARTITIONS_PER_CHANGE + (uint64_t)bill.partitions;
 }
 
-int brk_owner_rate_take(struct broker *broker, struct sti_topic_change *call, const char *owner,
-                        int32_t partitions, struct sti_err *err)
+int brk_mutations_take(struct broker *broker, struct sti_topic_change *call, int32_t partitions,
+                       struct sti_err *err)
 {
-    const struct sti_request client = {.struct_size = sizeof client, .principal = owner};
     struct quota_refusal refusal;
-    if (owner[0] == '\0' || quota_take(&broker->topics->owners.changes, &client, QUOTA_REQUESTS,
-                                       brk_bill_cost((struct brk_bill){owner, partitions}),
-                                       sti_now_us(broker->host), &refusal)) {
+    if (call->request == NULL || call->request == &brk_internal_request ||
+        quota_take(&broker->limits->quota, call->request, QUOTA_MUTATIONS,
+                   partitions > 0 ? (uint64_t)partitions : 1, sti_now_us(broker->host), &refusal)) {
         return STI_OK;
     }
     call->retry_after_ms = refusal.retry_after_ms;
-    return sti_err_set(err, STI_E_THROTTLED,
-                       "%.80s changes topics too often (broker.topic_changes_per_client_per_s = "
-                       "%lld)",
-                       owner, (long long)broker->topics->conf->changes_per_client_per_s);
-}
-
-uint8_t *brk_owner_bill(const struct broker *broker, struct brk_bill bill, uint8_t *command,
-                        size_t *len)
-{
-    if (command == NULL || bill.caller[0] == '\0' || !broker->clustered) {
-        return command;
-    }
-    Streamit__Internal__Bill m = STREAMIT__INTERNAL__BILL__INIT;
-    m.client = (char *)(uintptr_t)bill.caller;
-    m.cost = brk_bill_cost(bill);
-    m.node_id = broker->host->node->node_id;
-    m.time_ms = sti_now_ms(broker->host);
-    uint8_t *billed = realloc(command, *len + streamit__internal__bill__get_packed_size(&m));
-    if (billed == NULL) {
-        free(command);
-        return NULL;
-    }
-    *len += streamit__internal__bill__pack(&m, billed + *len);
-    return billed;
-}
-
-void brk_owner_pay(struct broker *broker, const void *command, size_t len)
-{
-    Streamit__Internal__Bill *bill = streamit__internal__bill__unpack(NULL, len, command);
-    if (bill == NULL) {
-        return;
-    }
-    if (bill->cost > 0 && bill->node_id != broker->host->node->node_id &&
-        bill->time_ms > sti_now_ms(broker->host) - BILL_AGE_MAX_MS) {
-        const struct sti_request client = {.struct_size = sizeof client, .principal = bill->client};
-        quota_charge(&broker->topics->owners.changes, &client, QUOTA_REQUESTS, bill->cost,
-                     sti_now_us(broker->host));
-    }
-    streamit__internal__bill__free_unpacked(bill, NULL);
+    call->refused = STI_TOPIC_PART_PARTITIONS;
+    return brk_quota_refused(call->request, &refusal, err);
 }
 
 /* ---- settings ------------------------------------------------------------------------------- */

@@ -25,7 +25,7 @@ struct brk_topics_conf {
     int64_t default_partitions;
     int64_t default_replication; /* 0: brk_topic_default_replication */
     int64_t partitions_per_topic_max, partitions_max, topics_max;
-    int64_t partitions_per_client_max, topics_per_client_max, changes_per_client_per_s;
+    int64_t partitions_per_client_max, topics_per_client_max;
     bool limit_topic_settings;
     int64_t metrics_topics_max;
 };
@@ -33,9 +33,6 @@ struct brk_topics_conf {
 /* What each client has created, and how often it changes topics (owners.c). */
 struct brk_owners {
     struct ledger topics, partitions; /* charged under admin_mu */
-    struct quota changes;
-    struct quota_rule rule; /* the only rule of `changes` */
-    const void *rules[1];
 };
 
 /* A topic with its own row of metrics. */

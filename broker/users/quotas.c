@@ -4,13 +4,16 @@
  * version. Their first byte is 1, so they sort before the plugin's entries, and the plugin never
  * gets them. Fields are separated by tabs; a rate of 0 is not set:
  *
- *     \1quota  client_id|principal  NAME  PRODUCE_BYTES_PER_S  FETCH_BYTES_PER_S
+ *     \1quota  client_id|principal  NAME  PRODUCE_BYTES_PER_S  FETCH_BYTES_PER_S  [PERCENT  MUTATIONS]
  *
+ * The last two may have fractions. They are written only if one is set: see CAT_LEVEL_FOUR_QUOTAS.
  * A name has no control characters. So the entries are sorted by kind and name.
  */
 #include <inttypes.h>
+#include <math.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "broker/catalog/catalog.h"
 #include "broker/users/users.h"
@@ -46,6 +49,8 @@ static bool entry_parse(const char *entry, char name[QUOTA_NAME_MAX + 1], struct
     *(char *)mempcpy(name, entry + HEAD_LEN, len) = '\0';
     out->produce_bytes_per_s = strtoll(entry + HEAD_LEN + len, &end, 10);
     out->fetch_bytes_per_s = strtoll(end, &end, 10);
+    out->request_percentage = strtod(end, &end);
+    out->controller_mutation_rate = strtod(end, &end);
     return *end == '\0';
 }
 
@@ -64,15 +69,18 @@ int brk_quotas_load(struct broker *broker, const struct cat_entries *access, str
                                "cannot read stored quota %u: a newer version wrote it", i);
         }
         rows[i].by = quota.of_client_id ? QUOTA_CLIENT_ID : QUOTA_PRINCIPAL;
-        rows[i].rate[QUOTA_PRODUCE_BYTES] = quota.produce_bytes_per_s;
-        rows[i].rate[QUOTA_FETCH_BYTES] = quota.fetch_bytes_per_s;
+        rows[i].rate[QUOTA_PRODUCE_BYTES] = (double)quota.produce_bytes_per_s;
+        rows[i].rate[QUOTA_FETCH_BYTES] = (double)quota.fetch_bytes_per_s;
+        rows[i].rate[QUOTA_TIME] = quota.request_percentage;
+        rows[i].rate[QUOTA_MUTATIONS] = quota.controller_mutation_rate;
     }
     return quota_store(&broker->limits->quota, rows, count, err);
 }
 
 static int quota_validate(const struct sti_quota *quota, struct sti_err *err)
 {
-    const int64_t rates[] = {quota->produce_bytes_per_s, quota->fetch_bytes_per_s};
+    const double rates[] = {(double)quota->produce_bytes_per_s, (double)quota->fetch_bytes_per_s,
+                            quota->request_percentage, quota->controller_mutation_rate};
     size_t len = 0;
     while ((uint8_t)quota->name[len] >= ' ') {
         len++;
@@ -82,15 +90,25 @@ static int quota_validate(const struct sti_quota *quota, struct sti_err *err)
                            "the name of a quota must have 1 to %d bytes, and no control characters",
                            QUOTA_NAME_MAX);
     }
-    return rates[0] >= STI_QUOTA_KEEP && rates[1] >= STI_QUOTA_KEEP
-               ? STI_OK
-               : sti_err_set(err, STI_E_INVALID_ARGUMENT, "a rate must not be negative");
+    for (size_t i = 0; i < sizeof rates / sizeof rates[0]; i++) {
+        if (!isfinite(rates[i]) ||
+            (rates[i] < 0 && islessgreater(rates[i], (double)STI_QUOTA_KEEP))) {
+            return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                               "a rate must not be negative or infinite");
+        }
+    }
+    return STI_OK;
 }
 
-static int quota_change(const struct cat_entries *access, const struct sti_access_command *command,
+static int quota_change(const struct cat_image *image, const struct sti_access_command *command,
                         struct sti_auth_change *change, struct sti_err *err)
 {
-    const struct sti_quota *given = command->quota;
+    const struct cat_entries *access = image->access;
+    /* An older transport passes a shorter struct. */
+    struct sti_quota whole = {.request_percentage = STI_QUOTA_KEEP,
+                              .controller_mutation_rate = STI_QUOTA_KEEP};
+    const struct sti_quota *given =
+        memcpy(&whole, command->quota, MIN(command->quota->struct_size, sizeof whole));
     char entry[ENTRY_SIZE], name[QUOTA_NAME_MAX + 1];
     struct sti_quota old = {0};
     uint32_t count = brk_quotas_count(access);
@@ -98,9 +116,10 @@ static int quota_change(const struct cat_entries *access, const struct sti_acces
     if (rc != STI_OK) {
         return rc;
     }
-    if ((command->flags & STI_ACCESS_NEW_ENTRIES) == 0) {
+    bool is_new = given->request_percentage > 0 || given->controller_mutation_rate > 0;
+    if (!cat_level_finalized(image, is_new ? CAT_LEVEL_FOUR_QUOTAS : CAT_LEVEL_KAFKA_ACCESS)) {
         return sti_err_set(err, STI_E_UNSUPPORTED,
-                           "older versions cannot read stored quotas: upgrade all nodes, then run "
+                           "older versions cannot read this quota: upgrade all nodes, then run "
                            "`streamit cluster finalize-upgrade`");
     }
     size_t len = (size_t)snprintf(entry, sizeof entry, "%s%s\t",
@@ -112,7 +131,10 @@ static int quota_change(const struct cat_entries *access, const struct sti_acces
     }
     int64_t produce = (given->produce_bytes_per_s < 0 ? &old : given)->produce_bytes_per_s;
     int64_t fetch = (given->fetch_bytes_per_s < 0 ? &old : given)->fetch_bytes_per_s;
-    bool stays = produce > 0 || fetch > 0;
+    double percent = (given->request_percentage < 0 ? &old : given)->request_percentage;
+    double mutations =
+        (given->controller_mutation_rate < 0 ? &old : given)->controller_mutation_rate;
+    bool stays = produce > 0 || fetch > 0 || percent > 0 || mutations > 0;
     if (stays && old.name == NULL && count >= QUOTAS_MAX) {
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "at most %d quotas can be stored",
                            QUOTAS_MAX);
@@ -122,18 +144,23 @@ static int quota_change(const struct cat_entries *access, const struct sti_acces
     }
     change->remove(change, entry);
     if (stays) {
-        (void)snprintf(entry + len, sizeof entry - len, "%" PRId64 "\t%" PRId64, produce, fetch);
+        len += (size_t)snprintf(entry + len, sizeof entry - len, "%" PRId64 "\t%" PRId64, produce,
+                                fetch);
+        if (percent > 0 || mutations > 0) {
+            (void)snprintf(entry + len, sizeof entry - len, "\t%.17g\t%.17g", percent, mutations);
+        }
         change->add(change, entry);
     }
     return STI_OK;
 }
 
-int brk_quotas_run(const struct cat_entries *access, const struct sti_access_command *command,
+int brk_quotas_run(const struct cat_image *image, const struct sti_access_command *command,
                    struct sti_auth_change *change, struct sti_err *err)
 {
+    const struct cat_entries *access = image->access;
     change->version = access == NULL ? 0 : access->version;
     if (command->operation == STI_ACCESS_SET_QUOTA) {
-        return quota_change(access, command, change, err);
+        return quota_change(image, command, change, err);
     }
     for (uint32_t i = 0, count = brk_quotas_count(access); i < count; i++) {
         char name[QUOTA_NAME_MAX + 1];

@@ -253,7 +253,7 @@ static int current_check(struct broker *broker, struct sti_access *call,
         command->flags |= STI_ACCESS_KAFKA_RULES;
     }
     int rc = is_about_quotas(command->operation)
-                 ? brk_quotas_run(image->access, command, change, &call->err)
+                 ? brk_quotas_run(image, command, change, &call->err)
              : has_filters(command->operation)
                  ? brk_filters_run(broker, change, &call->err)
                  : brk_managed_auth(broker)->manage(broker->limits->auth.self, command, change,

@@ -8,6 +8,7 @@
 #include "lib/base/known.h"
 
 struct cat_entries;
+struct cat_image;
 
 enum {
     BRK_LOGIN_KEYS = 5, /* address, user name, subnet, network and connection */
@@ -114,7 +115,7 @@ uint32_t brk_quotas_count(const struct cat_entries *access);
 /* Put the stored quotas into effect. @return STI_OK, STI_E_NO_MEMORY, STI_E_DATA_LOSS */
 int brk_quotas_load(struct broker *broker, const struct cat_entries *access, struct sti_err *err);
 /* Run a command about quotas, like sti_auth.manage. */
-int brk_quotas_run(const struct cat_entries *access, const struct sti_access_command *command,
+int brk_quotas_run(const struct cat_image *image, const struct sti_access_command *command,
                    struct sti_auth_change *change, struct sti_err *err);
 
 /* ---- logins.c ---- */

@@ -524,7 +524,7 @@ LAYOUT_FIELD(sti_group_call, done, 376, 8);
 LAYOUT_FIELD(sti_group_call, user, 384, 8);
 LAYOUT_FIELD(sti_group_call, state, 392, 32);
 
-LAYOUT_SIZE(sti_broker, 344);
+LAYOUT_SIZE(sti_broker, 360);
 LAYOUT_FIELD(sti_broker, iface, 0, 24);
 LAYOUT_FIELD(sti_broker, listener, 24, 8);
 LAYOUT_FIELD(sti_broker, offer, 32, 8);
@@ -566,6 +566,8 @@ LAYOUT_FIELD(sti_broker, describe_cluster, 312, 8);
 LAYOUT_FIELD(sti_broker, describe_options, 320, 8);
 LAYOUT_FIELD(sti_broker, change_cluster, 328, 8);
 LAYOUT_FIELD(sti_broker, plugins, 336, 8);
+LAYOUT_FIELD(sti_broker, limits_time, 344, 8);
+LAYOUT_FIELD(sti_broker, charge_time, 352, 8);
 
 LAYOUT_VALUE(STI_PRODUCE_GAPS, 0x4);
 LAYOUT_VALUE(STI_LOCATE_PARTITION, 1);

@@ -573,12 +573,14 @@ LAYOUT_FIELD(sti_verifier, salted_password, 24, 8);
 LAYOUT_FIELD(sti_verifier, salt_len, 32, 4);
 LAYOUT_FIELD(sti_verifier, salted_password_len, 36, 4);
 
-LAYOUT_SIZE(sti_quota, 32);
+LAYOUT_SIZE(sti_quota, 48);
 LAYOUT_FIELD(sti_quota, struct_size, 0, 4);
 LAYOUT_FIELD(sti_quota, of_client_id, 4, 1);
 LAYOUT_FIELD(sti_quota, name, 8, 8);
 LAYOUT_FIELD(sti_quota, produce_bytes_per_s, 16, 8);
 LAYOUT_FIELD(sti_quota, fetch_bytes_per_s, 24, 8);
+LAYOUT_FIELD(sti_quota, request_percentage, 32, 8);
+LAYOUT_FIELD(sti_quota, controller_mutation_rate, 40, 8);
 
 LAYOUT_SIZE(sti_auth_change, 24);
 LAYOUT_FIELD(sti_auth_change, version, 0, 8);

@@ -139,7 +139,7 @@ class Quotas(Flow):
             node.process.send_signal(signal.SIGHUP)
             self.assertIn("expected either client_id or principal", str(node.wait_log("reload_failed")))
         line = node.wait_log("quota_exceeded")
-        self.assertEqual((line["quota"], line["client_id"], line["per_s"]), ("produce_bytes_per_s", "slow", 1000))
+        self.assertEqual((line["quota"], line["client_id"], line["limit"]), ("produce_bytes_per_s", "slow", "1000"))
 
     def test_our_own_client_waits_as_told(self):
         """The command line under a quota: slower, and complete."""

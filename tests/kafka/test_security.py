@@ -609,7 +609,7 @@ class OpenNode(Case):
         self.assertEqual(wire.set_quota({"client-id": None}, validate_only=True, producer_byte_rate=1), 0)
         for entity in [{}, {"user": "a", "client-id": "b"}, {"ip": "127.0.0.1"}, {"user": ""}, {"client-id": "*"}, {"client-id": "a\tb"}]:
             self.assertEqual(wire.set_quota(entity, producer_byte_rate=1), 42, entity)
-        for rates in [{"request_percentage": 1}, *({PRODUCE_RATE: value} for value in [0, -1, 1.5, 1e30, float("nan")])]:
+        for rates in [{"connection_creation_rate": 1}, {"request_percentage": -1}, *({PRODUCE_RATE: value} for value in [0, -1, 1.5, 1e30, float("nan")])]:
             self.assertEqual(wire.set_quota({"user": "a"}, **rates), 42, rates)
         self.host.stop()
         self.host.start()

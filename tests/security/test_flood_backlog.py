@@ -19,7 +19,7 @@ from grpc_client import pb
 from test_flood import MEASURE, ONLY, Other, OtherUser
 
 WIDE = 1000 if MEASURE else 64  # partitions
-SETS = ["plugins.auth_acl.password_iterations=4096", "broker.offsets_partitions=1", "broker.topic_changes_per_client_per_s=1000"]
+SETS = ["plugins.auth_acl.password_iterations=4096", "broker.offsets_partitions=1"]
 COMMIT = [{"key": "flush.policy", "value": "commit"}]
 BATCH = record_batch.encode([b"v" * 100])
 LARGE_BATCH = record_batch.encode([bytes(900000)])

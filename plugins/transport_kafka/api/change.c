@@ -87,10 +87,23 @@ static void item_end(struct kfk_change *change, int16_t error_code, const char *
     kfk_continue(change->request, 0, item_begin);
 }
 
+/* True if the client expects an error beyond controller_mutation_rate (KIP-599). */
+static bool knows_quota_error(const struct kfk_request *request)
+{
+    const struct kfk_schema *schema = request->api->schema;
+    return (schema == &kfk_schema_create_topics && request->version >= 6) ||
+           (schema == &kfk_schema_delete_topics && request->version >= 5) ||
+           (schema == &kfk_schema_create_partitions && request->version >= 3);
+}
+
 static void call_done(struct sti_topic_change *call)
 {
     struct kfk_change *change = call->user;
-    if (call->status == STI_E_THROTTLED) {
+    if (call->status == STI_E_THROTTLED && call->refused == STI_TOPIC_PART_PARTITIONS &&
+        knows_quota_error(change->request)) {
+        kfk_throttle(change->request, call->retry_after_ms);
+        item_end(change, KFK_THROTTLING_QUOTA_EXCEEDED, call->err.msg);
+    } else if (call->status == STI_E_THROTTLED) {
         kfk_retry_after(change->request, call->retry_after_ms, item_submit);
     } else {
         item_end(change, error_of(change->request, call),

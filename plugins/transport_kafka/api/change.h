@@ -3,7 +3,8 @@
  *     begin -> kfk_change_submit -> the broker -> end -> begin of the next item ... -> response
  *           -> kfk_change_refuse ----------------^
  *
- * A change that the broker throttles is submitted again after the delay, so no client sees that.
+ * A change that the broker throttles is submitted again after the delay, unless the client
+ * expects THROTTLING_QUOTA_EXCEEDED.
  */
 #ifndef STREAMIT_TRANSPORT_KAFKA_API_CHANGE_H
 #define STREAMIT_TRANSPORT_KAFKA_API_CHANGE_H

@@ -7,13 +7,15 @@
 
 #include "access.h"
 
-#define USER         "user"
-#define CLIENT_ID    "client-id"
-#define PRODUCE_RATE "producer_byte_rate"
-#define FETCH_RATE   "consumer_byte_rate"
-#define USER_PREFIX  "User:"
+#define USER        "user"
+#define CLIENT_ID   "client-id"
+#define USER_PREFIX "User:"
 
 enum { MATCH_NAME = 0, MATCH_DEFAULT = 1, MATCH_ANY = 2 };
+enum { PRODUCE_RATE, FETCH_RATE, TIME_RATE, MUTATION_RATE, RATES };
+
+static const char *const keys[RATES] = {"producer_byte_rate", "consumer_byte_rate",
+                                        "request_percentage", "controller_mutation_rate"};
 
 static bool starts_with(const char *text, const char *prefix)
 {
@@ -66,11 +68,11 @@ static bool filter_matches(const struct kfk_describe_client_quotas_request *body
 }
 
 static void value_add(struct kfk_describe_client_quotas_response_entries *entry, const char *key,
-                      int64_t rate)
+                      double rate)
 {
     if (rate > 0) {
         entry->values[entry->values_count].key = key;
-        entry->values[entry->values_count++].value = (double)rate;
+        entry->values[entry->values_count++].value = rate;
     }
 }
 
@@ -90,13 +92,17 @@ static void on_quota(void *arg, const struct sti_quota *quota)
         return;
     }
     entry->entity = kfk_access_alloc(access, 1, sizeof *entry->entity);
-    entry->values = kfk_access_alloc(access, 2, sizeof *entry->values);
+    entry->values = kfk_access_alloc(access, RATES, sizeof *entry->values);
     if (!access->no_memory) {
         entry->entity_count = 1;
         entry->entity->entity_type = type;
         entry->entity->entity_name = name == NULL ? NULL : kfk_access_text(access, "", name, "");
-        value_add(entry, PRODUCE_RATE, quota->produce_bytes_per_s);
-        value_add(entry, FETCH_RATE, quota->fetch_bytes_per_s);
+        value_add(entry, keys[PRODUCE_RATE], (double)quota->produce_bytes_per_s);
+        value_add(entry, keys[FETCH_RATE], (double)quota->fetch_bytes_per_s);
+        if (quota->struct_size >= sizeof *quota) {
+            value_add(entry, keys[TIME_RATE], quota->request_percentage);
+            value_add(entry, keys[MUTATION_RATE], quota->controller_mutation_rate);
+        }
     }
 }
 
@@ -160,28 +166,39 @@ static const char *entity_read(struct kfk_access *access,
     return NULL;
 }
 
+/* Java's largest integer arrives as 2^63. */
+static int64_t whole_part(double rate)
+{
+    return rate < 0x1p63 ? (int64_t)rate : INT64_MAX;
+}
+
 /* @return NULL, or why the rates cannot be translated */
 static const char *rates_read(const struct kfk_alter_client_quotas_request_entries *entry,
                               struct sti_quota *out)
 {
-    const double limit = 0x1p63; /* how Java's largest integer arrives */
-    out->produce_bytes_per_s = out->fetch_bytes_per_s = STI_QUOTA_KEEP;
+    double rates[RATES] = {STI_QUOTA_KEEP, STI_QUOTA_KEEP, STI_QUOTA_KEEP, STI_QUOTA_KEEP};
     for (uint32_t i = 0; i < entry->ops_count; i++) {
         const struct kfk_alter_client_quotas_request_ops *op = &entry->ops[i];
-        int64_t *rate = strcmp(op->key, PRODUCE_RATE) == 0 ? &out->produce_bytes_per_s
-                        : strcmp(op->key, FETCH_RATE) == 0 ? &out->fetch_bytes_per_s
-                                                           : NULL;
-        if (rate == NULL || *rate != STI_QUOTA_KEEP) {
-            return "the keys must be " PRODUCE_RATE " and " FETCH_RATE ", each at most once";
+        int k = 0;
+        while (k < RATES && strcmp(op->key, keys[k]) != 0) {
+            k++;
         }
-        *rate = 0;
-        if (!op->remove && op->value >= 1 && op->value <= limit) {
-            *rate = op->value < limit ? (int64_t)op->value : INT64_MAX;
+        if (k == RATES || rates[k] >= 0) {
+            return "the keys must be producer_byte_rate, consumer_byte_rate, request_percentage "
+                   "and controller_mutation_rate, each at most once";
         }
-        if (!op->remove && (*rate == 0 || (double)*rate < op->value)) {
-            return "a rate must be a positive whole number";
+        rates[k] = op->remove ? 0 : op->value;
+        if (!op->remove && !(rates[k] > 0 && rates[k] <= 0x1p63)) {
+            return "a rate must be a positive number of at most 2^63";
+        }
+        if (k <= FETCH_RATE && (double)whole_part(rates[k]) < rates[k]) {
+            return "a rate of bytes must be a positive whole number";
         }
     }
+    out->produce_bytes_per_s = whole_part(rates[PRODUCE_RATE]);
+    out->fetch_bytes_per_s = whole_part(rates[FETCH_RATE]);
+    out->request_percentage = rates[TIME_RATE];
+    out->controller_mutation_rate = rates[MUTATION_RATE];
     return NULL;
 }
 

@@ -208,6 +208,9 @@ struct sti_quota {
     const char *name;  /* "*": each one that has no quota of its own */
     /* 0: none is stored. In a change also STI_QUOTA_KEEP. */
     int64_t produce_bytes_per_s, fetch_bytes_per_s;
+    /* Since 0.6, with the same special values: percent of the time of one thread, and partitions
+     * that are created or deleted per second. */
+    double request_percentage, controller_mutation_rate;
 };
 
 enum sti_access_operation {

@@ -25,7 +25,7 @@
  * every row gets THROTTLED and retry_after_ms. A transport that can stop reading from its clients
  * calls `admit` first.
  *
- * Quotas. Client ids and principals may have quotas for bytes and calls (broker.quotas). A call
+ * Quotas. Client ids and principals may have quotas (broker.quotas, or stored ones). A call
  * beyond a quota fails with THROTTLED and the time to wait before a retry. Both are in every row if
  * the call has rows; otherwise the call itself returns the error, and the time is in
  * request->retry_after_ms. STI_REQUEST_DELAY (request.h) changes this.
@@ -924,12 +924,26 @@ struct sti_broker {
      * @return STI_OK; STI_E_UNAVAILABLE (also while an earlier reload runs), STI_E_INVALID_ARGUMENT,
      * STI_E_PERMISSION_DENIED, STI_E_THROTTLED, STI_E_TIMED_OUT, STI_E_UNSUPPORTED: done never runs */
     int (*plugins)(void *self, struct sti_plugins_call *call, struct sti_err *err);
+    /* Since 0.21. True if any client has the quota request_percentage. Only then should a transport
+     * measure its time; see sti_broker_limits_time. Any thread. */
+    bool (*limits_time)(void *self);
+    /* Since 0.21. Count the measured time for which a thread of the transport has worked for the
+     * client of `request`. It may be 0. This does not block. Any thread.
+     * @return the time for which the client is now over that quota, in ms; 0 if it is not */
+    uint32_t (*charge_time)(void *self, const struct sti_request *request, uint64_t time_us);
 };
 
 /* The vtable behind a binding. */
 static inline const struct sti_broker *sti_broker_of(const struct sti_binding *binding)
 {
     return (const struct sti_broker *)(const void *)binding->vtable;
+}
+
+/* True if the broker has `charge_time`, and a quota needs it now. */
+static inline bool sti_broker_limits_time(const struct sti_binding *binding)
+{
+    const struct sti_broker *broker = sti_broker_of(binding);
+    return STI_IFACE_HAS(broker, limits_time) && broker->limits_time(binding->self);
 }
 
 #ifdef __cplusplus
