@@ -185,7 +185,7 @@ static int broker_create(const struct sti_host *host, const void *options, void 
     bool has_cluster = brk_cluster_init(broker, &conf->cluster, &cluster_callbacks);
     brk_users_init(broker);
     brk_compaction_init(broker, &conf->compaction);
-    bool has_topics = brk_topics_init(broker, &conf->topics);
+    brk_topics_init(broker, &conf->topics);
     bool has_tiering = brk_tiering_init(broker, &conf->tiering);
     brk_requests_init(broker, &conf->requests);
     bool has_groups = brk_groups_init(broker, &conf->groups);
@@ -193,7 +193,7 @@ static int broker_create(const struct sti_host *host, const void *options, void 
     block->topics.removals_changed = brk_tiering_on_removals;
     block->topics.create_internal = create_internal_topic;
     block->limits.run_retention = brk_retention_check_now;
-    if (broker->pending == NULL || !has_cluster || !has_topics || !has_tiering || !has_groups ||
+    if (broker->pending == NULL || !has_cluster || !has_tiering || !has_groups ||
         !has_transactions) {
         rc = sti_err_set(err, STI_E_NO_MEMORY, "broker: out of memory");
     }

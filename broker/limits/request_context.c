@@ -60,9 +60,11 @@ int brk_request_enter(struct broker *broker, const struct sti_request *request, 
             "the deadline had passed before the request was started; it had no effect");
     }
     struct quota *q = &broker->limits->quota;
+    /* A transport that delays gets the throttle time from brk_charge_time. Its retries would take
+     * time too, and so might never end. */
+    bool checks_time = quota_active(q, QUOTA_TIME) && !sti_request_delays(request);
     if (request != &brk_internal_request &&
-        ((quota_active(q, QUOTA_TIME) &&
-          !quota_take(q, request, QUOTA_TIME, 0, now_us, &refusal)) ||
+        ((checks_time && !quota_take(q, request, QUOTA_TIME, 0, now_us, &refusal)) ||
          (quota_active(q, QUOTA_REQUESTS) &&
           !quota_take(q, request, QUOTA_REQUESTS, 1, now_us, &refusal)))) {
         *retry_after_ms = refusal.retry_after_ms;

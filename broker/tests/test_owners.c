@@ -305,26 +305,25 @@ static void test_rate(void **state)
 {
     struct fixture *fix = node_new();
     (void)state;
-    static const struct quota_rule rule = {.principal = "User:eve", .rate[QUOTA_MUTATIONS] = 10};
+    static const struct quota_rule rule = {.principal = "User:eve", .rate[QUOTA_MUTATIONS] = 4};
     static const void *rules[] = {&rule};
     fix->conf.limits.quota.rules = (struct sti_option_rows){.count = 1, .rows = rules};
     fix_start(fix);
     fix_clock_stop();
-    assert_int_equal(create(fix, &eve, "a", 6), STI_OK);
-    assert_int_equal(grow(fix, &eve, "a", 9), STI_OK);
-    assert_int_equal(grow(fix, &eve, "a", 9), STI_OK); /* any change counts as one */
-    assert_int_equal(grow(fix, &eve, "a", 10), STI_E_THROTTLED);
-    assert_string_equal(
-        last.call.err.msg,
-        "principal \"User:eve\" is over its quota of controller_mutation_rate = 10");
+    assert_int_equal(create(fix, &eve, "a", 1), STI_OK);
+    assert_int_equal(grow(fix, &eve, "a", 3), STI_OK);
+    assert_int_equal(grow(fix, &eve, "a", 3), STI_OK); /* any change counts as one */
+    assert_int_equal(grow(fix, &eve, "a", 3), STI_E_THROTTLED);
+    assert_string_equal(last.call.err.msg,
+                        "principal \"User:eve\" is over its quota of controller_mutation_rate = 4");
     assert_int_equal(last.call.refused, STI_TOPIC_PART_PARTITIONS);
     assert_true(last.call.retry_after_ms > 0);
     assert_int_equal(create(fix, &eve, "b", 1), STI_E_THROTTLED);
     assert_int_equal(change(fix, fix->vt->delete_topic, &eve, "a", -1, NULL, NULL),
                      STI_E_THROTTLED);
-    assert_int_equal(grow(fix, &bob, "a", 10), STI_OK);
+    assert_int_equal(grow(fix, &bob, "a", 3), STI_OK);
     for (int i = 0; i < 31; i++) {
-        assert_int_equal(grow(fix, &root, "a", 10), STI_OK);
+        assert_int_equal(grow(fix, &root, "a", 3), STI_OK);
     }
     fix_clock_resume();
     fix_free(fix);

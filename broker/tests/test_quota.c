@@ -97,6 +97,24 @@ static void test_bucket(void **state)
     bench_free(b);
 }
 
+static void test_time(void **state)
+{
+    (void)state;
+    struct bench *b =
+        bench_new(1, (struct quota_rule[]){{.principal = "*", .rate = {[QUOTA_TIME] = 10}}});
+    struct sti_request a = who("a", "User:x");
+    uint32_t delay_ms = 0;
+    a.flags = STI_REQUEST_DELAY;
+    a.delay_ms = &delay_ms;
+    assert_int_equal(quota_charge(&b->q, &a, QUOTA_TIME, 99000, S), 0);
+    assert_int_equal(quota_charge(&b->q, &a, QUOTA_TIME, 21000, S), 201);
+    assert_int_equal(delay_ms, 201);
+    assert_int_equal(test_host_logged(b->th, "quota_exceeded"), 1);
+    assert_int_equal(quota_charge(&b->q, &a, QUOTA_TIME, UINT32_MAX, S),
+                     QUOTA_TIME_DEBT_MAX_MS + 1);
+    bench_free(b);
+}
+
 static void test_new_connections_do_not_evade_a_delay(void **state)
 {
     (void)state;
@@ -397,7 +415,7 @@ static void test_produce_and_fetch(void **state)
         assert_true(i != 2 || f.rows[0].bytes > 2000);
         fetch_fini(&f);
     }
-    assert_int_equal(test_host_logged(fix->th, "quota_exceeded"), 1); /* now and then */
+    assert_int_equal(test_host_logged(fix->th, "quota_exceeded"), 2); /* once for each quota */
 }
 
 /* Far over its quota, so that no time that a test may take brings it back. */
@@ -594,6 +612,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_bucket),
+        cmocka_unit_test(test_time),
         cmocka_unit_test(test_client_id_of_another_principal),
         cmocka_unit_test(test_new_connections_do_not_evade_a_delay),
         cmocka_unit_test(test_credit),

@@ -93,9 +93,8 @@ struct brk_topics {
 
 extern const struct sti_metadata_fsm brk_fsm;
 
-/* Initialize the state of this folder. `conf` is borrowed until brk_topics_fini.
- * @return false if out of memory; brk_topics_fini must be called all the same */
-bool brk_topics_init(struct broker *broker, const struct brk_topics_conf *conf);
+/* Initialize the state of this folder. `conf` is borrowed until brk_topics_fini. */
+void brk_topics_init(struct broker *broker, const struct brk_topics_conf *conf);
 void brk_topics_fini(struct broker *broker);
 /* Callback of struct brk_partitions_callbacks: a partition has finished opening or closing. */
 void brk_topic_settled(struct brk_partition *part, bool closed, int status,

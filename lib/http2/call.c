@@ -50,19 +50,9 @@ void h2_call_set_client(struct h2_call *call, uint64_t client)
     }
 }
 
-void h2_call_charge(struct h2_call *call, uint64_t work_us)
+void h2_call_set_requester(struct h2_call *call, const struct sti_request *request)
 {
-    net_conn_charge(&call->conn->base, work_us);
-}
-
-void h2_call_exempt(struct h2_call *call, uint64_t until_us)
-{
-    net_conn_exempt(&call->conn->base, until_us);
-}
-
-void h2_call_charge_refusal(struct h2_call *call)
-{
-    net_conn_charge_refusals(&call->conn->base, 1);
+    net_conn_set_requester(&call->conn->base, request);
 }
 
 void h2_call_set_user(struct h2_call *call, void *user)
@@ -199,7 +189,6 @@ static void call_close(struct h2_call *call, const struct h2_status *status)
     call->trailers = NULL;
     list_remove(&call->sending_node);
     list_remove(&call->window_update_node);
-    list_remove(&call->waiting_node);
     list_remove(&call->conn_node);
     conn->named_calls -= call->named ? 1 : 0;
     (void)atomic_fetch_sub(&conn->h2->calls, 1);
@@ -247,9 +236,6 @@ static uint32_t reset_code(int code)
 static void abort_call(struct h2_call *call, int code, const struct final_status *final_status)
 {
     const struct message *message = call->out;
-    if (!call->dialed && code != H2_GRPC_DEADLINE_EXCEEDED && code != H2_GRPC_UNAVAILABLE) {
-        h2_call_charge_refusal(call);
-    }
     if (call->has_stream && !call->last_queued) {
         bool half = message != NULL && message->left > 0 && message->left < message->len;
         if (call->dialed || half || final_status == NULL ||
@@ -403,7 +389,7 @@ void h2_call_in_ended(struct h2_call *call)
     } else if (call->dialed) {
         h2_call_fail(call, H2_GRPC_INTERNAL, "the other side ended the call without a status");
     } else {
-        h2_call_offer(call);
+        h2_call_deliver(call);
     }
 }
 
@@ -564,8 +550,7 @@ static void on_message_done(struct net_mark *mark, bool sent)
     if (sent && !call->closed) {
         call->out_us = h2_now_us(call->conn);
         if (!message->last) {
-            call->sents++;
-            h2_call_step(call, message->len);
+            call->conn->h2->events->sent(call);
         } else if (!call->dialed) {
             call_close_with(call, H2_GRPC_OK, "");
         }
@@ -593,7 +578,6 @@ static void run_message(struct net_task *task)
     struct message *message = STI_CONTAINER_OF(task, struct message, task);
     struct h2_call *call = message->call;
     if (call->closed) {
-        h2_call_charge(call, 0); /* what other threads have charged: a turn may never follow */
         message_free(message);
         return;
     }
@@ -657,7 +641,7 @@ static void run_requests(struct net_task *task)
         call->open = call->open || (requests & REQUEST_OPEN) != 0;
         call->reads += requests / REQUEST_READ;
         h2_call_schedule_send(call);
-        h2_call_offer(call);
+        h2_call_deliver(call);
         h2_schedule_window_update(call);
         deliver_trailers(call);
     }

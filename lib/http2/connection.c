@@ -175,7 +175,7 @@ static uint64_t check_backlog(struct conn *conn, uint64_t now_us)
     if (max == 0 || (conn->backlog_bytes == 0 && backlog_of(conn, true) == 0)) {
         return UINT64_MAX;
     }
-    uint64_t bytes = backlog_of(conn, conn->base.blocked || conn->base.output_held);
+    uint64_t bytes = backlog_of(conn, conn->base.blocked);
     uint64_t more = bytes - conn->backlog_bytes; /* wraps if the backlog has shrunk */
     uint64_t sum = atomic_fetch_add(&conn->h2->backlog_bytes, more) + more;
     conn->backlog_bytes = bytes;

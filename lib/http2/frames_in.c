@@ -210,7 +210,7 @@ static bool is_turn_over(struct conn *conn)
         return false;
     }
     conn->in.frames = 0;
-    return !h2_may_step(conn);
+    return !conn->base.dialed && net_pass_is_long(&conn->base);
 }
 
 /* Stop reading, and keep the input that is not handled yet. @return 0; -1 if memory has run out */
@@ -331,7 +331,6 @@ bool h2_conn_read(struct net_conn *base)
     if (rest != NULL) {
         conn->in.rest = NULL;
         conn->pinged_us = 0;
-        h2_steps_continue(conn);
         int rc = parse_input(conn, rest, conn->in.rest_len);
         free(rest);
         if (rc != 0) {
@@ -348,7 +347,6 @@ bool h2_conn_read(struct net_conn *base)
             return got == 0;
         }
         conn->pinged_us = 0;
-        conn->steps = 0;
         count_input(conn);
         size_t filled = MIN((size_t)got, direct);
         if ((filled > 0 && advance_direct(conn, filled) != 0) ||

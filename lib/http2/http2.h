@@ -159,13 +159,8 @@ void h2_call_unref(struct h2_call *call);
  * net.authenticates, the connection is drained, and then closed, if it sends thousands of frames
  * while no such call is open. @thread the loop of the call, in `begin` */
 void h2_call_set_client(struct h2_call *call, uint64_t client);
-/* Call net_conn_charge for the call's connection. @thread any */
-void h2_call_charge(struct h2_call *call, uint64_t work_us);
-/* Charge one refusal (net_conn_charge_refusals). A server does that itself for the calls
- * that it aborts, unless they have timed out or the node is unavailable. @thread any */
-void h2_call_charge_refusal(struct h2_call *call);
-/* Call net_conn_exempt for the call's connection. @thread any */
-void h2_call_exempt(struct h2_call *call, uint64_t until_us);
+/* Call net_conn_set_requester for the call's connection. @thread the loop of the call */
+void h2_call_set_requester(struct h2_call *call, const struct sti_request *request);
 /* Attach the user's state to a call. @thread the loop of the call, in `begin` */
 void h2_call_set_user(struct h2_call *call, void *user);
 /* The pointer from h2_call_set_user or h2_dial.user; NULL if none was set. */

@@ -35,7 +35,6 @@ enum {
 struct loop {
     struct headers *spare_headers;
     struct list incoming;     /* calls with partial or undelivered messages, by progress_us */
-    uint64_t stepped_us;      /* the last check of steps.c */
     uint8_t scratch[SCRATCH]; /* receives all input that is not read directly into a message */
 };
 
@@ -94,11 +93,6 @@ struct conn {
     uint32_t stream_window_out, frame_out_max; /* from the peer's SETTINGS */
     struct list sending;                       /* calls that can send something now */
     struct list window_updates;                /* calls that need a WINDOW_UPDATE */
-    /* See steps.c. */
-    uint64_t steps;            /* since the last read or check */
-    struct list waiting;       /* calls whose events wait for the client's turn */
-    struct net_task turn_task; /* runs them; holds a reference while `waits` is set */
-    bool waits;
     /* See h2_call_set_client. */
     bool named;             /* a call has named the client */
     uint32_t named_calls;   /* the open calls that have done so */
@@ -149,7 +143,7 @@ struct h2_call {
     struct final_status *abort_status; /* from h2_call_abort; NULL if memory had run out */
 
     /* Only the loop uses the fields below. */
-    struct list_node conn_node, sending_node, window_update_node, incoming_node, waiting_node;
+    struct list_node conn_node, sending_node, window_update_node, incoming_node;
     int32_t stream;
     bool dialed, closed;
     bool has_stream; /* the stream exists in nghttp2 */
@@ -183,7 +177,6 @@ struct h2_call {
     uint64_t output_bytes; /* the memory of those in the output */
     bool output_charged;   /* the call is closed, and the account pays for output_bytes */
     int64_t window_out;
-    unsigned sents; /* events `sent` that are due */
 
     /* Only for a dialed call. */
     struct dial_request *request;
@@ -315,24 +308,6 @@ void h2_call_drop_in(struct h2_call *call);
 /* The callback `reclaim` of lib/net: end one call whose messages have stalled.
  * @param include_waiting  a message that waits for the budget also counts as stalled */
 void h2_reclaim(void *ctx, unsigned loop_index, bool include_waiting);
-
-/* ---- steps.c --------------------------------------------------------------------------------- */
-
-/* Measure the connection's turn from now on. Call this when it continues after a wait. */
-void h2_steps_continue(struct conn *conn);
-/* False if the turn of the connection's client has become too long. This reads the clock. */
-bool h2_may_step(struct conn *conn);
-/* Run the events `sent` and `received` that are due for a call, now or in a later turn of its client.
- * @param bytes  of the message that they are about */
-void h2_call_step(struct h2_call *call, uint64_t bytes);
-
-/* Call h2_call_step if the user waits for a message, or for the end, that has arrived. */
-static inline void h2_call_offer(struct h2_call *call)
-{
-    if (call->reads > 0 && (call->ready != NULL || call->in_ended)) {
-        h2_call_step(call, call->ready != NULL ? call->ready->len : 0);
-    }
-}
 
 /* ---- dial.c ---------------------------------------------------------------------------------- */
 

@@ -199,7 +199,7 @@ void h2_call_advance_in(struct h2_call *call, size_t len)
     call->ready_end = &buffer->next;
     call->ready_bytes += buffer->charged_bytes;
     note_progress(call);
-    h2_call_offer(call);
+    h2_call_deliver(call);
 }
 
 void h2_call_data(struct h2_call *call, const uint8_t *data, size_t len)

@@ -39,6 +39,7 @@
 #include <unistd.h>
 
 #include "lib/base/siphash.h"
+#include "lib/base/meter.h"
 #include "net_internal.h"
 
 enum {
@@ -63,7 +64,7 @@ static bool address_enter(struct net_conn *conn)
 {
     struct net *net = conn->net;
     uint32_t limit = net->conf.connections_per_address_max, count = 0;
-    size_t size = sizeof(struct net_address) + net->conf.loops * sizeof(struct net_address_loop);
+    size_t size = sizeof(struct net_address) + net->conf.loops * sizeof(struct net_handshakes);
     pthread_mutex_lock(&net->mu);
     struct net_address **at = &net->addresses[conn->address_hash % ADDRESS_BUCKETS];
     while (*at != NULL && (*at)->hash != conn->address_hash) {
@@ -289,9 +290,7 @@ static struct net_conn *find_silent(struct net_loop *loop, const struct net_addr
 /* The user of a connection; 0 if it has none. */
 static uint64_t user_of(const struct net_conn *conn)
 {
-    uint64_t client = atomic_load_explicit(&conn->client, memory_order_relaxed);
-    bool is_user = client != conn->address_hash && !net_fair_is_guest(client);
-    return !conn->closing && is_user ? client : 0;
+    return !conn->closing && conn->client != conn->address_hash ? conn->client : 0;
 }
 
 /* The longest silent connection of the user that has more than `most` on this loop, or NULL. */

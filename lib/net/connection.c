@@ -22,9 +22,6 @@
 
 enum { REFUSED_BYTES_MAX = 8192, REFUSED_US = 2000000 };
 
-/* The most that a client pays at a login. Its connection may have served a guest for hours. */
-enum { LOGIN_CHARGE_US = 50000 };
-
 static const char peer_closed[] = "the other side closed it";
 
 static bool is_refused(const struct net_conn *conn)
@@ -34,7 +31,7 @@ static bool is_refused(const struct net_conn *conn)
 
 bool net_conn_may_read(const struct net_conn *conn)
 {
-    return !conn->paused && conn->refused_bytes < REFUSED_BYTES_MAX;
+    return !conn->paused && conn->muted_us == 0 && conn->refused_bytes < REFUSED_BYTES_MAX;
 }
 
 /* ---- open ------------------------------------------------------------------------------------ */
@@ -67,6 +64,7 @@ void net_conn_unref(struct net_conn *conn)
     if (atomic_fetch_sub_explicit(&conn->refs, 1, memory_order_acq_rel) == 1) {
         struct net *net = conn->net;
         net_dial_free(conn); /* if dialing was never started */
+        free(conn->requester);
         free(conn);
         net_unref(net);
     }
@@ -91,25 +89,12 @@ void net_socket_close(struct net_loop *loop, int fd)
     }
 }
 
-/* The client that pays for a connection until net_conn_set_client. */
-static uint64_t first_client(const struct net_conn *conn)
-{
-    const struct net_conf *conf = &conn->net->conf;
-    if (!conf->for_nodes) {
-        return conf->authenticates ? NET_FAIR_NEW : conn->address_hash;
-    }
-    bool is_node =
-        conn->dialed || !tls_required(conf->tls) || (conn->tls != NULL && tls_node(conn->tls) >= 0);
-    return is_node ? NET_FAIR_NODES : NET_FAIR_NEW;
-}
-
 void net_conn_open(struct net_conn *conn)
 {
     const int on = 1;
     bool watched = conn->dialed || conn->net->conf.tls != NULL;
     net_dial_free(conn);
     conn->open = true;
-    conn->client = first_client(conn);
     conn->open_us = conn->read_us = conn->loop->now_us;
     conn->lacks_tls = conn->tls == NULL && tls_required(conn->net->conf.tls);
     (void)setsockopt(conn->fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
@@ -127,12 +112,7 @@ void net_conn_open(struct net_conn *conn)
 
 void net_conn_set_client(struct net_conn *conn, uint64_t client)
 {
-    if (net_fair_is_guest(conn->client)) {
-        (void)atomic_fetch_add(&conn->work_us,
-                               MIN(conn->tls_us + conn->guest_us, (uint64_t)LOGIN_CHARGE_US));
-        conn->tls_us = conn->guest_us = 0;
-    }
-    atomic_store_explicit(&conn->client, client, memory_order_relaxed);
+    conn->client = client;
     if (list_is_linked(&conn->stranger_node)) {
         net_stranger_leave(conn, client == conn->address_hash ? 0 : client);
     }
@@ -255,29 +235,21 @@ void net_schedule_flush(struct net_conn *conn)
     }
 }
 
-/* The epoll events for input. A reset cannot be masked, so a held connection gets it only once. */
+/* The epoll events for input. */
 static uint32_t input_events(const struct net_conn *conn)
 {
     if (!net_conn_may_read(conn)) {
         return conn->close_on_eof ? EPOLLRDHUP : 0;
-    }
-    if (list_is_linked(&conn->held_node)) {
-        return EPOLLET;
     }
     return list_is_linked(&conn->gather.node) ? 0 : EPOLLIN;
 }
 
 void net_conn_flush(struct net_conn *conn)
 {
-    if (!conn->resumed || conn->closing || run_read(conn)) {
-        net_conn_send(conn);
+    if (conn->resumed && conn->muted_us == 0 && !conn->closing && !run_read(conn)) {
+        return;
     }
-}
-
-void net_conn_send(struct net_conn *conn)
-{
-    bool sends = conn->open && (!conn->output_held || conn->closing);
-    if ((sends && !net_out_flush(conn)) || conn->closing) {
+    if ((conn->open && !net_out_flush(conn)) || conn->closing) {
         net_conn_close_now(conn, NULL);
         return;
     }
@@ -351,12 +323,7 @@ void net_conn_close_now(struct net_conn *conn, const char *error)
     sti_metric_sub(conn->net->conf.all_connections, conn->dialed ? 0 : 1);
     list_remove(&conn->idle_node);
     list_remove(&conn->flush_node);
-    net_unhold(conn);
     list_remove(&conn->gather.node);
-    for (struct net_task *task; (task = conn->held_tasks) != NULL;) {
-        conn->held_tasks = task->next;
-        net_defer(conn, task);
-    }
     list_remove(&conn->loop_node);
     list_push_back(&conn->loop->closed, &conn->loop_node);
 }
@@ -388,7 +355,7 @@ uint64_t net_conn_check(struct net_conn *conn)
     if (!conn->open) {
         return conn->dialed ? net_dial_check(conn) : net_handshake_check(conn);
     }
-    if (conn->out != NULL && (conn->blocked || !conn->output_held) && net->conf.stall_ms > 0) {
+    if (conn->out != NULL && net->conf.stall_ms > 0) {
         due_us = conn->write_us + (uint64_t)net->conf.stall_ms * 1000;
     }
     if (conn->loop->now_us >= due_us) {
@@ -406,6 +373,12 @@ uint64_t net_conn_check(struct net_conn *conn)
             net_conn_abort(conn, NET_ABORT_IDLE);
             return UINT64_MAX;
         }
+    }
+    if (conn->muted_us > conn->loop->now_us) {
+        due_us = MIN(due_us, conn->muted_us);
+    } else if (conn->muted_us != 0) {
+        conn->muted_us = 0;
+        net_schedule_flush(conn);
     }
     uint64_t protocol_us = net->protocol->check != NULL ? net->protocol->check(conn) : UINT64_MAX;
     uint64_t idle_us = check_idle(conn);

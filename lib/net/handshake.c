@@ -3,9 +3,7 @@
  * A step of a handshake can take a millisecond. So a ready socket only joins the queue of its
  * address, and is not watched meanwhile. Each pass runs two steps. Networks take turns, and in
  * each its addresses. Addresses from which a user has authenticated get the first step.
- * All handshakes together are one guest in the loop's time (fairness.h). So a thousand new
- * connections delay each other, but hardly those of other addresses, or requests on open ones.
- * On a port for nodes, known addresses have a second share, so that a flood delays no reconnect.
+ * So a thousand new connections delay each other, but hardly those of other addresses.
  */
 #include <errno.h>
 #include <netinet/tcp.h>
@@ -33,9 +31,7 @@ void net_handshake_begin(struct net_conn *conn)
 
 static void run_step(struct net_conn *conn)
 {
-    uint64_t began_us = sti_now_us(conn->net->host);
     enum tls_step step = tls_handshake(conn->tls);
-    conn->tls_us += sti_now_us(conn->net->host) - began_us;
     if (step == TLS_WANTS_READ || step == TLS_WANTS_WRITE) {
         if (!net_conn_watch(conn, EPOLL_CTL_MOD,
                             (step == TLS_WANTS_READ ? EPOLLIN : EPOLLOUT) | EPOLLONESHOT)) {
@@ -104,9 +100,9 @@ static void requeue(struct list *list, struct list_node *node)
     list_push_back(list, node);
 }
 
-static void run_steps(struct net_loop *loop, int steps)
+void net_handshakes_run(struct net_loop *loop)
 {
-    for (int i = 0; i < steps && !list_is_empty(&loop->handshakes); i++) {
+    for (int i = 0; i < STEPS_PER_PASS && !list_is_empty(&loop->handshakes); i++) {
         struct net_networks *networks =
             i == 0 && list_is_linked(&loop->known_addresses.node)
                 ? &loop->known_addresses
@@ -119,40 +115,6 @@ static void run_steps(struct net_loop *loop, int steps)
         requeue(&networks->addresses, &queue->node);
         net_handshake_dequeue(conn);
         run_step(conn);
-    }
-}
-
-/* Run steps if `client` has a turn. @return 0 if it had one; otherwise the end of its wait */
-static uint64_t run_steps_as(struct net_loop *loop, uint64_t client, int steps)
-{
-    uint64_t began_us = sti_now_us(loop->net->host);
-    uint64_t ready_us = net_fair_ready_us(&loop->fair, client, loop->now_us, began_us);
-    if (ready_us > began_us) {
-        return ready_us - 1;
-    }
-    run_steps(loop, steps);
-    uint64_t ended_us = sti_now_us(loop->net->host);
-    net_fair_charge(&loop->fair, client, began_us, ended_us);
-    net_fair_report(&loop->fair, client, ended_us - began_us);
-    return 0;
-}
-
-void net_handshakes_run(struct net_loop *loop)
-{
-    struct net_fairness *fair = &loop->fair;
-    if (list_is_empty(&loop->handshakes)) {
-        return;
-    }
-    if (fair->percent == 0 || !net_fair_is_shared(fair, NET_FAIR_HANDSHAKES, loop->now_us)) {
-        run_steps(loop, STEPS_PER_PASS);
-        net_fair_report(fair, NET_FAIR_HANDSHAKES, sti_now_us(loop->net->host) - loop->now_us);
-        return;
-    }
-    loop->handshakes_us = run_steps_as(loop, NET_FAIR_HANDSHAKES, STEPS_PER_PASS);
-    if (fair->for_nodes && loop->handshakes_us != 0 &&
-        list_is_linked(&loop->known_addresses.node)) {
-        uint64_t known_us = run_steps_as(loop, NET_FAIR_KNOWN, 1);
-        loop->handshakes_us = MIN(loop->handshakes_us, known_us);
     }
 }
 

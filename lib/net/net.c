@@ -28,9 +28,6 @@ static bool loop_init(struct net *net, unsigned index)
     struct epoll_event event = {.events = EPOLLIN | EPOLLET, .data.ptr = &loop->wake_fd};
     loop->net = net;
     loop->index = index;
-    loop->fair.percent = net->conf.loop_share_percent < 100 ? net->conf.loop_share_percent : 0;
-    loop->fair.for_nodes = net->conf.for_nodes;
-    loop->fair.meter = loop->fair.percent != 0 ? net->conf.meter : NULL;
     loop->check_us = UINT64_MAX;
     loop->deferred_end = &loop->deferred;
     pthread_mutex_init(&loop->mu, NULL);

@@ -29,13 +29,14 @@
 #include "streamit/plugin.h"
 
 struct net;
+struct sti_request;
 struct tls;
 
 /* A function to run on a loop. It is a member of the object that it works on. */
 struct net_task {
     struct net_task *next; /* private */
     void (*run)(struct net_task *task);
-    uint64_t client; /* private */
+    struct net_conn *conn; /* private */
 };
 
 /* The private state of gather.c for a connection. */
@@ -72,7 +73,6 @@ struct net_conn {
     bool draining;           /* `drain` has been called */
     bool closing;            /* net_conn_close has been called */
     bool closed;             /* set before the callback `closed` */
-    bool output_held;        /* nothing is sent until the client's next turn */
     uint64_t read_us;        /* when the last bytes arrived, or else when the connection opened */
     char error[160];         /* why the connection closes, or "" */
 
@@ -81,29 +81,21 @@ struct net_conn {
     struct net_loop *loop;
     struct net_task task; /* hands a new connection to its loop */
     struct list_node loop_node, idle_node, flush_node, handshake_node;
-    struct list_node stranger_node; /* linked until the client has authenticated */
-    uint32_t origin, network;       /* of struct origin */
-    bool known;                     /* a user had authenticated from its address before */
-    struct list_node held_node;     /* linked while the connection waits for its client's turn */
-    struct net_task *held_tasks;    /* the first one runs in that turn; see net_hold */
-    struct list held_later;         /* in loop->held: the others of its client that wait */
-    uint64_t held_client;           /* `client` when the wait began */
-    uint64_t held_round;            /* the round of the loop at that time */
-    _Atomic uint64_t client;        /* see net_conn_set_client */
-    uint64_t guest_us;              /* the time that it has used as a guest */
-    uint64_t tls_us;                /* the time of its TLS handshake */
-    _Atomic uint64_t work_us;       /* from net_conn_charge on other threads */
-    _Atomic uint64_t refusals;      /* from net_conn_charge_refusals */
-    _Atomic uint64_t exempt_us;     /* from net_conn_exempt */
-    struct net_address *address;    /* where the connection is counted, or NULL */
-    struct net_dial *dial;          /* NULL unless a dialed connection is being established */
-    bool open;                      /* the callback `open` has been called */
-    bool served;                    /* net_conn_set_busy has been called */
-    bool blocked;                   /* the socket's send buffer is full */
-    bool paused, close_on_eof;      /* see net_pause_reading */
-    bool resumed;                   /* `read` must run even if the socket is not readable */
-    uint32_t refused_bytes;         /* read so far, if `refusal` or `lacks_tls` is set */
-    uint32_t events;                /* what epoll watches once the connection is open */
+    struct list_node stranger_node;  /* linked until the client has authenticated */
+    uint32_t origin, network;        /* of struct origin */
+    bool known;                      /* a user had authenticated from its address before */
+    uint64_t client;                 /* see net_conn_set_client; 0: none */
+    struct net_requester *requester; /* see net_conn_set_requester; or NULL */
+    uint64_t muted_us;               /* it is not read before this time; 0: not muted */
+    struct net_address *address;     /* where the connection is counted, or NULL */
+    struct net_dial *dial;           /* NULL unless a dialed connection is being established */
+    bool open;                       /* the callback `open` has been called */
+    bool served;                     /* net_conn_set_busy has been called */
+    bool blocked;                    /* the socket's send buffer is full */
+    bool paused, close_on_eof;       /* see net_pause_reading */
+    bool resumed;                    /* `read` must run even if the socket is not readable */
+    uint32_t refused_bytes;          /* read so far, if `refusal` or `lacks_tls` is set */
+    uint32_t events;                 /* what epoll watches once the connection is open */
     uint64_t handshake_us, idle_us, write_us; /* start of the handshake, of idleness; last write */
     uint64_t open_us;                         /* when `open` was called */
     struct net_output *out;                   /* NULL while nothing is queued */
@@ -148,7 +140,7 @@ struct net_protocol {
 
     /* Queue what is ready to be sent, with the functions of output.h. The callback runs at the end
      * of a pass of the loop after `open`, `read` or net_schedule_flush, unless the socket is
-     * full. It may wait for a turn: see net_conn_is_overdrawn. */
+     * full. */
     enum net_fill (*fill)(struct net_conn *conn);
 
     /* Take no new requests, finish the current ones, and then return NET_FILL_LAST from `fill`. The
@@ -185,12 +177,10 @@ struct net_conf {
     /* A connection is closed if its queued output does not move for this time, and is drained if it
      * does not send its first request within this time. */
     uint32_t stall_ms;
-    uint32_t loop_share_percent; /* of a loop's time, for one client: see fairness.h */
-    const struct meter *meter;   /* optional; ignored without a share */
-    bool authenticates;          /* see net_conn_set_client */
-    bool for_nodes;              /* the share limits only connections that are not from nodes */
-    uint32_t gather_us;          /* see net_conn_count_request */
-    uint32_t handshake_ms;       /* timeout for the TLS handshake of an accepted connection */
+    const struct sti_binding *broker; /* optional: see net_conn_set_requester */
+    bool authenticates;               /* see net_conn_set_client */
+    uint32_t gather_us;               /* see net_conn_count_request */
+    uint32_t handshake_ms;            /* timeout for the TLS handshake of an accepted connection */
     struct tls *tls; /* for accepted and dialed connections; NULL: plain connections only */
 };
 
@@ -247,37 +237,18 @@ void net_conn_unref(struct net_conn *conn);
 void net_conn_set_busy(struct net_conn *conn);
 void net_conn_set_idle(struct net_conn *conn);
 
-/* Name the client that pays for the connection's time on the loop, by a hash. Until then the
- * connection is a guest (fairness.h) if net_conf.authenticates is set; otherwise its address pays.
- * It is then no stranger any more (accept.c). The client also pays for the time that the connection
- * has used as a guest, or else new connections would give it a second share. @thread loop */
+/* Name the client of the connection by a hash, for the limits on connections (accept.c). With
+ * net_conf.authenticates, the connection counts as unauthenticated until then. */
 void net_conn_set_client(struct net_conn *conn, uint64_t client);
 
-/* Charge that client for further work, as if the loop did it. From another thread, this takes
- * effect with the connection's next turn, or the next call on the loop. Guests are not charged.
- * @thread any */
-void net_conn_charge(struct net_conn *conn, uint64_t work_us);
+/* Charge the loop's time for this connection to the client of `request`, if net_conf.broker has a
+ * quota of request time. Call this for each request. The names are copied; a request without a
+ * principal is ignored. */
+void net_conn_set_requester(struct net_conn *conn, const struct sti_request *request);
 
-/* Charge that client for refused requests, after the connection's next turn. A client that repeats
- * such requests at once then gets little time while others work. @thread any */
-void net_conn_charge_refusals(struct net_conn *conn, uint64_t count);
-
-/* Let the connection's client run up a debt of 0.1 s without waiting, from the connection's next turn
- * until `until_us` (monotonic). Use this if something else will then make it wait. @thread any */
-void net_conn_exempt(struct net_conn *conn, uint64_t until_us);
-
-/* False if the client has used up its share of the loop, and others need it. The loop checks this
- * before a read. A posted task that begins more work asks itself, and else calls net_hold. */
-bool net_conn_has_turn(struct net_conn *conn);
-
-/* True if the client has used so much of the loop that even the work for its last read should wait
- * for a new turn: its debt is over 0.1 s. Its output may then wait too. This reads no clock. */
-bool net_conn_is_overdrawn(struct net_conn *conn);
-
-/* Limit the length of a client's turn. Ask before each step of work, and count it afterwards. If the
- * answer is false, continue with net_hold. */
-bool net_conn_may_step(struct net_conn *conn);
-void net_conn_count_step(struct net_conn *conn, uint64_t took_us);
+/* True if this pass of the loop has taken some milliseconds. A connection that has made progress
+ * should then continue in the next one. This reads the clock. */
+bool net_pass_is_long(const struct net_conn *conn);
 
 /* Set conn->error, unless it is already set. The text is copied. */
 void net_conn_set_error(struct net_conn *conn, const char *error);
@@ -312,7 +283,7 @@ void net_conn_count_request(struct net_conn *conn);
  * input is unread; false: only if the socket fails */
 void net_pause_reading(struct net_conn *conn, bool close_on_eof);
 
-/* End a pause. `read` is then called in the client's next turn, even if the socket is empty, for
+/* End a pause. `read` is then called with the next flush, even if the socket is empty, for
  * input that is buffered. */
 void net_resume_reading(struct net_conn *conn);
 
@@ -321,6 +292,7 @@ void net_resume_reading(struct net_conn *conn);
 /* Run a task on the loop of `conn`. Tasks run in the order in which they were posted, and also if
  * the connection has closed. A task may be posted again once its `run` has been entered. If the
  * call can overlap with net_free, the caller needs a reference that the task does not release.
+ * The connection must have a reference until the task runs.
  * @return false if the loop has stopped; the task will not run
  * @thread any */
 bool net_post(struct net_conn *conn, struct net_task *task);
@@ -328,10 +300,6 @@ bool net_post(struct net_conn *conn, struct net_task *task);
 /* Run a task after the events and the posted tasks of this pass, but before the flush. A protocol
  * uses this to collect several responses into one message. */
 void net_defer(struct net_conn *conn, struct net_task *task);
-
-/* Run a task in a later turn of the connection's client, or when the connection has closed. The
- * connection is not read until then. Its tasks keep their order, and each takes a turn. */
-void net_hold(struct net_conn *conn, struct net_task *task);
 
 /* True if the calling thread is the loop of `conn`. @thread any */
 bool net_on_loop(const struct net_conn *conn);

@@ -10,7 +10,6 @@
 #include <sys/param.h>
 
 #include "budget.h"
-#include "fairness.h"
 #include "lib/base/known.h"
 #include "lib/tls/tls.h"
 #include "net.h"
@@ -37,10 +36,7 @@ struct net_address {
     struct net_address *next; /* in its bucket */
     uint64_t hash;
     uint32_t count;
-    struct net_address_loop {
-        struct net_handshakes handshakes;
-        uint64_t guest_paid_us; /* see net_fair_guest_of */
-    } loops[];                  /* one for each loop, which only that loop uses */
+    struct net_handshakes loops[]; /* one for each loop, which only that loop uses */
 };
 
 union net_sockaddr {
@@ -122,8 +118,6 @@ struct net_loop {
     struct list handshakes;   /* struct net_networks, in the order of their turns */
     struct list closed;       /* connections that an event of this pass may still point to */
     struct list waiters;      /* struct net_waiter, in order of arrival */
-    struct list held;         /* for each client that waits for a turn, its first connection */
-    uint64_t held_until_us;   /* the earliest time at which one of them may continue */
     struct list gathering;    /* connections in a pause of gather.c */
 
     struct list strangers; /* accepted connections that have not authenticated, the oldest first */
@@ -133,10 +127,8 @@ struct net_loop {
 
     struct net_networks networks[NETWORK_QUEUES], known_addresses;
     struct net_handshakes refused_handshakes; /* of connections that count for no address */
-    uint64_t handshakes_us;                   /* the last time at which handshakes must wait */
 
-    struct net_fairness fair; /* not used if its `percent` is 0 */
-    uint64_t lone_client;     /* it has had turns in this pass that were not measured; 0: none */
+    bool measures; /* in this pass, the broker has a quota of request time */
 };
 
 /* ---- net.c ----------------------------------------------------------------------------------- */
@@ -159,8 +151,6 @@ void *net_loop_main(void *arg);
 void net_loop_pass(struct net_loop *loop);
 /* Interrupt the loop's epoll_wait. Makes no system call if the loop is awake. @thread any */
 void net_loop_wake(struct net_loop *loop);
-/* Remove a connection from those that wait for a turn, if it is there. */
-void net_unhold(struct net_conn *conn);
 /* Send signals to all loops but `except`, which may be NULL. @thread any */
 void net_signal(struct net *net, const struct net_loop *except, unsigned signals);
 
@@ -177,14 +167,12 @@ bool net_conn_watch(struct net_conn *conn, int op, uint32_t events);
 void net_socket_close(struct net_loop *loop, int fd);
 /* Hand an established connection to the protocol, or close it if that fails. */
 void net_conn_open(struct net_conn *conn);
-/* False if the connection is paused, or is refused and has sent all that it may. */
+/* False if the connection is paused or muted, or is refused and has sent all that it may. */
 bool net_conn_may_read(const struct net_conn *conn);
 /* Handle epoll events of an open connection. */
 void net_conn_event(struct net_conn *conn, uint32_t events);
-/* Read if `resumed` is set, and then call net_conn_send. */
+/* Read if `resumed` is set, and send. Then close the connection, or update its epoll events. */
 void net_conn_flush(struct net_conn *conn);
-/* Send, unless the output is held. Then close the connection, or update its epoll events. */
-void net_conn_send(struct net_conn *conn);
 /* Check all timeouts of the connection. @return the time of the next check */
 uint64_t net_conn_check(struct net_conn *conn);
 /* Call `abort`, flush the connection and close it. */
@@ -214,7 +202,7 @@ void net_stranger_certified(struct net_conn *conn, uint64_t user);
 /* The part of the connection's address, or of refused connections, that belongs to its loop. */
 static inline struct net_handshakes *net_handshakes_of(const struct net_conn *conn)
 {
-    return conn->address != NULL ? &conn->address->loops[conn->loop_index].handshakes
+    return conn->address != NULL ? &conn->address->loops[conn->loop_index]
                                  : &conn->loop->refused_handshakes;
 }
 /* Remove the connection from the count of its address. */

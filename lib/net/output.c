@@ -8,10 +8,6 @@
  * A connection has a struct net_output only during a flush and while its socket is full. Each loop
  * keeps one spare, so a flush normally allocates nothing.
  *
- * Encrypting a response of 1 MB takes as long as many small requests. So on a loop with several
- * clients, a flush ends after STEP_BYTES, and the connection continues in the next pass. The last
- * flush of a connection is limited only if its client is overdrawn.
- *
  * Waking a loop takes longer than sending a short response. So another thread may borrow a loop
  * that sleeps, and send such a response itself. No callback runs on that thread. If the loop wakes
  * up meanwhile, it waits for one send that does not block.
@@ -34,7 +30,6 @@ enum {
     COPY_MAX = 1024,       /* a slice of up to this many bytes is copied */
     FILE_COPIES_PART = 16, /* of memory_bytes_max; beyond it, small pieces use sendfile too */
     IOVECS_MAX = 64,
-    STEP_BYTES = TLS_WRITE_MAX,
     FILLS_MAX = 4,     /* in one flush, before other connections get their turn */
     LEND_PAUSE_US = 50 /* of several responses in a row, all but the first go to the loop */
 };
@@ -243,12 +238,11 @@ static ssize_t send_some(struct net_conn *conn)
     return sendmsg(conn->fd, &msg, MSG_NOSIGNAL | (piece < end ? MSG_MORE : 0));
 }
 
-/* Send until the output is empty, the socket is full, or conn->sent_bytes has reached `until`.
- * @return false on failure */
-static bool send_until(struct net_conn *conn, uint64_t until)
+/* Send until the output is empty or the socket is full. @return false on failure */
+static bool send_queued(struct net_conn *conn)
 {
     struct net_output *out = conn->out;
-    while (out->first < out->end && conn->sent_bytes < until) {
+    while (out->first < out->end) {
         ssize_t sent = send_some(conn);
         if (sent < 0 && (errno == EAGAIN || errno == EINTR)) {
             conn->blocked = true;
@@ -308,22 +302,16 @@ bool net_out_flush(struct net_conn *conn)
     if (conn->blocked) {
         return true;
     }
-    bool steps = conn->closing ? net_conn_is_overdrawn(conn)
-                               : conn->loop->now_us < conn->loop->fair.shared_until_us;
-    uint64_t until = steps ? conn->sent_bytes + STEP_BYTES : UINT64_MAX;
     for (int i = 0; i < FILLS_MAX; i++) {
         enum net_fill fill =
             output_acquire(conn) ? conn->net->protocol->fill(conn) : NET_FILL_FAILED;
         if (fill == NET_FILL_FAILED) {
             return false;
         }
-        bool ok = send_until(conn, until);
+        bool ok = send_queued(conn);
         complete_marks(conn);
         if (!ok || conn->blocked) {
             return ok;
-        }
-        if (conn->out->first < conn->out->end) {
-            break;
         }
         output_release(conn);
         if (fill != NET_FILL_MORE) {
@@ -351,7 +339,7 @@ bool net_borrow(struct net_conn *conn)
         return false;
     }
     if (loop->lendable && atomic_load(&loop->posted) == NULL && conn->open && !conn->closing &&
-        !conn->closed && conn->out == NULL && !conn->output_held) {
+        !conn->closed && conn->out == NULL) {
         loop->now_us = sti_now_us(conn->net->host);
         if (loop->now_us >= loop->lend_us && output_acquire(conn)) {
             return true;
@@ -364,7 +352,7 @@ bool net_borrow(struct net_conn *conn)
 void net_give_back(struct net_conn *conn)
 {
     struct net_loop *loop = conn->loop;
-    conn->closing = !send_until(conn, UINT64_MAX);
+    conn->closing = !send_queued(conn);
     if (conn->closing || conn->blocked) {
         list_remove(&conn->flush_node);
         list_push_back(&loop->flushes, &conn->flush_node);

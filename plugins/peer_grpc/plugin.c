@@ -9,7 +9,6 @@
 enum {
     POLLERS_MAX = 16,
     SPARE_CONNECTIONS = 16, /* for connections that are closing */
-    STRANGERS_PERCENT = 10  /* of a loop's time, while nodes have work for it */
 };
 
 #define CONF struct pgr_conf
@@ -46,8 +45,6 @@ static void conf_fill(struct h2_conf *out, const struct pgr_conf *conf)
         .net.thread_name = "peer",
         .net.loops = (uint32_t)conf->poller_threads,
         .net.connections_max = 2 * (uint32_t)conf->peer.connections_max + SPARE_CONNECTIONS,
-        .net.loop_share_percent = STRANGERS_PERCENT,
-        .net.for_nodes = true,
         .calls_per_connection_max = 1,
         .message_bytes_max =
             (message > PGR_GATHERED_BYTES ? message : PGR_GATHERED_BYTES) + PCO_MESSAGE_SLACK,

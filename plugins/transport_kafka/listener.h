@@ -20,7 +20,7 @@ enum {
 struct kfk_conf {
     const char *host, *advertised_host;
     int64_t port, advertised_port;
-    int64_t poller_threads, loop_share_percent, gather_us;
+    int64_t poller_threads, gather_us;
     int64_t max_message_bytes, fetch_response_bytes_max, requests_per_connection_max;
     int64_t memory_bytes_max, unread_bytes_per_client_max;
     int64_t fetch_session_bytes_max;

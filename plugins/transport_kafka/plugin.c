@@ -117,7 +117,7 @@ static int listen_for_clients(struct kfk_listener *listener, int *port, struct s
         .idle_ms = (uint32_t)conf->connection_idle_ms,
         .stall_ms = (uint32_t)conf->stall_timeout_ms,
         .gather_us = (uint32_t)conf->gather_us,
-        .loop_share_percent = (uint32_t)conf->loop_share_percent,
+        .broker = &listener->broker,
         .authenticates = listener->auth,
         .handshake_ms = (uint32_t)conf->stall_timeout_ms,
         .tls = listener->tls};
@@ -202,9 +202,6 @@ static const struct sti_option *const options[] = {
         "Port that clients are told to connect to. 0: the port of the listener."),
     INT(poller_threads, "1", 1, 64, NULL,
         "Threads that serve the connections. One is enough for up to two cores."),
-    INT(loop_share_percent, "40", 1, 100, "%",
-        "Share of the time of a network thread that one client (a principal, or else an address) "
-        "may use while other clients send requests. 100: no limit."),
     INT(gather_us, "500", 0, 10000, "us", NET_GATHER_HELP),
     INT(max_message_bytes, "100M", 65536, 1 << 30, "bytes",
         "Limit on the size of a request, like Kafka's socket.request.max.bytes. A larger request "

@@ -30,9 +30,7 @@ enum {
     UNUSED_BYTES_MAX = 16 << 10, /* of a reservation, that an unsent response may keep */
     LOOP_BYTES_MAX = 4 << 20,    /* with a larger arena, the last step is offloaded */
     ORPHANS_MAX = 256,           /* of one client */
-    ORPHAN_WAIT_MS = 20,         /* before one asks for a turn again */
-    REFUSAL_BYTES = 64 << 10,    /* of a denied request, that count as one more refusal */
-    LISTING_US = 500,            /* and a microsecond for each row */
+    OVERDRAFT_MS = 1000,         /* of throttle time, with which a request still starts at once */
     RETRY_MS_MIN = 5,
     RETRY_MS_MAX = 500,
     THROTTLED_MS = 100 /* if the broker gives no time */
@@ -44,7 +42,6 @@ static const char too_large[] =
     "a request and its response need more than 256 MiB, or a quarter of memory_bytes_max";
 
 static void advance(struct kfk_request *request);
-static bool defer(struct kfk_request *request);
 
 static bool overlaps(const struct kfk_request *request)
 {
@@ -166,7 +163,6 @@ static void finish(struct kfk_request *request)
         kfk_conn_log_drop(conn, request->close_reason != NULL ? request->close_reason : closing);
     }
     if (conn->base.closed) {
-        net_conn_charge(&conn->base, 0); /* what other threads have charged: no turn follows */
         kfk_request_free(request);
         return;
     }
@@ -190,37 +186,11 @@ static void finish(struct kfk_request *request)
 
 /* ---- steps ----------------------------------------------------------------------------------- */
 
-static void on_posted(struct net_task *task);
-
-static void on_held(struct net_task *task)
-{
-    struct kfk_request *request = STI_CONTAINER_OF(task, struct kfk_request, task);
-    if (request->orphaned) { /* its connection has closed instead of getting a turn */
-        on_posted(task);
-    } else {
-        advance(request);
-    }
-}
-
-/* Continue in a later turn of the client, behind its other connections that wait. */
-static void yield(struct kfk_request *request)
-{
-    request->task.run = on_held;
-    net_hold(&request->conn->base, &request->task);
-}
-
 static void on_posted(struct net_task *task)
 {
     struct kfk_request *request = STI_CONTAINER_OF(task, struct kfk_request, task);
     request->delayed = false;
-    if (request->step == NULL || net_conn_has_turn(&request->conn->base)) {
-        advance(request);
-    } else if (request->orphaned) { /* a closed connection cannot queue for a turn */
-        request->delay_ms = MAX(request->delay_ms, (uint32_t)ORPHAN_WAIT_MS);
-        (void)defer(request);
-    } else {
-        yield(request);
-    }
+    advance(request);
 }
 
 /* Continue the request on the loop, or free it if the loop has stopped. @thread any */
@@ -269,12 +239,28 @@ static void end_step(struct kfk_request *request, void (*step)(struct kfk_reques
     }
 }
 
+/* True if the request counts for request_percentage. A login does not, as in Kafka. */
+static bool is_timed(const struct kfk_request *request)
+{
+    return sti_broker_limits_time(&request->listener->broker) &&
+           ((request->api->flags & KFK_API_PUBLIC) == 0 ||
+            (request->api->schema == &kfk_schema_api_versions && request->session->authenticated));
+}
+
+/* @return the throttle time of the client, in ms */
+static uint32_t charge_time(struct kfk_request *request, uint64_t time_us)
+{
+    return kfk_broker(request)->charge_time(kfk_broker_self(request), &request->context, time_us);
+}
+
 static void on_turn(struct sti_task *task)
 {
     struct kfk_request *request = STI_CONTAINER_OF(task, struct kfk_request, turn.task);
-    uint64_t began_us = sti_now_us(request->listener->host);
+    uint64_t began_us = is_timed(request) ? sti_now_us(request->listener->host) : 0;
     request->step(request);
-    kfk_charge_work(request, sti_now_us(request->listener->host) - began_us);
+    if (began_us != 0) {
+        charge_time(request, sti_now_us(request->listener->host) - began_us);
+    }
     turns_leave(&request->listener->turns, request->turn.owner);
     if (offload_leave(request)) {
         post(request);
@@ -307,13 +293,10 @@ static bool defer(struct kfk_request *request)
 /* Run the next step. @return true if it has ended before it returned */
 static bool run_step(struct kfk_request *request)
 {
-    const struct sti_host *host = request->listener->host;
-    uint64_t began_us = sti_now_us(host);
     request->step_ended = false;
     request->in_step = request->pending = true;
     request->step(request);
     request->in_step = false;
-    net_conn_count_step(&request->conn->base, sti_now_us(host) - began_us);
     if (!request->step_ended && overlaps(request)) {
         unhold(request);
     }
@@ -327,8 +310,9 @@ static void advance(struct kfk_request *request)
     for (unsigned steps = 0; request->step != NULL && (!conn->base.closed || request->orphaned);
          steps++) {
         conn->holder = conn->holder == NULL ? request : conn->holder;
-        if (steps == STEPS_PER_TURN || !net_conn_may_step(&conn->base)) {
-            yield(request);
+        if (steps == STEPS_PER_TURN || (steps > 0 && net_pass_is_long(&conn->base))) {
+            request->task.run = on_posted;
+            net_defer(&conn->base, &request->task);
         } else if (!defer(request) && run_step(request)) {
             continue;
         }
@@ -480,14 +464,10 @@ static int encode_token(struct kfk_request *request, struct kfk_encoded *out)
 /* Throttle a client that the calls of this request have found over its quota. */
 static void apply_quota_delay(struct kfk_request *request)
 {
+    if (is_timed(request)) {
+        charge_time(request, 0); /* not every request calls the broker */
+    }
     kfk_throttle(request, __atomic_load_n(&request->quota_delay_ms, __ATOMIC_RELAXED));
-}
-
-static bool is_denial(int16_t code)
-{
-    return code == KFK_TOPIC_AUTHORIZATION_FAILED || code == KFK_GROUP_AUTHORIZATION_FAILED ||
-           code == KFK_CLUSTER_AUTHORIZATION_FAILED ||
-           code == KFK_TRANSACTIONAL_ID_AUTHORIZATION_FAILED;
 }
 
 void kfk_respond(struct kfk_request *request)
@@ -513,10 +493,6 @@ void kfk_respond(struct kfk_request *request)
     if (rc != STI_OK) {
         kfk_disconnect(request, rc == STI_E_NO_MEMORY ? no_memory : "a response is too large");
         return;
-    }
-    if (is_denial(encoded.error)) {
-        net_conn_charge_refusals(&request->conn->base,
-                                 1 + request->arena.message_bytes / REFUSAL_BYTES);
     }
     request->out = encoded.slices;
     request->out_count = encoded.count;
@@ -645,26 +621,6 @@ uint32_t kfk_pace_retry(struct kfk_request *request, uint64_t rows, uint64_t byt
     (void)net_share_release(&request->share, 0);
     return net_share_pace_retry(&request->share, rows, bytes, WAIT_MAX_MS,
                                 sti_now_us(request->listener->host));
-}
-
-bool kfk_on_loop(const struct kfk_request *request)
-{
-    return net_on_loop(&request->conn->base);
-}
-
-void kfk_charge_work(struct kfk_request *request, uint64_t work_us)
-{
-    net_conn_charge(&request->conn->base, work_us);
-}
-
-void kfk_exempt(struct kfk_request *request, uint64_t until_us)
-{
-    net_conn_exempt(&request->conn->base, until_us);
-}
-
-void kfk_charge_listing(struct kfk_request *request, uint64_t count)
-{
-    kfk_charge_work(request, LISTING_US + count);
 }
 
 /* ---- the start of a request ------------------------------------------------------------------ */
@@ -828,6 +784,7 @@ void kfk_request_begin(struct kfk_conn *conn, struct net_buffer *frame)
     request->arena.unchecked = !conn->session.authenticated;
     if (conn->session.authenticated) {
         net_conn_set_busy(&conn->base);
+        net_conn_set_requester(&conn->base, &request->context);
         net_conn_set_client(&conn->base,
                             net_share_key(conn->session.principal, conn->base.address_hash));
     }
@@ -843,6 +800,11 @@ void kfk_request_begin(struct kfk_conn *conn, struct net_buffer *frame)
     sti_metric_add(conn->listener->metrics.in_flight, 1);
     sti_metric_add(metrics_of(request)->requests, 1);
     sti_metric_add(metrics_of(request)->received_bytes, KFK_SIZE_BYTES + frame->len);
+    if (is_timed(request)) { /* another connection must not evade a long throttle time */
+        uint32_t ms = charge_time(request, 0);
+        request->delay_ms = ms > OVERDRAFT_MS ? ms - OVERDRAFT_MS : 0;
+        request->quota_delay_ms -= request->delay_ms;
+    }
     advance(request);
 }
 

@@ -147,19 +147,6 @@ bool kfk_charge_unread(struct kfk_request *request, uint64_t bytes);
 /* As net_share_pace_retry, for at most 10 s. It releases what kfk_charge_unread has charged. */
 uint32_t kfk_pace_retry(struct kfk_request *request, uint64_t rows, uint64_t bytes);
 
-/* True if this thread is the loop of the request's connection. @thread any */
-bool kfk_on_loop(const struct kfk_request *request);
-
-/* Count work that other threads will do against the client's share of the loop. @thread any */
-void kfk_charge_work(struct kfk_request *request, uint64_t work_us);
-
-/* The same for a listing of `count` groups or transactional ids. It has also visited those that the
- * client may not see, on threads that other clients need. @thread any */
-void kfk_charge_listing(struct kfk_request *request, uint64_t count);
-
-/* Let the client use its share in advance, until sti_produce.pause_at_us. @thread any */
-void kfk_exempt(struct kfk_request *request, uint64_t until_us);
-
 /* ---- ending the handler ---------------------------------------------------------------------- */
 
 /* Encode request->response now, so it may point to borrowed memory. Only its records must last
@@ -201,7 +188,7 @@ void kfk_retry_after(struct kfk_request *request, uint32_t retry_after_ms,
                      void (*step)(struct kfk_request *request));
 
 /* Run `step` on the executor, where clients take turns. It is for work that would delay a loop,
- * and its time counts as if the loop did it. `cancel` is not called for such a step. */
+ * and its time counts for request_percentage. `cancel` is not called for such a step. */
 void kfk_offload(struct kfk_request *request, void (*step)(struct kfk_request *request));
 
 /* End a step on the loop with `last`, which builds and encodes the response. It runs on the executor

@@ -599,6 +599,21 @@ class OpenNode(Case):
         self.assertEqual((wire.users(), wire.users(["eve"]), wire.set_user("eve")), ({}, {"eve": 91}, 54))
         self.host.wait_log("sasl_refused")
 
+    def test_quotas_of_time_and_of_topic_changes(self):
+        wire = self.connect()
+        self.assertEqual(wire.set_quota({"client-id": "busy"}, request_percentage=0.5, controller_mutation_rate=None), 0)
+        self.assertEqual(wire.set_quota({"client-id": "maker"}, controller_mutation_rate=0.001), 0)
+        self.assertEqual(wire.set_quota({"client-id": "maker"}, producer_byte_rate=7), 0)
+        self.assertEqual(wire.quotas(), {("client-id", "busy"): {"request_percentage": 0.5},
+                                         ("client-id", "maker"): {"controller_mutation_rate": 0.001, PRODUCE_RATE: 7}})
+        for name, code in [("a", 0), ("b", 89)]:
+            answer = self.connect(client_id="maker").call("CreateTopics", 6, topics=[{"name": name, "num_partitions": 1, "replication_factor": 1}])
+            self.assertEqual((answer["topics"][0]["error_code"], answer["throttle_time_ms"] > 0), (code, True))
+        busy = self.connect(client_id="busy")
+        self.assertTrue(any(busy.call("Metadata", 4, topics=[])["throttle_time_ms"] > 0 for _ in range(100000)))
+        harness.until("the log", lambda: {(line["client_id"], line["quota"]) for line in self.host.events("quota_exceeded")}
+                      == {("maker", "controller_mutation_rate"), ("busy", "request_percentage")})
+
     def test_quotas_are_stored_and_applied(self):
         wire = self.connect()
         self.cli(self.host, "create-topic", "--name", "t")

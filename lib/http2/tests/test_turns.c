@@ -1,4 +1,4 @@
-/* test_turns.c -- a client's share of the loop. The test's thread runs the loop and sets its clock. */
+/* test_turns.c -- the limits of a connection. The test's thread runs the loop and sets its clock. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -14,7 +14,7 @@
 #include "raw_client.h"
 #include "test_host.h"
 
-enum { CLIENT = 1, OTHER = 2, STALL_MS = 30000, MESSAGES = 100, DEBT_US = 100000 };
+enum { CLIENT = 1, STALL_MS = 30000, MESSAGES = 100 };
 
 static struct test_host *th;
 static struct sti_host host;
@@ -23,8 +23,7 @@ static struct net_conn *conn;
 static struct h2_call *last_call;
 static int pair[2];
 static uint64_t now_us, event_us; /* event_us: the time that each call and message takes */
-static unsigned begun, received, sent, lingered, released, closed;
-static bool repeats; /* each `sent` sends another message */
+static unsigned begun, received, lingered, released, closed;
 
 static uint64_t clock_us(void *ctx, int clock_id)
 {
@@ -52,18 +51,9 @@ static void on_received(struct h2_call *call, struct sti_slice *message)
     h2_call_read(call);
 }
 
-static void send_byte(struct h2_call *call)
-{
-    struct sti_slice slice = sti_slice_borrow("x", 1);
-    assert_int_equal(h2_call_send(call, &slice, 1), STI_OK);
-}
-
 static void on_sent(struct h2_call *call)
 {
-    sent++;
-    if (repeats) {
-        send_byte(call);
-    }
+    (void)call;
 }
 
 static void on_closed(struct h2_call *call, const struct h2_status *status)
@@ -96,17 +86,15 @@ static void passes(int count)
     }
 }
 
-/* Open one connection with one call, on a loop that has another client too. */
+/* Open one connection with one call. */
 static int setup(void **state)
 {
-    const struct h2_conf conf = {
-        .net = {.loops = 1, .loop_share_percent = 50, .authenticates = true, .stall_ms = STALL_MS},
-        .calls_per_connection_max = 2 * MESSAGES,
-        .message_bytes_max = 1000};
+    const struct h2_conf conf = {.net = {.loops = 1, .authenticates = true, .stall_ms = STALL_MS},
+                                 .calls_per_connection_max = 2 * MESSAGES,
+                                 .message_bytes_max = 1000};
     (void)state;
     now_us = 1000000;
-    event_us = begun = received = sent = lingered = released = closed = 0;
-    repeats = false;
+    event_us = begun = received = lingered = released = closed = 0;
     th = test_host_new("/tmp", 1);
     host = *test_host_for(th, "http2");
     host.clock_us = clock_us;
@@ -117,7 +105,6 @@ static int setup(void **state)
     conn->address_hash = CLIENT;
     net_conn_ref(conn);
     net_accept_admit(&conn->task);
-    (void)net_fair_is_shared(&conn->loop->fair, OTHER, now_us);
     assert_true(raw_send(pair[1], NGHTTP2_CLIENT_MAGIC, NGHTTP2_CLIENT_MAGIC_LEN) &&
                 raw_frame(pair[1], RAW_SETTINGS, 0, 0, "", 0) && raw_call(pair[1], 1, "/t", false));
     passes(2);
@@ -139,47 +126,6 @@ static int teardown(void **state)
     return 0;
 }
 
-/* Let the other client have a turn. @return true if CLIENT must then wait */
-static bool other_works(void)
-{
-    net_fair_charge(&conn->loop->fair, OTHER, now_us, now_us);
-    return !net_conn_has_turn(conn);
-}
-
-static void test_a_stream_waits_for_its_turn(void **state)
-{
-    (void)state;
-    net_conn_charge(conn, DEBT_US / 4);
-    assert_true(other_works());
-    repeats = true;
-    send_byte(last_call);
-    passes(MESSAGES);
-    assert_in_range(sent, 1, 10);
-    now_us += 2 * (uint64_t)DEBT_US;
-    passes(MESSAGES);
-    assert_true(sent > MESSAGES / 2);
-}
-
-static void test_buffered_messages_wait_for_their_turn(void **state)
-{
-    (void)state;
-    for (uint8_t i = 0; i < (uint8_t)MESSAGES; i++) {
-        assert_true(raw_message(pair[1], 1, &i, 1, 1, false));
-        if (i % 10 == 9) { /* the socket has little room; nothing is delivered meanwhile */
-            last_call->reads = 0;
-            passes(1);
-        }
-    }
-    net_conn_charge(conn, DEBT_US / 4);
-    assert_true(other_works());
-    h2_call_read(last_call);
-    passes(MESSAGES);
-    assert_in_range(received, 1, 10);
-    now_us += 2 * (uint64_t)DEBT_US;
-    passes(MESSAGES);
-    assert_int_equal(received, MESSAGES);
-}
-
 static void test_messages_of_one_read_take_several_passes_in_order(void **state)
 {
     uint8_t frames[MESSAGES][FRAME_HEADER + PREFIX + 1] = {{0}};
@@ -195,8 +141,8 @@ static void test_messages_of_one_read_take_several_passes_in_order(void **state)
     event_us = 1000;
     assert_true(raw_send(pair[1], frames, sizeof frames));
     passes(1);
-    assert_in_range(received, 1, 20);
-    for (int i = 0; i < MESSAGES; i++, now_us += DEBT_US) {
+    assert_in_range(received, 1, MESSAGES - 1);
+    for (int i = 0; i < MESSAGES; i++) {
         passes(1);
     }
     assert_int_equal(received, MESSAGES);
@@ -222,44 +168,10 @@ static void test_calls_of_one_read_take_several_passes(void **state)
     send_calls_at_once();
     passes(1);
     assert_in_range(begun, 2, MESSAGES - 1);
-    for (int i = 0; i < MESSAGES; i++, now_us += DEBT_US) {
+    for (int i = 0; i < MESSAGES; i++) {
         passes(1);
     }
     assert_int_equal(begun, 1 + MESSAGES);
-}
-
-static void run_long_task(struct net_task *task)
-{
-    (void)task;
-    now_us += 2 * (uint64_t)NET_FAIR_ROUND_US;
-    event_us = 0;
-}
-
-/* The first calls use up the turn. The others take no time, but a long task runs before them. */
-static void test_other_work_does_not_shorten_a_continued_turn(void **state)
-{
-    struct net_task task = {.run = run_long_task};
-    (void)state;
-    conn->loop->fair.shared_until_us = 0; /* so that no debt holds the client */
-    event_us = 1000;
-    send_calls_at_once();
-    net_defer(conn, &task);
-    passes(1);
-    assert_int_equal(begun, 1 + MESSAGES);
-}
-
-static void test_aborted_calls_are_charged_but_no_timeout(void **state)
-{
-    (void)state;
-    h2_call_abort(last_call, &(struct h2_status){.code = H2_GRPC_DEADLINE_EXCEEDED, .message = ""});
-    passes(1);
-    for (uint32_t stream = 3; stream < 43; stream += 2) {
-        assert_true(stream > 3 || !other_works());
-        assert_true(raw_call(pair[1], stream, "/t", false));
-        assert_true(raw_message(pair[1], stream, "", 0, 1001, false)); /* too large */
-    }
-    passes(1);
-    assert_true(other_works());
 }
 
 static void test_a_call_without_a_message_lingers(void **state)
@@ -283,7 +195,6 @@ static void expire_last_call(void)
 static void test_short_deadlines_cannot_repeat_a_slow_check(void **state)
 {
     (void)state;
-    conn->loop->fair.shared_until_us = 0; /* so that no debt holds the client */
     event_us = 1000;
     expire_last_call();
     assert_int_equal(closed, 1);
@@ -342,44 +253,6 @@ static void test_a_reset_releases_slices_that_are_not_in_the_output(void **state
     assert_true(conn->blocked && raw_frame(pair[1], RAW_RST, 0, 1, "\0\0\0\10", 4));
     passes(1);
     assert_int_equal(released, MESSAGES - (INITIAL_WINDOW + 1) / sizeof bytes);
-}
-
-static void test_an_overdrawn_client_gets_no_free_step(void **state)
-{
-    (void)state;
-    net_conn_charge(conn, DEBT_US);
-    assert_true(other_works());
-    conn->client = NET_FAIR_NEW; /* as on a new connection */
-    assert_true(raw_call(pair[1], 3, "/t", false) && raw_message(pair[1], 3, "", 1, 1, false));
-    passes(2);
-    assert_int_equal(begun, 2);
-    assert_int_equal(received, 0);
-    now_us += 2 * (uint64_t)DEBT_US;
-    passes(2);
-    assert_int_equal(received, 1);
-}
-
-static void test_work_for_a_closed_connection_is_charged(void **state)
-{
-    (void)state;
-    h2_call_ref(last_call);
-    net_conn_close(conn);
-    passes(1);
-    net_current_loop = NULL;
-    h2_call_charge(last_call, DEBT_US);
-    send_byte(last_call);
-    net_current_loop = conn->loop;
-    net_loop_pass(conn->loop);
-    h2_call_unref(last_call);
-    assert_true(other_works());
-}
-
-static void test_a_client_pays_for_the_end_of_its_expired_calls(void **state)
-{
-    (void)state;
-    event_us = DEBT_US;
-    expire_last_call();
-    assert_true(other_works());
 }
 
 /* Send a response of `len` bytes, of which the window allows 64 KiB, and let the client cancel it.
@@ -473,22 +346,16 @@ static void test_a_large_client_evicts_no_message_of_another(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        TEST(test_a_stream_waits_for_its_turn),
         TEST(test_a_large_client_evicts_no_message_of_another),
         TEST(test_a_cancelled_response_is_charged_with_its_call),
         TEST(test_a_cancelled_response_beyond_the_share_closes_the_connection),
         TEST(test_a_cancelled_response_that_waits_for_the_window_is_freed),
-        TEST(test_buffered_messages_wait_for_their_turn),
         TEST(test_messages_of_one_read_take_several_passes_in_order),
         TEST(test_calls_of_one_read_take_several_passes),
-        TEST(test_other_work_does_not_shorten_a_continued_turn),
-        TEST(test_aborted_calls_are_charged_but_no_timeout),
         TEST(test_a_call_without_a_message_lingers),
         TEST(test_short_deadlines_cannot_repeat_a_slow_check),
         TEST(test_a_connection_uses_a_share_only_with_calls),
         TEST(test_a_reset_releases_slices_that_are_not_in_the_output),
-        TEST(test_an_overdrawn_client_gets_no_free_step),
-        TEST(test_work_for_a_closed_connection_is_charged),
-        TEST(test_a_client_pays_for_the_end_of_its_expired_calls)};
+    };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -301,7 +301,7 @@ static void test_greedy_user_is_evicted_before_a_login(void **state)
 static void test_strangers_are_evicted_first_and_known_addresses_last(void **state)
 {
     (void)state;
-    serve((struct net_conf){.connections_max = 4, .authenticates = true, .loop_share_percent = 50});
+    serve((struct net_conf){.connections_max = 4, .authenticates = true});
     struct client *user = connect_from(1);
     assert_true(frames_release(hold(user, "hu", 2)));
     expect_text(user, "hu");
@@ -788,12 +788,12 @@ static struct net_conn *admit(int fd, uint64_t address)
     return conn;
 }
 
-static void test_handshakes_take_turns_and_have_a_share(void **state)
+static void test_handshakes_take_turns(void **state)
 {
-    enum { FLOOD = 6, USER = 7 };
+    enum { FLOOD = 6 };
     struct net_conn *conns[FLOOD + 1];
     struct tls *tls = tls_with_certificate();
-    struct net_loop *loop = loop_begin((struct net_conf){.tls = tls, .loop_share_percent = 50});
+    struct net_loop *loop = loop_begin((struct net_conf){.tls = tls});
     for (size_t i = 0; i <= FLOOD; i++) {
         int pair[2];
         assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, pair), 0);
@@ -801,12 +801,6 @@ static void test_handshakes_take_turns_and_have_a_share(void **state)
         conns[i] = admit(pair[0], i < FLOOD ? 1 : 2);
         assert_int_equal(write(pair[1], "", 1), 1); /* not TLS: one step opens the connection */
     }
-    (void)net_fair_is_shared(&loop->fair, USER, virtual_us);
-    net_fair_charge(&loop->fair, NET_FAIR_HANDSHAKES, virtual_us - 5000, virtual_us);
-    net_fair_charge(&loop->fair, USER, virtual_us, virtual_us);
-    net_loop_pass(loop);
-    assert_false(conns[0]->open);
-    virtual_us += 5000;
     net_loop_pass(loop);
     assert_true(conns[0]->open && conns[FLOOD]->open && !conns[1]->open);
     loop_end();
@@ -850,29 +844,6 @@ static ssize_t exchange(struct net_conn *conn, int requests, uint64_t us)
     net_loop_pass(conn->loop);
     ssize_t got = recv(client->fd, response, sizeof response, 0);
     return got < 0 ? 0 : got / 5;
-}
-
-static void test_a_light_address_does_not_wait_with_a_flood_of_guests(void **state)
-{
-    enum { USER = 7, TURN_US = 5000 };
-    struct net_loop *loop =
-        loop_begin((struct net_conf){.authenticates = true, .loop_share_percent = 50});
-    struct net_conn *flood = admit_client(1);
-    struct net_conn *login = admit_client(2);
-    (void)net_fair_is_shared(&loop->fair, USER, virtual_us);
-    net_fair_charge_address(&flood->address->loops[0].guest_paid_us, virtual_us - TURN_US,
-                            virtual_us);
-    net_fair_charge(&loop->fair, NET_FAIR_HEAVY, virtual_us - TURN_US, virtual_us);
-    net_fair_charge(&loop->fair, USER, virtual_us, virtual_us);
-    assert_int_equal(exchange(flood, 1, 0), 0);
-    assert_int_equal(exchange(login, 1, 0), 1);
-    assert_int_equal(exchange(flood, 0, TURN_US), 1);
-    assert_int_equal(login->client, NET_FAIR_NEW);
-    login->guest_us = TURN_US;
-    assert_int_equal(exchange(login, 1, 0), 1);
-    assert_int_equal(login->client, NET_FAIR_LIGHT);
-    loop_end();
-    (void)stop(state);
 }
 
 static void test_a_stream_of_requests_is_read_at_intervals(void **state)
@@ -978,9 +949,8 @@ int main(void)
         cmocka_unit_test_teardown(test_refused_connections_get_few_bytes_and_little_time, stop),
         cmocka_unit_test(test_tls_refuses_expensive_certificates),
         cmocka_unit_test(test_tls_refuses_repeated_key_exchanges),
-        cmocka_unit_test(test_handshakes_take_turns_and_have_a_share),
+        cmocka_unit_test(test_handshakes_take_turns),
         cmocka_unit_test(test_few_connections_of_an_address_get_a_full_send_queue),
-        cmocka_unit_test(test_a_light_address_does_not_wait_with_a_flood_of_guests),
         cmocka_unit_test(test_a_stream_of_requests_is_read_at_intervals),
         cmocka_unit_test(test_a_client_that_waits_for_responses_is_rarely_paused),
         cmocka_unit_test_teardown(test_stop_lets_requests_finish, stop),

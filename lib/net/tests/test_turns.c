@@ -1,4 +1,4 @@
-/* test_turns.c -- steps, charges and queues of a loop, which the test's thread runs. */
+/* test_turns.c -- limits and measured time of a loop, which the test's thread runs. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -14,9 +14,10 @@
 #include "lib/base/poison.h"
 #include "lib/net/arena.h"
 #include "lib/net/net_internal.h"
+#include "streamit/broker.h"
 #include "test_host.h"
 
-enum { CLIENT = 1, OTHER = 2, NOW_US = 1000000, WORK_US = 5000, DEBT_US = 200000, MANY = 100 };
+enum { CLIENT = 1, OTHER = 2, NOW_US = 1000000, MANY = 100 };
 
 static uint8_t pattern[FRAMES_FILE_BYTES];
 static struct frames frames = {.pattern = pattern};
@@ -65,12 +66,12 @@ static size_t length_of(const struct list *list)
     return count;
 }
 
-/* Open one connection, on a loop that has another client too.
+/* Open one connection.
  * @param state  points to the number of loops, or to NULL for one. Only the first loop runs. */
 static int setup(void **state)
 {
     const unsigned *loops = *state;
-    const struct net_conf conf = {.loops = loops == NULL ? 1 : *loops, .loop_share_percent = 50};
+    const struct net_conf conf = {.loops = loops == NULL ? 1 : *loops};
     th = test_host_new("/tmp", 1);
     host = *test_host_for(th, "net");
     host.clock_us = frozen_clock;
@@ -83,7 +84,6 @@ static int setup(void **state)
     assert_int_equal(net_new(&host, &conf, &frames_protocol, &frames, &net, NULL), STI_OK);
     net_current_loop = net->loops;
     conn = admit(pair);
-    (void)net_fair_is_shared(&net->loops->fair, OTHER, NOW_US);
     pass();
     return 0;
 }
@@ -99,269 +99,6 @@ static int teardown(void **state)
     (void)close(frames.file);
     test_host_free(th);
     return 0;
-}
-
-static void test_a_long_response_is_sent_in_steps(void **state)
-{
-    static uint8_t response[FRAMES_FILE_BYTES];
-    const int socket_bytes = 1 << 20; /* the kernel grants room for more than one step */
-    (void)state;
-    assert_int_equal(setsockopt(pair[0], SOL_SOCKET, SO_SNDBUF, &socket_bytes, sizeof(int)), 0);
-    assert_int_equal(write(pair[1], "\0\0\0\1f", 5), 5);
-    for (size_t have = 0; have < 4 + FRAMES_FILE_BYTES;) {
-        net_loop_pass(net->loops);
-        ssize_t got = read(pair[1], response, sizeof response);
-        assert_in_range(got, 1, 2 * TLS_WRITE_MAX);
-        have += (size_t)got;
-    }
-}
-
-static void test_another_thread_charges_a_client(void **state)
-{
-    struct net_fairness *fair = &net->loops->fair;
-    (void)state;
-    net_current_loop = NULL;
-    net_conn_charge(conn, WORK_US);
-    net_current_loop = net->loops;
-    net_fair_charge(fair, OTHER, NOW_US, NOW_US);
-    assert_int_equal(net_fair_ready_us(fair, CLIENT, NOW_US, NOW_US), NOW_US);
-    pass();
-    assert_int_equal(net_fair_ready_us(fair, CLIENT, NOW_US, NOW_US), NOW_US + WORK_US);
-}
-
-static void test_a_client_pays_for_its_handshake_and_login(void **state)
-{
-    struct net_fairness *fair = &net->loops->fair;
-    (void)state;
-    net_conn_set_client(conn, NET_FAIR_NEW);
-    conn->tls_us = conn->guest_us = WORK_US / 2;
-    net_conn_set_client(conn, CLIENT);
-    pass();
-    net_fair_charge(fair, OTHER, NOW_US, NOW_US);
-    assert_int_equal(net_fair_ready_us(fair, CLIENT, NOW_US, NOW_US), NOW_US + WORK_US);
-}
-
-static void test_a_burst_of_refusals_holds_a_client_briefly(void **state)
-{
-    struct net_fairness *fair = &net->loops->fair;
-    (void)state;
-    for (int i = 0; i < 2000; i++) {
-        net_conn_charge_refusals(conn, 1);
-        pass();
-    }
-    net_fair_charge(fair, OTHER, NOW_US, NOW_US);
-    assert_true(net_fair_ready_us(fair, CLIENT, NOW_US, NOW_US) > NOW_US);
-    const uint64_t later_us = NOW_US + 50000;
-    net_fair_charge(fair, OTHER, later_us, later_us);
-    assert_int_equal(net_fair_ready_us(fair, CLIENT, later_us, later_us), later_us);
-}
-
-/* Make CLIENT wait for WORK_US. */
-static void run_into_debt(void)
-{
-    net_conn_charge(conn, WORK_US);
-    net_fair_charge(&net->loops->fair, OTHER, NOW_US, NOW_US);
-}
-
-static void test_a_resumed_read_waits_for_its_turn(void **state)
-{
-    uint8_t response[8];
-    (void)state;
-    net_pause_reading(conn, false);
-    pass();
-    assert_int_equal(write(pair[1], "\0\0\0\1e", 5), 5);
-    run_into_debt();
-    net_resume_reading(conn);
-    pass();
-    assert_int_equal(read(pair[1], response, sizeof response), -1);
-    clock_us += WORK_US;
-    pass();
-    assert_int_equal(read(pair[1], response, sizeof response), 5);
-}
-
-/* Requests that wait, such as fetches, can end at times of the client's choice. */
-static void test_responses_of_an_overdrawn_client_wait_for_turns(void **state)
-{
-    enum { CONNS = 3 };
-    struct net_conn *conns[CONNS];
-    struct request *held[CONNS];
-    int fds[CONNS][2];
-    uint8_t response[8];
-    (void)state;
-    for (int i = 0; i < CONNS; i++) {
-        conns[i] = admit(fds[i]);
-        assert_int_equal(write(fds[i][1], "\0\0\0\1h", 5), 5);
-        pass();
-        held[i] = frames.held;
-    }
-    net_conn_charge(conn, DEBT_US);
-    net_fair_charge(&net->loops->fair, OTHER, NOW_US, NOW_US);
-    for (int i = 0; i < CONNS; i++) {
-        assert_true(frames_release(held[i]));
-        pass();
-        assert_int_equal(read(fds[i][1], response, sizeof response), -1);
-    }
-    net_conn_close(conns[0]); /* its last flush does not wait */
-    pass();
-    assert_int_equal(read(fds[0][1], response, sizeof response), 5);
-    assert_int_equal(read(fds[1][1], response, sizeof response), -1);
-    clock_us += DEBT_US;
-    pass();
-    for (int i = 0; i < CONNS; i++) {
-        assert_int_equal(read(fds[i][1], response, sizeof response), i == 0 ? 0 : 5);
-        (void)close(fds[i][1]);
-    }
-}
-
-/* Ask for a long response, and let it wait for a turn after its first step. */
-static void hold_long_response(void)
-{
-    const int socket_bytes = 1 << 20;
-    assert_int_equal(setsockopt(pair[0], SOL_SOCKET, SO_SNDBUF, &socket_bytes, sizeof(int)), 0);
-    assert_int_equal(write(pair[1], "\0\0\0\1f", 5), 5);
-    pass();
-    assert_in_range(read(pair[1], pattern, sizeof pattern), 1, 2 * TLS_WRITE_MAX);
-    net_conn_charge(conn, DEBT_US);
-    net_fair_charge(&net->loops->fair, OTHER, NOW_US, NOW_US);
-    pass();
-    assert_int_equal(read(pair[1], pattern, sizeof pattern), -1);
-}
-
-static void test_held_output_does_not_count_as_a_stall(void **state)
-{
-    (void)state;
-    hold_long_response();
-    net->conf.stall_ms = 100;
-    clock_us += 150000;
-    net_check_at(conn, clock_us);
-    pass();
-    assert_int_equal(atomic_load(&net->connections), 1);
-}
-
-static void test_the_last_flush_of_an_overdrawn_client_is_limited(void **state)
-{
-    (void)state;
-    hold_long_response();
-    net_conn_close(conn);
-    pass();
-    assert_in_range(read(pair[1], pattern, sizeof pattern), 1, 2 * TLS_WRITE_MAX);
-}
-
-static bool can_borrow(void)
-{
-    net_current_loop = NULL;
-    net->loops->lendable = true;
-    bool borrowed = net_borrow(conn);
-    if (borrowed) {
-        net_give_back(conn);
-    }
-    net_current_loop = net->loops;
-    return borrowed;
-}
-
-static void test_another_thread_cannot_send_past_held_output(void **state)
-{
-    (void)state;
-    net_conn_charge(conn, DEBT_US);
-    net_fair_charge(&net->loops->fair, OTHER, NOW_US, NOW_US);
-    pass();
-    assert_false(can_borrow());
-    clock_us += DEBT_US;
-    pass();
-    assert_true(can_borrow());
-}
-
-static void continue_later(struct net_task *task)
-{
-    net_hold(conn, task);
-}
-
-static void test_a_long_request_keeps_the_loop_shared(void **state)
-{
-    struct net_fairness *fair = &net->loops->fair;
-    struct net_task task = {.run = continue_later};
-    (void)state;
-    net_hold(conn, &task);
-    for (int i = 0; i < 4; i++) {
-        assert_true(net_fair_is_shared(fair, OTHER, clock_us));
-        clock_us += NET_FAIR_SHARED_US / 2;
-        pass();
-    }
-    conn->held_tasks = NULL;
-}
-
-static unsigned tasks_run;
-
-static void count_task(struct net_task *task)
-{
-    (void)task;
-    tasks_run++;
-}
-
-static void test_every_held_task_waits_for_a_turn(void **state)
-{
-    struct net_task tasks[3];
-    (void)state;
-    run_into_debt();
-    for (int i = 0; i < 3; i++) {
-        tasks[i].run = count_task;
-        net_hold(conn, &tasks[i]);
-    }
-    pass();
-    assert_int_equal(tasks_run, 0);
-    clock_us += WORK_US;
-    pass();
-    assert_int_equal(tasks_run, 1);
-    net_conn_close(conn);
-    pass();
-    net_loop_pass(net->loops); /* the connection is freed */
-    assert_int_equal(tasks_run, 3);
-}
-
-static void test_a_reset_is_no_way_around_a_turn(void **state)
-{
-    struct epoll_event event;
-    int fds[2];
-    (void)state;
-    struct net_conn *reset = admit(fds);
-    pass();
-    run_into_debt();
-    assert_int_equal(write(fds[1], "\0\0\0\1e", 5), 5);
-    (void)close(fds[1]);
-    pass();
-    pass();
-    assert_int_equal(atomic_load(&net->connections), 2);
-    assert_int_equal(reset->gather.bytes, 0);
-    assert_int_equal(epoll_wait(net->loops->epoll_fd, &event, 1, 0), 0); /* the loop may sleep */
-    clock_us += WORK_US;
-    for (int i = 0; i < 3; i++) {
-        pass();
-    }
-    assert_int_equal(atomic_load(&net->connections), 1);
-}
-
-static void test_waiting_connections_of_a_client_have_one_place(void **state)
-{
-    struct net_conn *conns[MANY];
-    int fds[MANY][2];
-    uint8_t response[8];
-    (void)state;
-    run_into_debt();
-    for (int i = 0; i < MANY; i++) {
-        conns[i] = admit(fds[i]);
-        assert_int_equal(write(fds[i][1], "\0\0\0\1e", 5), 5);
-        pass();
-    }
-    net_conn_close(conns[0]);
-    net_conn_close(conns[2]);
-    pass();
-    assert_int_equal(length_of(&net->loops->held), 1);
-    clock_us += WORK_US;
-    pass();
-    for (int i = 0; i < MANY; i++) {
-        assert_int_equal(read(fds[i][1], response, sizeof response) == 5, i != 0 && i != 2);
-        (void)close(fds[i][1]);
-    }
 }
 
 static void test_a_full_address_keeps_few_refused_connections(void **state)
@@ -595,7 +332,6 @@ static void test_a_reset_closes_a_connection_that_is_no_longer_read(void **state
     refused->lacks_tls = true;
     refused->refused_bytes = 8192;
     pass();
-    run_into_debt();
     (void)close(fds[1]);
     pass();
     assert_int_equal(atomic_load(&net->connections), 1);
@@ -673,59 +409,88 @@ static void test_the_sanitizer_sees_into_the_pool(void **state)
 }
 #endif
 
-#define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
+static bool has_quota;
+static uint64_t charged_us;
+static uint32_t throttle_ms;
 
-enum { PAUSE_UNTIL_US = NOW_US + 50000 };
-
-static struct meter_pause spend(void *ctx, uint64_t owner, uint64_t used_us)
+static bool limits_time(void *self)
 {
-    assert_int_equal(owner, CLIENT);
-    *(uint64_t *)ctx += used_us;
-    return (struct meter_pause){NOW_US, PAUSE_UNTIL_US};
+    (void)self;
+    return has_quota;
 }
 
-static void test_a_lone_client_is_not_read_in_its_pause(void **state)
+static uint32_t charge_time(void *self, const struct sti_request *request, uint64_t time_us)
 {
-    static uint64_t spent_us;
-    static const struct meter meter = {.spend = spend, .ctx = &spent_us};
-    uint8_t response;
+    (void)self;
+    assert_string_equal(request->principal, "User:eve");
+    assert_string_equal(request->client_id, "app");
+    charged_us += time_us;
+    return throttle_ms;
+}
+
+static void set_quota(uint32_t ms)
+{
+    static const struct sti_broker broker = {
+        .iface.struct_size = sizeof broker, .limits_time = limits_time, .charge_time = charge_time};
+    static const struct sti_binding binding = {.vtable = &broker.iface};
+    net->conf.broker = &binding;
+    has_quota = true;
+    charged_us = 0;
+    throttle_ms = ms;
+    pass();
+    net_conn_set_requester(conn,
+                           &(struct sti_request){.principal = "User:eve", .client_id = "app"});
+}
+
+static void work(struct net_task *task)
+{
+    (void)task;
+    clock_us += 700;
+}
+
+static void test_time_is_measured_only_for_a_quota(void **state)
+{
+    struct net_task task = {.run = work};
     (void)state;
-    net->loops->fair.meter = &meter;
-    net->loops->fair.shared_until_us = 0;
-    clock_step_us = 1000;
-    pass();
-    clock_step_us = 0;
-    assert_in_range(spent_us, 1000, clock_us - NOW_US);
-    assert_int_equal(write(pair[1], "\0\0\0\1f", 5), 5);
-    pass();
-    pass();
-    assert_int_equal(read(pair[1], &response, 1), -1);
-    clock_us = PAUSE_UNTIL_US;
-    for (int i = 0; read(pair[1], &response, 1) < 0; i++) {
-        assert_true(i < MANY);
+    set_quota(0);
+    for (int i = 0; i < 2; i++, has_quota = false) {
+        assert_true(net_post(conn, &task));
         pass();
+        assert_int_equal(charged_us, 700);
     }
 }
+
+static bool is_answered(void)
+{
+    uint8_t response[16];
+    assert_int_equal(write(pair[1], "\0\0\0\1e", 5), 5);
+    pass();
+    return read(pair[1], response, sizeof response) > 0;
+}
+
+static void test_a_client_far_over_its_time_is_muted_for_a_second(void **state)
+{
+    (void)state;
+    set_quota(1000);
+    assert_true(is_answered());
+    throttle_ms = 5000;
+    assert_true(is_answered());
+    clock_us += 900000;
+    assert_false(is_answered());
+    clock_us += 100000;
+    pass();
+    assert_true(is_answered());
+    assert_false(is_answered());
+}
+
+#define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 int main(void)
 {
     static unsigned two_loops = 2;
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(test_a_lone_client_is_not_read_in_its_pause, setup,
-                                        teardown),
-        TEST(test_a_long_response_is_sent_in_steps),
-        TEST(test_another_thread_charges_a_client),
-        TEST(test_a_burst_of_refusals_holds_a_client_briefly),
-        TEST(test_a_resumed_read_waits_for_its_turn),
-        TEST(test_responses_of_an_overdrawn_client_wait_for_turns),
-        TEST(test_held_output_does_not_count_as_a_stall),
-        TEST(test_the_last_flush_of_an_overdrawn_client_is_limited),
-        TEST(test_another_thread_cannot_send_past_held_output),
-        TEST(test_a_long_request_keeps_the_loop_shared),
-        TEST(test_every_held_task_waits_for_a_turn),
-        TEST(test_a_client_pays_for_its_handshake_and_login),
-        TEST(test_a_reset_is_no_way_around_a_turn),
-        TEST(test_waiting_connections_of_a_client_have_one_place),
+        TEST(test_time_is_measured_only_for_a_quota),
+        TEST(test_a_client_far_over_its_time_is_muted_for_a_second),
         TEST(test_a_full_address_keeps_few_refused_connections),
         TEST(test_a_refused_connection_frees_no_place),
         TEST(test_refused_connections_do_not_raise_the_limit_of_all_listeners),

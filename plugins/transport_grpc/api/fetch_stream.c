@@ -135,9 +135,7 @@ static void advance_rows(struct gsv_fetch *fetch, const struct gsv_fetch_out *ou
         }
         if (row->status != STI_OK) {
             gsv_broker(gsv)->watch_remove(gsv->broker.self, fetch->call.watch, row);
-            if (--fetch->rows_left == 0) { /* the stream ends with OK, but has failed */
-                gsv_rpc_failed(fetch->rpc, row->status);
-            }
+            fetch->rows_left--;
         } else if (moved) { /* only a new row can fail */
             (void)gsv_broker(gsv)->watch_update(gsv->broker.self, fetch->call.watch, row);
         }

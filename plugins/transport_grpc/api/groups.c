@@ -635,9 +635,7 @@ static void on_reply_turn(struct sti_task *task)
 {
     const struct sti_group_call *call = &STI_CONTAINER_OF(task, struct operation, reply)->call;
     struct gsv_rpc *rpc = call->user;
-    uint64_t began_us = sti_now_us(rpc->gsv->host);
     reply_rows(rpc, call->row_count, (const struct sti_group_row *const *)call->rows);
-    gsv_rpc_work(rpc, sti_now_us(rpc->gsv->host) - began_us);
     gsv_rpc_unref(rpc);
 }
 

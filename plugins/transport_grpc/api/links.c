@@ -308,7 +308,6 @@ static void on_result(struct sti_peer_call *call, int status, const struct sti_e
     } else {
         gsv_outcome_adopt(outcome, rpc->arena.account, sub->method, body);
     }
-    outcome->work_us = result == NULL ? 0 : result->work_us;
     net_arena_fini(&arena);
     complete(sub);
 }
@@ -422,7 +421,6 @@ static void on_served(struct gsv_nested *nested)
     gsv_error_retry(error, outcome->retry_after_ms);
     if (outcome->response != NULL || (error != NULL && gsv_pack(&arena, &error->base, &packed))) {
         header.error = (ProtobufCBinaryData){(size_t)packed.len, (uint8_t *)(uintptr_t)packed.data};
-        header.work_us = outcome->work_us;
         slices = frame(&arena, &header.base, outcome->response, &count);
     }
     peer_of(nested->links)

@@ -48,9 +48,6 @@ void gsv_subcall_complete(struct gsv_subcall *sub)
     struct gsv_rpc *rpc = job->rpc;
     const struct gsv_message *response = sub->outcome.response;
     bool here = sub->quick && response != NULL && response->len <= GSV_INLINE_BYTES;
-    if (sub->outcome.work_us > 0) {
-        gsv_rpc_work(rpc, sub->outcome.work_us);
-    }
     atomic_store(&sub->done, true);
     gsv_job_wake(job, here);
     gsv_rpc_unref(rpc);
@@ -81,7 +78,6 @@ static void end(struct gsv_nested *nested)
 {
     const struct sti_host *host = nested->rpc.gsv->host;
     nested->has_ended = true;
-    nested->outcome.work_us = atomic_load(&nested->work_us);
     if (nested->ended != NULL) {
         nested->ended(nested);
     }
@@ -150,11 +146,6 @@ static void wire_charge(struct gsv_rpc *rpc, struct ledger_account *account, uin
     (void)key;
 }
 
-static void wire_work(struct gsv_rpc *rpc, uint64_t work_us)
-{
-    (void)atomic_fetch_add(&nested_of(rpc)->work_us, work_us);
-}
-
 static void wire_free(struct gsv_rpc *rpc)
 {
     free(nested_of(rpc));
@@ -164,8 +155,7 @@ static const struct gsv_wire wire = {.finish = wire_finish,
                                      .cut = wire_cut,
                                      .charge = wire_charge,
                                      .free = wire_free,
-                                     .call_bytes = sizeof(struct gsv_nested),
-                                     .work = wire_work};
+                                     .call_bytes = sizeof(struct gsv_nested)};
 
 /* ---- the beginning ---- */
 

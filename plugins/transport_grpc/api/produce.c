@@ -42,15 +42,11 @@ int gsv_produce_read(struct gsv_rpc *rpc, struct net_arena *arena, enum gsv_prod
     }
     /* A message may outlive its call only if it stays charged, which only a transport can do. */
     bool may_share = count == 1 && payload->account == NULL;
-    uint64_t began_us = len > GSV_PARSE_INLINE_BYTES ? sti_now_us(gsv->host) : 0;
     int rc = gsv_produce_decode(arena, kind, spans, count,
                                 (size_t)gsv->conf->partitions_per_call_max, out, err);
     if (rc == STI_OK && (*out)->by_key &&
         (rc = gsv_produce_split(rpc, arena, *out, err)) != STI_OK) {
         *out = NULL;
-    }
-    if (began_us != 0) {
-        gsv_rpc_work(rpc, sti_now_us(gsv->host) - began_us);
     }
     for (uint32_t i = 0; rc == STI_OK && i < (*out)->call.row_count; i++) {
         const struct gsv_produce_row *row = &(*out)->rows[i];
@@ -94,36 +90,19 @@ int gsv_produce_encode(struct gsv_rpc *rpc, struct net_arena *arena, struct gsv_
     if (produce->record_bytes == 0) {
         return STI_OK;
     }
-    uint64_t began_us = produce->slow ? sti_now_us(gsv->host) : 0;
     int rc = gsv_records_encode(arena, produce, (uint64_t)gsv->conf->max_message_bytes,
                                 sti_now_ms(gsv->host), batches, &copied, err);
     sti_metric_add(gsv->copied_bytes, copied);
-    produce->encode_us = produce->slow ? sti_now_us(gsv->host) - began_us : 0;
-    if (rc != STI_OK) {
-        gsv_rpc_work(rpc, produce->encode_us);
-    }
     return rc;
-}
-
-void gsv_produce_charge_failed(struct gsv_rpc *rpc, const struct gsv_produce *produce)
-{
-    uint64_t bytes = 0;
-    for (uint32_t i = 0; produce->encode_us > 0 && i < produce->call.row_count; i++) {
-        const struct gsv_produce_row *row = &produce->rows[i];
-        bytes += row->row.status != STI_OK && row->record_count > 0 ? row->body.left : 0;
-    }
-    if (bytes > 0) {
-        gsv_rpc_work(rpc, produce->encode_us * bytes / produce->record_bytes);
-    }
 }
 
 static void on_answer_turn(struct sti_task *task)
 {
     struct gsv_produce *produce = STI_CONTAINER_OF(task, struct gsv_produce, turn.task);
     struct gsv_rpc *rpc = produce->rpc;
-    uint64_t owner = produce->turn.owner, began_us = sti_now_us(rpc->gsv->host);
+    uint64_t owner = produce->turn.owner, began_us = gsv_work_begin(rpc);
     produce->answer(&produce->call); /* it may free `produce` */
-    gsv_rpc_work(rpc, sti_now_us(rpc->gsv->host) - began_us);
+    gsv_work_end(rpc, began_us);
     turns_leave(&rpc->gsv->turns, owner);
     gsv_rpc_unref(rpc);
 }
@@ -133,9 +112,6 @@ static void on_answer_turn(struct sti_task *task)
 static void on_done(struct sti_produce *call)
 {
     struct gsv_produce *produce = STI_CONTAINER_OF(call, struct gsv_produce, call);
-    if (call->pause_at_us != 0 && produce->rpc->wire->exempt != NULL) {
-        produce->rpc->wire->exempt(produce->rpc, call->pause_at_us);
-    }
     uint32_t errors = 0;
     for (uint32_t i = 0; i < call->row_count && errors <= INLINE_ERRORS_MAX; i++) {
         errors += call->rows[i]->status != STI_OK;
@@ -237,7 +213,6 @@ static void on_produced(struct sti_produce *call)
      * the response. */
     gsv_payload_release(&rpc->payload);
     gsv_batches_free(&unary->batches);
-    gsv_produce_charge_failed(rpc, unary->produce);
     response.n_partitions = call->row_count;
     response.partitions = gsv_produce_results(rpc, &rpc->arena, call);
     if (response.partitions == NULL) { /* the batches may be stored, so report an unknown outcome */
@@ -262,7 +237,6 @@ static void submit(struct gsv_rpc *rpc, struct unary *unary)
     }
     rc = gsv_produce_submit(unary->produce, &err);
     if (rc != STI_OK) {
-        gsv_rpc_work(rpc, unary->produce->encode_us);
         fail(rpc, unary, rc, &err);
     }
 }

@@ -7,8 +7,7 @@
 #include "rpc.h"
 #include "streamit/v1/streamit.pb-c.h"
 
-/* Decode the message of a call. If gsv_produce_is_long, call this on the executor; the time still
- * counts for the client's share of the transport's thread.
+/* Decode the message of a call. If gsv_produce_is_long, call this on the executor.
  * @return as gsv_produce_decode and gsv_produce_split; STI_E_MESSAGE_TOO_LARGE if it exceeds max_message_bytes */
 int gsv_produce_read(struct gsv_rpc *rpc, struct net_arena *arena, enum gsv_produce_kind kind,
                      struct gsv_payload *payload, struct gsv_produce **out, struct sti_err *err);
@@ -24,9 +23,6 @@ int gsv_produce_check_ids(const struct gsv_produce *produce, uint64_t last_id, u
  * this on the executor. @return as gsv_records_encode */
 int gsv_produce_encode(struct gsv_rpc *rpc, struct net_arena *arena, struct gsv_produce *produce,
                        struct gsv_batches *batches, struct sti_err *err);
-/* Charge the part of the encoding time that the failed rows of a completed call have taken to the
- * client's share of the transport's thread. Only stored records count as load in the broker. */
-void gsv_produce_charge_failed(struct gsv_rpc *rpc, const struct gsv_produce *produce);
 /* Build the result messages of a completed call. They point into its rows. @return NULL if memory
  * has run out */
 Streamit__V1__ProduceResult **gsv_produce_results(struct gsv_rpc *rpc, struct net_arena *arena,

@@ -36,7 +36,6 @@ struct gsv_produce {
     struct gsv_transaction *transaction; /* NULL: none */
     uint64_t id, answered;               /* of a ProduceStreamRequest */
     uint64_t record_bytes;               /* bytes of all partitions that have plain records */
-    uint64_t encode_us;                  /* the time that their encoding took, if `slow` is set */
     bool by_key;                         /* a row has it */
     bool slow; /* encoding the plain records is too much work for a network thread */
     /* see gsv_produce_bind */

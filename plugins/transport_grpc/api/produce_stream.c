@@ -337,7 +337,6 @@ static void on_produced(struct sti_produce *call)
     struct stream *stream = item->stream;
     struct gsv_rpc *rpc = stream->rpc;
     item_release(item);
-    gsv_produce_charge_failed(rpc, item->produce);
     gsv_rpc_ref(rpc); /* another thread may settle the stream as soon as the lock is free */
     pthread_mutex_lock(&rpc->mu);
     gsv_order_table_drop(item->produce);

@@ -79,7 +79,9 @@ void gsv_rpc_unref(struct gsv_rpc *rpc)
 static void turn_run(struct gsv_rpc *rpc, struct turns *turns)
 {
     uint64_t owner = rpc->turn.owner;
+    uint64_t began_us = gsv_work_begin(rpc);
     rpc->posted->run(rpc->posted);
+    gsv_work_end(rpc, began_us);
     turns_leave(turns, owner);
     gsv_rpc_unref(rpc);
 }
@@ -115,18 +117,18 @@ void gsv_rpc_post_large(struct gsv_rpc *rpc, struct sti_task *task)
     post(rpc, task, true);
 }
 
-void gsv_rpc_work(struct gsv_rpc *rpc, uint64_t work_us)
+uint64_t gsv_work_begin(const struct gsv_rpc *rpc)
 {
-    if (rpc->wire->work != NULL) {
-        rpc->wire->work(rpc, work_us);
-    }
+    bool measures = sti_broker_limits_time(&rpc->gsv->broker) && !gsv_is_public(rpc);
+    return measures ? sti_now_us(rpc->gsv->host) : 0;
 }
 
-void gsv_rpc_failed(struct gsv_rpc *rpc, int code)
+void gsv_work_end(const struct gsv_rpc *rpc, uint64_t began_us)
 {
-    bool transient = (sti_status_traits(code) & STI_TRAIT_RETRIABLE) != 0;
-    if (rpc->wire->refused != NULL && (!transient || code == STI_E_THROTTLED)) {
-        rpc->wire->refused(rpc);
+    struct gsv *gsv = rpc->gsv;
+    if (began_us != 0) {
+        (void)gsv_broker(gsv)->charge_time(gsv->broker.self, &rpc->request,
+                                           sti_now_us(gsv->host) - began_us);
     }
 }
 
@@ -220,9 +222,6 @@ static void finish(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count, 
                    const struct sti_err *err)
 {
     struct ending ending;
-    if (code != STI_OK) {
-        gsv_rpc_failed(rpc, code);
-    }
     pthread_mutex_lock(&rpc->mu);
     rpc->finished = true;
     net_share_pin(&rpc->share, false);

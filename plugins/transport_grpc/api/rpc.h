@@ -165,11 +165,10 @@ void gsv_rpc_leave_place(struct gsv_rpc *rpc);
 void gsv_rpc_post(struct gsv_rpc *rpc, struct sti_task *task);
 /* As gsv_rpc_post, for a task that decompresses a large batch. A node runs one at a time. */
 void gsv_rpc_post_large(struct gsv_rpc *rpc, struct sti_task *task);
-/* Call `work` of the wire, if it has one. @thread any */
-void gsv_rpc_work(struct gsv_rpc *rpc, uint64_t work_us);
-/* Call `refused` of the wire for a call that has failed with `code`. Errors that a client should
- * retry, as during a failover, are free, except THROTTLED. @thread any */
-void gsv_rpc_failed(struct gsv_rpc *rpc, int code);
+/* Call these around work for a call on the executor, with a reference to the call. They measure it
+ * for the quota request_percentage, if the broker has one. @thread any */
+uint64_t gsv_work_begin(const struct gsv_rpc *rpc);
+void gsv_work_end(const struct gsv_rpc *rpc, uint64_t began_us);
 /* Finish the call with the gRPC status of `code`. An error also sends "CODE: sentence" and the
  * trailer streamit-error-bin. Call it exactly once for each call. Any thread. */
 void gsv_rpc_finish(struct gsv_rpc *rpc, int code, const struct sti_err *err);

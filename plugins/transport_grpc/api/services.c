@@ -103,6 +103,11 @@ static uint32_t offers(void *self)
     return net_listener_offers(&(*(struct gsv **)self)->conf->tls);
 }
 
+const struct sti_binding *gsv_broker_binding(const struct gsv *gsv)
+{
+    return &gsv->broker;
+}
+
 bool gsv_authenticates(const struct gsv *gsv)
 {
     return gsv->auth;

@@ -79,13 +79,6 @@ struct gsv_wire {
     void (*limit)(struct gsv_rpc *rpc, uint64_t bytes);
     /* As h2_call_dismiss. NULL if the transport cannot. @thread within gsv_begin */
     void (*dismiss)(struct gsv_rpc *rpc, uint64_t age_us);
-    /* Count further work, as that of other threads, against the client's share of the transport's
-     * thread. NULL if the transport has no such shares. @thread any */
-    void (*work)(struct gsv_rpc *rpc, uint64_t work_us);
-    /* Count a refused call against that share. NULL as `work`. @thread any */
-    void (*refused)(struct gsv_rpc *rpc);
-    /* Let the client use that share in advance, before its pause. NULL as `work`. @thread any */
-    void (*exempt)(struct gsv_rpc *rpc, uint64_t until_us);
 };
 
 /* ---- options --------------------------------------------------------------------------------- */
@@ -220,6 +213,8 @@ void gsv_free(struct gsv *gsv);
 int gsv_start(struct gsv *gsv, struct sti_err *err);
 /* True if the node has an auth plugin. Valid after gsv_start. */
 bool gsv_authenticates(const struct gsv *gsv);
+/* The broker, from gsv_start until gsv_free. */
+const struct sti_binding *gsv_broker_binding(const struct gsv *gsv);
 /* Announce the port on which the transport now listens. */
 void gsv_listening(struct gsv *gsv, int port);
 /* Any client can leave a response unread. So each step of a shutdown waits for clients for only

@@ -15,7 +15,6 @@ struct gsv_outcome {
     struct gsv_message *response; /* holds a reference; NULL: the call has failed with `err` */
     struct sti_err err;
     uint32_t retry_after_ms;
-    uint64_t work_us; /* for the client's share of its network thread */
 };
 
 /* A subcall, in the caller's memory until it is done. The caller zeroes it and sets the first part. */
@@ -62,8 +61,7 @@ struct gsv_nested {
     struct sti_task deliver, close;
     struct gsv_message *request;
     atomic_uint holds; /* the delivery of the request, and the end; the last one closes the call */
-    _Atomic uint64_t work_us;
-    bool has_ended; /* @locks rpc.mu */
+    bool has_ended;    /* @locks rpc.mu */
 };
 
 /* Admit a nested call, which the creator has allocated with calloc. It frees itself.

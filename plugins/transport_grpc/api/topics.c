@@ -6,7 +6,6 @@
 #include "status_map.h"
 
 enum { RESULT_BYTES = 512 }; /* memory for the result of a row, with an error */
-enum { OFFSETS_ROW_US = 2 }; /* about what the executor needs to answer and encode a row */
 
 /* ---- list offsets, delete and upload records ---- */
 
@@ -78,8 +77,6 @@ static int offsets_new(struct gsv_rpc *rpc, size_t count, struct sti_list_offset
                                       .done = on_offsets,
                                       .user = rpc};
     *out = call;
-    /* Otherwise a client could keep a thread of the executor busy on top of its share. */
-    gsv_rpc_work(rpc, count * OFFSETS_ROW_US);
     return STI_OK;
 }
 

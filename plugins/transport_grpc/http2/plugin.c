@@ -12,7 +12,7 @@
 
 struct conf {
     struct gsv_conf gsv; /* must be first */
-    int64_t stall_timeout_ms, loop_share_percent, gather_us;
+    int64_t stall_timeout_ms, gather_us;
 };
 
 enum close_reason { TOO_MANY, TOO_MANY_OF_ADDRESS, EVICTED, ABUSE, STALLED, CLOSE_REASONS };
@@ -58,21 +58,6 @@ static void wire_dismiss(struct gsv_rpc *rpc, uint64_t age_us)
 static void wire_limit(struct gsv_rpc *rpc, uint64_t bytes)
 {
     h2_call_set_message_max(h2_of(rpc), bytes);
-}
-
-static void wire_work(struct gsv_rpc *rpc, uint64_t work_us)
-{
-    h2_call_charge(h2_of(rpc), work_us);
-}
-
-static void wire_refused(struct gsv_rpc *rpc)
-{
-    h2_call_charge_refusal(h2_of(rpc));
-}
-
-static void wire_exempt(struct gsv_rpc *rpc, uint64_t until_us)
-{
-    h2_call_exempt(h2_of(rpc), until_us);
 }
 
 static void wire_open(struct gsv_rpc *rpc)
@@ -131,9 +116,6 @@ static const struct gsv_wire wire = {.read = wire_read,
                                      .open = wire_open,
                                      .limit = wire_limit,
                                      .dismiss = wire_dismiss,
-                                     .work = wire_work,
-                                     .refused = wire_refused,
-                                     .exempt = wire_exempt,
                                      .send = wire_send,
                                      .send_now = wire_send_now,
                                      .finish = wire_finish,
@@ -164,6 +146,7 @@ static void on_begin(void *ctx, struct h2_call *h2, const struct h2_request *req
     gsv_begin(listener->gsv, &call->rpc, request);
     const char *principal = call->rpc.request.principal;
     if (principal != NULL && principal[0] != '\0') {
+        h2_call_set_requester(h2, &call->rpc.request);
         h2_call_set_client(h2, call->rpc.client_key);
     }
 }
@@ -171,6 +154,7 @@ static void on_begin(void *ctx, struct h2_call *h2, const struct h2_request *req
 static void on_received(struct h2_call *h2, struct sti_slice *message)
 {
     struct gsv_rpc *rpc = h2_call_user(h2);
+    h2_call_set_requester(h2, &rpc->request);
     if (message != NULL && gsv_may_gather(rpc)) {
         h2_call_count_request(h2);
     }
@@ -179,7 +163,9 @@ static void on_received(struct h2_call *h2, struct sti_slice *message)
 
 static void on_sent(struct h2_call *h2)
 {
-    gsv_sent(h2_call_user(h2));
+    struct gsv_rpc *rpc = h2_call_user(h2);
+    h2_call_set_requester(h2, &rpc->request);
+    gsv_sent(rpc);
 }
 
 static void on_throttled(struct h2_call *h2, const struct sti_err *err)
@@ -306,7 +292,6 @@ static void conf_fill(struct h2_conf *out, const struct sti_host *host, const st
         .keepalive_timeout_ms = clamp_u32(gsv->keepalive_timeout_ms),
         .keepalive_min_interval_ms = clamp_u32(gsv->keepalive_min_interval_ms),
         .net.gather_us = clamp_u32(conf->gather_us),
-        .net.loop_share_percent = clamp_u32(conf->loop_share_percent),
         .net.idle_ms = clamp_u32(gsv->connection_idle_ms),
         .net.stall_ms = clamp_u32(conf->stall_timeout_ms),
         .net.handshake_ms = clamp_u32(conf->stall_timeout_ms)};
@@ -390,6 +375,7 @@ static int start(void *self, struct sti_err *err)
         net_listener_limit(listener->host, listener->conf->gsv.connections_max,
                            &listener->h2_conf.net);
         listener->h2_conf.net.authenticates = gsv_authenticates(listener->gsv);
+        listener->h2_conf.net.broker = gsv_broker_binding(listener->gsv);
         rc = h2_new(listener->host, &listener->h2_conf, &events, listener, &listener->h2, err);
     }
     if (rc == STI_OK) {
@@ -407,15 +393,11 @@ static int start(void *self, struct sti_err *err)
 static const struct sti_option *const options[] = {
     GSV_OPTION_ROWS(struct gsv_conf),
     OPTION_INT(struct conf, "gather_us", gather_us, "500", 0, 10000, "us", NET_GATHER_HELP),
-    OPTION_INT(struct conf, "loop_share_percent", loop_share_percent, "40", 1, 100, "%",
-               "Share of the time of a network thread that one client (a principal, or else an "
-               "address) may use while other clients send requests. 100: no limit."),
     OPTION_INT(struct conf, "stall_timeout_ms", stall_timeout_ms, "30000", 0, 86400000, "ms",
                "A call ends if its request is incomplete, or its response is not read by the "
                "client, and nothing moves for this long. A new connection without a call is closed "
                "after the same time. 0: never."),
-    TLS_CLIENT_OPTION_ROWS(struct gsv_conf),
-    NULL};
+    TLS_CLIENT_OPTION_ROWS(struct gsv_conf), NULL};
 
 static const struct sti_lifecycle life = {.struct_size = sizeof life,
                                           .create = create,

@@ -20,8 +20,6 @@ enum {
     HINT_VERSION = 12,
     ENDPOINTS_VERSION = 16,
     UNREAD_PAUSE_MS = 20,
-    ROW_US = 2,            /* about what another thread needs to read and encode a partition */
-    FREE_ROWS = 64,        /* for so few partitions, that time is not charged */
     BROKER_ROW_BYTES = 128 /* about what the broker allocates for a row */
 };
 
@@ -302,9 +300,6 @@ static void session_read(struct kfk_request *request)
 static void fetch_done(struct sti_fetch *call)
 {
     struct kfk_request *request = call->user;
-    if (call->row_count > FREE_ROWS && !kfk_on_loop(request)) {
-        kfk_charge_work(request, (uint64_t)call->row_count * ROW_US);
-    }
     bool is_closed = __atomic_load_n(&request->context.cancelled, __ATOMIC_RELAXED) != 0;
     if (is_closed) {
         sti_fetch_release(call);

@@ -304,7 +304,6 @@ static void list_answer(struct kfk_request *request)
     for (uint32_t i = 0; i < count; i++) {
         bytes += strlen(call->groups[i]->name) + strlen(protocol_type(call->groups[i])) + 2;
     }
-    kfk_charge_listing(request, count);
     if (!kfk_reserve(request, bytes, kfk_group_call_run)) {
         return;
     }

@@ -1,10 +1,6 @@
 /* group_call.c -- runs sti_broker.group_call for a request, and translates parts of its result. */
 #include "group_call.h"
 
-/* Above WIDE_ROWS, ROW_US per row is charged to the client's share of the loop.
- * Otherwise a flood of such calls could use that share and its share of the coordinators at once. */
-enum { WIDE_ROWS = 1024, ROW_US = 1 };
-
 /* @return the message of the first limit that has refused a call or a row of a commit, or NULL */
 static const char *limit_of(const struct sti_group_call *call)
 {
@@ -27,9 +23,6 @@ static void on_done(struct sti_group_call *call)
     const char *limit = limit_of(call);
     if (limit != NULL) {
         kfk_warn(request, "group_refused", limit);
-    }
-    if (call->row_count > WIDE_ROWS && call->status != STI_E_THROTTLED) { /* not for each retry */
-        kfk_charge_work(request, (uint64_t)call->row_count * ROW_US);
     }
     if (call->status == STI_E_THROTTLED) {
         kfk_retry_after(request, call->retry_after_ms, kfk_group_call_run);

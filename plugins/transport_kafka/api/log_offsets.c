@@ -10,7 +10,6 @@
 enum {
     MAX_TIMESTAMP_VERSION = 7,
     DELETE_TIMEOUT_MIN_MS = 1000, /* Kafka deletes even with timeout 0, and the broker would not */
-    ROW_US = 2,                   /* about what a row costs on the executor */
     RESPONSE_ROW_BYTES = 64
 };
 
@@ -105,7 +104,6 @@ static void lookup_start(struct kfk_request *request, bool built,
         kfk_disconnect(request, "out of memory");
         return;
     }
-    kfk_charge_work(request, (uint64_t)lookup->call.row_count * ROW_US);
     lookup->submit = call;
     lookup_submit(request);
 }

@@ -22,8 +22,6 @@ enum {
     HINT_VERSION = 10,
     JOIN_VERSION = 12, /* the first batch adds its partition to the transaction */
     ID_VERSION = 13,
-    WIDE_ROWS = 1024,            /* with more batches, the work on other threads is charged */
-    ROW_US = 2,                  /* that work, for each batch */
     INLINE_BYTES_MAX = 64 << 10, /* of names and rows; a longer response is encoded on the loop */
     /* positions in a batch header */
     LENGTH_POS = 8,
@@ -108,12 +106,6 @@ static void produce_done(struct sti_produce *call)
     struct produce *produce = request->state;
     struct kfk_leaders leaders;
     leaders.count = 0;
-    if (call->pause_at_us != 0) {
-        kfk_exempt(request, call->pause_at_us);
-    }
-    if (call->row_count > WIDE_ROWS) {
-        kfk_charge_work(request, (uint64_t)call->row_count * ROW_US);
-    }
     for (uint32_t i = 0; i < call->row_count; i++) {
         const struct row *row = &produce->rows[i];
         if (row->base.status == STI_OK || row->base.status == STI_E_IDEMPOTENT_REPLAY) {

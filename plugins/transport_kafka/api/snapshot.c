@@ -9,7 +9,6 @@ enum {
      * charges what goes beyond that. */
     TOPIC_BYTES = 256,
     PARTITION_BYTES = 256,
-    REFUSED_US = 2 /* about what the executor needs to refuse a topic */
 };
 
 static void attempt(struct kfk_request *request);
@@ -89,19 +88,6 @@ static int by_name(const void *a, const void *b)
     return strcmp(left->info.name, right->info.name);
 }
 
-/* Charge the names that have shown no topic. Otherwise a client without rights could keep a thread
- * of the executor busy on top of its share. */
-static void charge_refused(const struct kfk_snapshot *s)
-{
-    uint64_t refused = (s->call.flags & STI_TOPOLOGY_ALL) != 0 ? 0 : s->call.count;
-    for (uint32_t i = 0; refused > 0 && i < s->topic_count; i++) {
-        refused -= s->topics[i].info.status == STI_OK;
-    }
-    if (refused > 0) {
-        kfk_charge_work(s->request, refused * REFUSED_US);
-    }
-}
-
 static void on_done(struct sti_topology *call)
 {
     struct kfk_snapshot *s = call->user;
@@ -118,7 +104,6 @@ static void on_done(struct sti_topology *call)
         if ((s->sorted || (call->flags & STI_TOPOLOGY_ALL) != 0) && s->topic_count > 1) {
             qsort(s->topics, s->topic_count, sizeof *s->topics, by_name);
         }
-        charge_refused(s);
         s->answer(s);
     }
 }

@@ -73,7 +73,6 @@ static void list_answer(struct kfk_request *request)
     }
     response->transaction_states = state->rows;
     response->transaction_states_count = state->count;
-    kfk_charge_listing(request, state->count);
     kfk_respond(request);
 }
 

@@ -93,7 +93,6 @@ struct kfk_encoded {
     struct sti_slice *slices; /* in the arena; none is empty */
     uint32_t count;
     uint64_t len;
-    int16_t error;      /* the last error code, if at least half of the codes are set; else 0 */
     struct sti_err err; /* the reason for STI_E_THROTTLED */
 };
 

@@ -20,8 +20,6 @@ struct encoder {
     uint64_t piece_start; /* the memory from here on is in no slice yet */
     uint32_t slice_count;
     uint32_t version_bit;
-    int32_t errors; /* the error codes that are set, minus the INT16 fields that are 0 */
-    int16_t error;  /* the last of these codes */
     bool flexible, too_long;
 };
 
@@ -41,17 +39,6 @@ static void put8(struct encoder *enc, uint8_t value)
 static void put16(struct encoder *enc, uint16_t value)
 {
     put(enc, &(uint16_t){htobe16(value)}, sizeof value);
-}
-
-/* Nearly all INT16 fields of a response are error codes, so only other values than 0 need a check. */
-static void count_error(struct encoder *enc, const struct kfk_field *field, int16_t value)
-{
-    if (value == 0) {
-        enc->errors--;
-    } else if (enc->memory == NULL && strstr(field->name, "error_code") != NULL) {
-        enc->errors++;
-        enc->error = value;
-    }
 }
 
 static void put32(struct encoder *enc, uint32_t value)
@@ -182,7 +169,6 @@ static void put_field(struct encoder *enc, const struct kfk_field *field, const 
         break;
     case KFK_KIND_INT16:
         put16(enc, *(const uint16_t *)member);
-        count_error(enc, field, *(const int16_t *)member);
         break;
     case KFK_KIND_INT32:
         put32(enc, *(const uint32_t *)member);
@@ -291,7 +277,6 @@ static int encode(struct encoder start, const struct kfk_type *type, const void 
     *head = enc.memory;
     out->slices = enc.slices;
     out->count = enc.slice_count;
-    out->error = size.errors >= 0 ? size.error : 0;
     out->len = enc.memory_len + enc.records_len;
     return STI_OK;
 }

@@ -1,7 +1,6 @@
-/* test_charges.c -- what requests are charged to their client, in time of a loop and in memory.
+/* test_charges.c -- what requests are charged to their client, and where they are encoded.
  *
- * The clock stands still, so a debt comes only from charges. The test's thread runs the loop, and
- * the broker shows no topic and no group.
+ * The clock stands still, and the test's thread runs the loop.
  */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -19,7 +18,7 @@
 #include "streamit/record_batch.h"
 #include "test_host.h"
 
-enum { CLIENT = 1, OTHER = 2, NOW_US = 1000000, PERCENT = 50, REFUSAL_US = 250, HEADER = 14 };
+enum { CLIENT = 1, NOW_US = 1000000, HEADER = 14 };
 enum { FAILS = 1 << 20 };
 
 static const struct kfk_conf conf = {.max_message_bytes = 1 << 20,
@@ -35,7 +34,6 @@ static uint64_t armed_us;
 static struct sti_task *posted;
 static int steps;
 static int fetch_status, produce_status; /* what the broker returns */
-static uint64_t pause_at_us;
 /* The calls that the broker has not completed. */
 static struct sti_produce *open_produce;
 static struct sti_fetch *open_fetch;
@@ -73,15 +71,6 @@ static int authenticate(void *self, const struct sti_credentials *credentials, c
     return STI_OK;
 }
 
-static int metadata(void *self, struct sti_topology *call, struct sti_err *err)
-{
-    (void)self;
-    (void)err;
-    assert_true(call->begin(call, &(struct sti_topology_cluster){.cluster_id = ""}));
-    call->done(call);
-    return STI_OK;
-}
-
 static int group_call(void *self, struct sti_group_call *call, struct sti_err *err)
 {
     (void)self;
@@ -101,7 +90,6 @@ static int produce(void *self, struct sti_produce *call, struct sti_err *err)
     if (produce_status != STI_OK) {
         return produce_status;
     }
-    call->pause_at_us = pause_at_us;
     if (call->row_count == 1) {
         open_produce = call;
     } else {
@@ -200,7 +188,6 @@ const struct kfk_served *kfk_served_find(int16_t key)
         {&kfk_schema_offset_delete, kfk_handle_offset_delete, 0},
         {&kfk_schema_describe_groups, handle_query, KFK_API_QUERY},
         {&kfk_schema_end_txn, kfk_handle_end_txn, 0},
-        {&kfk_schema_metadata, kfk_handle_metadata, 0},
         {&kfk_schema_list_groups, kfk_handle_list_groups, 0}};
     const struct kfk_served *api = apis;
     while (api->schema->key != key) {
@@ -212,14 +199,13 @@ const struct kfk_served *kfk_served_find(int16_t key)
 static int setup(void **state)
 {
     static const struct sti_broker broker = {.authenticate = authenticate,
-                                             .metadata = metadata,
                                              .group_call = group_call,
                                              .produce = produce,
                                              .fetch = fetch,
                                              .fetch_cancel = fetch_cancel,
                                              .transaction = transaction};
     static uint8_t read_area[KFK_READ_BYTES];
-    const struct net_conf net_conf = {.loops = 1, .loop_share_percent = PERCENT};
+    const struct net_conf net_conf = {.loops = 1};
     (void)state;
     th = test_host_new("/tmp", 1);
     host = *test_host_for(th, "kafka");
@@ -236,7 +222,6 @@ static int setup(void **state)
     net_shares_init(&listener.shares);
     kfk_metrics_init(&listener);
     fetch_status = produce_status = STI_OK;
-    pause_at_us = 0;
     assert_int_equal(net_new(&host, &net_conf, &kfk_protocol, &listener, &listener.net, NULL),
                      STI_OK);
     net_current_loop = listener.net->loops;
@@ -244,8 +229,7 @@ static int setup(void **state)
     conn = net_conn_new(listener.net, pair[0]);
     conn->address_hash = CLIENT;
     net_accept_admit(&conn->task);
-    (void)net_fair_is_shared(&conn->loop->fair, OTHER, NOW_US);
-    net_loop_pass(conn->loop); /* the client gets its slot */
+    net_loop_pass(conn->loop);
     return 0;
 }
 
@@ -276,42 +260,6 @@ static void send_request(const struct kfk_schema *api, size_t pos, uint32_t numb
     assert_int_equal(write(pair[1], frame, HEADER + len), HEADER + len);
 }
 
-/* Have such a request answered. @return the time for which it was charged */
-static uint64_t charge_of(const struct kfk_schema *api, size_t pos, uint32_t number, size_t len)
-{
-    struct net_fair_slot *slot = &conn->loop->fair.slots[CLIENT];
-    uint8_t response[256];
-    slot->paid_us = NOW_US;
-    send_request(api, pos, number, len);
-    do {
-        net_loop_pass(conn->loop);
-    } while (read(pair[1], response, sizeof response) < 0);
-    return (slot->paid_us - NOW_US) * PERCENT / 100;
-}
-
-static void test_denied_requests_are_charged(void **state)
-{
-    const struct kfk_schema *api = &kfk_schema_heartbeat;
-    (void)state;
-    assert_int_equal(charge_of(api, 2, KFK_NONE, 8), 0);
-    assert_int_equal(charge_of(api, 2, KFK_NOT_COORDINATOR, 8), 0);
-    assert_int_equal(charge_of(api, 2, KFK_GROUP_AUTHORIZATION_FAILED, 8), REFUSAL_US);
-    assert_int_equal(charge_of(api, 2, KFK_TOPIC_AUTHORIZATION_FAILED, 64 << 10), 2 * REFUSAL_US);
-}
-
-static void test_topics_that_metadata_refuses_are_charged(void **state)
-{
-    (void)state;
-    assert_int_equal(charge_of(&kfk_schema_metadata, 0, 0, 4), 0);
-    assert_int_equal(charge_of(&kfk_schema_metadata, 0, 500, 4 + 2 * 500), 1000);
-}
-
-static void test_a_listing_is_charged(void **state)
-{
-    (void)state;
-    assert_int_equal(charge_of(&kfk_schema_list_groups, 0, 0, 0), 500);
-}
-
 static void await_response(void)
 {
     static uint8_t response[64 << 10];
@@ -338,23 +286,7 @@ static void send_batches(uint32_t rows)
         batch[16] = 2;            /* the magic byte */
         batch[BATCH_LEN - 1] = 1; /* the number of records */
     }
-    conn->loop->fair.slots[CLIENT].paid_us = NOW_US;
     assert_int_equal(write(pair[1], frame, len), len);
-}
-
-/* Handle such a request. @return the time for which it was charged */
-static uint64_t charge_of_batches(uint32_t rows)
-{
-    send_batches(rows);
-    await_response();
-    return (conn->loop->fair.slots[CLIENT].paid_us - NOW_US) * PERCENT / 100;
-}
-
-static void test_a_wide_produce_is_charged(void **state)
-{
-    (void)state;
-    assert_int_equal(charge_of_batches(1024), 0);
-    assert_int_equal(charge_of_batches(1025), 2050);
 }
 
 static void test_a_failed_request_keeps_no_memory(void **state)
@@ -408,27 +340,16 @@ static void fire_timer(void)
     net_loop_pass(listener.net->loops);
 }
 
-static void test_a_request_of_a_closed_connection_waits_and_pays(void **state)
+static void test_a_request_of_a_closed_connection_continues(void **state)
 {
-    enum { WORK_US = 5000 };
-    struct net_fairness *fair = &conn->loop->fair;
     (void)state;
     send_request(&kfk_schema_produce, 0, 0, 10);
     net_loop_pass(conn->loop);
     net_conn_close(conn);
     net_loop_pass(conn->loop);
-    net_conn_charge(conn, WORK_US);
-    net_fair_charge(fair, OTHER, NOW_US, NOW_US);
-    fire_timer();
     assert_int_equal(steps, 1);
-
-    fair->slots[CLIENT].paid_us = NOW_US;
-    net_current_loop = NULL;
-    net_conn_charge(conn, WORK_US);
-    net_current_loop = conn->loop;
     fire_timer();
     assert_int_equal(steps, 2);
-    assert_int_equal(fair->slots[CLIENT].paid_us, NOW_US + WORK_US * 100 / PERCENT);
 }
 
 /* Let the request reach the broker, and then act as another thread. */
@@ -499,7 +420,6 @@ static void send_fetch(uint32_t rows)
     for (uint32_t i = 0; i < rows; i++) {
         store_be32(frame + ROWS_POS + 4 + (size_t)i * ROW_LEN, i);
     }
-    conn->loop->fair.slots[CLIENT].paid_us = NOW_US;
     open_fetch = NULL;
     assert_int_equal(write(pair[1], frame, len), len);
     for (int i = 0; i < 10 && open_fetch == NULL; i++) {
@@ -513,22 +433,6 @@ static void complete_fetch_on_another_thread(void)
     net_current_loop = NULL;
     open_fetch->done(open_fetch);
     net_current_loop = listener.net->loops;
-}
-
-/* Let another thread complete such a Fetch. @return the time that was charged */
-static uint64_t charge_of_waiting_fetch(uint32_t rows)
-{
-    send_fetch(rows);
-    complete_fetch_on_another_thread();
-    await_response();
-    return (conn->loop->fair.slots[CLIENT].paid_us - NOW_US) * PERCENT / 100;
-}
-
-static void test_a_fetch_that_ends_on_another_thread_is_charged(void **state)
-{
-    (void)state;
-    assert_int_equal(charge_of_waiting_fetch(64), 0);
-    assert_int_equal(charge_of_waiting_fetch(1000), 2000);
 }
 
 static void test_a_fetch_of_a_closed_connection_is_not_encoded(void **state)
@@ -599,17 +503,6 @@ static void test_a_wide_produce_retries_less_often(void **state)
     await_response();
 }
 
-static void test_a_client_is_exempt_until_its_pause(void **state)
-{
-    (void)state;
-    pause_at_us = NOW_US + 1000;
-    (void)charge_of_batches(2);
-    assert_int_equal(atomic_load(&conn->exempt_us), pause_at_us);
-    conn->loop->fair.shared_until_us = UINT64_MAX;
-    (void)net_conn_has_turn(conn);
-    assert_int_equal(conn->loop->fair.slots[CLIENT].exempt_us, pause_at_us);
-}
-
 static void test_fetches_beyond_the_unread_share_wait_in_a_queue(void **state)
 {
     struct net_share unread = {.client = NULL}, *displaced;
@@ -635,7 +528,6 @@ int main(void)
                                         teardown),
         cmocka_unit_test_setup_teardown(test_only_a_slow_query_ends_when_its_client_closes, setup,
                                         teardown),
-        cmocka_unit_test_setup_teardown(test_a_client_is_exempt_until_its_pause, setup, teardown),
         cmocka_unit_test_setup_teardown(test_a_wide_produce_retries_less_often, setup, teardown),
         cmocka_unit_test_setup_teardown(test_refused_fetches_retry_in_a_queue, setup, teardown),
         cmocka_unit_test_setup_teardown(test_fetches_beyond_the_unread_share_wait_in_a_queue, setup,
@@ -648,14 +540,8 @@ int main(void)
                                         teardown),
         cmocka_unit_test_setup_teardown(test_the_executor_encodes_a_long_response, setup, teardown),
         cmocka_unit_test_setup_teardown(test_a_failed_request_keeps_no_memory, setup, teardown),
-        cmocka_unit_test_setup_teardown(test_a_request_of_a_closed_connection_waits_and_pays, setup,
+        cmocka_unit_test_setup_teardown(test_a_request_of_a_closed_connection_continues, setup,
                                         teardown),
-        cmocka_unit_test_setup_teardown(test_a_fetch_that_ends_on_another_thread_is_charged, setup,
-                                        teardown),
-        cmocka_unit_test_setup_teardown(test_a_listing_is_charged, setup, teardown),
-        cmocka_unit_test_setup_teardown(test_a_wide_produce_is_charged, setup, teardown),
-        cmocka_unit_test_setup_teardown(test_denied_requests_are_charged, setup, teardown),
-        cmocka_unit_test_setup_teardown(test_topics_that_metadata_refuses_are_charged, setup,
-                                        teardown)};
+    };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

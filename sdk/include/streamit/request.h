@@ -44,8 +44,8 @@ struct sti_request {
 /* For protocols that delay a client instead of refusing its requests. A call beyond a quota is
  * served and charged; the transport must then not read from the client for *delay_ms. A produce
  * call waits if a row is throttled, and later calls of its connection wait behind it. A call
- * returns STI_E_THROTTLED if the client is over a quota by more than a second.
- * Produce and fetch also return it if too many calls are in flight. */
+ * returns STI_E_THROTTLED if the client is over a quota, except that of time, by more than a
+ * second. Produce and fetch also return it if too many calls are in flight. */
 #define STI_REQUEST_DELAY 0x1u
 
 /* True if the request has STI_REQUEST_DELAY. `request` may be NULL. */

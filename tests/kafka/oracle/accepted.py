@@ -70,5 +70,5 @@ ACCEPTED = [
     ("DescribeAcls", r"unknown operation: error_code: Kafka 0, StreamIt 42", "A filter with an unknown operation"),
     ("DeleteAcls", r"unknown type: connection: Kafka closed", SPECIFIC),
     ("DescribeUserScramCredentials", r"no rights.*results\[\]: Kafka an item", "not repeated for each user"),
-    ("AlterClientQuotas", r"(pair|request percentage): .*error_code: Kafka 0, StreamIt 42", "the rest gets INVALID_REQUEST"),
+    ("AlterClientQuotas", r"pair: .*error_code: Kafka 0, StreamIt 42", "the rest gets INVALID_REQUEST"),
 ]

@@ -25,7 +25,7 @@ struct call {
     struct gsv_rpc rpc; /* first */
     atomic_int code;    /* the gRPC status; -1: not finished */
     char text[320];
-    uint64_t answer_bytes, work_us, refusals;
+    uint64_t answer_bytes;
 };
 
 static const struct gsv_conf conf = {.host = "127.0.0.1",
@@ -64,16 +64,6 @@ static bool wire_later(struct gsv_rpc *rpc)
     return false;
 }
 
-static void wire_work(struct gsv_rpc *rpc, uint64_t work_us)
-{
-    ((struct call *)(void *)rpc)->work_us += work_us;
-}
-
-static void wire_refused(struct gsv_rpc *rpc)
-{
-    ((struct call *)(void *)rpc)->refusals++;
-}
-
 static int wire_send(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count)
 {
     ((struct call *)(void *)rpc)->answer_bytes = sti_slices_len(slices, count);
@@ -104,8 +94,6 @@ static const struct gsv_wire wire = {.read = wire_read,
                                      .finish = wire_finish,
                                      .cut = wire_cut,
                                      .later = wire_later,
-                                     .work = wire_work,
-                                     .refused = wire_refused,
                                      .free = no_event};
 
 static int setup(void **state)
@@ -370,45 +358,6 @@ static void test_last_account_serves_only_its_client(void **state)
     assert_string_equal(watch("10.0.0.1:1", '1')->rpc.arena.account->owner, "unauthenticated");
     assert_string_equal(start("10.0.0.1:1", "Produce")->rpc.arena.account->owner, "10.0.0.1");
     assert_string_equal(start("10.0.0.2:1", "Produce")->rpc.arena.account->owner, "10.0.0.2");
-}
-
-static void test_rows_of_offsets_are_charged_as_time(void **state)
-{
-    (void)state;
-    ADD("\x0a\x03\x0a\x01t", ROWS);
-    assert_true(start("10.0.0.1:1", "ListOffsets")->work_us >= ROWS);
-    assert_true(start("10.0.0.2:1", "DeleteRecords")->work_us >= ROWS);
-}
-
-/* Make a call, and return the time that it was charged. */
-static uint64_t work_of(const char *method)
-{
-    struct call *call = start("10.0.0.1:1", method);
-    while (atomic_load(&call->code) == -1) {
-        (void)sched_yield();
-    }
-    return call->work_us;
-}
-
-static void test_only_failed_work_is_charged_as_time(void **state)
-{
-    (void)state;
-    ADD(ACKS_LEADER "\x7a\x07\x0a\x01t\x20\x01\x72\x00", 1); /* a record to compress */
-    assert_int_equal(work_of("Produce"), 0);
-    ADD("\x7a\x07\x0a\x01u\x20\x01\x72\x00", 100); /* to an unknown topic */
-    assert_true(work_of("Produce") > 0);
-}
-
-static void test_refusals_are_charged_but_no_failover(void **state)
-{
-    (void)state;
-    assert_int_equal(start("10.0.0.1:1", "Unknown")->refusals, 1);
-    ADD("\x2a\x03\x0a\x01u", 1); /* from an unknown topic */
-    struct call *call = start("10.0.0.1:1", "FetchStream");
-    assert_int_equal(call->refusals, 1);
-    gsv_rpc_failed(&call->rpc, STI_E_NOT_LEADER);
-    gsv_rpc_failed(&call->rpc, STI_E_UNAVAILABLE);
-    assert_int_equal(call->refusals, 1);
 }
 
 static void add_length(size_t len)
@@ -830,9 +779,6 @@ int main(void)
         TEST(test_calls_without_credentials_take_no_memory_of_clients),
         TEST(test_a_client_far_beyond_its_share_leaves_the_reserve),
         TEST(test_last_account_serves_only_its_client),
-        TEST(test_rows_of_offsets_are_charged_as_time),
-        TEST(test_only_failed_work_is_charged_as_time),
-        TEST(test_refusals_are_charged_but_no_failover),
         TEST(test_a_fetch_of_a_large_batch_waits_in_another_queue),
         TEST(test_waiting_fetches),
         TEST(test_errors_of_a_stream_must_fit_into_the_share),

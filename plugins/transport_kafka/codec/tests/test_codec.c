@@ -173,21 +173,6 @@ static void records_are_not_copied(void **state)
         STI_E_MESSAGE_TOO_LARGE);
 }
 
-static void a_response_has_an_error_if_half_of_its_codes_are_set(void **state)
-{
-    (void)state;
-    struct kfk_offset_delete_response_partitions rows[] = {{.error_code = 29}, {.error_code = 0}};
-    struct kfk_offset_delete_response_topics topic = {.name = "t", .partitions = rows};
-    struct kfk_offset_delete_response response = {.topics = &topic, .topics_count = 1};
-    struct kfk_encoded out;
-    for (topic.partitions_count = 0; topic.partitions_count <= 2; topic.partitions_count++) {
-        assert_int_equal(kfk_encode_response(&kfk_schema_offset_delete, 0, 1, &response, &arena,
-                                             UINT64_MAX, &out),
-                         STI_OK);
-        assert_int_equal(out.error, topic.partitions_count == 1 ? 29 : 0);
-    }
-}
-
 static void null_differs_from_empty(void **state)
 {
     (void)state;
@@ -392,7 +377,6 @@ int main(void)
         cmocka_unit_test_teardown(produce_of_kcat, free_arena),
         cmocka_unit_test_teardown(the_header_of_api_versions_is_never_flexible, free_arena),
         cmocka_unit_test_teardown(records_are_not_copied, free_arena),
-        cmocka_unit_test_teardown(a_response_has_an_error_if_half_of_its_codes_are_set, free_arena),
         cmocka_unit_test_teardown(null_differs_from_empty, free_arena),
         cmocka_unit_test_teardown(a_zero_byte_does_not_end_a_name, free_arena),
         cmocka_unit_test_teardown(a_long_string_is_not_cut, free_arena),
