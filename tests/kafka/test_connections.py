@@ -218,7 +218,8 @@ class Limits(Case):
         self.assertEqual(values_of(self.connect().call("Fetch", 12, **fetch(wait_ms=2**31 - 1))), [])
 
     def test_a_long_response_needs_room_in_the_share(self):
-        self.start("broker.group_initial_rebalance_delay_ms=0", "node.client_share_percent=1", memory_bytes_max="400M", stall_timeout_ms=0)
+        self.start("broker.group_initial_rebalance_delay_ms=0", "broker.group_bytes_max=0", "node.client_share_percent=1",
+                   memory_bytes_max="400M", stall_timeout_ms=0)
         member, holder = self.connect(), self.connect()
 
         def join():
