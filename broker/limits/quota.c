@@ -375,7 +375,7 @@ static void report(struct quota *q, const struct sti_request *request,
                    const struct quota_refusal *refusal)
 {
     sti_metric_add(q->throttled[refusal->by][refusal->kind], 1);
-    if (!q->reports || !refusal->should_log || request == NULL) {
+    if (!refusal->should_log || request == NULL) {
         return;
     }
     char limit[32], option[64];
@@ -536,7 +536,6 @@ void quota_metrics(struct quota *q)
                 "Requests delayed or refused because a client was over its quota");
         }
     }
-    q->reports = true;
     q->entities = host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_quota_entities", NULL,
                                "Client IDs and principals whose usage is tracked");
     q->evicted = host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_quota_evictions_total", NULL,

@@ -91,7 +91,6 @@ struct quota {
     uint32_t shard_max;       /* the most entities in a shard */
     struct quota_shard shards[QUOTA_BYS][QUOTA_SHARDS];
     struct sti_metric *throttled[QUOTA_BYS][QUOTA_KINDS], *entities, *evicted;
-    bool reports; /* see quota_metrics */
 };
 
 struct quota_refusal {
@@ -104,7 +103,7 @@ struct quota_refusal {
 
 /* Initialize a zeroed struct. Call quota_set before any check. */
 void quota_init(struct quota *q, const struct sti_host *host);
-/* Register the metrics. From then on, clients that are throttled are also logged. */
+/* Register the metrics. */
 void quota_metrics(struct quota *q);
 void quota_fini(struct quota *q);
 /* Replace the rules; after an error the old rules stay. A client's debt is converted to its new
