@@ -157,13 +157,9 @@ const struct sti_option *const brk_options[] = {
                "remaining batches fail with THROTTLED. A Kafka request pauses instead, and "
                "continues until produce_timeout_ms."),
     OPTION_INT(
-        CONF, "inflight_bytes_max", limits.inflight_bytes_max, "64M", 1, INT64_MAX, "bytes",
-        "Limit on the bytes of produce requests in flight; further requests fail with THROTTLED. "
-        "With authentication, users that hold little may exceed it, up to about twice."),
-    OPTION_INT(CONF, "inflight_share_percent", limits.inflight_share_percent, "100", 0, 10000, "%",
-               "Share of the unused part of inflight_bytes_max and fetch_partitions_max that one "
-               "connection may use. At 100, a single connection can use half of the limit, and all "
-               "connections of a client three quarters. 0: no limit."),
+        CONF, "inflight_bytes_max", limits.inflight_bytes_max, "-1", -1, INT64_MAX, "bytes",
+        "Limit on the bytes of produce requests in flight; further requests wait, or fail with "
+        "THROTTLED. 0: no limit." POOL_DEFAULT_HELP),
     OPTION_INT(
         CONF, "inline_append_bytes_max", partitions.inline_append_bytes_max, "128K", 0, 1 << 20,
         "bytes",

@@ -284,6 +284,8 @@ static int broker_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     brk_topic_metrics_stop(broker);
     ledger_unpublish(&broker->partitions->producer_bytes);
     ledger_unpublish(&broker->requests->copies);
+    ledger_unpublish(&broker->limits->produce_budget.pool);
+    ledger_unpublish(&broker->limits->fetch_budget.pool);
     atomic_store(&broker->state, BRK_STOPPED);
     brk_groups_stop(broker);
     brk_transactions_stop(broker);

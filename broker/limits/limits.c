@@ -6,19 +6,21 @@ static void budgets_register(struct broker *broker)
     static const char produce[] = "Produce requests refused by a limit on requests in flight";
     static const char fetch[] = "Fetch requests refused by a limit on requests in flight";
     struct brk_budget *in = &broker->limits->produce_budget, *out = &broker->limits->fetch_budget;
+    ledger_publish(&in->pool, broker->host);
+    ledger_publish(&out->pool, broker->host);
     in->gauge = brk_metric(broker, STI_METRIC_GAUGE, "streamit_produce_inflight_bytes", NULL,
                            "Bytes of produce requests in flight, plus 1 KiB per partition");
-    in->refused[BRK_BUDGET_FULL] =
+    in->refused[LEDGER_OVER_TOTAL] =
         brk_metric(broker, STI_METRIC_COUNTER, "streamit_produce_throttled_total",
                    "limit=\"inflight_bytes\"", produce);
-    in->refused[BRK_BUDGET_SHARE] = brk_metric(
+    in->refused[LEDGER_OVER_SHARE] = brk_metric(
         broker, STI_METRIC_COUNTER, "streamit_produce_throttled_total", "limit=\"share\"", produce);
     out->gauge = brk_metric(broker, STI_METRIC_GAUGE, "streamit_fetch_partitions_in_flight", NULL,
                             "Partitions of fetch requests in flight");
-    out->refused[BRK_BUDGET_FULL] =
+    out->refused[LEDGER_OVER_TOTAL] =
         brk_metric(broker, STI_METRIC_COUNTER, "streamit_fetch_throttled_total",
                    "limit=\"fetch_partitions_max\"", fetch);
-    out->refused[BRK_BUDGET_SHARE] = brk_metric(
+    out->refused[LEDGER_OVER_SHARE] = brk_metric(
         broker, STI_METRIC_COUNTER, "streamit_fetch_throttled_total", "limit=\"share\"", fetch);
 }
 
@@ -48,12 +50,17 @@ int brk_limits_init(struct broker *broker, const struct brk_limits_conf *conf, s
     struct brk_limits *limits = broker->limits;
     limits->conf = conf;
     limits->secured_node = -1;
-    limits->produce_budget.limit = (uint64_t)conf->inflight_bytes_max;
-    limits->produce_budget.what = "bytes of produce requests in flight";
-    limits->produce_budget.option = "inflight_bytes_max";
-    limits->fetch_budget.limit = (uint64_t)conf->fetch_partitions_max;
-    limits->fetch_budget.what = "partitions in fetch requests";
-    limits->fetch_budget.option = "fetch_partitions_max";
+    uint64_t bytes = pool_total(broker->host, POOL_INFLIGHT, conf->inflight_bytes_max);
+    ledger_init_shared(&limits->produce_budget.pool, broker->host,
+                       &(struct ledger_limits){.resource = "inflight_bytes",
+                                               .what = "bytes of produce requests in flight",
+                                               .total_option = "broker.inflight_bytes_max",
+                                               .total = bytes != 0 ? bytes : INT64_MAX});
+    ledger_init_shared(&limits->fetch_budget.pool, broker->host,
+                       &(struct ledger_limits){.resource = "fetch_partitions",
+                                               .what = "partitions in fetch requests",
+                                               .total_option = "broker.fetch_partitions_max",
+                                               .total = (uint64_t)conf->fetch_partitions_max});
     pthread_mutex_init(&limits->admit_mu, NULL);
     quota_init(&limits->quota, broker->host);
     brk_disk_init(broker);
@@ -79,5 +86,7 @@ void brk_limits_fini(struct broker *broker)
 {
     brk_disk_fini(broker);
     quota_fini(&broker->limits->quota);
+    brk_budget_fini(&broker->limits->produce_budget);
+    brk_budget_fini(&broker->limits->fetch_budget);
     pthread_mutex_destroy(&broker->limits->admit_mu);
 }

@@ -6,41 +6,35 @@
 #include "broker/common/broker.h"
 #include "broker/limits/diskspace.h"
 #include "broker/limits/quota.h"
+#include "lib/base/ledger.h"
 #include "lib/base/list.h"
 #include "streamit/auth.h"
 #include "streamit/broker.h"
 
-enum {
-    BRK_SHARE_COUNTERS = 2048, /* counters in each row of the sketch: see admission.c */
-    BRK_SHARE_ROWS = 2
-};
+enum { BRK_CACHED_ACCOUNTS = 2048 };
 
 struct brk_limits_conf {
     const char *auth;
-    int64_t inflight_bytes_max, inflight_share_percent, fetch_partitions_max, logins_waiting_max;
+    int64_t inflight_bytes_max, fetch_partitions_max, logins_waiting_max;
     struct quota_conf quota;
     struct brk_disk_options disk;
 };
 
-enum brk_budget_verdict { BRK_BUDGET_TAKEN = 0, BRK_BUDGET_FULL = 1, BRK_BUDGET_SHARE = 2 };
-
-/* How much each connection, or each client, has in flight: see admission.c. */
-struct brk_sketch {
-    _Atomic uint64_t counters[BRK_SHARE_ROWS][BRK_SHARE_COUNTERS];
-};
-
-/* A limit on requests in flight. */
+/* A pool of requests in flight. */
 struct brk_budget {
-    uint64_t limit;
-    const char *what, *option; /* for refusals */
-    _Atomic uint64_t used;
-    struct brk_sketch connections, owners[2]; /* principals, and addresses */
-    struct sti_metric *gauge, *refused[3];    /* indexed by enum brk_budget_verdict */
+    struct ledger pool;
+    /* The accounts of the first clients stay open, at their owner_slot. So their requests need no
+     * lock and no allocation. */
+    _Atomic uint64_t keys[BRK_CACHED_ACCOUNTS];
+    struct ledger_account *_Atomic accounts[BRK_CACHED_ACCOUNTS];
+    struct sti_metric *gauge, *refused[3]; /* indexed by enum ledger_verdict */
 };
 
 /* What one request has taken from a budget. */
 struct brk_claim {
     uint64_t amount, connection, owner; /* owner: ledger_owner_key */
+    struct ledger_account *account;
+    bool has_ref; /* false: `account` is borrowed from the budget */
 };
 
 struct brk_limits {
@@ -52,8 +46,8 @@ struct brk_limits {
     struct brk_budget produce_budget; /* counts bytes */
     struct brk_budget fetch_budget;   /* counts partitions */
     pthread_mutex_t admit_mu;
-    struct list admit_clients;  /* those whose transports wait. @locks admit_mu */
-    _Atomic bool admit_waiting; /* admit_clients may have entries */
+    struct list admit_clients; /* the oldest waiting transport of each client. @locks admit_mu */
+    atomic_uint admit_waiting; /* at least the number of waiting transports */
     struct brk_disks *_Atomic disks;
     struct brk_disk *_Atomic newest_disk;
     struct brk_ticker disk_ticker;
@@ -71,14 +65,12 @@ int brk_limits_start(struct broker *broker, struct sti_err *err);
 /* ---- admission.c ---------------------------------------------------------------------------- */
 
 /* Take `amount` from a budget, until brk_budget_leave returns `claim`.
- * @return STI_OK, STI_E_THROTTLED */
-int brk_budget_enter(struct broker *broker, struct brk_budget *budget,
-                     const struct sti_request *request, uint64_t amount, struct brk_claim *claim,
-                     struct sti_err *err);
+ * @return STI_OK, STI_E_THROTTLED, STI_E_NO_MEMORY */
+int brk_budget_enter(struct brk_budget *budget, const struct sti_request *request, uint64_t amount,
+                     struct brk_claim *claim, struct sti_err *err);
 void brk_budget_leave(struct brk_budget *budget, const struct brk_claim *claim);
-/* True if the other requests of the claim's client hold more than `amount`. */
-bool brk_budget_others_exceed(struct brk_budget *budget, const struct brk_claim *claim,
-                              uint64_t amount);
+/* Destroy the pool. Every claim must have been returned. */
+void brk_budget_fini(struct brk_budget *budget);
 /* Return a claim to the produce budget, and resume waiting transports that now fit. */
 void brk_admission_leave(struct broker *broker, const struct brk_claim *claim);
 /* Implements sti_broker.admit. @return STI_OK, STI_E_THROTTLED (admit->resume will run) */

@@ -716,7 +716,7 @@ static bool read_start(struct brk_fetch *f, uint32_t flags)
     }
     uint64_t left = f->bytes < limit ? limit - f->bytes : 0;
     if (row->compacted) {
-        left = MIN(left, BRK_FETCH_COPY_MAX - MIN(f->copied, BRK_FETCH_COPY_MAX));
+        left = brk_fetch_copy_room(f, left);
         flags |= STI_READ_MEMORY;
     }
     /* One small batch can come with a list of a thousand aborted transactions. */
@@ -958,7 +958,7 @@ int brk_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
     f->claim = claim;
     sti_metric_add(broker->metrics.fetch_requests, 1);
     if (brk_fetch_work(f) > BRK_FETCH_ROWS_FREE ||
-        brk_budget_others_exceed(&broker->limits->fetch_budget, &claim, BRK_FETCH_ROWS_FREE)) {
+        ledger_held(claim.account) > claim.amount + BRK_FETCH_ROWS_FREE) {
         f->takes_turns = true;
         fetch_resume(f);
         return STI_OK;

@@ -142,6 +142,10 @@ void brk_watch_list_all(struct sti_watch *watch, struct sti_fetch *call);
 
 /* ---- fetch_copies.c */
 
+/* The part of `wanted` bytes that the fetch may still read from compacted parts of logs. It is
+ * smaller if the client already holds many copies. */
+uint64_t brk_fetch_copy_room(const struct brk_fetch *f, uint64_t wanted);
+
 /* Replace the slices of a completed read by one copy without the batches that have no records. If
  * no batch is left and `keeps_last` is set, the last one stays, with codec 0.
  * @param err  set only with STI_E_THROTTLED

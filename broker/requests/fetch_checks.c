@@ -71,8 +71,7 @@ int brk_fetch_enter(struct broker *broker, const struct sti_fetch *call, uint64_
     }
     if (rc == STI_OK) {
         *retry_after_ms = BRK_RETRY_AFTER_MS;
-        rc = brk_budget_enter(broker, &broker->limits->fetch_budget, call->request, count, claim,
-                              err);
+        rc = brk_budget_enter(&broker->limits->fetch_budget, call->request, count, claim, err);
     }
     return rc;
 }

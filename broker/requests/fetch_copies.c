@@ -30,14 +30,28 @@ struct copy {
     _Alignas(struct sti_aborted) uint8_t bytes[];
 };
 
+/* @return NULL if memory has run out */
+static struct ledger_account *account_open(const struct brk_fetch *f)
+{
+    char owner[LEDGER_OWNER_SIZE];
+    ledger_owner_of(f->call->request, owner);
+    return ledger_open(&f->broker->requests->copies, owner);
+}
+
+uint64_t brk_fetch_copy_room(const struct brk_fetch *f, uint64_t wanted)
+{
+    struct ledger_account *account = account_open(f);
+    uint64_t most = account != NULL ? ledger_grant(account, BRK_FETCH_COPY_MAX) : 0;
+    ledger_close(account);
+    return MIN(wanted, most - MIN(f->copied, most));
+}
+
 /* Charge `len` bytes to the client of a fetch, and allocate `capacity` bytes.
  * @param rc  out, with NULL: STI_E_THROTTLED, STI_E_NO_MEMORY */
 static struct copy *copy_new(const struct brk_fetch *f, size_t len, size_t capacity, int *rc,
                              struct sti_err *err)
 {
-    char owner[LEDGER_OWNER_SIZE];
-    ledger_owner_of(f->call->request, owner);
-    struct ledger_account *account = ledger_open(&f->broker->requests->copies, owner);
+    struct ledger_account *account = account_open(f);
     enum ledger_verdict verdict = account == NULL ? LEDGER_OK : ledger_check(account, len, 0);
     struct copy *copy =
         account != NULL && verdict == LEDGER_OK ? malloc(sizeof *copy + capacity) : NULL;

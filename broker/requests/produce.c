@@ -462,7 +462,7 @@ static int produce_admit(struct broker *broker, const struct sti_produce *call, 
     struct brk_limits *limits = broker->limits;
     struct quota_refusal refusal;
     uint64_t cost = sti_produce_cost(call);
-    int rc = brk_budget_enter(broker, &limits->produce_budget, call->request, cost, claim, err);
+    int rc = brk_budget_enter(&limits->produce_budget, call->request, cost, claim, err);
     *bytes = cost - (uint64_t)call->row_count * STI_PRODUCE_ROW_COST;
     *retry_after_ms = BRK_RETRY_AFTER_MS;
     if (rc == STI_OK && quota_active(&limits->quota, QUOTA_PRODUCE_BYTES) &&

@@ -53,6 +53,13 @@ void fix_stop(struct fixture *fix);
 /* Like fix_stop after a disk error: the stop must report that records may be lost. */
 void fix_stop_unsaved(struct fixture *fix);
 void fix_restart(struct fixture *fix);
+
+/* Set the total of a pool of requests in flight. One client gets half of it. */
+static inline void fix_budget(struct brk_budget *budget, uint64_t total)
+{
+    budget->pool.limits.total = total;
+    budget->pool.limits.share = (total + 1) / 2;
+}
 void fix_free(struct fixture *fix);
 /* The options' own defaults as the kernel would fill them. */
 void fix_conf_defaults(struct brk_conf *conf);

@@ -1,5 +1,6 @@
 /* test_context.c -- the request context: deadlines, the client fields of log lines, and each
- * connection's share of the limits on requests in flight. */
+ * client's part of the limits on requests in flight. */
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -159,15 +160,14 @@ static void test_flood_leaves_room(void **state)
     floods[2].principal = "User:c";
     other.principal = "User:d";
     FAKE_SET(fix->fs, hold_appends, true);
-    ((struct broker *)fix->self)->limits->produce_budget.limit =
-        (uint64_t)ROOM * (LEN + 72 + STI_PRODUCE_ROW_COST);
+    fix_budget(&((struct broker *)fix->self)->limits->produce_budget,
+               (uint64_t)ROOM * (LEN + 72 + STI_PRODUCE_ROW_COST));
     for (int f = 0; f < FLOODS; f++) {
         for (;;) { /* as much as the node takes of it */
             bool taken = one(fix, &calls[held], &floods[f], LEN) == STI_OK;
             if (!taken) {
                 assert_int_equal(calls[held].rows[0].status, STI_E_THROTTLED);
-                assert_non_null(strstr(calls[held].rows[0].err.msg,
-                                       "has reached its share of inflight_bytes_max"));
+                assert_non_null(strstr(calls[held].rows[0].err.msg, "broker.inflight_bytes_max"));
                 assert_true(calls[held].rows[0].retry_after_ms > 0);
                 produce_fini(&calls[held]);
                 break;
@@ -178,9 +178,10 @@ static void test_flood_leaves_room(void **state)
         }
     }
     assert_in_range(each[0], ROOM / 2 - 3, ROOM / 2);
-    assert_in_range(each[1], ROOM / 4 - 3, ROOM / 4 + 1); /* of what the first has left */
-    assert_true(each[2] >= 2);
-    struct sti_admit full = {.bytes = LEN, .resume = resume, .request = &floods[0]};
+    assert_in_range(each[0] + each[1], ROOM * 7 / 8 - 1, ROOM * 7 / 8);
+    assert_int_equal(each[2], 1); /* from the reserve */
+    struct sti_admit full = {
+        .bytes = LEN + 72 + STI_PRODUCE_ROW_COST, .resume = resume, .request = &floods[0]};
     struct sti_admit room = {.bytes = LEN, .resume = resume, .request = &other};
     resumed = 0;
     assert_int_equal(fix->vt->admit(fix->self, &full), STI_E_THROTTLED);
@@ -199,15 +200,8 @@ static void test_flood_leaves_room(void **state)
     assert_int_equal(atomic_load(&resumed), 1);
     assert_int_equal(test_host_metric(fix->th, "streamit_produce_inflight_bytes", NULL), 0);
     assert_int_equal(
-        test_host_metric(fix->th, "streamit_produce_throttled_total", "limit=\"share\""), 4);
-    struct broker *broker = fix->self;
-    for (int row = 0; row < BRK_SHARE_ROWS; row++) {
-        for (int i = 0; i < BRK_SHARE_COUNTERS; i++) {
-            assert_int_equal(broker->limits->produce_budget.connections.counters[row][i], 0);
-            assert_int_equal(broker->limits->produce_budget.owners[0].counters[row][i], 0);
-            assert_int_equal(broker->limits->produce_budget.owners[1].counters[row][i], 0);
-        }
-    }
+        test_host_metric(fix->th, "streamit_produce_throttled_total", "limit=\"share\""), 2);
+    assert_int_equal(((struct broker *)fix->self)->limits->produce_budget.pool.refusals, 5);
 }
 
 static void test_many_connections_of_a_user_leave_room(void **state)
@@ -218,8 +212,8 @@ static void test_many_connections_of_a_user_leave_room(void **state)
     struct sti_request floods[ROOM + 1], other = from(777);
     int held = 0;
     FAKE_SET(fix->fs, hold_appends, true);
-    ((struct broker *)fix->self)->limits->produce_budget.limit =
-        (uint64_t)ROOM * (LEN + 72 + STI_PRODUCE_ROW_COST);
+    fix_budget(&((struct broker *)fix->self)->limits->produce_budget,
+               (uint64_t)ROOM * (LEN + 72 + STI_PRODUCE_ROW_COST));
     for (; held < ROOM; held++) {
         floods[held] = from((uint64_t)held);
         floods[held].principal = "User:flood";
@@ -227,10 +221,8 @@ static void test_many_connections_of_a_user_leave_room(void **state)
             break;
         }
     }
-    assert_int_equal(held, ROOM * 3 / 4);
-    assert_string_equal(calls[held].rows[0].err.msg,
-                        "t-0: too many bytes of produce requests in flight: User:flood has reached "
-                        "its share of inflight_bytes_max (inflight_share_percent)");
+    assert_int_equal(held, ROOM / 2 - 1);
+    assert_non_null(strstr(calls[held].rows[0].err.msg, "User:flood would exceed its share"));
     assert_int_equal(one(fix, &polite, &other, 15 * LEN), STI_OK);
     fs_release_appends(fix->fs);
     for (int i = 0; i <= held; i++) {
@@ -248,7 +240,7 @@ static void test_waiting_fetches_are_bounded(void **state)
     struct sti_request flood = from(5), other = from(6);
     struct broker *broker = fix->self;
     other.principal = "User:other";
-    broker->limits->fetch_budget.limit = ROOM;
+    fix_budget(&broker->limits->fetch_budget, ROOM);
     assert_int_equal(fix_alter(fix, "t", FIX_ROWS, NULL, NULL), STI_OK);
     int held = 0;
     for (;; held++) {
@@ -263,8 +255,8 @@ static void test_waiting_fetches_are_bounded(void **state)
     }
     assert_int_equal(held, ROOM / 2);
     assert_string_equal(calls[held].rows[0].err.msg,
-                        "t-0: too many partitions in fetch requests: 127.0.0.1 has reached "
-                        "its share of fetch_partitions_max (inflight_share_percent)");
+                        "t-0: 127.0.0.1 would exceed its share of partitions in fetch requests "
+                        "(node.client_share_percent of broker.fetch_partitions_max = 10)");
     assert_true(calls[held].rows[0].retry_after_ms > 0);
     fetch_init(&polite, 60000);
     for (int i = 0; i < FIX_ROWS; i++) {
@@ -279,9 +271,7 @@ static void test_waiting_fetches_are_bounded(void **state)
     }
     fetch_send(fix, &refused);
     assert_int_equal(refused.rows[0].status, STI_E_THROTTLED);
-    assert_string_equal(
-        refused.rows[0].err.msg,
-        "t-0: too many partitions in fetch requests: the node has reached fetch_partitions_max");
+    assert_non_null(strstr(refused.rows[0].err.msg, "(broker.fetch_partitions_max = 20)"));
     assert_int_equal(fix_produce(fix, "t", 0, 1), 0); /* wakes all of them */
     for (int i = 0; i < held; i++) {
         fetch_wait(&calls[i]);
@@ -299,21 +289,6 @@ static void test_waiting_fetches_are_bounded(void **state)
                      1);
 }
 
-static void test_share_can_be_off(void **state)
-{
-    struct fixture *fix = with_topic(state);
-    struct produce_call a, b;
-    struct sti_request r = from(1);
-    FAKE_SET(fix->fs, hold_appends, true);
-    ((struct broker *)fix->self)->limits->produce_budget.limit = 6000;
-    fix->conf.limits.inflight_share_percent = 0;
-    assert_int_equal(one(fix, &a, &r, 1300), STI_OK);
-    assert_int_equal(one(fix, &b, &r, 1300), STI_OK);
-    fs_release_appends(fix->fs);
-    produce_fini(&a);
-    produce_fini(&b);
-}
-
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, fix_setup, fix_teardown)
 
 static int claim_as(struct broker *broker, const char *principal, uint64_t amount,
@@ -324,8 +299,7 @@ static int claim_as(struct broker *broker, const char *principal, uint64_t amoun
                                         .peer = "10.0.0.1:1",
                                         .connection = (uint64_t)(uintptr_t)*next};
     struct sti_err err;
-    int rc =
-        brk_budget_enter(broker, &broker->limits->produce_budget, &request, amount, *next, &err);
+    int rc = brk_budget_enter(&broker->limits->produce_budget, &request, amount, *next, &err);
     *next += rc == STI_OK;
     return rc;
 }
@@ -335,23 +309,32 @@ static void test_two_users_cannot_keep_others_out(void **state)
     struct fixture *fix = *state;
     struct broker *broker = fix->self;
     struct brk_claim claims[16], *next = claims;
-    uint64_t limit = broker->limits->produce_budget.limit;
-    broker->limits->has_auth = true;
-    assert_int_equal(claim_as(broker, "User:a", limit, &next), STI_OK);
+    uint64_t limit = broker->limits->produce_budget.pool.limits.total;
+    assert_int_equal(claim_as(broker, "User:a", limit, &next), STI_OK); /* counts as a quarter */
     assert_int_equal(claim_as(broker, "User:b", limit, &next), STI_OK);
+    assert_int_equal(claim_as(broker, "User:a", limit, &next), STI_E_THROTTLED);
+    assert_int_equal(claim_as(broker, "User:a", limit / 16 * 3, &next), STI_OK);
+    assert_int_equal(claim_as(broker, "User:b", limit / 16 * 3, &next), STI_OK);
     assert_int_equal(claim_as(broker, "User:a", 1, &next), STI_E_THROTTLED);
-    assert_int_equal(claim_as(broker, STI_PRINCIPAL_ANONYMOUS, 1, &next), STI_E_THROTTLED);
-    assert_int_equal(claim_as(broker, "User:c", limit, &next), STI_OK);
-    assert_int_equal(claim_as(broker, "User:d", limit, &next), STI_OK);
-    assert_int_equal(claim_as(broker, "User:e", limit, &next), STI_E_THROTTLED);
-    assert_int_equal(claim_as(broker, "User:e", limit / 32, &next), STI_OK);
-    assert_int_equal(claim_as(broker, "User:e", limit / 32, &next), STI_OK);
-    assert_int_equal(claim_as(broker, "User:e", 1, &next), STI_E_THROTTLED);
-    assert_int_equal(claim_as(broker, "User:f", limit / 16, &next), STI_OK);
-    assert_int_equal(claim_as(broker, "User:g", 1, &next), STI_E_THROTTLED);
-    broker->limits->has_auth = false;
+    assert_int_equal(claim_as(broker, "User:c", limit / 32, &next), STI_OK);
+    assert_int_equal(claim_as(broker, "User:c", 1, &next), STI_E_THROTTLED);
+    assert_int_equal(claim_as(broker, STI_PRINCIPAL_ANONYMOUS, 1, &next), STI_OK);
     while (next > claims) {
         brk_admission_leave(broker, --next);
+    }
+}
+
+static void test_clients_beyond_the_cache_have_their_own_accounts(void **state)
+{
+    struct broker *broker = ((struct fixture *)*state)->self;
+    for (int i = 0; i < BRK_CACHED_ACCOUNTS; i++) {
+        struct brk_claim claims[2] = {{0}}, *next = claims;
+        char name[32];
+        (void)snprintf(name, sizeof name, "User:%d", i);
+        assert_int_equal(claim_as(broker, name, UINT32_MAX, &next), STI_OK);
+        assert_int_equal(claim_as(broker, name, UINT32_MAX, &next), STI_E_THROTTLED);
+        assert_string_equal(claims[0].account->owner, name);
+        brk_admission_leave(broker, &claims[0]);
     }
 }
 
@@ -364,7 +347,7 @@ int main(void)
         TEST(flood_leaves_room),
         TEST(many_connections_of_a_user_leave_room),
         TEST(two_users_cannot_keep_others_out),
-        TEST(share_can_be_off),
+        TEST(clients_beyond_the_cache_have_their_own_accounts),
         TEST(waiting_fetches_are_bounded),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -129,7 +129,7 @@ static void test_every_way_to_fail_when_called(void **state)
     free(p.bytes[0]);
     stopped(&stream);
 
-    ((struct broker *)stream.fix->self)->limits->produce_budget.limit = 1;
+    fix_budget(&((struct broker *)stream.fix->self)->limits->produce_budget, 1);
     FAKE_SET(stream.fix->fs, hold_appends, true);
     produce_init(&other, STI_ACKS_LEADER);
     produce_add(&other, "t", 1, 1, 10, 0);
@@ -139,7 +139,7 @@ static void test_every_way_to_fail_when_called(void **state)
     fs_wait(stream.fix->fs, &stream.fix->fs->appends_held, 1);
     fs_release_appends(stream.fix->fs);
     produce_fini(&other);
-    ((struct broker *)stream.fix->self)->limits->produce_budget.limit = 1 << 20;
+    fix_budget(&((struct broker *)stream.fix->self)->limits->produce_budget, 1 << 20);
     stopped(&stream);
     assert_int_equal(fs_check_dense(stream.fix->fs, "t", 0), 0);
 }

@@ -242,7 +242,7 @@ static void test_throttled(void **state)
     struct fixture *fix = with_topic(state, "t");
     struct produce_call first, second;
     struct admit a = {.admit = {.bytes = 100, .resume = admit_resume}};
-    ((struct broker *)fix->self)->limits->produce_budget.limit = 1;
+    fix_budget(&((struct broker *)fix->self)->limits->produce_budget, 1);
     assert_int_equal(fix->vt->admit(fix->self, &a.admit), STI_OK);
     FAKE_SET(fix->fs, hold_appends, true);
     produce_init(&first, STI_ACKS_LEADER);
@@ -257,8 +257,7 @@ static void test_throttled(void **state)
         assert_int_equal(second.rows[i].status, STI_E_THROTTLED);
         assert_true(second.rows[i].retry_after_ms > 0);
     }
-    assert_string_equal(second.rows[0].err.msg, "t-0: too many bytes of produce requests in "
-                                                "flight: the node has reached inflight_bytes_max");
+    assert_non_null(strstr(second.rows[0].err.msg, "broker.inflight_bytes_max = 1)"));
     produce_fini(&second);
     assert_int_equal(fix->vt->admit(fix->self, &a.admit), STI_E_THROTTLED);
     assert_int_equal(flag_get(&a.resumed), 0);
@@ -267,8 +266,7 @@ static void test_throttled(void **state)
     produce_fini(&first);
     assert_int_equal(fix->vt->admit(fix->self, &a.admit), STI_OK);
     assert_int_equal(
-        test_host_metric(fix->th, "streamit_produce_throttled_total", "limit=\"inflight_bytes\""),
-        1);
+        test_host_metric(fix->th, "streamit_produce_throttled_total", "limit=\"share\""), 1);
     assert_int_equal(fs_check_dense(fix->fs, "t", 0), 1);
 }
 
@@ -288,8 +286,7 @@ static struct brk_claim take(struct broker *broker, const struct sti_request *re
 {
     struct brk_claim claim;
     assert_int_equal(
-        brk_budget_enter(broker, &broker->limits->produce_budget, request, bytes, &claim, NULL),
-        STI_OK);
+        brk_budget_enter(&broker->limits->produce_budget, request, bytes, &claim, NULL), STI_OK);
     return claim;
 }
 
@@ -302,13 +299,16 @@ static void test_only_waiters_that_fit_are_resumed(void **state)
     const struct sti_request other = {.principal = "b", .connection = 3};
     struct sti_admit floods[WAITERS];
     struct sti_admit small = {.bytes = 10, .resume = note_resumed, .request = &sibling};
-    broker->limits->produce_budget.limit = 1000;
+    fix_budget(&broker->limits->produce_budget, 1000);
     struct brk_claim held = take(broker, &flood, 500);
     for (int i = 0; i < WAITERS; i++) {
-        floods[i] = (struct sti_admit){.bytes = 10, .resume = note_resumed, .request = &flood};
+        floods[i] = (struct sti_admit){.bytes = 250, .resume = note_resumed, .request = &flood};
         assert_int_equal(brk_admit(broker, &floods[i]), STI_E_THROTTLED);
     }
-    /* The end of another client's request resumes only the connection that has room. */
+    assert_int_equal(brk_admit(broker, &small), STI_OK); /* it passes the large ones */
+    /* The end of a request resumes only the client that has room. */
+    small.request = &other;
+    small.bytes = 250;
     struct brk_claim rest = take(broker, &other, 500);
     assert_int_equal(brk_admit(broker, &small), STI_E_THROTTLED);
     brk_admission_leave(broker, &rest);
@@ -336,29 +336,14 @@ static void test_one_request_leaves_room(void **state)
     const struct sti_request other = {.principal = "b", .connection = 3};
     struct sti_admit admit = {.bytes = 5000, .resume = note_resumed, .request = &other};
     struct brk_claim refused;
-    budget->limit = 1000;
+    fix_budget(budget, 1000);
     struct brk_claim first = take(broker, &large, 5000);
-    assert_int_equal(brk_budget_enter(broker, budget, &sibling, 5000, &refused, NULL),
-                     STI_E_THROTTLED);
+    assert_int_equal(brk_budget_enter(budget, &sibling, 5000, &refused, NULL), STI_E_THROTTLED);
     assert_int_equal(brk_admit(broker, &admit), STI_OK);
     struct brk_claim second = take(broker, &other, admit.bytes);
     brk_admission_leave(broker, &first);
     brk_admission_leave(broker, &second);
-    assert_int_equal(atomic_load(&budget->used), 0);
-}
-
-static void test_a_shared_counter_does_not_refuse_another_client(void **state)
-{
-    struct broker *broker = ((struct fixture *)*state)->self;
-    const struct sti_request flood = {.principal = "a", .connection = 1};
-    const struct sti_request other = {.principal = "b", .connection = 1};
-    broker->limits->produce_budget.limit = 1000;
-    struct brk_claim first = take(broker, &flood, 500), second;
-    assert_int_equal(
-        brk_budget_enter(broker, &broker->limits->produce_budget, &other, 10, &second, NULL),
-        STI_OK);
-    brk_admission_leave(broker, &first);
-    brk_admission_leave(broker, &second);
+    assert_int_equal(atomic_load(&budget->pool.used), 0);
 }
 
 static void test_not_serving(void **state)
@@ -388,7 +373,6 @@ int main(void)
         TEST(append_is_bounded),
         TEST(rows_answer_alone),
         TEST(throttled),
-        TEST(a_shared_counter_does_not_refuse_another_client),
         TEST(not_serving),
         TEST(one_request_leaves_room),
         TEST(only_waiters_that_fit_are_resumed),

@@ -249,6 +249,45 @@ enum ledger_verdict ledger_check(struct ledger_account *account, uint64_t amount
     return ledger_report(account, over_share ? LEDGER_OVER_SHARE : LEDGER_OVER_TOTAL);
 }
 
+enum ledger_verdict ledger_fits(const struct ledger_account *account, uint64_t amount)
+{
+    const struct ledger_limits *limits = &account->ledger->limits;
+    uint64_t held = ledger_held(account) + amount;
+    if (limits->share != 0 && held > limits->share) {
+        return LEDGER_OVER_SHARE;
+    }
+    uint64_t used = atomic_load(&account->ledger->used) + amount;
+    return used <= limits->total / 2 || limits->total == 0 || used <= total_for(limits, held)
+               ? LEDGER_OK
+               : LEDGER_OVER_TOTAL;
+}
+
+/* ledger_grant for one limit, of which `used` is taken. */
+static inline uint64_t grant_within(const struct ledger_account *account, enum ledger_verdict which,
+                                    uint64_t limit, uint64_t used, uint64_t wanted)
+{
+    if (limit == 0 || used + wanted <= limit / 2) {
+        return wanted;
+    }
+    uint64_t part = MAX((limit - MIN(used, limit)) / LEDGER_GRANT_PART, 1);
+    if (used + part <= limit / 2) {
+        return limit / 2 - used;
+    }
+    if (part < wanted) {
+        (void)ledger_report(account, which);
+    }
+    return MIN(part, wanted);
+}
+
+uint64_t ledger_grant(const struct ledger_account *account, uint64_t wanted)
+{
+    const struct ledger *ledger = account->ledger;
+    wanted = grant_within(account, LEDGER_OVER_SHARE, ledger->limits.share, ledger_held(account),
+                          wanted);
+    return grant_within(account, LEDGER_OVER_TOTAL, ledger->limits.total,
+                        atomic_load(&ledger->used), wanted);
+}
+
 void ledger_force(struct ledger_account *account, uint64_t amount)
 {
     struct ledger *ledger = account->ledger;

@@ -27,6 +27,7 @@
 enum {
     LEDGER_OWNER_SIZE = STI_PRINCIPAL_MAX + 1, /* bytes for an owner, with the terminating zero */
     LEDGER_BUCKETS = 512,
+    LEDGER_GRANT_PART = 32,  /* see ledger_grant */
     LEDGER_RESERVE_PART = 8, /* the reserve is this fraction of the total */
     LEDGER_SMALL_PART = 16   /* an owner with at most this fraction of a share may use it */
 };
@@ -113,6 +114,16 @@ enum ledger_verdict ledger_overdraw(struct ledger_account *account, uint64_t amo
  * `own`, the owner holds at most a quarter of its share and a quarter of the total is free. So a
  * request that is larger than a share is served alone. Otherwise `own` counts for the total. */
 enum ledger_verdict ledger_check(struct ledger_account *account, uint64_t amount, uint64_t own);
+
+/* The limit that `amount` more would exceed, if any. Nothing is charged or reported, and a firm
+ * reserve counts as an ordinary one. */
+enum ledger_verdict ledger_fits(const struct ledger_account *account, uint64_t amount);
+
+/* The part of `wanted` to use for something that can be made smaller, such as a fetch. It may fill
+ * the first half of each limit, or take a LEDGER_GRANT_PART of what is free, so that many more can
+ * follow. The result is 0 only if `wanted` is. A cut in the second half is reported. Nothing is
+ * charged. */
+uint64_t ledger_grant(const struct ledger_account *account, uint64_t wanted);
 
 /* True if the owner holds more than half of its share. What can wait should then wait, so that the
  * other half is left for what cannot. */

@@ -1,12 +1,8 @@
-/* shares.h -- counts what each client has in progress, so that no client can starve the others.
- *
- * A client is a principal, or a network address if the request is not authenticated. Three things
- * are counted for each client: its requests in flight, the requests among them that wait for data,
- * and the bytes of responses that it has not read yet. The caller passes the limits, where 0 means
- * unlimited, and decides how to refuse or delay a request.
+/* shares.h -- the pools for what the clients of a listener have in flight: calls, the calls among
+ * them that wait for data, and the bytes of responses that have not been read.
  *
  * This module does not depend on the event loops. Every function may be called on any thread, but
- * the caller must serialize the calls for one struct net_share. Each function takes one leaf lock.
+ * the caller must serialize the calls for one struct net_share or net_unread.
  */
 #ifndef STREAMIT_LIB_NET_SHARES_H
 #define STREAMIT_LIB_NET_SHARES_H
@@ -16,102 +12,62 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "lib/base/list.h"
-#include "streamit/plugin.h"
+#include "arena.h"
+#include "listener.h"
 
-enum { NET_SHARES_SHARDS = 16, NET_SHARES_BUCKETS = 64 };
+struct sti_fetch;
 
-struct net_client;
-
-/* The clients of one listener. All fields are private. */
-struct net_shares {
-    struct net_shares_shard {
-        pthread_mutex_t mu;
-        uint64_t entries;
-        struct net_client *buckets[NET_SHARES_BUCKETS];
-    } shards[NET_SHARES_SHARDS + 1]; /* the last one is for net_share_enter_common */
+/* A pool of a listener, with the full name of its option. */
+struct net_named_pool {
+    struct ledger ledger;
+    char option[NET_OPTION_NAME_SIZE];
 };
 
-/* The part that one request has in its client's share. It is a member of the request, and starts as
- * all zero. The caller may read the fields. */
-struct net_share {
-    struct net_client *client;  /* NULL before net_share_enter and after net_share_leave */
-    struct list_node node;      /* in the client's requests */
-    atomic_bool progressed;     /* see net_share_touch */
-    atomic_bool pinned;         /* see net_share_pin */
-    bool displaced;             /* guarded by the lock of the table */
-    bool waiting;               /* see net_share_wait */
-    bool closed;                /* see net_share_close */
-    uint64_t unread_bytes;      /* see net_share_charge */
-    uint64_t retry_distance_us; /* see net_share_pace_retry */
+/* ---- unread responses ------------------------------------------------------------------------ */
+
+/* What one request holds of the pool of unread responses. */
+struct net_unread {
+    struct ledger_account *account; /* borrowed */
+    uint64_t bytes;
 };
 
-/* Initialize a table whose memory is all zero. */
-void net_shares_init(struct net_shares *shares);
+/* What the result of a fetch holds. */
+struct net_fetched {
+    uint64_t bytes, aborted_bytes;
+    uint64_t file_bytes; /* what its open files count as */
+    /* Not 0 if it has too many files. The caller must then copy this many bytes with
+     * net_share_copy_small. The remaining files count as no more than `bytes`. */
+    uint64_t copy_bytes;
+};
 
-/* Free the memory of the table. Every request must have left it. */
-void net_shares_fini(struct net_shares *shares);
+/* Initialize the pool from the option unread_bytes_per_client_max; 0: no limit. */
+void net_unread_init(struct net_named_pool *pool, const struct sti_host *host, uint64_t client_max);
 
-/* The key of a client: a hash of `principal`, or `address_hash` if the principal is empty or
- * anonymous. */
-uint64_t net_share_key(const char *principal, uint64_t address_hash);
+/* Measure a completed fetch of the client that has `account` in that pool. */
+struct net_fetched net_unread_measure(const struct ledger_account *account,
+                                      const struct sti_fetch *call);
 
-/* Count a new request of the client `key`. If the client already has `requests_max` requests, the
- * new one displaces the request that has made no progress for the longest time.
- * @param ref        called with the displaced request, under the lock, to take a reference to it
- * @param displaced  out: the request that the caller must now cancel, or NULL
- * @return STI_OK; STI_E_THROTTLED if the client is at its limit and no request to displace is found,
- * or many of its requests are closed; STI_E_NO_MEMORY */
-int net_share_enter(struct net_shares *shares, struct net_share *share, uint64_t key,
-                    uint64_t requests_max, void (*ref)(struct net_share *displaced),
-                    struct net_share **displaced);
+/* Raise the charge of a request to `bytes`. A client that is below its limit gets one batch of any
+ * size. The last quarter of the limit is only for small fetches. A large one can arrive there if it
+ * got its max_bytes from ledger_grant before other responses were charged.
+ * @param max_bytes  of the fetch; 0 if the response cannot be made smaller
+ * @return STI_OK; STI_E_THROTTLED: the old charge stays */
+int net_unread_charge(struct net_unread *unread, uint64_t bytes, uint64_t max_bytes,
+                      struct sti_err *err);
 
-/* Like net_share_enter, for requests of all addresses that have `requests_max` in common. The
- * displaced request belongs to the address that has most, and never to one that has fewer than the
- * new request's address. Addresses with up to a 64th count as equal, and the others can also lose
- * pinned requests. This visits every such address. */
-int net_share_enter_common(struct net_shares *shares, struct net_share *share,
-                           uint64_t address_hash, uint64_t requests_max,
-                           void (*ref)(struct net_share *displaced), struct net_share **displaced);
+/* Reduce the charge of a request to at most `keep` bytes. @return the number of bytes released */
+static inline uint64_t net_unread_release(struct net_unread *unread, uint64_t keep)
+{
+    uint64_t bytes = unread->bytes > keep ? unread->bytes - keep : 0;
+    if (bytes > 0) {
+        unread->bytes = keep;
+        ledger_give(unread->account, bytes);
+    }
+    return bytes;
+}
 
-/* The client of a request that has entered no longer waits for it. Release all that it was charged
- * for, except its place among the requests. It can no longer be displaced. Afterwards
- * net_share_touch, net_share_pin and net_share_release have no effect. */
-void net_share_close(struct net_share *share);
-
-/* Remove a request that has entered, before it is freed. This includes net_share_close. */
-void net_share_leave(struct net_share *share);
-
-/* Count the request as one that waits for data, until it is closed. Call this at most once.
- * @return false if the client already has `waiting_max` such requests */
-bool net_share_wait(struct net_share *share, uint64_t waiting_max);
-
-/* Charge the client for a response of `bytes`. A request has one response at a time, so this
- * replaces its charge. A client without other unread responses is granted any size.
- * @return false if the client would have more than `unread_bytes_max`; the old charge then stays */
-bool net_share_charge(struct net_share *share, uint64_t bytes, uint64_t unread_bytes_max);
-
-/* Queue the retry of a request that a limit has refused, behind the client's other retries. A retry
- * needs no input from the client, so no share of a loop limits it. With this queue, all of them
- * together take a tenth to a fifth of a core.
- * @param rows, bytes  the partitions of the refused fetch, and what it has read in vain
- * @param wait_max_ms  limit on the result. If it is reached, the retries take more time
- * @return the milliseconds until the retry may begin */
-uint32_t net_share_pace_retry(struct net_share *share, uint64_t rows, uint64_t bytes,
-                              uint32_t wait_max_ms, uint64_t now_us);
-
-/* The number of slices that keep a file open. */
-struct sti_slice;
-uint64_t net_share_files(const struct sti_slice *slices, size_t count);
-
-/* What to charge for a response of `bytes` that keeps `files` open, which may be deleted meanwhile.
- * A file counts as 64 KiB, but all of them as at most a quarter of `unread_bytes_max`, so that a
- * response from thousands of small partitions still fits beside the client's other responses. */
-uint64_t net_share_weight(uint64_t bytes, uint64_t files, uint64_t unread_bytes_max);
-
-/* True if net_share_weight charges less than 64 KiB for each file. The response must then let go of
- * its small parts of files with net_share_copy_small, so that its weight limits the open files. */
-bool net_share_has_many_files(uint64_t files, uint64_t unread_bytes_max);
+/* What to charge for slices: their bytes, but at least 64 KiB for each file that they keep open. */
+uint64_t net_share_weight(const struct sti_slice *slices, size_t count);
 
 /* The bytes that net_share_copy_small would allocate. */
 uint64_t net_share_small_bytes(const struct sti_slice *slices, size_t count);
@@ -122,21 +78,81 @@ uint64_t net_share_memory(const struct sti_slice *slices, size_t count);
 
 /* Release each slice of less than 64 KiB that keeps a file open, and replace it with a copy in the
  * arena. A slice stays as it is if memory has run out, or its file cannot be read. */
-struct net_arena;
 void net_share_copy_small(struct sti_slice *slices, size_t count, struct net_arena *arena);
 
-/* Reduce the charge of a request to at most `keep` bytes. @return the number of bytes released */
-uint64_t net_share_release(struct net_share *share, uint64_t keep);
+/* ---- calls ----------------------------------------------------------------------------------- */
 
-enum net_share_kind { NET_SHARE_REQUESTS, NET_SHARE_WAITING, NET_SHARE_UNREAD, NET_SHARE_KINDS };
+enum { NET_SHARES_SHARDS = 16, NET_SHARES_BUCKETS = 64 };
 
-/* Add what all clients hold of one kind to out->used, and find the largest holder. This visits
- * every client.
- * @param name  writes out->top_owner. It is called under the lock, with the requests of that client
- * until it returns true */
-void net_shares_measure(struct net_shares *shares, enum net_share_kind kind,
-                        bool (*name)(struct net_share *share, struct sti_meter_reading *out),
-                        struct sti_meter_reading *out);
+enum net_share_kind {
+    NET_SHARE_CALLS,
+    NET_SHARE_WAITING,
+    NET_SHARE_UNREAD,
+    NET_SHARE_PUBLIC, /* calls without credentials; they do not count in NET_SHARE_CALLS */
+    NET_SHARE_KINDS
+};
+
+struct net_client;
+
+/* The clients of one listener. The caller initializes `pools`; the rest is private. */
+struct net_shares {
+    struct net_named_pool pools[NET_SHARE_KINDS];
+    struct net_shares_shard {
+        pthread_mutex_t mu;
+        uint64_t entries;
+        struct net_client *buckets[NET_SHARES_BUCKETS];
+    } shards[NET_SHARES_SHARDS + 1]; /* the last one is for NET_SHARE_PUBLIC */
+};
+
+/* What one call holds. It is a member of the call, and starts as all zero. The caller may read the
+ * fields, and use `unread` until the call is closed. */
+struct net_share {
+    struct net_client *client; /* NULL before net_share_enter and after net_share_leave */
+    struct list_node node;     /* in the client's calls */
+    atomic_bool progressed;    /* see net_share_touch */
+    atomic_bool pinned;        /* see net_share_pin */
+    bool displaced;            /* guarded by the lock of the table */
+    bool waiting;              /* see net_share_wait */
+    bool closed;               /* see net_share_close */
+    struct net_unread unread;
+};
+
+/* The arguments of net_share_enter. */
+struct net_arrival {
+    const struct sti_request *request;        /* names the client */
+    uint64_t key;                             /* from net_share_key */
+    bool is_public;                           /* the call counts in NET_SHARE_PUBLIC */
+    void (*ref)(struct net_share *displaced); /* takes a reference; it runs under a lock */
+    struct net_share *displaced; /* out: a call that the caller must now cancel; else unchanged */
+};
+
+/* Initialize a table whose memory is all zero. */
+void net_shares_init(struct net_shares *shares);
+
+/* Destroy the table and its pools. Every call must have left it. */
+void net_shares_fini(struct net_shares *shares);
+
+/* The key of a client: a hash of `principal`, or `address_hash` if the principal is empty or
+ * anonymous. */
+uint64_t net_share_key(const char *principal, uint64_t address_hash);
+
+/* Count a new call. If its client may have no more, it displaces the call of that client that has
+ * made no progress for the longest time. A public call displaces one of the address that has most.
+ * @param err  also set for a displaced call
+ * @return STI_OK; STI_E_THROTTLED if the pool of calls is full, no call can be displaced, or many
+ * calls of the client are closed; STI_E_NO_MEMORY */
+int net_share_enter(struct net_shares *shares, struct net_share *share, struct net_arrival *arrival,
+                    struct sti_err *err);
+
+/* The client of a call that has entered no longer waits for it. Release all its charges. */
+void net_share_close(struct net_share *share);
+
+/* Remove a call that has entered, before it is freed. This includes net_share_close. */
+void net_share_leave(struct net_share *share);
+
+/* Count the call as one that waits for data, until it is closed. Call this at most once.
+ * @return STI_OK, STI_E_THROTTLED */
+int net_share_wait(struct net_share *share, struct sti_err *err);
 
 /* Record that the request has received or sent a message. Needs no serialization. */
 static inline void net_share_touch(struct net_share *share)
@@ -144,7 +160,7 @@ static inline void net_share_touch(struct net_share *share)
     atomic_store_explicit(&share->progressed, true, memory_order_relaxed);
 }
 
-/* A pinned request is not displaced, except by net_share_enter_common. Pin a request while the
+/* A pinned request is not displaced, except by a public call. Pin a request while the
  * broker may change something for it. Needs no serialization. */
 static inline void net_share_pin(struct net_share *share, bool pinned)
 {

@@ -54,8 +54,6 @@ struct kfk_metrics {
     struct sti_metric *connections, *in_flight, *closed[KFK_CLOSE_REASONS];
     struct sti_collector collector;
     struct net_stats reported; /* what `closed` already has of the counters of the loops */
-    struct sti_meter unread;
-    _Atomic uint64_t unread_refusals;
 };
 
 enum { KFK_ORPHAN_SLOTS = 2048 };
@@ -79,7 +77,7 @@ struct kfk_listener {
     struct turns turns;    /* for kfk_offload */
     _Atomic uint64_t orphan_owners[KFK_ORPHAN_SLOTS]; /* see owner_slot */
     atomic_uint orphans[KFK_ORPHAN_SLOTS];            /* requests of closed connections */
-    struct net_shares shares;
+    struct net_named_pool unread;
     struct net_memory memory;
     struct ledger fetch_sessions;
     char fetch_session_option[NET_OPTION_NAME_SIZE];

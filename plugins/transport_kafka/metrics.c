@@ -79,34 +79,15 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
     *before = now;
 }
 
-static bool name_holder(struct net_share *share, struct sti_meter_reading *out)
-{
-    const struct kfk_request *request = STI_CONTAINER_OF(share, struct kfk_request, share);
-    (void)snprintf(out->top_owner, sizeof out->top_owner, "%s", request->arena.account->owner);
-    return true;
-}
-
-static void measure_unread(struct sti_meter *meter, struct sti_meter_reading *out)
-{
-    struct kfk_listener *listener = STI_CONTAINER_OF(meter, struct kfk_listener, metrics.unread);
-    out->name = "unread_bytes";
-    out->what = "bytes of unread responses";
-    out->share_option = "unread_bytes_per_client_max";
-    out->share = (uint64_t)listener->conf->unread_bytes_per_client_max;
-    out->refusals = atomic_load(&listener->metrics.unread_refusals);
-    net_shares_measure(&listener->shares, NET_SHARE_UNREAD, name_holder, out);
-}
-
 void kfk_metrics_publish(struct kfk_listener *listener)
 {
     const struct sti_host *host = listener->host;
     listener->published = true;
     listener->metrics.collector.collect = collect;
-    listener->metrics.unread.measure = measure_unread;
     host->collector_add(host->ctx, &listener->metrics.collector);
     net_memory_publish(&listener->memory, host);
     ledger_publish(&listener->fetch_sessions, host);
-    host->resource_add(host->ctx, &listener->metrics.unread);
+    ledger_publish(&listener->unread.ledger, host);
 }
 
 void kfk_metrics_unpublish(struct kfk_listener *listener)
@@ -120,5 +101,5 @@ void kfk_metrics_unpublish(struct kfk_listener *listener)
     collect(&listener->metrics.collector, NULL, NULL); /* the metrics outlive the instance */
     net_memory_unpublish(&listener->memory);
     ledger_unpublish(&listener->fetch_sessions);
-    host->resource_remove(host->ctx, &listener->metrics.unread);
+    ledger_unpublish(&listener->unread.ledger);
 }

@@ -19,7 +19,7 @@ static void destroy(void *self)
     tls_free(listener->tls);
     net_memory_fini(&listener->memory);
     ledger_fini(&listener->fetch_sessions);
-    net_shares_fini(&listener->shares);
+    ledger_fini(&listener->unread.ledger);
     turns_fini(&listener->turns);
     sti_work_free(listener->work);
     free(listener->read_areas);
@@ -66,7 +66,7 @@ static int create(const struct sti_host *host, const void *options, void **self,
     listener->host = host;
     listener->conf = conf;
     turns_init_cpu(&listener->turns, host);
-    net_shares_init(&listener->shares);
+    net_unread_init(&listener->unread, host, (uint64_t)conf->unread_bytes_per_client_max);
     net_memory_init(&listener->memory, host, conf->memory_bytes_max);
     fetch_sessions_init(listener);
     listener->work = sti_work_new();
@@ -221,8 +221,9 @@ static const struct sti_option *const options[] = {
         "connection may use an eighth of it. When it is used up, requests wait. 0: no "
         "limit." POOL_DEFAULT_HELP),
     INT(unread_bytes_per_client_max, "128M", 0, INT64_C(1) << 40, "bytes",
-        "Limit on the bytes of fetched records that one client has not read yet. Beyond it, its "
-        "Fetch requests return no records. One response is always sent. 0: no limit."),
+        "Limit on the bytes of fetched records that one client has not read yet. Beyond half of "
+        "it, its Fetch requests return less, down to one batch. Beyond all of it, they return no "
+        "records. 0: no limit."),
     INT(connections_max, "15000", 0, 1 << 20, NULL,
         "Limit on open connections. Beyond it, idle connections are closed; if there are none, the "
         "new one is. All listeners together get about three quarters of the open files of the "

@@ -98,9 +98,6 @@ static void destroy(struct kfk_request *request)
     if (request->orphaned) {
         (void)atomic_fetch_sub(orphans_of(request), 1);
     }
-    if (request->share.client != NULL) {
-        net_share_leave(&request->share);
-    }
     release_frame(request);
     net_arena_fini(&request->arena);
     ledger_close(request->arena.account);
@@ -588,39 +585,6 @@ bool kfk_reserve(struct kfk_request *request, uint64_t bytes,
         return false;
     }
     return true;
-}
-
-/* Enter the request into its client's share, unless it has one. @return false without memory */
-static bool share_enter(struct kfk_request *request)
-{
-    struct net_share *displaced;
-    uint64_t key = net_share_key(request->context.principal, request->conn->base.address_hash);
-    return request->share.client != NULL ||
-           net_share_enter(&request->listener->shares, &request->share, key, 0, NULL, &displaced) ==
-               STI_OK;
-}
-
-bool kfk_charge_unread(struct kfk_request *request, uint64_t bytes)
-{
-    struct kfk_listener *listener = request->listener;
-    if (request->share.client == NULL && (bytes == 0 || !share_enter(request))) {
-        return bytes == 0;
-    }
-    bool fits = net_share_charge(&request->share, bytes,
-                                 (uint64_t)listener->conf->unread_bytes_per_client_max);
-    (void)atomic_fetch_add(&listener->metrics.unread_refusals, fits ? 0 : 1);
-    return fits;
-}
-
-uint32_t kfk_pace_retry(struct kfk_request *request, uint64_t rows, uint64_t bytes)
-{
-    enum { WAIT_MAX_MS = 10000 }; /* a third of the timeout of Kafka's clients */
-    if (!share_enter(request)) {
-        return 0;
-    }
-    (void)net_share_release(&request->share, 0);
-    return net_share_pace_retry(&request->share, rows, bytes, WAIT_MAX_MS,
-                                sti_now_us(request->listener->host));
 }
 
 /* ---- the start of a request ------------------------------------------------------------------ */

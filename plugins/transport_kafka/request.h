@@ -82,7 +82,6 @@ struct kfk_request {
     uint32_t out_count;
     uint64_t out_bytes;       /* of the whole response */
     const char *close_reason; /* NULL, or why the connection closes after this request */
-    struct net_share share;
     struct net_mark mark;
 };
 
@@ -138,14 +137,6 @@ bool kfk_reserve(struct kfk_request *request, uint64_t bytes,
 
 /* The bytes that the request may still allocate before it exceeds the limit for one request. */
 uint64_t kfk_room(const struct kfk_request *request);
-
-/* Charge the client for `bytes` of records until the response has been sent. This replaces an
- * earlier charge of the request.
- * @return false if that exceeds unread_bytes_per_client_max: release the records, and try later */
-bool kfk_charge_unread(struct kfk_request *request, uint64_t bytes);
-
-/* As net_share_pace_retry, for at most 10 s. It releases what kfk_charge_unread has charged. */
-uint32_t kfk_pace_retry(struct kfk_request *request, uint64_t rows, uint64_t bytes);
 
 /* ---- ending the handler ---------------------------------------------------------------------- */
 

@@ -71,6 +71,7 @@ void kfk_session_fini(struct kfk_session *session)
     }
     login_free(session->login, session->credentials.secret_len);
     ledger_close(session->account);
+    ledger_close(session->unread);
 }
 
 static int other_principal(const struct kfk_session *session, struct sti_err *err)
@@ -98,9 +99,14 @@ static int authenticate(struct kfk_session *session, const struct sti_credential
     ledger_owner_of(&(struct sti_request){.principal = principal, .peer = credentials->peer},
                     owner);
     struct ledger_account *account = net_memory_open(&listener->memory, owner);
-    if (account == NULL) {
+    struct ledger_account *unread =
+        account != NULL ? ledger_open(&listener->unread.ledger, owner) : NULL;
+    if (unread == NULL) {
+        ledger_close(account);
         return no_memory(err);
     }
+    ledger_close(session->unread);
+    session->unread = unread;
     ledger_close(session->account);
     session->account = account;
     session->authenticated = true;

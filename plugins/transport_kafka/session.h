@@ -39,6 +39,7 @@ struct kfk_session {
     bool logged_in;     /* kfk_session_login has succeeded */
     char principal[STI_PRINCIPAL_MAX + 1];
     struct ledger_account *account; /* unauthenticated clients have one in common */
+    struct ledger_account *unread;  /* in listener->unread; NULL until it has authenticated */
     char *login;                    /* the memory of the identity and the secret */
 };
 

@@ -301,22 +301,22 @@ class Order(Case):
 
 
 class Unread(Case):
-    def test_unread_records_hold_back_only_their_client(self):
-        self.start(unread_bytes_per_client_max="1M", stall_timeout_ms=0)
+    def test_unread_records_shrink_only_the_responses_of_their_client(self):
+        self.start(unread_bytes_per_client_max="32M", stall_timeout_ms=0)
         self.cli(self.host, "create-topic", "t", "--partitions", 1)
         self.cli(self.host, "produce", "t", "--size", 500000, "--count", 48)
         deaf, waiter = self.connect(), self.connect()
         deaf.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65536)
         deaf.send("Fetch", 12, **fetch())
         harness.until("the response is charged",
-                      lambda: self.host.metric('streamit_resource_largest_holder{transport_kafka,resource="unread_bytes"}', 0) > 16 * MB)
-        self.assertEqual(values_of(waiter.call("Fetch", 12, **fetch(47))), [])
-        self.assertTrue(values_of(self.connect(source_address=("127.0.0.2", 0)).call("Fetch", 12, **fetch(47))))
+                      lambda: self.host.metric('streamit_resource_largest_holder{transport_kafka,resource="unread_bytes"}', 0) > 14 * MB)
+        self.assertIn(len(values_of(waiter.call("Fetch", 12, **fetch(40)))), (1, 2, 3))
+        self.assertEqual(len(values_of(self.connect(source_address=("127.0.0.2", 0)).call("Fetch", 12, **fetch(40)))), 8)
         deaf.close()
-        harness.until("the client gets records again", lambda: values_of(waiter.call("Fetch", 12, **fetch(47))))
+        harness.until("the client gets all records again", lambda: len(values_of(waiter.call("Fetch", 12, **fetch(40)))) == 8)
         self.holds_nothing()
 
-    def test_open_files_are_charged(self):
+    def test_an_unread_response_keeps_few_files_open(self):
         self.start(unread_bytes_per_client_max="64M", stall_timeout_ms=0)
         self.cli(self.host, "create-topic", "t", "--partitions", 1)
         self.cli(self.host, "produce", "t", "--size", 500000, "--count", 24)
@@ -329,8 +329,8 @@ class Unread(Case):
         both["topics"].append(small)
         deaf.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65536)
         deaf.send("Fetch", 12, **both)
-        harness.until("the files count as a quarter of the limit",
-                      lambda: self.host.metric('streamit_resource_largest_holder{transport_kafka,resource="unread_bytes"}', 0) == 16 << 20)
+        harness.until("the response is charged",
+                      lambda: self.host.metric('streamit_resource_largest_holder{transport_kafka,resource="unread_bytes"}', 0) > 10 * MB)
         answer = reader.call("Fetch", 12, topics=[small])
         self.assertEqual([kafka_wire.records_of(row["records"])[0].value for row in answer["responses"][0]["partitions"]], [b"x"] * 260)
         self.assertEqual(reader.call("DeleteTopics", 4, topic_names=["small"])["responses"][0]["error_code"], 0)

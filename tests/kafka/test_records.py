@@ -68,6 +68,22 @@ class Case(harness.TestCase):
 
 
 class OpenFiles(Case):
+    def test_unread_responses_shrink_the_next_ones_on_grpc(self):
+        self.begin("plugins.transport_grpc.unread_bytes_per_client_max=2M")
+        for _ in range(20):
+            self.assertEqual(self.produce(batch([b"x" * 100000]))["error_code"], 0)
+        request = grpc_client.pb.FetchRequest(partitions=[{"topic": "t"}])
+        with http2.Wire(self.server.server, timeout=harness.WAIT_S) as wire:
+            wire.begin(initial_window=0)
+            wire.headers(1, http2.request("/streamit.v1.StreamIt/Fetch"))
+            wire.data(1, http2.message(request.SerializeToString()), end=True)
+            harness.until("the response is charged", lambda: self.server.metric("streamit_grpc_unread_bytes"))
+            for request.decode in False, True:
+                self.assertEqual(self.grpc.api.Fetch(request).partitions[0].next_offset, 1)
+                stream = self.grpc.api.FetchStream(request, timeout=harness.WAIT_S)
+                self.assertEqual([next(stream).partitions[0].next_offset for _ in range(20)], list(range(1, 21)))
+                stream.cancel()
+
     def test_unread_responses_keep_few_files_open_on_grpc(self):
         self.begin("plugins.transport_grpc.unread_bytes_per_client_max=4M", partitions=40)
         for partition in range(40):
@@ -79,7 +95,7 @@ class OpenFiles(Case):
                 wire.headers(stream, http2.request("/streamit.v1.StreamIt/" + method))
                 wire.data(stream, http2.message(request.SerializeToString()), end=True)
             harness.until("both are charged only for their copies",
-                          lambda: 2 * 40 * len(batch([b"x"])) < self.server.metric("streamit_grpc_unread_bytes") < 64 << 10)
+                          lambda: 2 * 40 * len(batch([b"x"])) <= self.server.metric("streamit_grpc_unread_bytes") < 64 << 10)
             self.assertEqual([row.next_offset for row in self.grpc.api.Fetch(request).partitions], [1] * 40)
             self.cli(self.server, "delete-topic", "t")
             harness.until("the files are closed", lambda: len(os.listdir(f"/proc/{self.server.process.pid}/fd")) < 80)

@@ -161,18 +161,6 @@ int gsv_shutting_down(const struct gsv *gsv, struct sti_err *err)
                        (int)gsv->host->node->node_id);
 }
 
-static int take_place(struct gsv_rpc *rpc, struct sti_err *err)
-{
-    struct gsv *gsv = rpc->gsv;
-    rpc->has_place = true;
-    if ((int64_t)atomic_fetch_add(&gsv->places, 1) >= gsv->conf->calls_in_flight_max) {
-        return sti_err_set(err, STI_E_THROTTLED,
-                           "too many calls in flight (calls_in_flight_max = %lld)",
-                           (long long)gsv->conf->calls_in_flight_max);
-    }
-    return STI_OK;
-}
-
 /* Check drain, limits and credentials of a new call. @return STI_OK, or the error for the client */
 static int admit(struct gsv_rpc *rpc, const struct h2_request *request, struct sti_err *err)
 {
@@ -184,9 +172,6 @@ static int admit(struct gsv_rpc *rpc, const struct h2_request *request, struct s
     }
     if (method->broker && atomic_load(&gsv->draining)) {
         return gsv_shutting_down(gsv, err);
-    }
-    if (take_place(rpc, err) != STI_OK) {
-        return STI_E_THROTTLED;
     }
     if (method->handle == NULL) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "there is no method %.128s", request->path);
@@ -219,13 +204,12 @@ static void rpc_init(struct gsv *gsv, struct gsv_rpc *rpc, const struct gsv_meth
     sti_metric_add(gsv_metrics_of(rpc)->open, 1);
 }
 
-/* End a call that is not admitted, and free its headers and its place. Nobody is charged for them,
+/* End a call that is not admitted, and free its headers. Nobody is charged for them,
  * and the client may never read the status. The lock keeps another thread from closing the call. */
 static void refuse(struct gsv_rpc *rpc, int code, const struct sti_err *err)
 {
     struct sti_request *request = &rpc->request;
     pthread_mutex_lock(&rpc->mu);
-    gsv_rpc_leave_place(rpc);
     gsv_rpc_finish(rpc, code, err);
     request->principal = request->client_id = request->trace_id = request->peer = "";
     net_arena_fini(&rpc->arena);
@@ -274,7 +258,7 @@ void gsv_begin_nested(struct gsv *gsv, struct gsv_rpc *rpc, const struct gsv_met
     rpc->nested = true;
     rpc_init(gsv, rpc, method);
     net_share_pin(&rpc->share, method->changes); /* its request has already arrived */
-    int rc = gsv_context_copy(rpc, client) ? take_place(rpc, &err) : STI_E_NO_MEMORY;
+    int rc = gsv_context_copy(rpc, client) ? STI_OK : STI_E_NO_MEMORY;
     if (rc == STI_OK) {
         rc = atomic_load(&gsv->draining) && !despite_drain ? gsv_shutting_down(gsv, &err)
                                                            : gsv_client_enter(rpc, address, &err);

@@ -1,9 +1,9 @@
 /* clients.c -- applies the limits per client (lib/net/shares.h) to gRPC calls.
  *
- * A fetch beyond the limit on waiting fetches or on unread bytes fails with THROTTLED. A call
- * beyond the limit on calls cancels the longest idle call of the same client, so that a program
- * that never finishes its calls does not block other programs at the same address. As in a ledger,
- * the last part of calls_in_flight_max is reserved for clients that hold little.
+ * A fetch of a client with many unread bytes gets a smaller response. Beyond that limit, or the one
+ * on waiting fetches, it fails with THROTTLED. A call beyond the limit on calls cancels the longest
+ * idle call of the same client, so that a program that never finishes its calls does not block other
+ * programs at the same address.
  *
  * Memory. The call, its messages, its arena and its responses are charged to the client's account
  * in gsv->memory. Each step whose size the client controls is checked first (lib/net/arena.h). All
@@ -24,55 +24,56 @@ uint64_t gsv_memory_bytes(const struct gsv *gsv)
     return atomic_load(&gsv->memory.clients.used) + atomic_load(&gsv->memory.unauthenticated.used);
 }
 
-/* A call that needs no credentials has the common account, so another call has a better name. */
-static bool name_holder(struct net_share *share, struct sti_meter_reading *out)
+/* The limit on the calls without credentials, on a node with authentication. */
+static int64_t public_calls_max(const struct gsv *gsv)
 {
-    const struct gsv_rpc *rpc = STI_CONTAINER_OF(share, struct gsv_rpc, share);
-    (void)snprintf(out->top_owner, sizeof out->top_owner, "%s", rpc->arena.account->owner);
-    return rpc->gsv->auth || !gsv_is_public(rpc);
+    int64_t calls = gsv->conf->calls_in_flight_max / GSV_PUBLIC_CALLS_PART;
+    int64_t fit = (int64_t)gsv->memory.unauthenticated.limits.share / GSV_PUBLIC_CALL_BYTES;
+    return (fit > 0 ? MIN(calls, fit) : calls) + 1;
 }
 
-static void measure(struct sti_meter *resource, struct sti_meter_reading *out)
+void gsv_clients_init(struct gsv *gsv)
 {
-    static const char *const texts[NET_SHARE_KINDS][3] = {
-        {"calls", "calls", "calls_per_client_max"},
-        {"waiting_fetches", "waiting fetches", "waiting_fetches_per_client_max"},
-        {"unread_bytes", "bytes of unread responses", "unread_bytes_per_client_max"}};
-    struct gsv_meter *meter = STI_CONTAINER_OF(resource, struct gsv_meter, meter);
-    const struct gsv_conf *conf = meter->gsv->conf;
-    const int64_t shares[NET_SHARE_KINDS] = {conf->calls_per_client_max,
-                                             conf->waiting_fetches_per_client_max,
-                                             conf->unread_bytes_per_client_max};
-    enum net_share_kind kind = (enum net_share_kind)(meter - meter->gsv->meters);
-    out->name = texts[kind][0];
-    out->what = texts[kind][1];
-    out->share_option = texts[kind][2];
-    out->share = (uint64_t)shares[kind];
-    if (kind == NET_SHARE_REQUESTS) {
-        out->total_option = "calls_in_flight_max";
-        out->total = (uint64_t)conf->calls_in_flight_max;
-    }
-    out->refusals = atomic_load(&meter->refusals);
-    net_shares_measure(&meter->gsv->shares, kind, name_holder, out);
+    const struct sti_host *host = gsv->host;
+    struct net_named_pool *pools = gsv->shares.pools, *calls = &pools[NET_SHARE_CALLS];
+    struct net_named_pool *waiting = &pools[NET_SHARE_WAITING], *public = &pools[NET_SHARE_PUBLIC];
+    net_shares_init(&gsv->shares);
+    net_unread_init(&pools[NET_SHARE_UNREAD], host,
+                    (uint64_t)gsv->conf->unread_bytes_per_client_max);
+    (void)snprintf(calls->option, sizeof calls->option, "plugins.%.100s.calls_in_flight_max",
+                   host->instance);
+    (void)snprintf(waiting->option, sizeof waiting->option, "half of %.140s", calls->option);
+    (void)snprintf(public->option, sizeof public->option, "a part of %.140s", calls->option);
+    uint64_t total = (uint64_t)gsv->conf->calls_in_flight_max;
+    ledger_init_shared(&calls->ledger, host,
+                       &(struct ledger_limits){.resource = "calls",
+                                               .what = "calls in flight",
+                                               .total_option = calls->option,
+                                               .total = total});
+    ledger_init_shared(&waiting->ledger, host,
+                       &(struct ledger_limits){.resource = "waiting_fetches",
+                                               .what = "waiting fetches",
+                                               .total_option = waiting->option,
+                                               .share = (calls->ledger.limits.share + 1) / 2});
+    ledger_init(&public->ledger, &(struct ledger_limits){.resource = "unauthenticated_calls",
+                                                         .what = "calls without credentials",
+                                                         .total_option = public->option,
+                                                         .total = (uint64_t)public_calls_max(gsv)});
 }
 
 void gsv_clients_publish(struct gsv *gsv)
 {
-    const struct sti_host *host = gsv->host;
-    net_memory_publish(&gsv->memory, host);
+    net_memory_publish(&gsv->memory, gsv->host);
     for (int i = 0; i < NET_SHARE_KINDS; i++) {
-        gsv->meters[i].meter.measure = measure;
-        gsv->meters[i].gsv = gsv;
-        host->resource_add(host->ctx, &gsv->meters[i].meter);
+        ledger_publish(&gsv->shares.pools[i].ledger, gsv->host);
     }
 }
 
 void gsv_clients_unpublish(struct gsv *gsv)
 {
     net_memory_unpublish(&gsv->memory);
-    for (int i = 0; i < NET_SHARE_KINDS && gsv->meters[i].gsv != NULL; i++) {
-        gsv->host->resource_remove(gsv->host->ctx, &gsv->meters[i].meter);
-        gsv->meters[i].gsv = NULL;
+    for (int i = 0; i < NET_SHARE_KINDS; i++) {
+        ledger_unpublish(&gsv->shares.pools[i].ledger);
     }
 }
 
@@ -119,78 +120,26 @@ static int open_account(struct gsv_rpc *rpc, struct sti_err *err)
     return STI_OK;
 }
 
-/* The limit on the calls without credentials, on a node with authentication. */
-static int64_t public_calls_max(const struct gsv *gsv)
-{
-    int64_t calls = gsv->conf->calls_in_flight_max / GSV_PUBLIC_CALLS_PART;
-    int64_t fit = (int64_t)gsv->memory.unauthenticated.limits.share / GSV_PUBLIC_CALL_BYTES;
-    return (fit > 0 ? MIN(calls, fit) : calls) + 1;
-}
-
-static int refuse(const struct gsv_rpc *rpc, enum net_share_kind kind, struct sti_err *err,
-                  const char *what, const char *option, int64_t limit)
-{
-    char owner[LEDGER_OWNER_SIZE];
-    struct gsv *gsv = rpc->gsv;
-    struct sti_metric *metrics[NET_SHARE_KINDS] = {gsv->refused_calls, gsv->refused_waits,
-                                                   gsv->refused_bytes};
-    ledger_owner_of(&rpc->request, owner);
-    sti_metric_add(metrics[kind], 1);
-    (void)atomic_fetch_add(&gsv->meters[kind].refusals, 1);
-    if (kind == NET_SHARE_REQUESTS && gsv->auth && gsv_is_public(rpc)) {
-        /* Another client may get this text, so it names no address. */
-        return sti_err_set(
-            err, STI_E_THROTTLED,
-            "clients without credentials have too many %s (the limit of %lld follows "
-            "from calls_in_flight_max and the limits on memory)",
-            what, (long long)limit);
-    }
-    return sti_err_set(err, STI_E_THROTTLED, "%.80s has too many %s (%s = %lld)", owner, what,
-                       option, (long long)limit);
-}
-
 static void ref_displaced(struct net_share *share)
 {
     gsv_rpc_ref(STI_CONTAINER_OF(share, struct gsv_rpc, share));
 }
 
-/* True if only the reserve of calls_in_flight_max is left. Without shares there is no reserve. */
-static bool is_nearly_full(const struct gsv *gsv)
-{
-    int64_t total = gsv->conf->calls_in_flight_max;
-    return gsv->conf->calls_per_client_max > 0 &&
-           atomic_load(&gsv->places) > total - total / LEDGER_RESERVE_PART;
-}
-
 int gsv_client_enter(struct gsv_rpc *rpc, uint64_t address, struct sti_err *err)
 {
     struct gsv *gsv = rpc->gsv;
-    bool unauthenticated = gsv->auth && gsv_is_public(rpc);
-    int64_t limit = unauthenticated ? public_calls_max(gsv) : gsv->conf->calls_per_client_max;
-    bool nearly_full = !unauthenticated && is_nearly_full(gsv);
-    struct net_share *displaced;
-    limit = nearly_full ? MAX(limit / LEDGER_SMALL_PART, 1) : limit;
     rpc->client_key = gsv->auth ? net_share_key(rpc->request.principal, address) : address;
     int rc = open_account(rpc, err);
     if (rc != STI_OK) {
         return rc;
     }
-    rc = (unauthenticated ? net_share_enter_common : net_share_enter)(
-        &gsv->shares, &rpc->share, rpc->client_key, (uint64_t)limit, ref_displaced, &displaced);
-    if (rc == STI_E_NO_MEMORY) {
-        return sti_err_set(err, rc, "no memory for a call");
-    }
-    bool exceeded = rc == STI_E_THROTTLED || displaced != NULL;
-    if (exceeded && nearly_full) {
-        (void)refuse(rpc, NET_SHARE_REQUESTS, err, "calls in flight for a nearly full port",
-                     "calls_in_flight_max", gsv->conf->calls_in_flight_max);
-    } else if (exceeded) {
-        (void)refuse(rpc, NET_SHARE_REQUESTS, err, "calls in flight", "calls_per_client_max",
-                     limit);
-    }
-    if (displaced != NULL) {
-        struct gsv_rpc *victim = STI_CONTAINER_OF(displaced, struct gsv_rpc, share);
-        gsv_rpc_leave_place(victim); /* it closes later, and until then others need the place */
+    struct net_arrival arrival = {.request = &rpc->request,
+                                  .key = rpc->client_key,
+                                  .is_public = gsv->auth && gsv_is_public(rpc),
+                                  .ref = ref_displaced};
+    rc = net_share_enter(&gsv->shares, &rpc->share, &arrival, err);
+    if (arrival.displaced != NULL) {
+        struct gsv_rpc *victim = STI_CONTAINER_OF(arrival.displaced, struct gsv_rpc, share);
         gsv_rpc_cut(victim, STI_E_THROTTLED, err);
         gsv_rpc_unref(victim);
     }
@@ -213,7 +162,7 @@ void gsv_client_close(struct gsv_rpc *rpc)
     if (rpc->share.client == NULL) {
         return;
     }
-    uncharge(rpc, rpc->share.unread_bytes);
+    uncharge(rpc, rpc->share.unread.bytes);
     if (rpc->method->kind == GSV_UNARY && atomic_load(&rpc->refs) == 1) {
         net_share_leave(&rpc->share); /* nothing works on the call any more */
     } else {
@@ -236,36 +185,21 @@ static int lock_if_open(struct gsv_rpc *rpc, struct sti_err *err)
 
 int gsv_client_wait(struct gsv_rpc *rpc, struct sti_err *err)
 {
-    int64_t limit = rpc->gsv->conf->waiting_fetches_per_client_max;
     if (lock_if_open(rpc, err) != STI_OK) {
         return STI_E_CANCELLED;
     }
-    bool fits = net_share_wait(&rpc->share, (uint64_t)limit);
+    int rc = net_share_wait(&rpc->share, err);
     pthread_mutex_unlock(&rpc->mu);
-    return fits ? STI_OK
-                : refuse(rpc, NET_SHARE_WAITING, err, "waiting fetches",
-                         "waiting_fetches_per_client_max", limit);
+    return rc;
 }
 
-uint32_t gsv_client_pace_retry(struct gsv_rpc *rpc, uint64_t rows, uint64_t bytes)
+int gsv_client_charge(struct gsv_rpc *rpc, uint64_t bytes, uint64_t max_bytes, bool made,
+                      struct sti_err *err)
 {
-    if (lock_if_open(rpc, NULL) != STI_OK) {
-        return 0;
-    }
-    uint32_t wait_ms =
-        net_share_pace_retry(&rpc->share, rows, bytes, UINT32_MAX, sti_now_us(rpc->gsv->host));
-    pthread_mutex_unlock(&rpc->mu);
-    return wait_ms;
-}
-
-int gsv_client_charge(struct gsv_rpc *rpc, uint64_t bytes, bool made, struct sti_err *err)
-{
-    struct gsv *gsv = rpc->gsv;
-    int64_t limit = gsv->conf->unread_bytes_per_client_max;
     if (lock_if_open(rpc, err) != STI_OK) {
         return STI_E_CANCELLED;
     }
-    uint64_t before = rpc->share.unread_bytes;
+    uint64_t before = rpc->share.unread.bytes;
     STI_ASSERT(before == 0 || rpc->made == made);
     int rc = STI_OK;
     if (made && bytes > before) {
@@ -273,27 +207,23 @@ int gsv_client_charge(struct gsv_rpc *rpc, uint64_t bytes, bool made, struct sti
         with_response.message_bytes += before;
         rc = net_arena_check(&with_response, bytes, err);
     }
-    if (rc != STI_OK || bytes <= before) {
-        pthread_mutex_unlock(&rpc->mu);
-        return rc;
+    if (rc == STI_OK) {
+        rc = net_unread_charge(&rpc->share.unread, bytes, max_bytes, err);
     }
-    bool fits = net_share_charge(&rpc->share, bytes, (uint64_t)limit);
-    if (fits) {
-        sti_metric_add(gsv->unread_bytes, bytes - before);
+    if (rc == STI_OK && bytes > before) {
+        sti_metric_add(rpc->gsv->unread_bytes, bytes - before);
         rpc->made = made;
-    }
-    if (fits && made) {
-        ledger_force(rpc->arena.account, bytes - before);
+        if (made) {
+            ledger_force(rpc->arena.account, bytes - before);
+        }
     }
     pthread_mutex_unlock(&rpc->mu);
-    return fits ? STI_OK
-                : refuse(rpc, NET_SHARE_UNREAD, err, "bytes of responses that it has not read",
-                         "unread_bytes_per_client_max", limit);
+    return rc;
 }
 
 void gsv_client_reduce_charge(struct gsv_rpc *rpc, uint64_t left)
 {
     pthread_mutex_lock(&rpc->mu);
-    uncharge(rpc, net_share_release(&rpc->share, left));
+    uncharge(rpc, net_unread_release(&rpc->share.unread, left));
     pthread_mutex_unlock(&rpc->mu);
 }

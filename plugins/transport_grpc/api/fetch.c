@@ -77,10 +77,6 @@ static uint32_t bytes_max(const struct gsv *gsv, const Streamit__V1__FetchReques
             bytes_default > rows + RESPONSE_BYTES_MIN ? bytes_default - rows : RESPONSE_BYTES_MIN;
     }
     uint64_t most = (uint64_t)gsv->conf->fetch_response_bytes_max;
-    uint64_t share = gsv->memory.clients.limits.share;
-    if (request->decode && share != 0) { /* decoded records are charged to the client's memory */
-        most = MIN(most, share / 2);
-    }
     return (uint32_t)(bytes < most ? bytes : most);
 }
 
@@ -111,6 +107,7 @@ static struct gsv_fetch *fetch_make(struct gsv_rpc *rpc, const Streamit__V1__Fet
     }
     fetch->rpc = rpc;
     fetch->rows = rows;
+    fetch->max_bytes = max_bytes;
     fetch->decode = request->decode != 0;
     bool files = rpc->wire->files && !fetch->decode;
     fetch->call = (struct sti_fetch){.struct_size = sizeof fetch->call,
@@ -166,6 +163,17 @@ struct gsv_fetch *gsv_fetch_new(struct gsv_rpc *rpc, uint32_t bytes_default,
     return fetch;
 }
 
+void gsv_fetch_limit(struct gsv_fetch *fetch)
+{
+    const struct gsv_rpc *rpc = fetch->rpc;
+    uint64_t bytes = ledger_grant(rpc->share.unread.account, fetch->max_bytes);
+    /* The first two are charged to the client's memory. Any response may need some for copies. */
+    if (fetch->decode || rpc->nested || ledger_is_tight(rpc->arena.account)) {
+        bytes = ledger_grant(rpc->arena.account, bytes);
+    }
+    fetch->call.max_bytes = (uint32_t)bytes;
+}
+
 /* ---- rows out ---- */
 
 static bool in_memory(const struct sti_fetch_row *row)
@@ -196,27 +204,12 @@ bool gsv_fetch_needs_executor(const struct gsv_fetch *fetch)
     return work;
 }
 
-static uint64_t weight(const struct gsv_fetch *fetch, uint64_t bytes, uint64_t files)
-{
-    return net_share_weight(bytes, files,
-                            (uint64_t)fetch->rpc->gsv->conf->unread_bytes_per_client_max);
-}
-
-void gsv_fetch_reduce_charge(struct gsv_fetch *fetch, const struct sti_slice *slices, size_t count)
-{
-    gsv_client_reduce_charge(
-        fetch->rpc, weight(fetch, sti_slices_len(slices, count), net_share_files(slices, count)));
-}
-
-/* @return STI_OK; STI_E_THROTTLED if the client has no memory for the copies now */
-static int copy_small(struct gsv_fetch *fetch, struct net_arena *arena, struct sti_err *err)
+/* @return STI_OK; STI_E_THROTTLED if the client has no memory for `bytes` of copies now */
+static int copy_small(struct gsv_fetch *fetch, uint64_t bytes, struct net_arena *arena,
+                      struct sti_err *err)
 {
     const struct sti_fetch *call = &fetch->call;
-    uint64_t bytes = 0;
-    for (uint32_t r = 0; r < call->row_count; r++) {
-        bytes += net_share_small_bytes(call->rows[r]->slices, call->rows[r]->slice_count);
-    }
-    int rc = bytes == 0 ? STI_OK : net_arena_check(&fetch->rpc->arena, bytes, err);
+    int rc = net_arena_check(&fetch->rpc->arena, bytes, err);
     for (uint32_t r = 0; rc == STI_OK && r < call->row_count; r++) {
         net_share_copy_small(call->rows[r]->slices, call->rows[r]->slice_count, arena);
     }
@@ -225,40 +218,37 @@ static int copy_small(struct gsv_fetch *fetch, struct net_arena *arena, struct s
 
 int gsv_fetch_charge_files(struct gsv_fetch *fetch, struct net_arena *arena, struct sti_err *err)
 {
+    struct net_fetched size = net_unread_measure(fetch->rpc->share.unread.account, &fetch->call);
+    int rc = gsv_client_charge(fetch->rpc, size.file_bytes, fetch->call.max_bytes, true, err);
+    return rc == STI_OK && size.copy_bytes > 0 ? copy_small(fetch, size.copy_bytes, arena, err)
+                                               : rc;
+}
+
+/* The most that `bytes` of batches need when they are decoded. Other responses may have been charged
+ * since the fetch began, so this sets its limit again. */
+static uint64_t decoded_max(struct gsv_fetch *fetch, uint64_t bytes)
+{
     const struct sti_fetch *call = &fetch->call;
-    uint64_t bytes = 0, files = 0;
+    gsv_fetch_limit(fetch);
     for (uint32_t r = 0; r < call->row_count; r++) {
-        bytes += sti_slices_len(call->rows[r]->slices, call->rows[r]->slice_count);
-        files += net_share_files(call->rows[r]->slices, call->rows[r]->slice_count);
+        if (is_compressed(call->rows[r])) {
+            return call->max_bytes;
+        }
     }
-    uint64_t max = (uint64_t)fetch->rpc->gsv->conf->unread_bytes_per_client_max;
-    bool many = net_share_has_many_files(files, max);
-    int rc = gsv_client_charge(fetch->rpc, weight(fetch, many ? bytes : 0, files), true, err);
-    return rc == STI_OK && many ? copy_small(fetch, arena, err) : rc;
+    return MIN(bytes * DECODED_TIMES, call->max_bytes);
 }
 
 int gsv_fetch_charge(struct gsv_fetch *fetch, struct net_arena *arena, struct sti_err *err)
 {
-    const struct sti_fetch *call = &fetch->call;
-    uint64_t bytes = 0, files = 0;
-    bool compressed = false;
-    for (uint32_t r = 0; r < call->row_count; r++) {
-        const struct sti_fetch_row *row = call->rows[r];
-        bytes += sti_slices_len(row->slices, row->slice_count) + row->aborted.len;
-        files += net_share_files(row->slices, row->slice_count);
-        compressed = compressed || (fetch->decode && is_compressed(row));
-    }
-    if (fetch->decode) { /* charge the maximum; the unused part is returned later */
-        bytes = compressed || bytes > call->max_bytes / DECODED_TIMES ? call->max_bytes
-                                                                      : bytes * DECODED_TIMES;
-    } else {
-        bytes = weight(fetch, bytes, files);
-    }
-    uint64_t max = (uint64_t)fetch->rpc->gsv->conf->unread_bytes_per_client_max;
-    bool copies = !fetch->decode && net_share_has_many_files(files, max);
-    fetch->message.estimated = fetch->decode || copies; /* a copy keeps no file open */
-    int rc = bytes == 0 ? STI_OK : gsv_client_charge(fetch->rpc, bytes, fetch->decode, err);
-    return rc == STI_OK && copies ? copy_small(fetch, arena, err) : rc;
+    struct net_fetched size = net_unread_measure(fetch->rpc->share.unread.account, &fetch->call);
+    uint64_t bytes = size.bytes + size.aborted_bytes;
+    bytes = fetch->decode ? decoded_max(fetch, bytes) : MAX(bytes, size.file_bytes);
+    int rc = bytes == 0
+                 ? STI_OK
+                 : gsv_client_charge(fetch->rpc, bytes, fetch->call.max_bytes, fetch->decode, err);
+    return rc == STI_OK && !fetch->decode && size.copy_bytes > 0
+               ? copy_small(fetch, size.copy_bytes, arena, err)
+               : rc;
 }
 
 static void row_release(struct sti_fetch_row *row)
@@ -300,7 +290,7 @@ static int admit_record(void *arg, uint64_t bytes, struct sti_err *err)
                            "decode, or raise memory_bytes_max",
                            (unsigned long long)bytes, (long long)max);
     }
-    return gsv_client_charge(rpc, bytes, true, err);
+    return gsv_client_charge(rpc, bytes, 0, true, err);
 }
 
 /* A row decompresses a batch even if none of its records fit. So after STI_BATCH_INFLATED_MAX bytes
@@ -339,7 +329,7 @@ static void row_decode(struct gsv_fetch *fetch, struct sti_fetch_row *row,
     /* The records can exceed what was charged in advance. The first one can exceed max_bytes. */
     uint64_t bytes = used + d.records.len;
     if (refused || (d.records.len > 0 &&
-                    (rc = gsv_client_charge(fetch->rpc, bytes, true, &row->err)) != STI_OK)) {
+                    (rc = gsv_client_charge(fetch->rpc, bytes, 0, true, &row->err)) != STI_OK)) {
         sti_slice_release(&d.records);
         row->status = fetch->streamed ? STI_OK : rc; /* a stream tries again by itself */
         fetch->pause_ms = MAX(fetch->pause_ms, GSV_RETRY_AFTER_MS);
@@ -513,8 +503,8 @@ static int answer(struct gsv_rpc *rpc, struct gsv_fetch *fetch, struct sti_err *
         rc == STI_OK ? gsv_fetch_encode(&rpc->arena, message->outs, message->count, &slice_count)
                      : NULL;
     if (slices != NULL) {
-        if (message->estimated) {
-            gsv_fetch_reduce_charge(fetch, slices, slice_count);
+        if (fetch->decode) {
+            gsv_client_reduce_charge(rpc, net_share_weight(slices, slice_count));
         }
         gsv_rpc_answer(rpc, slices, slice_count);
         return STI_OK;
@@ -587,6 +577,7 @@ static void fetch_begin(struct gsv_rpc *rpc, struct gsv_fetch *fetch)
     }
     gsv_rpc_ref(rpc); /* for the broker */
     if (rc == STI_OK) {
+        gsv_fetch_limit(fetch);
         rc = gsv_broker(gsv)->fetch(gsv->broker.self, &fetch->call, &err);
     }
     if (rc != STI_OK) {

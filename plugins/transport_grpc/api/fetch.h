@@ -25,8 +25,8 @@ struct gsv_fetch {
         uint32_t count;             /* of the filled ones */
         uint64_t bytes, inflated;   /* of its decoded records; decompressed for them */
         bool large;                 /* the next row has a large batch */
-        bool estimated;             /* it may need less than gsv_fetch_charge has charged */
     } message;
+    uint32_t max_bytes; /* of the request; see gsv_fetch_limit */
     bool decode;
     bool answered; /* the broker's `done` has started. @locks rpc->mu */
     bool queued;   /* the rows wait in gsv_fetch_post. @locks rpc->mu */
@@ -62,6 +62,8 @@ int gsv_fetch_check_count(const struct gsv_rpc *rpc, const Streamit__V1__FetchRe
  * @return NULL if the request was refused; the call has then been finished */
 struct gsv_fetch *gsv_fetch_new(struct gsv_rpc *rpc, uint32_t bytes_default,
                                 void (*done)(struct sti_fetch *call));
+/* Set call.max_bytes to what the client's pools allow now. */
+void gsv_fetch_limit(struct gsv_fetch *fetch);
 /* Cancel the fetch at the broker. If the call is closed, also release rows that wait for a turn:
  * nobody is charged for them any more. @locks rpc->mu held */
 void gsv_fetch_cancel(struct gsv_rpc *rpc);
@@ -80,8 +82,6 @@ bool gsv_fetch_resume(struct gsv_fetch *fetch);
  * their small parts into `arena`. @return as gsv_client_charge */
 int gsv_fetch_charge(struct gsv_fetch *fetch, struct net_arena *arena, struct sti_err *err);
 
-/* Release the part of that charge which the encoded response does not need. */
-void gsv_fetch_reduce_charge(struct gsv_fetch *fetch, const struct sti_slice *slices, size_t count);
 /* Add the next completed row to the message, and decode it if the client asked for that. The first
  * record is returned even if it exceeds max_bytes. The slices of a row with an error are released.
  * @return STI_OK, STI_E_NO_MEMORY, GSV_FOUND_LARGE (the row was not added) */

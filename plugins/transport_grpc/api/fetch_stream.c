@@ -16,9 +16,8 @@
  * record, whatever min_bytes is, so it delays no record.
  *
  * A round after a pause, or after a round without a message, does not begin on a network thread. The
- * client's share of that thread cannot limit it, so it waits for a turn of the client instead. The
- * paused streams of a client also retry one after the other. If that makes a pause longer than
- * max_wait_ms, empty messages interrupt it, without a call to the broker.
+ * client's share of that thread cannot limit it, so it waits for a turn of the client instead. If a
+ * pause is longer than max_wait_ms, empty messages interrupt it, without a call to the broker.
  *
  * `round` counts the calls to the broker, so that a late event of one round cannot cancel the next.
  */
@@ -28,9 +27,6 @@
 #include "status_map.h"
 
 enum { ERROR_BYTES_FREE = 512 };
-enum {
-    INFLATED_WEIGHT = 32
-}; /* to decompress a byte costs this many times as much as to read it */
 
 static void begin(struct gsv_fetch *fetch);
 static void step(struct gsv_fetch *fetch);
@@ -203,17 +199,6 @@ static int message_fill(struct gsv_fetch *fetch, struct sti_err *err)
     return rc;
 }
 
-/* Extend the pause after a refused round, until the client's earlier retries have run. */
-static void pause_extend(struct gsv_fetch *fetch, const struct gsv_fetch_message *message)
-{
-    uint64_t bytes = message->inflated * INFLATED_WEIGHT;
-    for (uint32_t i = 0; i < fetch->call.row_count; i++) {
-        bytes += fetch->call.rows[i]->bytes;
-    }
-    uint32_t wait_ms = gsv_client_pace_retry(fetch->rpc, fetch->call.row_count, bytes);
-    fetch->pause_ms = MAX(fetch->pause_ms, wait_ms);
-}
-
 /* Check that the client has memory for the errors of a message. No charge for records covers them.
  * @return STI_OK, STI_E_THROTTLED */
 static int check_errors(struct gsv_rpc *rpc, const struct gsv_fetch_message *message,
@@ -259,7 +244,8 @@ static int answer(struct gsv_fetch *fetch, struct gsv_fetch_message *message, bo
     }
     gsv_fetch_out_free(updates, n);
     sti_fetch_release(&fetch->call);
-    gsv_fetch_reduce_charge(fetch, slices, slices == NULL ? 0 : slice_count);
+    gsv_client_reduce_charge(fetch->rpc,
+                             slices == NULL ? 0 : net_share_weight(slices, slice_count));
     if (rc == STI_OK && *sent) { /* the next round may begin at once */
         rc = send_response(fetch, slices, slice_count);
     }
@@ -283,9 +269,6 @@ static void step(struct gsv_fetch *fetch)
     }
     struct gsv_fetch_message message = fetch->message; /* the next round may begin in `answer` */
     fetch->message = (struct gsv_fetch_message){.outs = NULL};
-    if (rc == STI_OK && fetch->pause_ms > 0 && fetch->call.row_count > 0) {
-        pause_extend(fetch, &message);
-    }
     if (rc == STI_OK) {
         rc = check_errors(rpc, &message, &err);
     }
@@ -371,6 +354,7 @@ static void begin(struct gsv_fetch *fetch)
     rpc->request.received_us = sti_now_us(gsv->host);
     uint64_t silent_ms = silence_ms(fetch, rpc->request.received_us);
     fetch->call.max_wait_ms = wait_ms - (uint32_t)MIN(silent_ms, wait_ms);
+    gsv_fetch_limit(fetch);
     gsv_rpc_ref(rpc); /* the stream may end within the call */
     int rc = gsv_broker(gsv)->fetch(gsv->broker.self, &fetch->call, &err);
     if (rc != STI_OK) {

@@ -48,15 +48,6 @@ static void method_init(struct gsv *gsv, const struct gsv_method *method,
                               "Time to send a response, or until the client disconnects.");
 }
 
-/* The counter of calls that were refused because of this option. */
-static struct sti_metric *share_metric(struct gsv *gsv, const char *option)
-{
-    char labels[GSV_LABELS_MAX + 64];
-    (void)snprintf(labels, sizeof labels, "%s,limit=\"%s\"", gsv->labels, option);
-    return gsv->host->metric(gsv->host->ctx, STI_METRIC_COUNTER, "streamit_grpc_client_limit_total",
-                             labels, "Calls refused or ended because of a limit per client.");
-}
-
 void gsv_metrics_init(struct gsv *gsv)
 {
     (void)snprintf(gsv->labels, sizeof gsv->labels, "listener=\"%s\"", gsv->host->instance);
@@ -74,9 +65,6 @@ void gsv_metrics_init(struct gsv *gsv)
     gsv->unread_bytes = metric_of(
         gsv, STI_METRIC_GAUGE, "streamit_grpc_unread_bytes", NULL,
         "Bytes of fetched records and other long responses that clients have not read yet.");
-    gsv->refused_calls = share_metric(gsv, "calls_per_client_max");
-    gsv->refused_waits = share_metric(gsv, "waiting_fetches_per_client_max");
-    gsv->refused_bytes = share_metric(gsv, "unread_bytes_per_client_max");
     gsv->calls_in_flight =
         metric_of(gsv, STI_METRIC_GAUGE, "streamit_grpc_calls_in_flight", NULL, "Calls in flight.");
 }

@@ -35,7 +35,8 @@ extern const struct sti_requirement *const gsv_needs[];
                    NULL, "Limit on the calls in flight on one connection."),                       \
         OPTION_INT(conf, "calls_in_flight_max", calls_in_flight_max, "65536", 1, 1 << 24, NULL,    \
                    "Limit on the calls in flight on all connections. Further calls fail with "     \
-                   "THROTTLED."),                                                                  \
+                   "THROTTLED. A client that has used its part loses its longest idle call. Half " \
+                   "of that part may be waiting fetches, fetch streams and members of groups."),   \
         OPTION_INT(conf, "partitions_per_call_max", partitions_per_call_max, "4096", 1, 1 << 20,   \
                    NULL, "Limit on the partitions in one call."),                                  \
         OPTION_INT(conf, "fetch_response_bytes_max", fetch_response_bytes_max, "67108864", 1024,   \
@@ -63,20 +64,12 @@ extern const struct sti_requirement *const gsv_needs[];
                    "bytes",                                                                        \
                    "Limit on the bytes of their requests, but at least four times "                \
                    "max_message_bytes." POOL_DEFAULT_HELP),                                        \
-        OPTION_INT(conf, "calls_per_client_max", calls_per_client_max, "32768", 0, 1 << 24, NULL,  \
-                   "Limit on the calls in flight of one client, which is a principal, or an "      \
-                   "address without authentication. Beyond it, a new call ends the one that made " \
-                   "no progress for the longest time. 0: no limit."),                              \
-        OPTION_INT(                                                                                \
-            conf, "waiting_fetches_per_client_max", waiting_fetches_per_client_max, "16384", 0,    \
-            1 << 24, NULL,                                                                         \
-            "Limit on the waiting calls of one client: fetches without data, fetch streams, and "  \
-            "members of consumer groups. Further ones fail with THROTTLED. 0: no limit."),         \
         OPTION_INT(conf, "unread_bytes_per_client_max", unread_bytes_per_client_max, "128M", 0,    \
                    INT64_C(1) << 40, "bytes",                                                      \
                    "Limit on the bytes of fetched records and other long responses that one "      \
-                   "client has not read yet. Beyond it, requests fail with THROTTLED, and fetch "  \
-                   "streams wait. One response is always sent. 0: no limit."),                     \
+                   "client has not read yet. Beyond half of it, fetches return less, down to one " \
+                   "batch. Beyond all of it, requests fail with THROTTLED, and fetch streams "     \
+                   "wait. 0: no limit."),                                                          \
         OPTION_INT(conf, "connections_max", connections_max, "15000", 0, 1 << 20, NULL,            \
                    "Limit on open connections. Beyond it, idle connections are closed; if there "  \
                    "are none, calls on new connections fail with RESOURCE_EXHAUSTED. All "         \

@@ -271,8 +271,8 @@ static struct part *part_get(struct gsv_route *route, struct list *parts, int32_
 static void put_fetch_limits(const struct gsv_route *route, struct gsv_builder *builder)
 {
     uint64_t most = gsv_links_message_max(route->job->rpc->gsv) / 2;
-    uint64_t bytes = route->fetch_bytes;
-    if (route->parts_max > 1 || bytes > most) {
+    uint64_t bytes = ledger_grant(route->job->rpc->arena.account, route->fetch_bytes);
+    if (route->parts_max > 1 || bytes > most || bytes < route->fetch_bytes) {
         gsv_put_varint(builder, FETCH_MAX_BYTES, MAX(MIN(bytes / route->parts_max, most), 1));
     }
     if (route->hurried) {

@@ -41,14 +41,6 @@ static void trim(struct gsv_rpc *rpc)
     pthread_mutex_unlock(&rpc->mu);
 }
 
-void gsv_rpc_leave_place(struct gsv_rpc *rpc)
-{
-    if (rpc->has_place) {
-        rpc->has_place = false;
-        (void)atomic_fetch_sub(&rpc->gsv->places, 1);
-    }
-}
-
 void gsv_rpc_unref(struct gsv_rpc *rpc)
 {
     if (rpc->method->kind == GSV_UNARY &&
@@ -70,7 +62,6 @@ void gsv_rpc_unref(struct gsv_rpc *rpc)
     gsv_answer_release(rpc);
     net_arena_fini(&rpc->arena);
     ledger_close(rpc->arena.account);
-    gsv_rpc_leave_place(rpc);
     pthread_mutex_destroy(&rpc->mu);
     rpc->wire->free(rpc);
     gsv_active_drop(gsv, method);
@@ -270,7 +261,7 @@ int gsv_rpc_charge(struct gsv_rpc *rpc, const ProtobufCMessage *message, struct 
     int rc = gsv_rpc_check_reply(rpc, len, err);
     return rc != STI_OK || len <= SMALL_REPLY_BYTES
                ? rc
-               : gsv_client_charge(rpc, REPLY_COPIES * len, false, err);
+               : gsv_client_charge(rpc, REPLY_COPIES * len, 0, false, err);
 }
 
 void gsv_rpc_reply(struct gsv_rpc *rpc, const ProtobufCMessage *message)

@@ -106,13 +106,6 @@ struct gsv_shard {
     uint32_t member_count;
 };
 
-/* Reports one count of gsv->shares in the metrics and to `streamit doctor`. */
-struct gsv_meter {
-    struct sti_meter meter;
-    struct gsv *gsv; /* NULL unless it is published */
-    _Atomic uint64_t refusals;
-};
-
 #define GSV_LABELS_MAX 192
 
 struct gsv {
@@ -130,7 +123,6 @@ struct gsv {
     atomic_bool ended;    /* end every stream */
     atomic_uint active;   /* calls in progress */
     atomic_uint streams;  /* health watches and reflection streams among them */
-    atomic_uint places;   /* calls that count for calls_in_flight_max: all but the refused ones */
     struct turns turns;   /* see gsv_rpc_post */
     struct turns *large;  /* the broker's queue, or else `turns`. Constant from gsv_start on */
     pthread_mutex_t wait_mu;
@@ -143,7 +135,6 @@ struct gsv {
 
     struct gsv_shard shards[GSV_SHARDS];
     struct net_shares shares;
-    struct gsv_meter meters[NET_SHARE_KINDS];
     struct net_memory memory; /* of calls; see clients.c */
     struct gsv_watch_list *watches;
     struct gsv_links *_Atomic links; /* NULL unless this node forwards calls */
@@ -152,14 +143,11 @@ struct gsv {
     char labels[GSV_LABELS_MAX]; /* the metric labels of this listener */
     struct gsv_method_metrics metrics[GSV_METHODS];
     struct sti_metric *calls_in_flight, *malformed, *stream_requests, *copied_bytes, *unread_bytes;
-    struct sti_metric *refused_calls, *refused_waits, *refused_bytes; /* beyond a client's share */
 };
 
 /* ---- rpc.c: the call object ---- */
 void gsv_rpc_ref(struct gsv_rpc *rpc);
 void gsv_rpc_unref(struct gsv_rpc *rpc);
-/* Stop counting the call in gsv->places. Has no effect if it is not counted. */
-void gsv_rpc_leave_place(struct gsv_rpc *rpc);
 /* Run long work of a call on the executor, when its client has a turn. The call is kept until the
  * task has returned. It may post again once the task has started. */
 void gsv_rpc_post(struct gsv_rpc *rpc, struct sti_task *task);
@@ -253,6 +241,8 @@ struct gsv_shard *gsv_shard_of(struct gsv_rpc *rpc);
 struct gsv_shard *gsv_shard_at(struct gsv *gsv, uint64_t connection);
 
 /* ---- clients.c: limits for each client */
+/* Initialize gsv->shares, after gsv->memory. */
+void gsv_clients_init(struct gsv *gsv);
 /* Start and end the reports of what clients hold. gsv_clients_unpublish may be called again. */
 void gsv_clients_publish(struct gsv *gsv);
 void gsv_clients_unpublish(struct gsv *gsv);
@@ -261,19 +251,18 @@ void gsv_clients_unpublish(struct gsv *gsv);
  * @return STI_OK; STI_E_THROTTLED (the client has no memory left, or has too many calls and none
  * can be cancelled) */
 int gsv_client_enter(struct gsv_rpc *rpc, uint64_t address, struct sti_err *err);
-/* Release the charges of a closed call, if it was counted. It keeps its place while the node still
- * works on it. @locks rpc->mu held */
+/* Release the charges of a closed call, if it was counted. @locks rpc->mu held */
 void gsv_client_close(struct gsv_rpc *rpc);
 /* Count the call as a waiting fetch until it is closed. @return STI_OK, STI_E_THROTTLED */
 int gsv_client_wait(struct gsv_rpc *rpc, struct sti_err *err);
 /* Charge a response of `bytes` to the client's share until it has been sent. A call has one such
  * response at a time. A client's first response is always accepted. Another call for the same
  * response, with the same `made`, raises the charge to `bytes`; after a refusal the old one stays.
+ * @param max_bytes  as for net_unread_charge
  * @param made  the response is built in memory, so it also counts towards the client's memory
  * @return STI_OK, STI_E_THROTTLED */
-int gsv_client_charge(struct gsv_rpc *rpc, uint64_t bytes, bool made, struct sti_err *err);
-/* As net_share_pace_retry, without a limit. @return 0 if the call is closed */
-uint32_t gsv_client_pace_retry(struct gsv_rpc *rpc, uint64_t rows, uint64_t bytes);
+int gsv_client_charge(struct gsv_rpc *rpc, uint64_t bytes, uint64_t max_bytes, bool made,
+                      struct sti_err *err);
 /* Reduce the charge of the current response to `left` bytes. */
 void gsv_client_reduce_charge(struct gsv_rpc *rpc, uint64_t left);
 

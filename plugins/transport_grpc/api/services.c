@@ -30,8 +30,8 @@ int gsv_new(const struct sti_host *host, const struct gsv_conf *conf, const stru
         free(gsv);
         return rc;
     }
-    net_shares_init(&gsv->shares);
     net_memory_init(&gsv->memory, host, conf->memory_bytes_max);
+    gsv_clients_init(gsv);
     pthread_mutex_init(&gsv->wait_mu, NULL);
     turns_init_cpu(&gsv->turns, host);
     gsv->large = &gsv->turns;

@@ -105,7 +105,7 @@ struct gsv_conf {
     int64_t stream_requests_max;
     int64_t stream_partitions_max;
     int64_t forwarded_calls_max, forwarded_bytes_max;
-    int64_t calls_per_client_max, waiting_fetches_per_client_max, unread_bytes_per_client_max;
+    int64_t unread_bytes_per_client_max;
     struct tls_conf tls;
 };
 
@@ -169,7 +169,6 @@ struct gsv_rpc {
 
     uint64_t client_key;    /* net_share_key of an admitted call */
     struct net_share share; /* see clients.c; guarded by mu */
-    bool has_place;         /* counted in gsv->places */
     bool made;              /* the unread bytes are also charged to the client's memory */
 };
 

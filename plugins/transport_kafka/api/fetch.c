@@ -31,6 +31,7 @@ struct row {
 struct fetch {
     struct sti_fetch call;
     struct row *rows;
+    struct net_unread unread; /* has a reference to its account */
     uint32_t pause_ms;
 };
 
@@ -138,22 +139,21 @@ static void drop_records(struct sti_fetch_row *row)
 }
 
 /* Copy the small parts of files, so that a response from many partitions keeps few files open. As
- * with max_bytes, partitions that do not fit into one request get no records this time.
+ * with max_bytes, partitions that do not fit into the client's memory get no records this time.
  * @return false if the client has no memory for that now */
-static bool copy_small(struct kfk_request *request, const struct sti_fetch *call)
+static bool copy_small(struct kfk_request *request, const struct sti_fetch *call, uint64_t wanted)
 {
-    uint64_t room = kfk_room(request) / 2, wanted = 0;
-    for (uint32_t i = 0; i < call->row_count; i++) {
-        wanted += net_share_small_bytes(call->rows[i]->slices, call->rows[i]->slice_count);
-    }
-    if (wanted > 0 && net_arena_reserve(&request->arena, MIN(wanted, room), NULL) != STI_OK) {
+    uint64_t room = ledger_grant(request->arena.account, MIN(wanted, kfk_room(request) / 2));
+    bool first = true;
+    if (net_arena_reserve(&request->arena, room, NULL) != STI_OK) {
         return false;
     }
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_fetch_row *row = call->rows[i];
         uint64_t bytes = net_share_small_bytes(row->slices, row->slice_count);
-        if (bytes <= room) {
-            room -= bytes;
+        if (bytes <= room || first) {
+            first = first && row->slice_count == 0;
+            room -= MIN(bytes, room);
             net_share_copy_small(row->slices, row->slice_count, &request->arena);
         } else {
             drop_records(row);
@@ -167,8 +167,11 @@ static bool copy_small(struct kfk_request *request, const struct sti_fetch *call
  * @return false if the client has no memory for that now */
 static bool copy_aborted(struct kfk_request *request, const struct fetch *fetch, uint64_t len)
 {
-    uint64_t room = kfk_room(request) / 4, used = 0; /* the copy and its encoding need twice that */
-    if (net_arena_reserve(&request->arena, 2 * MIN(len, room), NULL) != STI_OK) {
+    /* The copy and its encoding need twice the room. */
+    uint64_t room =
+        (ledger_grant(request->arena.account, MIN(2 * len, kfk_room(request) / 2)) + 1) / 2;
+    uint64_t used = 0;
+    if (net_arena_reserve(&request->arena, 2 * room, NULL) != STI_OK) {
         return false;
     }
     for (uint32_t i = 0; i < fetch->call.row_count; i++) {
@@ -197,29 +200,26 @@ static bool copy_aborted(struct kfk_request *request, const struct fetch *fetch,
     return true;
 }
 
-/* A client that has too many unread responses gets one without records, after a pause. */
+/* `submit` has made the response small enough, unless the client has used up a limit, or its other
+ * fetches have taken the room meanwhile. It then gets one without records, after a pause. */
 static void respond_within_limits(struct kfk_request *request)
 {
-    struct sti_fetch *call = &((struct fetch *)request->state)->call;
-    uint64_t max = (uint64_t)request->listener->conf->unread_bytes_per_client_max;
-    uint64_t bytes = 0, files = 0, aborted = 0;
-    for (uint32_t i = 0; i < call->row_count; i++) {
-        bytes += call->rows[i]->bytes;
-        aborted += call->rows[i]->aborted.len;
-        files += net_share_files(call->rows[i]->slices, call->rows[i]->slice_count);
-    }
+    struct fetch *fetch = request->state;
+    struct sti_fetch *call = &fetch->call;
+    struct net_fetched size = net_unread_measure(fetch->unread.account, call);
     struct sti_err err;
-    if (bytes > 0 && kfk_session_recheck(request->session, &err) != STI_OK) {
+    if (size.bytes > 0 && kfk_session_recheck(request->session, &err) != STI_OK) {
         sti_fetch_release(call);
         kfk_disconnect(request, err.msg);
-    } else if (kfk_charge_unread(request, net_share_weight(bytes, files, max)) &&
-               (!net_share_has_many_files(files, max) || copy_small(request, call)) &&
-               (aborted == 0 || copy_aborted(request, request->state, aborted))) {
+    } else if (net_unread_charge(&fetch->unread, MAX(size.bytes, size.file_bytes), call->max_bytes,
+                                 NULL) == STI_OK &&
+               (size.copy_bytes == 0 || copy_small(request, call, size.copy_bytes)) &&
+               (size.aborted_bytes == 0 || copy_aborted(request, fetch, size.aborted_bytes))) {
         respond(request);
     } else {
-        uint32_t wait_ms = kfk_pace_retry(request, call->row_count, bytes);
+        (void)net_unread_release(&fetch->unread, 0);
         sti_fetch_release(call);
-        kfk_continue(request, MAX(wait_ms, (uint32_t)UNREAD_PAUSE_MS), respond_later);
+        kfk_continue(request, UNREAD_PAUSE_MS, respond_later);
     }
 }
 
@@ -323,6 +323,8 @@ static void release(struct kfk_request *request)
 {
     struct fetch *fetch = request->state;
     sti_fetch_release(&fetch->call);
+    (void)net_unread_release(&fetch->unread, 0);
+    ledger_close(fetch->unread.account);
 }
 
 static void fetch_without_session(struct kfk_request *request);
@@ -330,6 +332,7 @@ static void fetch_without_session(struct kfk_request *request);
 static void submit(struct kfk_request *request)
 {
     struct fetch *fetch = request->state;
+    fetch->call.max_bytes = (uint32_t)ledger_grant(fetch->unread.account, fetch->call.max_bytes);
     request->cancel = cancel;
     int rc = kfk_broker(request)->fetch(kfk_broker_self(request), &fetch->call, NULL);
     if (rc == STI_OK) {
@@ -341,6 +344,8 @@ static void submit(struct kfk_request *request)
         return;
     }
     if (fetch->call.watch != NULL) { /* only a full response can have the error in every row */
+        release(request);
+        request->release = NULL;
         kfk_fetch_session_abandon(request);
         fetch_without_session(request);
         return;
@@ -402,6 +407,7 @@ static bool fetch_new(struct kfk_request *request, struct sti_watch *watch)
         .done = fetch_done,
         .user = request,
         .watch = watch};
+    fetch->unread.account = ledger_ref(request->session->unread);
     request->state = fetch;
     request->release = release;
     return true;

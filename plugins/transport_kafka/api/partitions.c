@@ -108,6 +108,5 @@ void kfk_retry(struct kfk_request *request, uint32_t *pause_ms, uint32_t rows,
                void (*step)(struct kfk_request *request))
 {
     *pause_ms = MIN(MAX(2 * *pause_ms, 1 + rows / ROWS_PER_MS), PAUSE_MAX_MS);
-    uint32_t wait_ms = *pause_ms == PAUSE_MAX_MS ? kfk_pace_retry(request, rows, 0) : 0;
-    kfk_continue(request, MAX(*pause_ms, wait_ms), step);
+    kfk_continue(request, *pause_ms, step);
 }

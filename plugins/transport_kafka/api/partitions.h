@@ -59,7 +59,7 @@ void kfk_leaders_add(struct kfk_request *request, struct kfk_leaders *leaders, i
 int16_t kfk_partition_error(int status, enum kfk_context context, bool by_id);
 
 /* Repeat a call that the broker has refused because too many are in flight. The connection is not
- * read meanwhile. After the longest pause, the retries of a client queue up.
+ * read meanwhile.
  * @param pause_ms  0 at first; it doubles with each refusal
  * @param rows      how many rows the broker reads before it refuses. More rows mean longer pauses */
 void kfk_retry(struct kfk_request *request, uint32_t *pause_ms, uint32_t rows,

@@ -219,7 +219,7 @@ static int setup(void **state)
                                      .work = sti_work_new()};
     net_memory_init(&listener.memory, &host, 0);
     turns_init(&listener.turns, &host, 2, 1);
-    net_shares_init(&listener.shares);
+    net_unread_init(&listener.unread, &host, (uint64_t)conf.unread_bytes_per_client_max);
     kfk_metrics_init(&listener);
     fetch_status = produce_status = STI_OK;
     assert_int_equal(net_new(&host, &net_conf, &kfk_protocol, &listener, &listener.net, NULL),
@@ -241,7 +241,7 @@ static int teardown(void **state)
     net_current_loop = NULL;
     net_free(listener.net);
     turns_fini(&listener.turns);
-    net_shares_fini(&listener.shares);
+    ledger_fini(&listener.unread.ledger);
     net_memory_fini(&listener.memory);
     sti_work_free(listener.work);
     (void)close(pair[1]);
@@ -465,17 +465,15 @@ static void test_only_a_slow_query_ends_when_its_client_closes(void **state)
     net_loop_pass(listener.net->loops);
 }
 
-/* The clock stands still, so the retries of one request queue up like those of many. */
-static void test_refused_fetches_retry_in_a_queue(void **state)
+static void test_refused_fetches_are_repeated(void **state)
 {
-    enum { UNPACED = 6, PACED = 400, DISTANCE_US = 500 };
     (void)state;
     fetch_status = STI_E_THROTTLED;
     send_fetch(1);
-    for (int i = 1; i < UNPACED + PACED; i++) {
+    for (int i = 1; i < 10; i++) {
         fire_timer();
     }
-    assert_int_equal(armed_us, NOW_US + PACED * DISTANCE_US);
+    assert_int_equal(armed_us, NOW_US + 64000);
     fetch_status = STI_OK;
     fire_timer();
     open_fetch->done(open_fetch);
@@ -485,7 +483,7 @@ static void test_refused_fetches_retry_in_a_queue(void **state)
 /* The broker reads every row of a Produce request before it refuses it. */
 static void test_a_wide_produce_retries_less_often(void **state)
 {
-    enum { ROWS = 1000, DISTANCE_US = 500 + ROWS * 30 };
+    enum { ROWS = 1000 };
     (void)state;
     produce_status = STI_E_THROTTLED;
     armed = NULL;
@@ -497,28 +495,26 @@ static void test_a_wide_produce_retries_less_often(void **state)
     for (int i = 0; i < 1 + 10; i++) {
         fire_timer();
     }
-    assert_int_equal(armed_us, NOW_US + 10 * DISTANCE_US);
+    assert_int_equal(armed_us, NOW_US + 64000);
     produce_status = STI_OK;
     fire_timer();
     await_response();
 }
 
-static void test_fetches_beyond_the_unread_share_wait_in_a_queue(void **state)
+static void test_fetches_beyond_the_unread_limit_wait(void **state)
 {
-    struct net_share unread = {.client = NULL}, *displaced;
+    struct ledger_account *unread = STI_CONTAINER_OF(conn, struct kfk_conn, base)->session.unread;
     (void)state;
-    assert_int_equal(net_share_enter(&listener.shares, &unread, CLIENT, 0, NULL, &displaced),
-                     STI_OK);
-    assert_true(net_share_charge(&unread, 1 << 20, 0));
-    assert_int_equal(net_share_pace_retry(&unread, 10000, 0, UINT32_MAX, NOW_US), 300);
+    ledger_force(unread, 1 << 20);
     send_fetch(1);
-    open_fetch->rows[0]->bytes = 100;
+    open_fetch->rows[0]->slices[0] = sti_slice_borrow("batch", 5);
+    open_fetch->rows[0]->slice_count = 1;
     complete_fetch_on_another_thread();
     net_loop_pass(conn->loop);
-    assert_int_equal(armed_us, NOW_US + 301000);
+    assert_int_equal(armed_us, NOW_US + 20000);
     fire_timer();
     await_response();
-    net_share_leave(&unread);
+    ledger_give(unread, 1 << 20);
 }
 
 int main(void)
@@ -529,9 +525,8 @@ int main(void)
         cmocka_unit_test_setup_teardown(test_only_a_slow_query_ends_when_its_client_closes, setup,
                                         teardown),
         cmocka_unit_test_setup_teardown(test_a_wide_produce_retries_less_often, setup, teardown),
-        cmocka_unit_test_setup_teardown(test_refused_fetches_retry_in_a_queue, setup, teardown),
-        cmocka_unit_test_setup_teardown(test_fetches_beyond_the_unread_share_wait_in_a_queue, setup,
-                                        teardown),
+        cmocka_unit_test_setup_teardown(test_refused_fetches_are_repeated, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_fetches_beyond_the_unread_limit_wait, setup, teardown),
         cmocka_unit_test_setup_teardown(test_coordinators_encode_no_items_of_a_request, setup,
                                         teardown),
         cmocka_unit_test_setup_teardown(test_the_loop_encodes_the_errors_of_a_produce_request,

@@ -21,7 +21,7 @@
  * transport has to sort them.
  *
  * Backpressure. The bytes of produce calls in flight are limited (broker.inflight_bytes_max), and
- * a client and each of its connections may use only a share of the unused part. Beyond the limit
+ * one client may use only a part of them (node.client_share_percent). Beyond the limit
  * every row gets THROTTLED and retry_after_ms. A transport that can stop reading from its clients
  * calls `admit` first.
  *

@@ -37,7 +37,7 @@ static int setup_pollers(void **state)
 
 static int setup_small(void **state)
 {
-    *state = served_new("calls_in_flight_max=3 memory_bytes_max=64M", 8);
+    *state = served_new("calls_in_flight_max=12 memory_bytes_max=64M", 8);
     return 0;
 }
 

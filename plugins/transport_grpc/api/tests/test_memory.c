@@ -32,7 +32,6 @@ static const struct gsv_conf conf = {.host = "127.0.0.1",
                                      .max_message_bytes = BYTES_MAX,
                                      .fetch_response_bytes_max = BYTES_MAX,
                                      .calls_in_flight_max = CALLS_MAX,
-                                     .calls_per_client_max = CALLS_MAX / 2,
                                      .partitions_per_call_max = 10 * (int64_t)ROWS,
                                      .stream_requests_max = 64,
                                      .stream_partitions_max = ROWS,
@@ -106,6 +105,7 @@ static int setup(void **state)
     fake_broker_topic(fb, "t", 1);
     test_host_provide(th, "broker", fake_broker_iface(), fb);
     assert_int_equal(gsv_new(test_host_for(th, "grpc"), &conf, &wire, &gsv, NULL), STI_OK);
+    gsv->shares.pools[NET_SHARE_WAITING].ledger.limits.share = 0; /* every call may wait */
     assert_int_equal(gsv_start(gsv, NULL), STI_OK);
     return 0;
 }
@@ -241,11 +241,11 @@ static void test_cancelled_calls_stay_in_the_share(void **state)
         gsv_closed(&start("10.0.0.1:1", "Produce")->rpc);
     }
     assert_string_equal(start("10.0.0.1:1", "Produce")->text,
-                        "THROTTLED: 10.0.0.1 has too many calls in flight "
-                        "(calls_per_client_max = 100)");
+                        "THROTTLED: 10.0.0.1 would exceed its share of calls in flight "
+                        "(node.client_share_percent of plugins.grpc.calls_in_flight_max = 100)");
     assert_int_equal(atomic_load(&start("10.0.0.2:1", "Produce")->code), -1);
     fake_broker_release(fb);
-    while (atomic_load(&gsv->places) > 1) {
+    while (atomic_load(&gsv->active) > 2) {
         (void)sched_yield();
     }
     assert_string_equal(start("10.0.0.1:1", "Produce")->text, "");
@@ -464,7 +464,7 @@ static void test_record_beyond_max_bytes_is_charged(void **state)
     assert_int_equal(atomic_load(&start("10.0.0.1:1", "Produce")->code), GSV_GRPC_OK);
     request_len = 0;
     ADD("\x18\x01\x30\x01\x2a\x03\x0a\x01t", 1); /* decode one byte */
-    assert_true(start("10.0.0.1:1", "Fetch")->rpc.share.unread_bytes > 100);
+    assert_true(start("10.0.0.1:1", "Fetch")->rpc.share.unread.bytes > 100);
 }
 
 static void test_refused_raise_keeps_the_charge(void **state)
@@ -473,13 +473,13 @@ static void test_refused_raise_keeps_the_charge(void **state)
     (void)state;
     ADD("\x08\xe0\xa7\x12\x2a\x03\x0a\x01t", 1); /* wait for 300 s */
     struct gsv_rpc *rpc = &start("10.0.0.1:1", "Fetch")->rpc;
-    assert_int_equal(gsv_client_charge(&start("10.0.0.1:2", "Fetch")->rpc, SHARE / 2, true, &err),
-                     STI_OK);
+    assert_int_equal(
+        gsv_client_charge(&start("10.0.0.1:2", "Fetch")->rpc, SHARE / 2, 0, true, &err), STI_OK);
     uint64_t before = gsv_memory_bytes(gsv);
-    assert_int_equal(gsv_client_charge(rpc, SHARE / 4, true, &err), STI_OK);
-    assert_int_equal(gsv_client_charge(rpc, SHARE / 3, true, &err), STI_OK);
-    assert_int_equal(gsv_client_charge(rpc, SHARE, true, &err), STI_E_THROTTLED);
-    assert_int_equal(rpc->share.unread_bytes, SHARE / 3);
+    assert_int_equal(gsv_client_charge(rpc, SHARE / 4, 0, true, &err), STI_OK);
+    assert_int_equal(gsv_client_charge(rpc, SHARE / 3, 0, true, &err), STI_OK);
+    assert_int_equal(gsv_client_charge(rpc, SHARE, 0, true, &err), STI_E_THROTTLED);
+    assert_int_equal(rpc->share.unread.bytes, SHARE / 3);
     assert_int_equal(gsv_memory_bytes(gsv), before + SHARE / 3);
 }
 
@@ -584,15 +584,12 @@ static void test_queries_end_when_their_caller_has_gone(void **state)
 
 static void test_files_of_a_waiting_fetch_are_charged(void **state)
 {
-    static struct gsv_conf limited;
     struct sti_slice_owner owner = {.ref = NULL};
     struct sti_slice file = {.len = 1, .fd = 0, .owner = &owner};
     struct sti_fetch_row row = {.slices = {file}, .slice_count = 1}, *rows = &row;
     struct sti_err err;
     (void)state;
-    limited = conf;
-    limited.unread_bytes_per_client_max = 4 << 16;
-    gsv->conf = &limited;
+    gsv->shares.pools[NET_SHARE_UNREAD].ledger.limits.share = 4 << 16;
     ADD("\x08\xe0\xa7\x12\x2a\x03\x0a\x01t", 1); /* wait for 300 s */
     for (int i = 0; i < 5; i++) {
         struct gsv_fetch fetch = {.rpc = &start("10.0.0.1:1", "Fetch")->rpc,
@@ -651,8 +648,9 @@ static void test_two_large_clients_leave_places_for_a_small_one(void **state)
         (void)start("10.0.0.2:1", "Fetch");
     }
     assert_int_equal(atomic_load(&start("10.0.0.3:1", "Fetch")->code), -1);
-    assert_string_equal(calls[0].text, "THROTTLED: 10.0.0.1 has too many calls in flight for a "
-                                       "nearly full port (calls_in_flight_max = 200)");
+    assert_string_equal(calls[0].text,
+                        "THROTTLED: the node has no room for more calls in flight of "
+                        "10.0.0.1 (plugins.grpc.calls_in_flight_max = 200)");
 }
 
 static void test_unread_answer_does_not_outlive_its_token(void **state)

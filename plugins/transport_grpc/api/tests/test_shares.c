@@ -33,21 +33,13 @@ static const char decode_8m[] = "\x18\x80\x80\x80\x04\x2a\x08\x0a\x06orders\x30\
 
 static int setup(void **state)
 {
-    *state = served_new("calls_per_client_max=4 waiting_fetches_per_client_max=2 "
-                        "unread_bytes_per_client_max=1M",
-                        8);
+    *state = served_new("calls_in_flight_max=8 unread_bytes_per_client_max=1M", 8);
     return 0;
 }
 
 static int setup_memory(void **state)
 {
-    *state = served_new("memory_bytes_max=31252K", 8);
-    return 0;
-}
-
-static int setup_unread(void **state)
-{
-    *state = served_new("unread_bytes_per_client_max=1M", 8);
+    *state = served_new("memory_bytes_max=32M", 8);
     return 0;
 }
 
@@ -57,13 +49,6 @@ static int teardown(void **state)
         served_free(*state);
     }
     return 0;
-}
-
-static uint64_t refused(struct served *f, const char *option)
-{
-    char labels[128];
-    (void)snprintf(labels, sizeof labels, LISTENER ",limit=\"%s\"", option);
-    return test_host_metric(f->th, "streamit_grpc_client_limit_total", labels);
 }
 
 static void expect(struct served *f, const char *path, const char *request, size_t len,
@@ -123,7 +108,6 @@ static void test_calls(void **state)
         expect(f, API "ListTopics", "", 0, GRPC_STATUS_OK, "");
         ended(&s[2], GRPC_STATUS_RESOURCE_EXHAUSTED);
     }
-    assert_int_equal(refused(f, "calls_per_client_max"), 2);
     test_stream_half_close(&s[0]);
     test_stream_half_close(&s[1]);
     ended(&s[0], GRPC_STATUS_OK);
@@ -144,16 +128,15 @@ static void test_waits(void **state)
     }
     AWAIT(f, waiting, 2);
     expect(f, API "Fetch", wait, sizeof wait - 1, GRPC_STATUS_RESOURCE_EXHAUSTED,
-           "waiting_fetches_per_client_max");
+           "waiting fetches");
     expect(f, API "FetchStream", ask, sizeof ask - 1, GRPC_STATUS_RESOURCE_EXHAUSTED,
-           "waiting_fetches_per_client_max");
+           "waiting fetches");
     expect(f, API "Fetch", ask, sizeof ask - 1, GRPC_STATUS_OK, "");
     for (int i = 0; i < 2; i++) {
         assert_int_equal(grpc_call_cancel(waiting[i].call, NULL), GRPC_CALL_OK);
         test_call_wait(&waiting[i]);
         test_call_free(&waiting[i]);
     }
-    assert_int_equal(refused(f, "waiting_fetches_per_client_max"), 2);
     AWAIT(f, waiting, 0);
 }
 
@@ -225,6 +208,11 @@ static void test_unread(void **state)
     }
     expect(f, API "Fetch", ask, sizeof ask - 1, GRPC_STATUS_RESOURCE_EXHAUSTED,
            "unread_bytes_per_client_max");
+    open_fetch(f, &stream, API "FetchStream", "\x08\x01\x2a\x08\x0a\x06orders");
+    free(test_stream_receive(&stream, &len)); /* an empty message after max_wait_ms */
+    assert_int_equal(len, 0);
+    assert_int_equal(grpc_call_cancel(stream.call, NULL), GRPC_CALL_OK);
+    ended(&stream, GRPC_STATUS_CANCELLED);
     open_fetch(f, &stream, API "FetchStream", ask_8m); /* waits */
     assert_false(test_stream_poll(&stream, 200));
     assert_int_equal(grpc_call_cancel(unread.call, NULL), GRPC_CALL_OK);
@@ -233,71 +221,6 @@ static void test_unread(void **state)
     assert_true(len > VALUE_BYTES);
     assert_int_equal(grpc_call_cancel(stream.call, NULL), GRPC_CALL_OK);
     ended(&stream, GRPC_STATUS_CANCELLED);
-    assert_true(refused(f, "unread_bytes_per_client_max") >= 2);
-}
-
-/* Streams that wait for the share retry one after the other. Meanwhile they send empty messages,
- * which need no fetch, and afterwards they get their records. */
-static void test_retries_are_paced(void **state)
-{
-    enum { CROWD = 600, BEATS = 4, RETRIES_PER_S = 600 }; /* each retry has read 8 MB */
-    static const char impatient[] = "\x08\x01\x18\x80\x80\x80\x04\x2a\x08\x0a\x06orders";
-    static struct test_stream crowd[CROWD];
-    struct served *f = *state;
-    const struct sti_host *host = test_host_for(f->th, "clock");
-    struct test_stream unread, stream;
-    size_t len = 0;
-    produce(f, VALUE_BYTES, false);
-    open_fetch(f, &unread, API "Fetch", ask_8m);
-    await_unread(f);
-    uint64_t began_us = sti_now_us(host);
-    for (int i = 0; i < CROWD; i++) {
-        open_fetch(f, &crowd[i], API "FetchStream", ask_8m);
-    }
-    await_calls(f, CROWD + 1);
-    open_fetch(f, &stream, API "FetchStream", impatient);
-    for (int i = 0; i < BEATS; i++) {
-        free(test_stream_receive(&stream, &len));
-        assert_int_equal(len, 0);
-    }
-    uint64_t fetches = fake_broker_facts(f->fb).fetches;
-    assert_in_range(fetches, CROWD,
-                    CROWD + 2 + (sti_now_us(host) - began_us) * RETRIES_PER_S / 1000000);
-    for (int i = 0; i < CROWD; i++) {
-        assert_int_equal(grpc_call_cancel(crowd[i].call, NULL), GRPC_CALL_OK);
-        ended(&crowd[i], GRPC_STATUS_CANCELLED);
-    }
-    assert_int_equal(grpc_call_cancel(unread.call, NULL), GRPC_CALL_OK);
-    ended(&unread, GRPC_STATUS_CANCELLED);
-    for (int i = 0; i < 100 && len == 0; i++) {
-        free(test_stream_receive(&stream, &len));
-    }
-    assert_true(len > VALUE_BYTES);
-    assert_int_equal(grpc_call_cancel(stream.call, NULL), GRPC_CALL_OK);
-    ended(&stream, GRPC_STATUS_CANCELLED);
-}
-
-/* The broker lets each of these streams retry after 8 ms. */
-static void test_retries_beyond_a_quota_are_paced(void **state)
-{
-    enum { CROWD = 200, RETRIES = 1000, RETRIES_PER_S = 2000 };
-    static struct test_stream crowd[CROWD];
-    struct served *f = *state;
-    const struct sti_host *host = test_host_for(f->th, "clock");
-    uint64_t began_us = sti_now_us(host), fetches = 0;
-    for (int i = 0; i < CROWD; i++) {
-        open_fetch(f, &crowd[i], API "FetchStream", "\x2a\x0b\x0a\x09throttled");
-    }
-    for (int i = 0; i < PATIENCE && fetches < CROWD + RETRIES; i++) {
-        (void)usleep(1000);
-        fetches = fake_broker_facts(f->fb).fetches;
-    }
-    assert_in_range(fetches, CROWD + RETRIES,
-                    CROWD + 2 + (sti_now_us(host) - began_us) * RETRIES_PER_S / 1000000);
-    for (int i = 0; i < CROWD; i++) {
-        assert_int_equal(grpc_call_cancel(crowd[i].call, NULL), GRPC_CALL_OK);
-        ended(&crowd[i], GRPC_STATUS_CANCELLED);
-    }
 }
 
 /* Batches without a record for the client take nothing of its share when the stream has passed
@@ -347,8 +270,7 @@ static void test_files(void **state)
     }
 }
 
-/* The refusal names the limit that was met: here the memory, not the unread bytes. Half of the
- * share just holds the two records. */
+/* Half of the client's memory just holds the two records, so a second fetch gets one. */
 static void test_memory(void **state)
 {
     struct served *f = *state;
@@ -356,9 +278,12 @@ static void test_memory(void **state)
     produce(f, VALUE_BYTES, false);
     open_fetch(f, &unread, API "Fetch", decode_8m);
     await_unread(f);
-    expect(f, API "Fetch", decode_8m, sizeof decode_8m - 1, GRPC_STATUS_RESOURCE_EXHAUSTED,
-           "memory_bytes_max");
-    assert_int_equal(refused(f, "unread_bytes_per_client_max"), 0);
+    struct test_stream second;
+    size_t len = 0;
+    open_fetch(f, &second, API "Fetch", decode_8m);
+    free(test_stream_receive(&second, &len));
+    assert_in_range(len, VALUE_BYTES, VALUE_BYTES + 1000);
+    ended(&second, GRPC_STATUS_OK);
     assert_int_equal(grpc_call_cancel(unread.call, NULL), GRPC_CALL_OK);
     ended(&unread, GRPC_STATUS_CANCELLED);
 }
@@ -369,9 +294,6 @@ int main(int argc, char **argv)
         cmocka_unit_test_setup_teardown(test_calls, setup, teardown),
         cmocka_unit_test_setup_teardown(test_waits, setup, teardown),
         cmocka_unit_test_setup_teardown(test_unread, setup, teardown),
-        cmocka_unit_test_setup_teardown(test_retries_are_paced, setup_unread, teardown),
-        cmocka_unit_test_setup_teardown(test_retries_beyond_a_quota_are_paced, setup_unread,
-                                        teardown),
         cmocka_unit_test_setup_teardown(test_nothing_to_read, setup, teardown),
         cmocka_unit_test_teardown(test_files, teardown),
         cmocka_unit_test_setup_teardown(test_memory, setup_memory, teardown)};
