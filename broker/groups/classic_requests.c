@@ -279,6 +279,7 @@ static void call_run(struct sti_task *task)
 {
     struct sti_group_classic *call = STI_CONTAINER_OF(task, struct sti_group_classic, state);
     struct grp_shard *shard = grp_classic_state(call)->shard;
+    brk_journal_measure(&shard->waiting, call->request);
     bool waits = call->operation == STI_CLASSIC_JOIN || call->operation == STI_CLASSIC_SYNC;
     struct sti_err err;
     int rc = grp_check_serving(shard, &call->leader_hint, &err);

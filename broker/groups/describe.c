@@ -350,6 +350,8 @@ static void list_end(struct sti_task *task)
 {
     struct listing *list = STI_CONTAINER_OF(task, struct listing, turn.task);
     struct sti_group_call *call = list->call;
+    struct quota_timer timer;
+    quota_timer_start(&timer, &list->broker->limits->quota, call->request);
     const struct sti_group_info **pointers = calloc(list->count + 1u, sizeof(*pointers));
     if (list->count > 0) {
         qsort(list->groups, list->count, sizeof *list->groups, by_name);
@@ -371,6 +373,7 @@ static void list_end(struct sti_task *task)
     free((void *)pointers);
     free(list->groups);
     grp_charge_end(&list->charge);
+    quota_timer_stop(&timer);
     turns_leave(&list->broker->queues.cpu, list->turn.owner);
     turns_leave(&list->broker->groups->listing, list->turn.owner);
     sti_work_end(list->broker->groups->pending);
@@ -535,6 +538,7 @@ static void list_run(struct sti_task *task)
 {
     struct listing *list = STI_CONTAINER_OF(task, struct listing, turn.task);
     struct grp_shard *shard = list->shard;
+    brk_journal_measure(&shard->waiting, list->call->request);
     if (shard->state == GRP_LOADING) {
         list->status = sti_err_set(&list->err, STI_E_UNAVAILABLE,
                                    "some groups are still being loaded; try again");

@@ -177,11 +177,14 @@ static void lookup_run(struct sti_task *task)
     struct lookup *lookup = STI_CONTAINER_OF(task, struct lookup, turn.task);
     const struct sti_host *host = lookup->broker->host;
     uint64_t began_us = sti_now_us(host), now = began_us;
+    struct quota_timer timer;
+    quota_timer_start(&timer, &lookup->broker->limits->quota, lookup->list.request);
     while (now < began_us + TURN_US && lookup->resolved < lookup->count) {
         struct grp_log_offset *row = lookup->rows[lookup->resolved++];
         resolve_row(lookup, row, needs_search(row) ? &lookup->searches[lookup->found++] : NULL);
         now = sti_now_us(host);
     }
+    quota_timer_stop(&timer);
     turns_leave(&lookup->broker->queues.cpu, lookup->turn.owner);
     if (lookup->resolved < lookup->count) {
         lookup_searched(&lookup->list);
@@ -353,6 +356,7 @@ static void query_run(struct sti_task *task)
     STI_ASSERT(shard->queries > 0);
     shard->queries--;
     grp_charge_end(&query->place);
+    brk_journal_measure(&shard->waiting, query->request);
     query->done(query);
     grp_flush(shard);
     grp_shard_finish_stop(shard);

@@ -152,6 +152,7 @@ static void poll_run(struct sti_task *task)
 {
     struct sti_group_poll *call = STI_CONTAINER_OF(task, struct sti_group_poll, state);
     struct grp_shard *shard = grp_poll_state(call)->shard;
+    brk_journal_measure(&shard->waiting, call->request);
     const struct brk_groups_conf *conf = shard->broker->groups->conf;
     uint64_t now = sti_now_us(shard->broker->host);
     int64_t session_ms = conf->session_timeout_ms != 0 ? conf->session_timeout_ms
@@ -726,6 +727,7 @@ static void call_run(struct sti_task *task)
 {
     struct sti_group_call *call = STI_CONTAINER_OF(task, struct sti_group_call, state);
     struct grp_shard *shard = grp_call_state(call)->shard;
+    brk_journal_measure(&shard->waiting, call->request);
     int operation = call->operation;
     bool awaits = operation == STI_GROUP_RESET || operation == STI_GROUP_DELETE ||
                   (operation == STI_GROUP_DELETE_OFFSETS && !is_kafka(call)) ||

@@ -349,6 +349,10 @@ static void refresh_run(struct sti_task *task)
         return;
     }
     group->queued = false;
+    if (group->cause != NULL && !group->following) {
+        const struct sti_request cause = grp_cause_request(group->cause);
+        brk_journal_measure(&shard->waiting, &cause);
+    }
     shard->steps = 0;
     shard->on_executor = true;
     (void)grp_refresh(shard, group);

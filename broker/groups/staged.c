@@ -486,6 +486,7 @@ static void waiter_run(struct sti_task *task)
 {
     struct waiter *w = STI_CONTAINER_OF(task, struct waiter, task);
     struct grp_shard *shard = grp_call_state(w->call)->shard;
+    brk_journal_measure(&shard->waiting, w->call->request);
     grp_charge_end(&w->charge);
     w->resume(shard, w->call, w->stable && w->generation == shard->generation);
     free(w);

@@ -146,17 +146,18 @@ struct brk_journal_queue {
     _Atomic uint64_t owners[BRK_JOURNAL_LANES]; /* of the lanes: see owner_slot */
     pthread_mutex_t *mu;                        /* protects the fields from here to `posted` */
     struct brk_journal_lane lanes[BRK_JOURNAL_LANES];
-    struct list waiting;  /* lanes, in the order of their turns */
-    uint32_t count;       /* the number of calls */
-    bool posted;          /* `task` is posted or running */
-    struct sti_task task; /* runs the calls */
+    struct list waiting;       /* lanes, in the order of their turns */
+    uint32_t count;            /* the number of calls */
+    bool posted;               /* `task` is posted or running */
+    struct sti_task task;      /* runs the calls */
+    struct quota_timer *timer; /* while `task` runs a call; else NULL. @thread the strand */
 };
 
 /* Initialize a zeroed queue and its strand. `ran` runs on the strand, after some calls. */
 void brk_journal_queue_init(struct brk_journal_queue *queue, struct broker *broker,
                             struct sti_strand *strand, pthread_mutex_t *mu,
                             void (*ran)(struct brk_journal_queue *queue));
-/* Run the task of a call on the strand, at the cost of its client. Clients take turns, and the
+/* Run the task of a call on the strand. Clients take turns, and the
  * calls of each keep their order. @thread any @locks queue->mu held */
 void brk_journal_enqueue(struct brk_journal_queue *queue, const struct sti_request *request,
                          struct sti_task *task);
@@ -165,6 +166,9 @@ void brk_journal_enqueue(struct brk_journal_queue *queue, const struct sti_reque
  * @thread any @locks none */
 bool brk_journal_try_run(struct brk_journal_queue *queue, const struct sti_request *request,
                          struct sti_task *task);
+/* Count the time of the running task for the quota of a client. A task calls this when it begins. In
+ * brk_journal_try_run it has no effect, because the transport measures that thread. */
+void brk_journal_measure(struct brk_journal_queue *queue, const struct sti_request *request);
 /* True if a call of an owner that has arrived before `at_us` may still be waiting.
  * @thread any @locks none */
 bool brk_journal_is_behind(struct brk_journal_queue *queue, uint64_t owner, uint64_t at_us);

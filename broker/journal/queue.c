@@ -46,6 +46,14 @@ static struct sti_task *pop(struct brk_journal_queue *queue, struct brk_journal_
     return task;
 }
 
+void brk_journal_measure(struct brk_journal_queue *queue, const struct sti_request *request)
+{
+    STI_ASSERT_ON_STRAND(queue->strand);
+    if (queue->timer != NULL && request != &brk_internal_request) {
+        quota_timer_start(queue->timer, &queue->broker->limits->quota, request);
+    }
+}
+
 /* Run as many calls as are waiting now, so that their changes share a batch. */
 static void run(struct sti_task *task)
 {
@@ -57,7 +65,12 @@ static void run(struct sti_task *task)
             STI_CONTAINER_OF(list_first(&queue->waiting), struct brk_journal_lane, node);
         struct sti_task *call = pop(queue, lane, now);
         pthread_mutex_unlock(queue->mu);
+        struct quota_timer timer;
+        timer.quota = NULL;
+        queue->timer = &timer;
         call->run(call);
+        queue->timer = NULL;
+        quota_timer_stop(&timer);
         now = sti_now_us(queue->host);
         pthread_mutex_lock(queue->mu);
     }

@@ -192,11 +192,14 @@ static void fetch_turn_run(struct sti_task *task)
     struct brk_fetch *f = STI_CONTAINER_OF(task, struct brk_fetch, turn.task);
     struct broker *broker = f->broker;
     uint64_t owner = f->turn.owner;
+    struct quota_timer timer;
+    quota_timer_start(&timer, &broker->limits->quota, f->call->request);
     if (f->parked) {
         fetch_continue(f);
     } else {
         fetch_begin_in_turn(f);
     }
+    quota_timer_stop(&timer);
     fetch_turn_leave(broker, &broker->queues.cpu, owner);
 }
 
@@ -777,9 +780,12 @@ static void read_turn_run(struct sti_task *task)
     struct brk_fetch *f = STI_CONTAINER_OF(task, struct brk_fetch, turn.task);
     struct broker *broker = f->broker;
     uint64_t owner = f->turn.owner;
+    struct quota_timer timer;
+    quota_timer_start(&timer, &broker->limits->quota, f->call->request);
     f->may_block = true;
     f->next_row = fetch_cancelled(f) ? f->row_count : f->next_row;
     read_rows(f);
+    quota_timer_stop(&timer);
     fetch_turn_leave(broker, &broker->queues.reads, owner);
 }
 

@@ -728,9 +728,8 @@ static bool repeat_loading(struct brk_list_offsets *o)
     return true;
 }
 
-static void offsets_run(struct sti_task *task)
+static void offsets_continue(struct brk_list_offsets *o)
 {
-    struct brk_list_offsets *o = STI_CONTAINER_OF(task, struct brk_list_offsets, turn.task);
     struct sti_list_offsets *call = o->call;
     o->turn_ends_us = sti_now_us(o->broker->host) + TURN_US;
     for (; o->next < call->row_count && o->loading < LOADING_ROWS_MAX; o->next++) {
@@ -762,6 +761,18 @@ static void offsets_run(struct sti_task *task)
     turn_leave(o->turns, o->turn.owner);
     free(o);
     call->done(call);
+}
+
+static void offsets_run(struct sti_task *task)
+{
+    struct brk_list_offsets *o = STI_CONTAINER_OF(task, struct brk_list_offsets, turn.task);
+    struct broker *broker = o->broker;
+    struct quota_timer timer;
+    quota_timer_start(&timer, &broker->limits->quota, o->call->request);
+    sti_work_begin(broker->pending); /* the timer stops after the response */
+    offsets_continue(o);
+    quota_timer_stop(&timer);
+    sti_work_end(broker->pending);
 }
 
 /* Check again whether the partition is open. */

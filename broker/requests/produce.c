@@ -383,10 +383,13 @@ static void on_turn(struct sti_task *task)
     struct turns *turns = turns_of(p);
     uint64_t ends_us = sti_now_us(p->broker->host) + TURN_US;
     bool submitted;
+    struct quota_timer timer;
+    quota_timer_start(&timer, &p->broker->limits->quota, p->call->request);
     do {
         submitted = row_submit(p, true);
     } while (submitted && p->next_row < p->row_count && turns_of(p) == turns &&
              sti_now_us(p->broker->host) < ends_us);
+    quota_timer_stop(&timer);
     turns_leave(turns, p->turn.owner);
     if (!submitted) {
         produce_pause(p);

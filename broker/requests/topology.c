@@ -418,6 +418,8 @@ static void run(struct sti_task *task)
     struct sti_topology *call = t->call;
     uint64_t owner = t->turn.owner;
     bool had_turn = t->in_turn;
+    struct quota_timer timer;
+    quota_timer_start(&timer, &broker->limits->quota, had_turn ? call->request : NULL);
     if (advance(t)) {
         cat_unref(t->image);
         free(t->listed);
@@ -429,6 +431,7 @@ static void run(struct sti_task *task)
         turns_enter(&broker->queues.cpu, &t->turn);
     }
     if (had_turn) {
+        quota_timer_stop(&timer);
         turns_leave(&broker->queues.cpu, owner);
         sti_work_end(broker->pending);
     }

@@ -78,6 +78,21 @@ static void clients_alternate_and_the_strand_never_idles(void **state)
     assert_in_range(virtual_host_now_us(vh) - began_us, CALLS * CALL_US, (CALLS + 1) * CALL_US);
 }
 
+static void the_time_of_calls_counts_for_the_quota_of_their_client(void **state)
+{
+    static const struct quota_rule rule = {.principal = "*", .rate[QUOTA_TIME] = 10};
+    static const void *rules[] = {&rule};
+    struct fixture *fix = *state;
+    fix->conf.limits.quota.rules.rows = rules;
+    fix->conf.limits.quota.rules.count = 1;
+    fix_restart(fix);
+    prepare(fix);
+    flood(fix, "g", "g");
+    virtual_host_run(vh, CALLS * CALL_US + RETRY_US);
+    assert_true(fix->vt->charge_time(fix->self, &eve, 0) > 0);
+    assert_int_equal(fix->vt->charge_time(fix->self, &bob, 0), 0);
+}
+
 static void a_session_lasts_while_its_poll_waits_for_a_turn(void **state)
 {
     struct fixture *fix = *state;
@@ -123,6 +138,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         TEST(a_client_alone_does_not_rest),
         TEST(clients_alternate_and_the_strand_never_idles),
+        TEST(the_time_of_calls_counts_for_the_quota_of_their_client),
         TEST(a_session_lasts_while_its_poll_waits_for_a_turn),
         TEST(a_drained_member_outlasts_a_disconnected_one),
     };

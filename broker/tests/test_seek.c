@@ -166,11 +166,12 @@ static void test_nobody_waits(void **state)
     }
 }
 
-/* One client has one lookup under way, whatever it asks for; others do not wait for it. */
+/* One client has one lookup for each core, whatever it asks for; others do not wait for it. */
 static void test_lookups_take_turns(void **state)
 {
     enum { MANY = 12 };
     struct fixture *fix = with_times(state);
+    ((struct broker *)fix->self)->queues.cpu.per_owner_max = 1; /* as with one core */
     struct sti_request one = {.struct_size = sizeof one, .connection = 1}, other = one;
     struct seek many[MANY], s;
     struct sti_request connections[MANY];
@@ -202,6 +203,7 @@ static void test_many_rows_take_turns(void **state)
 {
     enum { ROWS = 100 };
     struct fixture *fix = with_times(state);
+    ((struct broker *)fix->self)->queues.cpu.per_owner_max = 1; /* as with one core */
     static struct sti_list_offsets_row rows[ROWS], *pointers[ROWS];
     struct seek held, s;
     FAKE_SET(fix->fs, hold_reads, true);
@@ -235,6 +237,7 @@ static void test_reads_of_headers_take_turns(void **state)
 {
     static const int64_t asked[] = {STI_OFFSET_EARLIEST, STI_OFFSET_EPOCH_END};
     struct fixture *fix = with_times(state);
+    ((struct broker *)fix->self)->queues.cpu.per_owner_max = 1; /* as with one core */
     struct seek held, s[2];
     FAKE_SET(fix->fs, hold_reads, true);
     seek_start(fix, &held, 150, 250);

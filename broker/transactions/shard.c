@@ -425,6 +425,7 @@ static void timer_run(struct sti_task *task)
 static void request_run(struct sti_task *task)
 {
     struct txn_request *request = STI_CONTAINER_OF(task, struct txn_request, task);
+    brk_journal_measure(&request->shard->requests, txn_client(request));
     run(request->shard, request);
 }
 
