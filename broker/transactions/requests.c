@@ -91,7 +91,6 @@ static void listing_next(struct sti_task *task)
         index++;
     }
     cat_unref(image);
-    request->listing.steps = 0;
     if (index < count) {
         request->listing.bucket = index == request->index ? request->listing.bucket : 0;
         txn_submit(request, index);

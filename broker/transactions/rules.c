@@ -502,8 +502,8 @@ static int list_ids(struct txn_shard *shard, struct txn_request *request)
         }
         steps += BUCKET_STEPS;
         listing->bucket = bucket_after(shard, listing->bucket);
-        listing->steps = steps + grp_regex_steps(listing->regex) - before;
-        more = rc == STI_OK && listing->bucket != 0 && listing->steps < SLICE_STEPS;
+        uint64_t work = steps + grp_regex_steps(listing->regex) - before;
+        more = rc == STI_OK && listing->bucket != 0 && work < SLICE_STEPS;
     }
     return rc;
 }

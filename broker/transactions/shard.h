@@ -96,7 +96,6 @@ struct txn_listing {
     struct grp_regex *regex; /* NULL: every id matches */
     uint32_t bucket;         /* the next one; 0 at the start and the end of a shard */
     uint32_t generation;     /* of the shard, at the last slice */
-    uint64_t steps;          /* the work of the last slice */
     struct sti_task next;
 };
 

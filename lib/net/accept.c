@@ -35,11 +35,11 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/epoll.h>
+#include <sys/param.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
 #include "lib/base/siphash.h"
-#include "lib/base/meter.h"
 #include "net_internal.h"
 
 enum {
@@ -323,8 +323,11 @@ static uint64_t search_debt_us(const struct net_loop *loop)
 static void search_charge(struct net *net, uint64_t began_us)
 {
     uint64_t now_us = sti_now_us(net->host);
-    meter_add_debt(&net->searches_paid_us, began_us, (now_us - began_us) * SEARCH_TIME_PART,
-                   now_us + 2 * (uint64_t)SEARCH_DEBT_US);
+    uint64_t old_us = atomic_load(&net->searches_paid_us), new_us;
+    do {
+        new_us = MIN(MAX(old_us, began_us) + (now_us - began_us) * SEARCH_TIME_PART,
+                     now_us + 2 * (uint64_t)SEARCH_DEBT_US);
+    } while (!atomic_compare_exchange_weak(&net->searches_paid_us, &old_us, new_us));
 }
 
 /* The number of extra connections to evict, or of searches to skip. 0 unless searches are slow. */
