@@ -425,7 +425,7 @@ static void test_a_copied_gap_is_remembered(void **state)
 {
     struct fixture *fix = *state;
     struct sti_replica_append append;
-    uint8_t bytes[STI_BATCH_HEADER_LEN];
+    uint8_t bytes[STI_BATCH_HEADER_LEN] = {0};
     const struct sti_slice gap = sti_slice_borrow(bytes, sizeof bytes);
     elect(fix, 0);
     struct fr_partition follower = part_of(fix, 1);
