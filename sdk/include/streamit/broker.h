@@ -147,9 +147,7 @@ struct sti_produce {
      * client needs WRITE of the id; a refusal of that fails the call itself. More row statuses:
      * NO_TRANSACTION (old protocol: the partition was not added), CONCURRENT_TRANSACTIONS. */
     const struct sti_transaction *transaction;
-    /* Result; the caller sets it to 0. The time (STI_CLOCK_MONOTONIC, in microseconds) at which the
-     * broker will pause writes to the first row's topic; 0 if no pause is planned. A transport that
-     * limits the time of a client should let it use its share before then. */
+    /* Unused; the caller sets it to 0. */
     uint64_t pause_at_us;
     void (*done)(struct sti_produce *call);
     void *user; /* for the caller */

@@ -91,10 +91,10 @@ struct sti_replication_role {
 /* A read for a replica, beyond the high watermark too. Caller's memory until `done`. */
 struct sti_replica_read {
     uint32_t struct_size;
-    /* The broker can pause the `owner` of a partition for a short time, so that other clients get
-     * the node. With STI_REPLICA_MAY_WAIT, `read` then returns STI_E_THROTTLED, and `done` does not
-     * run. Serve other owners, and repeat the read after `wait_us`. Do not set the flag if a
-     * failover waits for the read. The wait should not count as lag of the replica. */
+    /* Set STI_REPLICA_MAY_WAIT for an ordinary fetch of a follower. Only the broker of version
+     * 0.2.0 postpones such a read: `read` then returns STI_E_THROTTLED, and `done` does not run.
+     * Repeat the read after `wait_us`. Do not set the flag for a repair, or if a failover waits
+     * for the read. */
     uint32_t flags;       /* STI_REPLICA_* */
     int32_t leader_epoch; /* the leader epoch that the follower knows */
     int32_t last_epoch;   /* epoch of the follower's record before read->offset; -1: none */

@@ -157,7 +157,7 @@ struct sti_storage_events {
      * rebuild the producer state. */
     void (*recovered)(void *ctx, const struct sti_batch_header *header);
     /* A sync begins or ends; `flags` has STI_SYNCING_*. Each beginning is followed by one end with
-     * the same STI_SYNCING_AWAITED, also if the sync fails. The broker uses this to share the time
+     * the same STI_SYNCING_AWAITED, also if the sync fails. A broker may use this to share the time
      * of the disk between owners. An engine need not call it. */
     void (*syncing)(void *ctx, uint32_t flags);
     /* The synced end has moved. */
