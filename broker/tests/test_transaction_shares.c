@@ -725,27 +725,6 @@ static void syncs_wait_for_their_turn(void **state)
     brk_partition_unref(part);
 }
 
-static void snapshots_wait_for_their_turn(void **state)
-{
-    struct fixture *fix = *state;
-    struct broker *broker = fix->self;
-    struct turns *syncs = &broker->queues.syncs;
-    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
-    struct brk_partition *part = partition_of(fix, 0);
-    syncs->owners[syncs->running++] = 0; /* takes the only slot */
-    syncs->max = 1;
-    (void)fix_produce(fix, "t", 0, 1);
-    part->producers.behind = UINT32_MAX;
-    (void)fix_produce(fix, "t", 0, 1);
-    virtual_host_run(vh, MOMENT_US);
-    assert_true(atomic_load(&broker->partitions->snapshot_bytes) > 0);
-    turns_leave(syncs, 0);
-    virtual_host_run(vh, MOMENT_US);
-    assert_false(atomic_load(&part->producers.saving));
-    assert_int_equal(atomic_load(&broker->partitions->snapshot_bytes), 0);
-    brk_partition_unref(part);
-}
-
 static void scans_for_aborted_transactions_wait_for_their_turn(void **state)
 {
     struct fixture *fix = *state;
@@ -996,7 +975,6 @@ int main(void)
         TEST(lists_of_aborted_transactions_end_a_fetch),
         TEST(lists_of_aborted_transactions_have_shares),
         TEST(syncs_wait_for_their_turn),
-        TEST(snapshots_wait_for_their_turn),
         TEST(scans_for_aborted_transactions_wait_for_their_turn),
         TEST(a_stolen_producer_id_with_many_epochs_does_not_delay_its_owner),
         TEST(each_producer_has_its_own_parked_batches),

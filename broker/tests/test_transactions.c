@@ -480,9 +480,31 @@ static void test_feature_level(void **state)
     assert_int_equal(call(*state, &p, STI_TRANSACTION_INIT, 0), STI_E_UNSUPPORTED);
 }
 
+static void snapshots_wait_for_their_turn(void **state)
+{
+    struct fixture *fix = *state;
+    struct broker *broker = fix->self;
+    struct turns *syncs = &broker->queues.syncs;
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    struct brk_partition *part = partition_of(fix, 0);
+    syncs->owners[syncs->running++] = 0; /* takes the only slot */
+    syncs->max = 1;
+    (void)fix_produce(fix, "t", 0, 1);
+    part->producers.behind = UINT32_MAX;
+    (void)fix_produce(fix, "t", 0, 1);
+    virtual_host_run(vh, MOMENT_US);
+    assert_true(atomic_load(&broker->partitions->snapshot_bytes) > 0);
+    turns_leave(syncs, 0);
+    virtual_host_run(vh, MOMENT_US);
+    assert_false(atomic_load(&part->producers.saving));
+    assert_int_equal(atomic_load(&broker->partitions->snapshot_bytes), 0);
+    brk_partition_unref(part);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
+        TEST(snapshots_wait_for_their_turn),
         TEST(test_commit_and_abort),
         TEST(test_a_commit_wakes_a_reader_and_batches_keep_their_order),
         TEST(test_fencing_timeout_and_operators),
