@@ -228,7 +228,11 @@ static void *producer_main(void *arg)
     load_exact_sleep();
     while (send_next(p)) {
     }
-    (void)sti_producer_flush(p->producer, p->run->bench->cli->timeout_ms, NULL);
+    /* The delivery timeout ends this wait. */
+    while (sti_producer_flush(p->producer, p->run->bench->cli->timeout_ms, NULL) ==
+               STI_E_TIMED_OUT &&
+           !cli_interrupted) {
+    }
     return NULL;
 }
 
@@ -313,6 +317,8 @@ static void *consumer_main(void *arg)
         } else if (rc != STI_E_WOULD_BLOCK &&
                    (rc != STI_E_THROTTLED || (records.flags & STI_RECORDS_IN_LINE) == 0)) {
             fail(run, rc, &err);
+        } else if (last_us < atomic_load(&cli_throttled_until_us)) {
+            last_us = cli_now_us();
         } else if ((run->bench->kind == BENCH_CONSUME || atomic_load(&run->produced)) &&
                    cli_now_us() > last_us + (uint64_t)run->bench->cli->timeout_ms * 1000u) {
             (void)sti_err_set(

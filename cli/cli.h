@@ -199,6 +199,8 @@ int cli_error(int code, const struct sti_err *err);
 /* Create a client with the command's settings.
  * @return CLI_OK, or CLI_FAILED after printing the error */
 int cli_client_new(const struct cli *cli, struct sti_client **out);
+/* When the latest wait for a quota ends, by cli_now_us; 0: there was none. */
+extern _Atomic uint64_t cli_throttled_until_us;
 /* Create cli->client if it does not exist yet.
  * @return CLI_OK, or CLI_FAILED after printing the error */
 int cli_connect(struct cli *cli);

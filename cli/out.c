@@ -1,6 +1,7 @@
 /* out.c -- prints results, errors and summaries, as text or JSON. */
 #include <poll.h>
 #include <stdarg.h>
+#include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/ioctl.h>
@@ -56,6 +57,21 @@ static void on_forwarding(void *arg, const char *why)
     cli_line(stderr, "warning: %s", why);
 }
 
+_Atomic uint64_t cli_throttled_until_us;
+
+/* Warn once, and only of a wait that a person notices. */
+static void on_throttled(void *arg, const char *why, uint32_t wait_ms)
+{
+    static _Atomic uint64_t total_ms;
+    const uint64_t noticed_ms = 1000;
+    (void)arg;
+    atomic_store(&cli_throttled_until_us, cli_now_us() + wait_ms * UINT64_C(1000));
+    uint64_t before_ms = atomic_fetch_add(&total_ms, wait_ms);
+    if (before_ms < noticed_ms && before_ms + wait_ms >= noticed_ms) {
+        cli_line(stderr, "warning: slowed down: %s", why);
+    }
+}
+
 int cli_client_new(const struct cli *cli, struct sti_client **out)
 {
     struct sti_client_config config;
@@ -70,6 +86,7 @@ int cli_client_new(const struct cli *cli, struct sti_client **out)
     }
     config.on_waiting = on_waiting;
     config.on_forwarding = on_forwarding;
+    config.on_throttled = on_throttled;
     config.arg = (void *)(uintptr_t)cli;
     int rc = cli_credentials_apply(cli, &config, &err);
     if (rc == STI_OK) {

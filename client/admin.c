@@ -234,20 +234,22 @@ static int describe_parse(struct cl_request *req)
     return STI_OK;
 }
 
-/* Send DescribeTopic to the leader of the partition `leader_of`, or to any server if it is -1. */
-static int describe(struct sti_client *client, const char *name, int32_t leader_of, uint64_t due_us,
-                    struct sti_admin_description **out, struct sti_err *err)
+/* Send DescribeTopic to the leader of the partition `leader_of`, or to any server if it is -1.
+ * @param due_us  throttle time is added to it */
+static int describe(struct sti_client *client, const char *name, int32_t leader_of,
+                    uint64_t *due_us, struct sti_admin_description **out, struct sti_err *err)
 {
     Streamit__V1__DescribeTopicRequest request = STREAMIT__V1__DESCRIBE_TOPIC_REQUEST__INIT;
     struct cl_request req = {.method = CL_DESCRIBE_TOPIC,
                              .message = &request.base,
                              .idempotent = true,
-                             .due_us = due_us,
+                             .due_us = *due_us,
                              .topic = leader_of < 0 ? NULL : cl_topic_get(client, name),
                              .partition = leader_of,
                              .parse = describe_parse};
     request.name = (char *)(uintptr_t)name;
     int rc = cl_request_run(client, &req, err);
+    *due_us = req.due_us;
     *out = req.result;
     return rc;
 }
@@ -284,8 +286,10 @@ static void describe_from_leaders(struct sti_client *client, struct description_
         for (size_t before = 0; !queried && before < i; before++) {
             queried = block->partitions[before].leader == row->leader;
         }
-        if (!queried && cl_topic_ensure(topic, due, NULL) == STI_OK &&
-            describe(client, topic->name, (int32_t)i, due, &answer, NULL) == STI_OK) {
+        uint64_t before_us = atomic_load(&topic->throttled_us);
+        bool wanted = !queried && cl_topic_ensure(topic, due, NULL) == STI_OK;
+        due += atomic_load(&topic->throttled_us) - before_us;
+        if (wanted && describe(client, topic->name, (int32_t)i, &due, &answer, NULL) == STI_OK) {
             rows_take(block, block_of(answer));
         }
     }
@@ -294,8 +298,8 @@ static void describe_from_leaders(struct sti_client *client, struct description_
 int sti_admin_describe_topic(struct sti_client *client, const char *name,
                              struct sti_admin_description **out, struct sti_err *err)
 {
-    int rc = describe(client, name == NULL ? "" : name, -1, cl_due_us(client->config.timeout_ms),
-                      out, err);
+    uint64_t due = cl_due_us(client->config.timeout_ms);
+    int rc = describe(client, name == NULL ? "" : name, -1, &due, out, err);
     if (rc == STI_OK && name != NULL) {
         describe_from_leaders(client, block_of(*out));
     }
@@ -406,7 +410,7 @@ int sti_admin_await_topic(struct sti_client *client, const char *name, uint32_t 
     struct sti_err own;
     for (uint32_t tries = 0;; tries++) {
         struct sti_admin_description *topic = NULL;
-        int rc = describe(client, name, -1, due, &topic, &own);
+        int rc = describe(client, name, -1, &due, &topic, &own);
         if (rc == STI_OK) {
             describe_from_leaders(client, block_of(topic));
         }

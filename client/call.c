@@ -19,6 +19,9 @@ bool cl_may_retry(uint32_t traits, bool idempotent)
            (idempotent || (traits & STI_TRAIT_INDEFINITE) == 0);
 }
 
+/* A quota can ask for a wait of a day. An earlier retry finds out whether it was raised. */
+enum { THROTTLE_MAX_MS = 5000 };
+
 void cl_failure_from_error(struct cl_failure *out, const Streamit__V1__Error *error)
 {
     const char *text = error->message != NULL && error->message[0] != '\0'
@@ -30,6 +33,10 @@ void cl_failure_from_error(struct cl_failure *out, const Streamit__V1__Error *er
                       (error->refresh ? STI_TRAIT_REFRESH : 0u) |
                       (sti_status_traits((int)error->code) & STI_TRAIT_FATAL);
     out->retry_after_ms = error->retry_after_ms;
+    out->over_quota = error->over_quota && out->err.code == STI_E_THROTTLED;
+    if (out->over_quota && out->retry_after_ms > THROTTLE_MAX_MS) {
+        out->retry_after_ms = THROTTLE_MAX_MS;
+    }
     out->leader_epoch = 0;
     out->answered = !error->other_cluster;
     out->other_cluster = error->other_cluster;

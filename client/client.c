@@ -94,6 +94,11 @@ static void *poll_main(void *arg)
         } else if (spins) {
             (void)sched_yield(); /* the node or the application may need this CPU */
         }
+        if (client->throttled.over_quota) {
+            client->throttled.over_quota = false;
+            client->config.on_throttled(client->config.arg, client->throttled.err.msg,
+                                        client->throttled.retry_after_ms);
+        }
     }
 }
 
@@ -352,6 +357,13 @@ bool cl_all_servers_refuse(struct sti_client *client, uint64_t since_us, struct 
     }
     (void)sti_err_set(err, STI_E_UNAVAILABLE, "%s", text);
     return true;
+}
+
+void cl_notify_throttled(struct sti_client *client, const struct cl_failure *failure)
+{
+    if (client->config.on_throttled != NULL && cl_on_poll_thread(client)) {
+        client->throttled = *failure;
+    }
 }
 
 void cl_notify_waiting(struct sti_client *client, uint64_t since_us)

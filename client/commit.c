@@ -524,7 +524,7 @@ int commit_rewind(struct sti_consumer *c, struct sti_err *err)
 
 /* ---- dead letters ---------------------------------------------------------------------------- */
 
-enum { DEAD_LETTER_HEADERS = 6, DEAD_LETTER_SLACK_MS = 1000 };
+enum { DEAD_LETTER_HEADERS = 6 };
 
 static void dead_letter_delivered(void *arg, const struct sti_delivery *delivery)
 {
@@ -620,8 +620,7 @@ static int dead_letter_send(struct member *m, struct sti_producer_topic *to,
     int rc = sti_producer_send(to, &letter, err);
     free(headers);
     if (rc == STI_OK) {
-        rc = sti_producer_flush(m->dead_letters,
-                                m->consumer->config.timeout_ms + DEAD_LETTER_SLACK_MS, err);
+        rc = sti_producer_flush(m->dead_letters, UINT32_MAX, err); /* until the delivery timeout */
     }
     if (rc == STI_OK && m->dead_letter_err.code != STI_OK) {
         rc = m->dead_letter_err.code;

@@ -526,17 +526,17 @@ static int reader_require(const struct sti_consumer *c, const char *topic, int32
 }
 
 /* Resolve a starting position to an offset. Waits for lookups where they are needed. */
-static int start_offset(struct sti_consumer *c, const struct sti_assigned *from, uint64_t due_us,
-                        int64_t *offset, struct sti_err *err)
+static int start_offset(struct sti_consumer *c, const struct sti_assigned *from, int64_t *offset,
+                        struct sti_err *err)
 {
     struct cl_topic *topic = cl_topic_get(c->client, from->topic);
     if (topic == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "consumer: out of memory");
     }
-    int rc = cl_topic_ensure(topic, due_us, err);
+    int rc = cl_topic_ensure(topic, cl_due_us(c->config.timeout_ms), err);
     int32_t count = atomic_load(&topic->count);
     if (rc == STI_OK && from->partition >= count) { /* the topic may have grown */
-        rc = cl_topic_refresh(topic, due_us, err);
+        rc = cl_topic_refresh(topic, cl_due_us(c->config.timeout_ms), err);
         count = atomic_load(&topic->count);
     }
     if (rc == STI_OK && (from->partition < 0 || from->partition >= count)) {
@@ -693,7 +693,6 @@ static int assigned_check(const struct sti_assigned *assigned, size_t count, str
 int sti_consumer_assign(struct sti_consumer *c, const struct sti_assigned *assigned, size_t count,
                         struct sti_err *err)
 {
-    uint64_t due = cl_due_us(c->config.timeout_ms);
     int64_t *offsets = calloc(count + 1, sizeof *offsets);
     if (offsets == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "consumer: out of memory");
@@ -703,7 +702,7 @@ int sti_consumer_assign(struct sti_consumer *c, const struct sti_assigned *assig
         rc = assigned_check(assigned, count, err);
     }
     for (size_t i = 0; rc == STI_OK && i < count; i++) {
-        rc = start_offset(c, &assigned[i], due, &offsets[i], err);
+        rc = start_offset(c, &assigned[i], &offsets[i], err);
     }
     pthread_mutex_lock(&c->mu);
     for (size_t i = 0; rc == STI_OK && i < count; i++) {
@@ -729,7 +728,7 @@ int sti_consumer_seek(struct sti_consumer *c, const struct sti_assigned *to, str
     int64_t offset = 0;
     int rc = reader_require(c, to->topic, to->partition, &r, err);
     if (rc == STI_OK) {
-        rc = start_offset(c, to, cl_due_us(c->config.timeout_ms), &offset, err);
+        rc = start_offset(c, to, &offset, err);
     }
     if (rc == STI_OK) {
         pthread_mutex_lock(&c->mu);

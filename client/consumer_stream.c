@@ -140,6 +140,13 @@ static bool reader_report(struct reader *r, const struct cl_failure *failure)
         consumer_stop(r, &failure->err);
         return false;
     }
+    if (failure->over_quota) { /* only the group learns of it, as a cause of lag */
+        (void)consumer_outage_add(c, &r->fetching, failure->err.code, false);
+        r->fetching.report_due_us =
+            cl_due_us(c->config.timeout_ms) + failure->retry_after_ms * UINT64_C(1000);
+        cl_notify_throttled(c->client, failure);
+        return true;
+    }
     bool long_wait = failure->retry_after_ms >= c->config.timeout_ms;
     bool urgent = long_wait || !cl_may_retry(failure->err.traits, true);
     if (consumer_outage_add(c, &r->fetching, failure->err.code, urgent)) {

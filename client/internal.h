@@ -225,6 +225,8 @@ bool cl_all_servers_refuse(struct sti_client *client, uint64_t since_us, struct 
 /* Call on_waiting once, if no server was reached for about a second after `since_us`.
  * @locks none */
 void cl_notify_waiting(struct sti_client *client, uint64_t since_us);
+/* Let the poll thread call on_throttled after its current event. Any lock may be held. */
+void cl_notify_throttled(struct sti_client *client, const struct cl_failure *failure);
 /* Return "host:port", with the default port if it is missing. The caller frees the result. Returns
  * NULL if the address is malformed or memory runs out. */
 char *cl_address_normalise(const char *server, size_t len);
@@ -274,6 +276,7 @@ struct cl_failure {
     uint32_t retry_after_ms;
     bool answered;        /* a server of the cluster has sent this error */
     bool other_cluster;   /* the server is of another cluster, and has executed nothing */
+    bool over_quota;      /* the wait before the retry is throttle time, which no timeout counts */
     bool at_once;         /* an expired token or a drained stream: no backoff, and no failure */
     int32_t leader_epoch; /* epoch of the leader in the hint; 0: not known */
     char leader_hint[CL_ADDRESS_SIZE]; /* address of the actual leader; "": not known */
@@ -360,7 +363,8 @@ struct cl_request {
     enum cl_method method;
     const ProtobufCMessage *message; /* borrowed until cl_request_start returns */
     bool idempotent;
-    uint64_t due_us; /* 0: after the timeout of the client */
+    uint64_t due_us; /* 0: after the timeout of the client. Throttle time is added to it */
+    _Atomic uint64_t *throttled_us; /* throttle time is also added here, for waiters; or NULL */
     /* Only for a request to the object store: an attempt that has been sent may last until then.
      * UINT64_MAX: without limit. */
     uint64_t store_due_us;
@@ -371,7 +375,8 @@ struct cl_request {
     bool fixed;                         /* send only to `conn` */
     bool once;                          /* never retry */
     bool lookup;                        /* it looks up a topic whose id is known */
-    bool secret; /* request and response are overwritten before they are freed */
+    bool closing; /* it is part of a close, so throttle time does not extend due_us */
+    bool secret;  /* request and response are overwritten before they are freed */
     /* Read `response`, on the poll thread. Returns STI_OK, or an error that it has put into
      * `failure`, which is retried if its traits allow it. NULL: the response is ignored. */
     int (*parse)(struct cl_request *req);
@@ -389,7 +394,7 @@ struct cl_request {
     struct cl_timer retry;
     struct cl_refusal refusal;
     grpc_slice packed;
-    uint64_t began_us;
+    uint64_t began_us, attempt_us;
     uint32_t failures;
     bool in_doubt; /* an attempt has had an unknown outcome */
     bool cancelled;
@@ -504,11 +509,12 @@ struct cl_topic {
     struct cl_topic *next;
     struct sti_client *client;
     char *name;
-    _Atomic int32_t count;    /* partitions; 0: not known yet */
-    _Atomic uint32_t version; /* grows with every update; leaders may then have moved */
-    _Atomic bool outdated;    /* the topic was deleted, and perhaps created again */
-    pthread_mutex_t mu;       /* protects the fields below */
-    pthread_cond_t refreshed; /* signalled when a refresh ends */
+    _Atomic int32_t count;         /* partitions; 0: not known yet */
+    _Atomic uint32_t version;      /* grows with every update; leaders may then have moved */
+    _Atomic bool outdated;         /* the topic was deleted, and perhaps created again */
+    _Atomic uint64_t throttled_us; /* the throttle time of all its lookups */
+    pthread_mutex_t mu;            /* protects the fields below */
+    pthread_cond_t refreshed;      /* signalled when a refresh ends */
     struct cl_refresh *running;
     uint64_t refreshes;  /* number of finished refreshes */
     struct sti_err last; /* result of the latest refresh */
@@ -588,10 +594,11 @@ struct sti_client {
     pthread_t thread;
     bool thread_started;
     _Atomic bool forwarding_reported;
-    uint64_t spin_until_us;  /* the poll thread spins until then; no other thread uses it */
-    pthread_mutex_t mu;      /* protects the lists */
-    pthread_mutex_t call_mu; /* protects the gRPC handles of unary calls; the innermost lock */
-    struct cl_conn *conns;   /* never empty */
+    uint64_t spin_until_us;      /* the poll thread spins until then; no other thread uses it */
+    struct cl_failure throttled; /* for on_throttled, if `over_quota`; only for the poll thread */
+    pthread_mutex_t mu;          /* protects the lists */
+    pthread_mutex_t call_mu;     /* protects the gRPC handles of unary calls; the innermost lock */
+    struct cl_conn *conns;       /* never empty */
     _Atomic uint32_t conn_count;
     _Atomic bool connected; /* a server was reached at least once */
     _Atomic bool waiting_reported;

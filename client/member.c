@@ -197,6 +197,13 @@ static uint64_t on_failure(struct member *m, const struct cl_failure *failure, u
         return now;
     }
     struct sti_consumer *c = m->consumer;
+    /* The cause of a long wait may be removed earlier. */
+    uint32_t asked_ms = MIN(failure->retry_after_ms, c->client->config.backoff_max_ms);
+    if (failure->over_quota) {
+        m->failures = 0; /* so the timeout starts with the next failure */
+        cl_notify_throttled(c->client, failure);
+        return now + cl_backoff_us(c->client, 0, asked_ms);
+    }
     bool removed = failure->err.code == STI_E_UNKNOWN_MEMBER;
     bool final = (failure->err.traits & (STI_TRAIT_RETRIABLE | STI_TRAIT_INDEFINITE)) == 0;
     bool moved = cl_coordinator_update(c->client, &m->coordinator, m->call.connect.conn, failure);
@@ -225,8 +232,6 @@ static uint64_t on_failure(struct member *m, const struct cl_failure *failure, u
         m->failing_since_us = now;
         notify_poll(m);
     }
-    /* A quota can ask for a day. The member must report that, and notice if the quota is raised. */
-    uint32_t asked_ms = MIN(failure->retry_after_ms, c->client->config.backoff_max_ms);
     return moved && m->failures <= IMMEDIATE_RETRIES_MAX
                ? now
                : now + cl_backoff_us(c->client, m->failures - 1, asked_ms);
@@ -669,6 +674,7 @@ static void leave(struct member *m, uint64_t due_us)
                              .message = &request.base,
                              .idempotent = true,
                              .due_us = due_us,
+                             .closing = true,
                              .coordinator = &m->coordinator};
     if (m->id[0] != '\0' && m->config.instance_id == NULL) {
         request.group = (char *)(uintptr_t)m->config.group;

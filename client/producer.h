@@ -85,6 +85,7 @@ struct partition {
     bool wait;        /* the retry needs a backoff */
     bool leaderless;  /* the backoff ends when a new leader is found */
     bool elected;     /* the backoff is short; see CL_ELECTION_BACKOFF_DIVISOR */
+    bool over_quota;  /* the backoff is throttle time */
     uint32_t retry_after_ms;
     uint32_t failures;  /* consecutive failures */
     bool stuck;         /* the last batch failed, for a reason other than throttling */
@@ -193,6 +194,7 @@ struct transaction {
     struct cl_coordinator coordinator;
     enum transaction_state state;
     bool calling;          /* a thread is in one of the four functions */
+    bool closing;          /* sti_producer_close aborts it */
     bool used;             /* the servers may have a batch or an offset of the current epoch */
     bool in_doubt;         /* an attempt to commit may be stored */
     bool offsets_in_doubt; /* see commit_transaction.in_doubt */
@@ -235,6 +237,7 @@ struct sti_producer {
     int32_t id_epoch;
     bool id_pending; /* `id_request` is in progress or scheduled */
     struct cl_request id_request;
+    _Atomic uint64_t id_throttled_us;
     struct cl_timer id_timer;
     bool moved; /* a partition has moved to another stream, which must be pumped */
     struct transaction transaction; /* with one, `id` and `id_epoch` are those of all partitions */

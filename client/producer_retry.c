@@ -26,7 +26,7 @@
  * batch may wait long for its turn on a slow network or under a quota. So the timeout restarts
  * whenever a batch is stored on the same stream, and for a batch in flight when all earlier
  * requests have their responses. It does not restart for a partition whose batch has failed for a
- * reason other than throttling (`stuck`).
+ * reason other than throttling (`stuck`). The wait after a refusal by a quota never counts.
  *
  * Lost records. The log has lost acknowledged records if the broker reports a gap that the producer
  * did not cause, or if a new batch gets an offset that was already acknowledged.
@@ -55,10 +55,24 @@ int producer_id_parse(struct cl_request *req)
     return STI_OK;
 }
 
+/* Restart the timeouts of the batches if a quota has delayed the pending request for the id.
+ * That request has a timeout of its own. */
+static void id_check_throttled(struct sti_producer *producer)
+{
+    if (producer->id_pending && atomic_load(&producer->id_throttled_us) > 0) {
+        uint64_t now = cl_now_us();
+        LIST_FOR_EACH (b, &producer->unreported, struct batch, node) {
+            producer_restart_timeout(b->part, now);
+        }
+    }
+}
+
 static void id_done(struct cl_request *req, const struct sti_err *err)
 {
     struct sti_producer *producer = STI_CONTAINER_OF(req, struct sti_producer, id_request);
     pthread_mutex_lock(&producer->mu);
+    id_check_throttled(producer);
+    atomic_store(&producer->id_throttled_us, 0);
     producer->id_pending = false;
     if (err != NULL && !cl_may_retry(err->traits, true) && err->code != STI_E_CANCELLED) {
         struct sti_err reason = *err;
@@ -81,6 +95,7 @@ static void id_fire(struct cl_timer *timer, bool cancelled)
     (void)cancelled;
     producer->id_request.message = &request.base;
     producer->id_request.due_us = cl_due_us(producer->config.delivery_timeout_ms);
+    producer->id_request.throttled_us = &producer->id_throttled_us;
     cl_request_start(producer->client, &producer->id_request);
 }
 
@@ -294,6 +309,10 @@ static bool row_failed(struct batch *b, const struct cl_failure *failure)
         producer_restart_timeout(part, batch_since_us(b));
         part->stuck = true;
     }
+    if (failure->over_quota) {
+        part->over_quota = true;
+        cl_notify_throttled(part->topic->producer->client, failure);
+    }
     if (!refused && !moved) {
         part->wait = true;
         part->leaderless = refresh;
@@ -323,9 +342,13 @@ static void round_end(struct partition *part)
         wait = cl_backoff_us(producer->client, part->failures, part->retry_after_ms) /
                (part->elected ? CL_ELECTION_BACKOFF_DIVISOR : 1u);
     }
+    if (again && part->over_quota) {
+        uint64_t since_us = part->stuck ? batch_since_us(part->sent.head) : now;
+        producer_restart_timeout(part, since_us + wait);
+    }
     part->failures++;
     bool leaderless = part->leaderless;
-    part->failed = part->wait = part->leaderless = part->elected = false;
+    part->failed = part->wait = part->leaderless = part->elected = part->over_quota = false;
     part->retry_after_ms = 0;
     if (again) { /* move the failed batches to the front of the queue */
         struct batch_list back = part->sent;
@@ -518,6 +541,7 @@ void producer_expiry_fire(struct cl_timer *timer, bool cancelled)
     uint64_t timeout_us = (uint64_t)producer->config.delivery_timeout_ms * 1000u;
     pthread_mutex_lock(&producer->mu);
     producer->expiry_armed = false;
+    id_check_throttled(producer);
     uint64_t now = cl_now_us(), next = now + timeout_us;
     struct batch *b = cancelled ? NULL : batch_of(list_first(&producer->unreported));
     while (b != NULL && b->first_us + timeout_us <= now) {

@@ -190,6 +190,10 @@ static void stream_failed(struct pstream *s, const struct cl_failure *failure)
     s->last = failure->err;
     s->elections = atomic_load(&client->elections);
     s->not_before_us = cl_now_us() + cl_backoff_us(client, s->failures++, failure->retry_after_ms);
+    if (failure->over_quota) {
+        s->progress_us = s->not_before_us; /* the delivery timeouts start again then */
+        cl_notify_throttled(client, failure);
+    }
     for (struct partition *part = s->ready; part != NULL; part = part->ready_next) {
         if (part == s->ready || part->topic != s->ready->topic) {
             cl_topic_refresh_start(part->topic->topic); /* the leader may have changed */

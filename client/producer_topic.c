@@ -86,7 +86,7 @@ static struct sti_producer_topic *topic_find(struct sti_producer *producer, cons
 int sti_producer_topic_open(struct sti_producer_topic **out, struct sti_producer *producer,
                             const char *name, struct sti_err *err)
 {
-    uint64_t due = cl_due_us(producer->config.delivery_timeout_ms);
+    uint32_t timeout_ms = producer->config.delivery_timeout_ms;
     pthread_mutex_lock(&producer->mu);
     *out = topic_find(producer, name);
     pthread_mutex_unlock(&producer->mu);
@@ -97,9 +97,10 @@ int sti_producer_topic_open(struct sti_producer_topic **out, struct sti_producer
     if (known == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "producer: out of memory");
     }
-    int rc = cl_topic_refresh(known, due, err);
-    if (rc == STI_E_UNKNOWN_TOPIC && cl_topic_auto_create(known, due, err) == STI_OK) {
-        rc = cl_topic_refresh(known, due, err);
+    int rc = cl_topic_refresh(known, cl_due_us(timeout_ms), err);
+    if (rc == STI_E_UNKNOWN_TOPIC &&
+        cl_topic_auto_create(known, cl_due_us(timeout_ms), err) == STI_OK) {
+        rc = cl_topic_refresh(known, cl_due_us(timeout_ms), err);
     }
     if (rc != STI_OK) {
         return rc;

@@ -94,6 +94,7 @@ static int request_run(struct sti_producer *producer, enum cl_method method,
                                                .message = message,
                                                .idempotent = true,
                                                .due_us = cl_due_us(timeout_ms),
+                                               .closing = producer->transaction.closing,
                                                .coordinator = &producer->transaction.coordinator,
                                                .parse = producer_id_parse};
     sti_err_clear(err);
@@ -262,6 +263,7 @@ void producer_transaction_close(struct sti_producer *producer, uint32_t timeout_
         producer->busy++;
         stop_for_abort(producer);
         if (producer->transaction.used && !producer->transaction.calling) {
+            producer->transaction.closing = true;
             (void)end(producer, false, timeout_ms, &err);
         }
         producer->busy--;

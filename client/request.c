@@ -82,6 +82,23 @@ bool cl_coordinator_update(struct sti_client *client, struct cl_coordinator *coo
 
 /* ---- attempts ------------------------------------------------------------------------------ */
 
+/* Return the wait of a request that is over a quota. Neither that wait nor the refused attempt
+ * counts against its timeout. */
+static uint64_t throttle(struct cl_request *req)
+{
+    uint64_t wait_us = cl_backoff_us(req->client, 0, req->failure.retry_after_ms);
+    uint64_t throttled_us = cl_now_us() - req->attempt_us + wait_us;
+    req->due_us += throttled_us;
+    if (req->store_due_us != 0 && req->store_due_us != UINT64_MAX) {
+        req->store_due_us += throttled_us;
+    }
+    if (req->throttled_us != NULL) {
+        atomic_fetch_add(req->throttled_us, throttled_us);
+    }
+    cl_notify_throttled(req->client, &req->failure);
+    return wait_us;
+}
+
 /* Return true if the failed request may be retried, and set the delay before the retry. */
 static bool may_repeat(struct cl_request *req, uint64_t *wait_us)
 {
@@ -89,6 +106,10 @@ static bool may_repeat(struct cl_request *req, uint64_t *wait_us)
     if (req->once || req->failure.at_once) {
         *wait_us = 0;
         return !req->once;
+    }
+    if (req->failure.over_quota && !req->closing) {
+        *wait_us = throttle(req);
+        return true;
     }
     uint32_t tried = ++req->failures;
     bool moved = req->coordinator != NULL &&
@@ -208,6 +229,7 @@ static void attempt_done(struct cl_call *call, grpc_byte_buffer *in,
 static void attempt(struct cl_request *req)
 {
     uint64_t due = req->due_us;
+    req->attempt_us = cl_now_us();
     /* After a refused token, stay with the same server: it accepts the token that it issues. */
     if (!req->fixed && req->failure.err.code != STI_E_UNAUTHENTICATED) {
         req->conn = req->topic != NULL ? cl_topic_leader(req->topic, req->partition)
@@ -404,12 +426,14 @@ static bool ring_closed(const struct cl_reply *newest)
     return false;
 }
 
-/* Collect the responses of all nodes. Each names the next node, so the nodes form a ring. */
-static int ring_run(struct sti_client *client, const struct cl_request *any, struct cl_reply **out,
+/* Collect the responses of all nodes. Each names the next node, so the nodes form a ring.
+ * Throttle time is added to the deadline of `any`. */
+static int ring_run(struct sti_client *client, struct cl_request *any, struct cl_reply **out,
                     struct sti_err *err)
 {
     struct cl_request req = *any;
     int rc = cl_request_run(client, &req, err);
+    any->due_us = req.due_us;
     while (rc == STI_OK && req.result != NULL && !ring_closed(req.result)) {
         const char *address = next_node(req.result);
         if (address[0] == '\0') {
@@ -420,10 +444,12 @@ static int ring_run(struct sti_client *client, const struct cl_request *any, str
         struct cl_reply *replies = req.result;
         req = *any;
         req.result = replies;
-        req.due_us = MIN(cl_due_us(NODE_WAIT_MS), any->due_us);
+        uint64_t due_us = MIN(cl_due_us(NODE_WAIT_MS), any->due_us);
+        req.due_us = due_us;
         req.conn = cl_conn_get(client, address);
         req.fixed = true;
         rc = req.conn == NULL ? cl_no_memory(err) : cl_request_run(client, &req, err);
+        any->due_us += req.due_us - due_us;
     }
     if (rc != STI_OK) {
         cl_replies_free(req.result);
@@ -436,11 +462,11 @@ int cl_request_all_nodes(struct sti_client *client, enum cl_method method,
                          const ProtobufCMessage *message, struct cl_reply **out,
                          struct sti_err *err)
 {
-    const struct cl_request any = {.method = method,
-                                   .message = message,
-                                   .idempotent = true,
-                                   .due_us = cl_due_us(client->config.timeout_ms),
-                                   .parse = cl_parse_reply};
+    struct cl_request any = {.method = method,
+                             .message = message,
+                             .idempotent = true,
+                             .due_us = cl_due_us(client->config.timeout_ms),
+                             .parse = cl_parse_reply};
     struct sti_err own;
     int rc;
     do { /* the next attempt skips a node that has failed */

@@ -357,6 +357,7 @@ static void refresh_begin(struct cl_topic *topic, uint64_t due_us)
                                  .lookup = atomic_load(&topic->count) > 0,
                                  .idempotent = true,
                                  .due_us = due_us,
+                                 .throttled_us = &topic->throttled_us,
                                  .parse = describe_parse,
                                  .done = describe_done};
     cl_request_start(topic->client, &r->req);
@@ -368,13 +369,16 @@ int cl_topic_refresh(struct cl_topic *topic, uint64_t due_us, struct sti_err *er
         return sti_err_set(err, STI_E_WOULD_BLOCK, "topic %s: not from a callback", topic->name);
     }
     pthread_mutex_lock(&topic->mu);
-    uint64_t seen = topic->refreshes;
+    uint64_t seen = topic->refreshes, before_us = atomic_load(&topic->throttled_us);
     pthread_mutex_unlock(&topic->mu);
     refresh_begin(topic, due_us);
     pthread_mutex_lock(&topic->mu);
     bool in_time = true;
     while (topic->refreshes == seen && in_time) {
-        in_time = cl_cond_wait_until(&topic->refreshed, &topic->mu, due_us + CL_DEADLINE_SLACK_US);
+        uint64_t throttled_us = atomic_load(&topic->throttled_us);
+        uint64_t until_us = due_us + CL_DEADLINE_SLACK_US + (throttled_us - before_us);
+        in_time = cl_cond_wait_until(&topic->refreshed, &topic->mu, until_us) ||
+                  atomic_load(&topic->throttled_us) != throttled_us;
     }
     int rc = STI_OK;
     if (topic->refreshes == seen) {

@@ -100,8 +100,12 @@ int brk_quota_refused(const struct sti_request *request, const struct quota_refu
     const char *name = request == NULL                  ? ""
                        : refusal->by == QUOTA_CLIENT_ID ? or_empty(request->client_id)
                                                         : or_empty(request->principal);
-    return sti_err_set(err, STI_E_THROTTLED, "%s \"%.60s\" is over its quota of %s = %.15g", by,
-                       name, what, refusal->rate);
+    int rc = sti_err_set(err, STI_E_THROTTLED, "%s \"%.60s\" is over its quota of %s = %.15g", by,
+                         name, what, refusal->rate);
+    if (err != NULL) {
+        err->traits |= STI_TRAIT_OVER_QUOTA;
+    }
+    return rc;
 }
 
 void brk_log_change(struct broker *broker, const struct sti_topic_change *call, int operation,

@@ -950,7 +950,7 @@ int brk_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
     struct brk_claim claim = {0};
     int rc = brk_fetch_enter(broker, call, now, &claim, &retry_after_ms, err);
     if (rc == STI_E_THROTTLED && !sti_request_delays(call->request)) {
-        brk_fetch_throttle(broker, call, err->msg, retry_after_ms);
+        brk_fetch_throttle(broker, call, err, retry_after_ms);
         return STI_OK;
     }
     if (rc != STI_OK) {

@@ -109,7 +109,7 @@ static inline void fetch_turn_leave(struct broker *broker, struct turns *turns, 
  * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_NO_MEMORY */
 int brk_fetch_check_unique(const struct brk_fetch *f, struct sti_err *err);
 /* Fail every row with STI_E_THROTTLED, and respond. */
-void brk_fetch_throttle(struct broker *broker, struct sti_fetch *call, const char *reason,
+void brk_fetch_throttle(struct broker *broker, struct sti_fetch *call, const struct sti_err *reason,
                         uint32_t retry_after_ms);
 /* Check the request against the quotas and limits, and reserve its rows in the fetch budget. The
  * caller reports STI_E_THROTTLED in the rows, and returns other errors. */

@@ -37,7 +37,7 @@ int brk_fetch_check_unique(const struct brk_fetch *f, struct sti_err *err)
     return rc;
 }
 
-void brk_fetch_throttle(struct broker *broker, struct sti_fetch *call, const char *reason,
+void brk_fetch_throttle(struct broker *broker, struct sti_fetch *call, const struct sti_err *reason,
                         uint32_t retry_after_ms)
 {
     if (call->watch != NULL) {
@@ -47,7 +47,8 @@ void brk_fetch_throttle(struct broker *broker, struct sti_fetch *call, const cha
         struct sti_fetch_row *row = call->rows[i];
         row_clear(row);
         row->status = sti_err_set(&row->err, STI_E_THROTTLED, "%.80s-%d: %s", row->topic,
-                                  row->partition, reason);
+                                  row->partition, reason->msg);
+        row->err.traits |= reason->traits & STI_TRAIT_OVER_QUOTA;
         row->retry_after_ms = retry_after_ms;
         brk_metrics_failed(broker, BRK_CALL_FETCH, row->status);
     }

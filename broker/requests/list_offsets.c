@@ -795,14 +795,15 @@ static struct turns *turns_of(struct broker *broker, const struct sti_list_offse
     return slow ? &broker->queues.reads : NULL;
 }
 
-static void offsets_throttle(struct sti_list_offsets *call, const char *reason,
+static void offsets_throttle(struct sti_list_offsets *call, const struct sti_err *reason,
                              uint32_t retry_after_ms)
 {
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_list_offsets_row *row = call->rows[i];
         row_clear(row);
         row->status = sti_err_set(&row->err, STI_E_THROTTLED, "%.80s-%d: %s", row->topic,
-                                  row->partition, reason);
+                                  row->partition, reason->msg);
+        row->err.traits |= reason->traits & STI_TRAIT_OVER_QUOTA;
         row->retry_after_ms = retry_after_ms;
     }
     call->done(call);
@@ -841,7 +842,7 @@ static int offsets_call(struct broker *broker, struct sti_list_offsets *call,
     int rc =
         brk_request_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms, err);
     if (rc == STI_E_THROTTLED && !sti_request_delays(call->request)) {
-        offsets_throttle(call, err->msg, retry_after_ms);
+        offsets_throttle(call, err, retry_after_ms);
         return STI_OK;
     }
     if (rc != STI_OK) {

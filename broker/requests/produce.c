@@ -442,13 +442,14 @@ static struct brk_produce *produce_new(struct broker *broker, struct sti_produce
 }
 
 /* Fail every row with STI_E_THROTTLED, and respond. */
-static void produce_throttle(struct broker *broker, struct sti_produce *call, const char *reason,
-                             uint32_t retry_after_ms)
+static void produce_throttle(struct broker *broker, struct sti_produce *call,
+                             const struct sti_err *reason, uint32_t retry_after_ms)
 {
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_produce_row *row = call->rows[i];
         row->status = sti_err_set(&row->err, STI_E_THROTTLED, "%.80s-%d: %s", row->topic,
-                                  row->partition, reason);
+                                  row->partition, reason->msg);
+        row->err.traits |= reason->traits & STI_TRAIT_OVER_QUOTA;
         row->retry_after_ms = retry_after_ms;
         brk_metrics_failed(broker, BRK_CALL_PRODUCE, row->status);
     }
@@ -519,7 +520,7 @@ int brk_produce(void *self, struct sti_produce *call, struct sti_err *err)
         row_clear(call->rows[i]);
     }
     if (rc == STI_E_THROTTLED) {
-        produce_throttle(broker, call, err->msg, retry_after_ms);
+        produce_throttle(broker, call, err, retry_after_ms);
         return STI_OK;
     }
     if (rc != STI_OK) {

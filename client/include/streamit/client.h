@@ -51,6 +51,11 @@
  *   STI_E_NO_MEMORY, STI_E_INTERNAL    in the client or the server; also a malformed response
  * The client passes a server's code on unchanged, so a newer server or a plugin may add codes.
  *
+ * Quotas. A client over a quota is slowed, and gets no error: throttle time does not count against
+ * timeout_ms and delivery_timeout_ms of a configuration. It does count against the time that is
+ * passed to a poll, flush or close, and against the timeouts of sessions and transactions, which
+ * the server measures. See on_throttled. STI_E_THROTTLED comes from the other limits of a server.
+ *
  * Threads. Any thread may call any function, also concurrently, unless its comment says otherwise.
  * Do not use an object after calling its free or close function. Callbacks run on the poll thread,
  * unless their comment says otherwise. They stall the whole client, so they must not block.
@@ -113,7 +118,7 @@ struct sti_client_config {
     /* Called once if calls have waited for a second and no server was ever reached. `why` has the
      * failure of each server. It may also run on a thread that makes a call (default: NULL). */
     void (*on_waiting)(void *arg, const char *why);
-    void *arg;      /* passed to on_waiting and on_forwarding */
+    void *arg;      /* passed to the callbacks of this struct */
     uint32_t flags; /* STI_CLIENT_* (default: 0) */
     /* Paths of PEM files. They are read again every second, for new connections. */
     const char *tls_ca; /* the CAs of the servers' certificates (default: NULL, the system's) */
@@ -122,6 +127,9 @@ struct sti_client_config {
     const char *user, *password; /* either these or a token (default: NULL, no authentication) */
     const char *token;           /* from sti_admin_login; it is not renewed */
     void (*on_forwarding)(void *arg, const char *why); /* called once; see docs/guides/client.md */
+    /* Called whenever a quota delays a request. `why` names the quota. The next attempt follows
+     * after about `wait_ms`, which is at most 5000 (default: NULL). */
+    void (*on_throttled)(void *arg, const char *why, uint32_t wait_ms);
 };
 
 /* Fill a client configuration with the defaults. */

@@ -21,6 +21,7 @@ void gsv_error_read(struct cursor bytes, struct sti_err *err, uint32_t *retry_af
     } else {
         (void)sti_err_set(err, -(int)error->code, "%s", error->message);
         err->traits = (error->retriable ? STI_TRAIT_RETRIABLE : 0u) |
+                      (error->over_quota ? STI_TRAIT_OVER_QUOTA : 0u) |
                       (error->refresh ? STI_TRAIT_REFRESH : 0u) |
                       (error->outcome_unknown ? STI_TRAIT_INDEFINITE : 0u);
         *retry_after_ms = error->retry_after_ms;

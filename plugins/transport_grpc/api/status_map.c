@@ -5,6 +5,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "streamit/broker.h"
 #include "wire.h"
 
 /* Value + 1, so that a hole in the table shows as 0. */
@@ -97,6 +98,7 @@ Streamit__V1__Error *gsv_error_new(struct net_arena *arena, int code, const stru
     out->retriable = (traits & STI_TRAIT_RETRIABLE) != 0;
     out->refresh = (traits & STI_TRAIT_REFRESH) != 0;
     out->outcome_unknown = (traits & STI_TRAIT_INDEFINITE) != 0;
+    out->over_quota = (traits & STI_TRAIT_OVER_QUOTA) != 0;
     bool later = code == STI_E_THROTTLED || code == STI_E_UNAVAILABLE;
     out->retry_after_ms = later ? GSV_RETRY_AFTER_MS : 0;
     return out;

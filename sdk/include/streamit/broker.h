@@ -73,6 +73,9 @@ extern "C" {
 /* The oldest minor that is compatible with this header. Major 0 allows any change. */
 #define STI_BROKER_MINOR_MIN 20
 
+/* Since 0.21. A trait of STI_E_THROTTLED: a quota is the cause, so time alone ends the wait. */
+#define STI_TRAIT_OVER_QUOTA 0x10u
+
 #define STI_TOPIC_NAME_MAX 249u
 
 /* ---- produce */
