@@ -1,4 +1,4 @@
-/* admin_access.c -- administrative calls for users and ACL rules. */
+/* admin_access.c -- administrative calls for users, ACL rules and quotas. */
 #include "internal.h"
 
 #include <stdlib.h>
@@ -13,10 +13,10 @@ _Static_assert((int)STREAMIT__V1__ACL_OPERATION__ACL_READ == (int)STI_ADMIN_ACL_
 static int change(struct sti_client *client, enum cl_method method, const ProtobufCMessage *request,
                   struct sti_err *err)
 {
-    /* Only AddAcls is idempotent: a retry of the others would fail, or invalidate new tokens. */
+    /* A retry of the other methods would fail, or invalidate new tokens. */
     struct cl_request req = {.method = method,
                              .message = request,
-                             .idempotent = method == CL_ADD_ACLS,
+                             .idempotent = method == CL_ADD_ACLS || method == CL_ALTER_QUOTA,
                              .secret = method == CL_CREATE_USER};
     return cl_request_run(client, &req, err);
 }
@@ -74,11 +74,24 @@ int sti_admin_remove_acls(struct sti_client *client, const struct sti_admin_acl 
     return acls_change(client, CL_REMOVE_ACLS, acls, count, err);
 }
 
+int sti_admin_alter_quota(struct sti_client *client, const struct sti_admin_quota *quota,
+                          struct sti_err *err)
+{
+    Streamit__V1__Quota request = STREAMIT__V1__QUOTA__INIT;
+    request.name = (char *)(uintptr_t)quota->name;
+    request.of_client_id = quota->of_client_id;
+    request.producer_byte_rate = quota->rates[STI_ADMIN_PRODUCER_BYTE_RATE];
+    request.consumer_byte_rate = quota->rates[STI_ADMIN_CONSUMER_BYTE_RATE];
+    request.request_percentage = quota->rates[STI_ADMIN_REQUEST_PERCENTAGE];
+    request.controller_mutation_rate = quota->rates[STI_ADMIN_CONTROLLER_MUTATION_RATE];
+    return change(client, CL_ALTER_QUOTA, &request.base, err);
+}
+
 /* ---- lists ---- */
 
 struct access_block {
     struct sti_admin_access access; /* first */
-    struct sti_admin_acl acls[];    /* the users follow in the same block */
+    struct sti_admin_acl acls[];    /* the users and the quotas follow in the same block */
 };
 
 static int list_parse(struct cl_request *req)
@@ -86,7 +99,8 @@ static int list_parse(struct cl_request *req)
     const Streamit__V1__AccessResponse *m = req->response;
     struct access_block *block =
         cl_result_new(req, sizeof *block + m->n_acls * sizeof block->acls[0] +
-                               m->n_users * sizeof(struct sti_admin_user));
+                               m->n_users * sizeof(struct sti_admin_user) +
+                               m->n_quotas * sizeof(struct sti_admin_quota));
     if (block == NULL) {
         return STI_E_NO_MEMORY;
     }
@@ -101,8 +115,21 @@ static int list_parse(struct cl_request *req)
     for (size_t i = 0; i < m->n_users; i++) {
         users[i] = (struct sti_admin_user){m->users[i]->name, m->users[i]->superuser};
     }
-    block->access = (struct sti_admin_access){
-        .user_count = m->n_users, .acl_count = m->n_acls, .users = users, .acls = block->acls};
+    struct sti_admin_quota *quotas = (struct sti_admin_quota *)(void *)&users[m->n_users];
+    for (size_t i = 0; i < m->n_quotas; i++) {
+        const Streamit__V1__Quota *q = m->quotas[i];
+        quotas[i] =
+            (struct sti_admin_quota){.name = q->name,
+                                     .of_client_id = q->of_client_id,
+                                     .rates = {q->producer_byte_rate, q->consumer_byte_rate,
+                                               q->request_percentage, q->controller_mutation_rate}};
+    }
+    block->access = (struct sti_admin_access){.user_count = m->n_users,
+                                              .acl_count = m->n_acls,
+                                              .users = users,
+                                              .acls = block->acls,
+                                              .quota_count = m->n_quotas,
+                                              .quotas = quotas};
     return STI_OK;
 }
 
@@ -128,6 +155,13 @@ int sti_admin_list_acls(struct sti_client *client, struct sti_admin_access **out
 {
     Streamit__V1__ListAclsRequest request = STREAMIT__V1__LIST_ACLS_REQUEST__INIT;
     return list(client, CL_LIST_ACLS, &request.base, out, err);
+}
+
+int sti_admin_list_quotas(struct sti_client *client, struct sti_admin_access **out,
+                          struct sti_err *err)
+{
+    Streamit__V1__ListQuotasRequest request = STREAMIT__V1__LIST_QUOTAS_REQUEST__INIT;
+    return list(client, CL_LIST_QUOTAS, &request.base, out, err);
 }
 
 void sti_admin_access_free(struct sti_admin_access *access)

@@ -145,6 +145,8 @@ static const char *const method_names[CL_METHOD_COUNT] = {
     [CL_ADD_ACLS] = "/streamit.v1.StreamIt/AddAcls",
     [CL_REMOVE_ACLS] = "/streamit.v1.StreamIt/RemoveAcls",
     [CL_LIST_ACLS] = "/streamit.v1.StreamIt/ListAcls",
+    [CL_ALTER_QUOTA] = "/streamit.v1.StreamIt/AlterQuota",
+    [CL_LIST_QUOTAS] = "/streamit.v1.StreamIt/ListQuotas",
     [CL_PROBE] = "/streamit.v1.StreamIt/Nothing",
 };
 

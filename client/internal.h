@@ -146,6 +146,8 @@ enum cl_method {
     CL_ADD_ACLS,
     CL_REMOVE_ACLS,
     CL_LIST_ACLS,
+    CL_ALTER_QUOTA,
+    CL_LIST_QUOTAS,
     CL_PROBE, /* a method that no server has; see connect_probe in client.c */
     CL_METHOD_COUNT
 };

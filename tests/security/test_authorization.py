@@ -77,6 +77,8 @@ CALLS = {
     "AddAcls": ({"acls": ACLS}, "create", "allow Cert:* all topic *"),
     "RemoveAcls": ({"acls": ACLS}, "delete", "allow Cert:* all topic *"),
     "ListAcls": ({}, "describe", None),
+    "AlterQuota": ({"name": "User:eve", "producer_byte_rate": -1}, "alter_configs", "quota principal User:eve"),
+    "ListQuotas": ({}, "describe_configs", None),
 }
 FOR_ALL = {"InitProducer", "ListTopics", "ListGroups", "ListTransactions"}  # that have authenticated
 

@@ -1,4 +1,5 @@
-/* access.c -- Login, and the calls about users and ACL rules. */
+/* access.c -- Login, and the calls about users, ACL rules and quotas. */
+#include <math.h>
 #include <string.h>
 
 #include "rpc.h"
@@ -57,11 +58,12 @@ void gsv_login_handle(struct gsv_rpc *rpc)
     }
 }
 
-/* ---- users and rules ---- */
+/* ---- users, rules and quotas ---- */
 
 struct access {
     struct sti_access call; /* first */
     struct sti_access_command command;
+    struct sti_quota quota;
     struct gsv_rpc *rpc;
     struct gsv_list list;
 };
@@ -89,6 +91,22 @@ static void on_acl(void *arg, const struct sti_acl *acl)
     }
 }
 
+static void on_quota(void *arg, const struct sti_quota *quota)
+{
+    Streamit__V1__Quota *row = gsv_list_add(arg, sizeof *row);
+    if (row != NULL) {
+        streamit__v1__quota__init(row);
+        row->name = gsv_list_text(arg, quota->name);
+        row->of_client_id = quota->of_client_id;
+        row->producer_byte_rate = (double)quota->produce_bytes_per_s;
+        row->consumer_byte_rate = (double)quota->fetch_bytes_per_s;
+        if (quota->struct_size >= sizeof *quota) {
+            row->request_percentage = quota->request_percentage;
+            row->controller_mutation_rate = quota->controller_mutation_rate;
+        }
+    }
+}
+
 static void on_done(struct sti_access *call)
 {
     struct access *access = (struct access *)(void *)call;
@@ -100,6 +118,9 @@ static void on_done(struct sti_access *call)
     if (access->command.operation == STI_ACCESS_LIST_USERS) {
         response.users = (Streamit__V1__User **)access->list.rows;
         response.n_users = access->list.count;
+    } else if (access->command.operation == STI_ACCESS_LIST_QUOTAS) {
+        response.quotas = (Streamit__V1__Quota **)access->list.rows;
+        response.n_quotas = access->list.count;
     } else {
         response.acls = (Streamit__V1__Acl **)access->list.rows;
         response.n_acls = access->list.count;
@@ -129,8 +150,51 @@ static bool acls_read(struct net_arena *arena, const Streamit__V1__AclsRequest *
     return command->acl_count == request->n_acls;
 }
 
-/* Convert a request to a command for the broker. @return false if memory has run out */
-static bool command_read(struct access *access, int operation, const void *request)
+static int64_t whole_part(double rate)
+{
+    return rate < 0x1p63 ? (int64_t)rate : INT64_MAX;
+}
+
+/* Convert the change of a quota. @return STI_OK, STI_E_INVALID_ARGUMENT */
+static int quota_read(const Streamit__V1__Quota *from, struct sti_quota *out, struct sti_err *err)
+{
+    static const char *const keys[] = {"producer_byte_rate", "consumer_byte_rate",
+                                       "request_percentage", "controller_mutation_rate"};
+    double rates[] = {from->producer_byte_rate, from->consumer_byte_rate, from->request_percentage,
+                      from->controller_mutation_rate};
+    const char *colon = strchr(from->name, ':');
+    bool removes_only = true;
+    for (size_t i = 0; i < sizeof rates / sizeof rates[0]; i++) {
+        bool whole = i < 2;
+        if (!isfinite(rates[i]) || (rates[i] < 0 && islessgreater(rates[i], -1.0)) ||
+            (whole && (double)whole_part(rates[i]) < rates[i])) {
+            return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                               "%s must be a positive %snumber, 0 to keep it, or -1 to remove it",
+                               keys[i], whole ? "whole " : "");
+        }
+        removes_only = removes_only && rates[i] <= 0;
+        rates[i] = rates[i] > 0 ? rates[i] : rates[i] < 0 ? 0 : STI_QUOTA_KEEP;
+    }
+    if (!removes_only && !from->of_client_id && strcmp(from->name, "*") != 0 &&
+        (colon == NULL || colon[1] == '\0' || strcmp(colon, ":*") == 0)) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "principal \"%.100s\" matches nobody: write User:NAME, Cert:NAME or *",
+                           from->name);
+    }
+    *out = (struct sti_quota){.struct_size = sizeof *out,
+                              .of_client_id = from->of_client_id,
+                              .name = from->name,
+                              .produce_bytes_per_s = whole_part(rates[0]),
+                              .fetch_bytes_per_s = whole_part(rates[1]),
+                              .request_percentage = rates[2],
+                              .controller_mutation_rate = rates[3]};
+    return STI_OK;
+}
+
+/* Convert a request to a command for the broker.
+ * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_NO_MEMORY */
+static int command_read(struct access *access, int operation, const void *request,
+                        struct sti_err *err)
 {
     struct sti_access_command *command = &access->command;
     *command = (struct sti_access_command){.struct_size = sizeof *command,
@@ -139,6 +203,7 @@ static bool command_read(struct access *access, int operation, const void *reque
                                            .password = "",
                                            .visit_user = on_user,
                                            .visit_acl = on_acl,
+                                           .visit_quota = on_quota,
                                            .arg = &access->list};
     if (operation == STI_ACCESS_CREATE_USER) {
         const Streamit__V1__CreateUserRequest *create = request;
@@ -148,9 +213,12 @@ static bool command_read(struct access *access, int operation, const void *reque
     } else if (operation == STI_ACCESS_DELETE_USER) {
         command->user = ((const Streamit__V1__DeleteUserRequest *)request)->name;
     } else if (operation == STI_ACCESS_ADD_ACLS || operation == STI_ACCESS_REMOVE_ACLS) {
-        return acls_read(&access->rpc->arena, request, command);
+        return acls_read(&access->rpc->arena, request, command) ? STI_OK : STI_E_NO_MEMORY;
+    } else if (operation == STI_ACCESS_SET_QUOTA) {
+        command->quota = &access->quota;
+        return quota_read(request, &access->quota, err);
     }
-    return true;
+    return STI_OK;
 }
 
 void gsv_access_handle(struct gsv_rpc *rpc)
@@ -161,7 +229,9 @@ void gsv_access_handle(struct gsv_rpc *rpc)
         [STI_ACCESS_LIST_USERS] = &streamit__v1__list_users_request__descriptor,
         [STI_ACCESS_ADD_ACLS] = &streamit__v1__acls_request__descriptor,
         [STI_ACCESS_REMOVE_ACLS] = &streamit__v1__acls_request__descriptor,
-        [STI_ACCESS_LIST_ACLS] = &streamit__v1__list_acls_request__descriptor};
+        [STI_ACCESS_LIST_ACLS] = &streamit__v1__list_acls_request__descriptor,
+        [STI_ACCESS_SET_QUOTA] = &streamit__v1__quota__descriptor,
+        [STI_ACCESS_LIST_QUOTAS] = &streamit__v1__list_quotas_request__descriptor};
     struct sti_err err = {0};
     const void *request = gsv_rpc_unpack(rpc, types[rpc->method->access]);
     if (request == NULL) {
@@ -177,7 +247,8 @@ void gsv_access_handle(struct gsv_rpc *rpc)
                                            .request = &rpc->request,
                                            .command = &access->command,
                                            .done = on_done};
-        if (command_read(access, rpc->method->access, request)) {
+        rc = command_read(access, rpc->method->access, request, &err);
+        if (rc == STI_OK) {
             rc = gsv_broker(rpc->gsv)->access(rpc->gsv->broker.self, &access->call, &err);
         }
     }

@@ -128,6 +128,8 @@ const struct gsv_method gsv_methods[GSV_METHODS] = {
     ACCESS("AddAcls", STI_ACCESS_ADD_ACLS, true),
     ACCESS("RemoveAcls", STI_ACCESS_REMOVE_ACLS, true),
     ACCESS("ListAcls", STI_ACCESS_LIST_ACLS, false),
+    ACCESS("AlterQuota", STI_ACCESS_SET_QUOTA, true),
+    ACCESS("ListQuotas", STI_ACCESS_LIST_QUOTAS, false),
     UNARY("/grpc.health.v1.Health/Check", "HealthCheck", gsv_health_check_handle, .broker = false),
     {.path = "/grpc.health.v1.Health/Watch",
      .label = "HealthWatch",

@@ -80,7 +80,7 @@ struct gsv_method {
     void (*drain)(struct gsv_rpc *rpc); /* called for a parked call */
 };
 
-enum { GSV_METHODS = 49, GSV_NESTED_METHOD = GSV_METHODS - 2 /* counts all nested calls */ };
+enum { GSV_METHODS = 51, GSV_NESTED_METHOD = GSV_METHODS - 2 /* counts all nested calls */ };
 extern const struct gsv_method gsv_methods[GSV_METHODS];
 /* @return the last row if there is no such method */
 const struct gsv_method *gsv_method_of(const char *path);

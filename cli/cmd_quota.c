@@ -1,0 +1,180 @@
+/* cmd_quota.c -- the quotas that are stored in the cluster: quota set|list|remove. */
+#include <math.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "cli.h"
+#include "lib/base/units.h"
+
+enum { OPT_PRINCIPAL = CLI_OPT_OWN, OPT_CLIENT_ID, NAME_SIZE = 512 };
+
+#define KEYS_TEXT                                                                                  \
+    "producer_byte_rate, consumer_byte_rate, request_percentage or controller_mutation_rate"
+
+/* By enum sti_admin_rate. */
+static const char *const keys[STI_ADMIN_RATE_COUNT] = {
+    "producer_byte_rate", "consumer_byte_rate", "request_percentage", "controller_mutation_rate"};
+
+static const char *type_of(const struct sti_admin_quota *quota)
+{
+    return quota->of_client_id ? "client-id" : "principal";
+}
+
+/* A table would round a fraction, so it gets text. */
+static json_t *rate_json(const struct cli *cli, double rate)
+{
+    if (!cli->json) {
+        return json_sprintf("%.15g", rate);
+    }
+    return rate < 0x1p63 && (double)(json_int_t)rate >= rate ? json_integer((json_int_t)rate)
+                                                             : json_real(rate);
+}
+
+static int run_list(struct cli *cli, int argc, char **argv)
+{
+    static const struct cli_column columns[] = {{"TYPE", "type", 0},
+                                                {"NAME", "name", CLI_COLUMN_CUT},
+                                                {"KEY", "key", 0},
+                                                {"VALUE", "value", 0},
+                                                {NULL, NULL, 0}};
+    struct sti_admin_access *access;
+    struct sti_err err;
+    int status;
+    if (!cli_begin(cli, argc, argv, &status)) {
+        return status;
+    }
+    int rc = sti_admin_list_quotas(cli->client, &access, &err);
+    if (rc != STI_OK) {
+        return cli_error(rc, &err);
+    }
+    json_t *rows = json_array();
+    for (size_t i = 0; i < access->quota_count; i++) {
+        const struct sti_admin_quota *quota = &access->quotas[i];
+        for (size_t k = 0; k < STI_ADMIN_RATE_COUNT; k++) {
+            if (quota->rates[k] > 0) {
+                json_array_append_new(rows,
+                                      json_pack("{s:s,s:o,s:s,s:o}", "type", type_of(quota), "name",
+                                                cli_json_name(quota->name), "key", keys[k], "value",
+                                                rate_json(cli, quota->rates[k])));
+            }
+        }
+    }
+    sti_admin_access_free(access);
+    if (cli->json) {
+        cli_print_json(json_pack("{s:O}", "quotas", rows));
+    } else {
+        cli_print_table(rows, columns);
+    }
+    json_decref(rows);
+    return CLI_OK;
+}
+
+/* Parse KEY=VALUE, or KEY for a removal. Returns -1 on success, otherwise the exit status. */
+static int parse_rate(const struct cli *cli, char *text, double rates[STI_ADMIN_RATE_COUNT])
+{
+    const char *key = strsep(&text, "=");
+    size_t k = 0;
+    while (k < STI_ADMIN_RATE_COUNT && strcmp(key, keys[k]) != 0) {
+        k++;
+    }
+    if (k == STI_ADMIN_RATE_COUNT) {
+        return cli_usage(cli, "expected " KEYS_TEXT ", found \"%s\"", key);
+    }
+    if (cli->command == &cli_quota_remove) {
+        rates[k] = STI_ADMIN_RATE_REMOVE;
+        return text == NULL ? -1 : cli_usage(cli, "expected %s without a value", key);
+    }
+    if (text == NULL) {
+        return cli_usage(cli, "expected %s=VALUE", key);
+    }
+    bool of_bytes = k <= STI_ADMIN_CONSUMER_BYTE_RATE;
+    if (of_bytes) {
+        int64_t bytes;
+        rates[k] = units_parse("bytes", text, &bytes) ? (double)bytes : 0;
+    } else {
+        char *end;
+        double value = strtod(text, &end);
+        rates[k] = *end == '\0' && isfinite(value) ? value : 0;
+    }
+    return rates[k] > 0 ? -1
+                        : cli_usage(cli, "%s: expected a positive number such as %s, found \"%s\"",
+                                    key, of_bytes ? "500k or 10M" : "0.5 or 20", text);
+}
+
+static int run_change(struct cli *cli, int argc, char **argv)
+{
+    char name[NAME_SIZE] = ""; /* the server refuses a name that fills it */
+    struct sti_admin_quota quota = {.name = name};
+    struct sti_err err;
+    int status = -1, option, names = 0;
+    cli->arguments = STI_ADMIN_RATE_COUNT;
+    while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
+        quota.of_client_id = option == OPT_CLIENT_ID;
+        bool complete =
+            quota.of_client_id || strchr(optarg, ':') != NULL || strcmp(optarg, "*") == 0;
+        (void)snprintf(name, sizeof name, "%s%s", complete ? "" : "User:", optarg);
+        names++;
+    }
+    for (int i = optind; status < 0 && i < argc; i++) {
+        status = parse_rate(cli, argv[i], quota.rates);
+    }
+    if (status >= 0) {
+        return status;
+    }
+    if (names != 1) {
+        return cli_usage(cli, "expected one --principal or one --for-client-id");
+    }
+    if (optind == argc && cli->command == &cli_quota_set) {
+        return cli_usage(cli, "expected KEY=VALUE, with the key " KEYS_TEXT);
+    }
+    for (size_t k = 0; optind == argc && k < STI_ADMIN_RATE_COUNT; k++) {
+        quota.rates[k] = STI_ADMIN_RATE_REMOVE;
+    }
+    if (cli_connect(cli) != CLI_OK) {
+        return CLI_FAILED;
+    }
+    int rc = sti_admin_alter_quota(cli->client, &quota, &err);
+    if (rc != STI_OK) {
+        return cli_error(rc, &err);
+    }
+    if (cli->json) {
+        cli_print_json(
+            json_pack("{s:s,s:o}", "type", type_of(&quota), "name", cli_json_name(name)));
+    } else {
+        cli_line(stdout, "updated the quota of %s %s", type_of(&quota), name);
+    }
+    return CLI_OK;
+}
+
+static const struct cli_option options[] = {
+    {"principal", "P", OPT_PRINCIPAL,
+     "User:NAME or just NAME; Cert:NAME for a client certificate; '*' for each one without a rate "
+     "of its own"},
+    {"for-client-id", "ID", OPT_CLIENT_ID, "or a client ID, or '*'; client IDs can be faked"},
+    {0},
+};
+const struct cli_command cli_quota_set = {
+    "quota set", "limit the rates of a principal or client ID",
+    "The arguments are KEY=VALUE, with Kafka's keys. producer_byte_rate and consumer_byte_rate are "
+    "bytes per second. request_percentage is the time that a node works for the client, in percent "
+    "of one thread. controller_mutation_rate is the number of partitions created or deleted per "
+    "second.\n\n"
+    "Other keys keep their values. Each node counts a quota by itself. A client over its quota is "
+    "slowed down.\n\n"
+    "Example:\n"
+    "  streamit quota set --principal alice producer_byte_rate=10M\n"
+    "  streamit quota set --for-client-id export request_percentage=20\n",
+    run_change, options};
+const struct cli_command cli_quota_list = {
+    "quota list", "list the stored quotas",
+    "The quotas in the configuration files of the nodes (broker.quotas) are not listed.\n\n"
+    "Example:\n"
+    "  streamit quota list\n",
+    run_list, NULL};
+const struct cli_command cli_quota_remove = {
+    "quota remove", "remove a stored quota",
+    "The arguments are the keys to remove (default: all). It is no error if one is not stored.\n\n"
+    "Example:\n"
+    "  streamit quota remove --principal alice producer_byte_rate\n"
+    "  streamit quota remove --for-client-id export\n",
+    run_change, options};
