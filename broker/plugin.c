@@ -247,7 +247,9 @@ static int broker_bind(struct broker *broker, struct sti_err *err)
 static int broker_reload(void *self, const void *conf, struct sti_err *err)
 {
     struct broker *broker = self;
-    return quota_set(&broker->limits->quota, &((const struct brk_conf *)conf)->limits.quota, err);
+    int rc = quota_set(&broker->limits->quota, &((const struct brk_conf *)conf)->limits.quota, err);
+    brk_quotas_advise(broker);
+    return rc;
 }
 
 /* Refuse new requests, and stop the background work. */

@@ -133,8 +133,7 @@ static const struct advice advice[] = {
      "Synchronise the clocks of all nodes, for example with chrony."},
     {"move_blocked", true, "These replicas work, but stay in their old storage.",
      "Add the storage instance to the node, or free space in it. The node keeps trying. To give "
-     "up, "
-     "set the old name again: `streamit alter-topic TOPIC --config storage=OLD`."},
+     "up, set the old name again: `streamit alter-topic TOPIC --config storage=OLD`."},
     {"disk_low", true, "The node slows down producers, and will refuse records soon.", free_disk},
     {"under_replicated", true, "Fewer copies exist than the topic asks for.",
      "First repair partitions without a leader, if any. "
@@ -152,8 +151,7 @@ static const struct advice advice[] = {
     {"remote_data", true, "Consumers of the topic cannot read these records.",
      "`streamit verify-remote --topic T --records` names the offsets. Put the objects back from a "
      "backup, or give the records up with `streamit delete-records`. This is shown for an hour. "
-     "See "
-     "docs/guides/tiered-storage.md."},
+     "See docs/guides/tiered-storage.md."},
     {"remote_set_aside", true,
      "The topic works, but the store may have records that its consumers do not get.",
      "Delete nothing. `streamit list-remote --topic T` shows these records under another id. Read "
@@ -237,6 +235,9 @@ static const struct advice advice[] = {
     {"anonymous_allowed", false, "A client can bypass the rules by not logging in.",
      "Give all clients credentials, then set plugins.auth_acl.anonymous = \"refuse\" and send "
      "SIGHUP."},
+    {"no_quotas", false, "One user can slow down all others, and fill the disk quickly.",
+     "Unless you trust all users, copy the default quotas of the example etc/quotas.cfg, or use "
+     "`streamit quota set --principal '*'`."},
     {"tls_expires", false, "New TLS connections will fail after that.",
      "Replace the certificate: see \"Renew a certificate\" in docs/guides/tls.md."},
     {"tls_crl_missing", false, "This listener does not check whether certificates are revoked.",

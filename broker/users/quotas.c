@@ -54,6 +54,20 @@ static bool entry_parse(const char *entry, char name[QUOTA_NAME_MAX + 1], struct
     return *end == '\0';
 }
 
+void brk_quotas_advise(struct broker *broker)
+{
+    uint32_t active = 0;
+    for (int k = 0; k < QUOTA_KINDS; k++) {
+        active |= atomic_load(&broker->limits->quota.active[k]);
+    }
+    if (broker->limits->has_auth) {
+        broker->host->health(broker->host->ctx, "no_quotas",
+                             (active & 1u << QUOTA_PRINCIPAL) == 0 ? STI_HEALTH_ADVICE
+                                                                   : STI_HEALTH_OK,
+                             "there are users, but none of them has a quota");
+    }
+}
+
 int brk_quotas_load(struct broker *broker, const struct cat_entries *access, struct sti_err *err)
 {
     uint32_t count = brk_quotas_count(access);

@@ -394,6 +394,7 @@ int brk_users_load(struct broker *broker, struct sti_err *err)
     }
     sti_err_clear(err);
     int rc = brk_quotas_load(broker, now, err);
+    brk_quotas_advise(broker);
     if (rc == STI_OK && auth != NULL) {
         rc = auth->load(broker->limits->auth.self, now->version, now->entries + own,
                         now->count - own, err);
@@ -428,6 +429,7 @@ void brk_users_start(struct broker *broker)
                                                       .operation = STI_ACCESS_BOOTSTRAP,
                                                       .user = "",
                                                       .password = ""};
+    brk_quotas_advise(broker);
     if (brk_managed_auth(broker) != NULL) {
         broker->users->bootstrap =
             (struct sti_access){.command = &command, .done = on_bootstrapped, .user = broker};

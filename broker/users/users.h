@@ -112,6 +112,8 @@ void brk_filters_end(struct brk_users *users, bool visit);
 
 /* The number of quotas, which are the first entries. */
 uint32_t brk_quotas_count(const struct cat_entries *access);
+/* Tell `streamit doctor` whether users lack quotas. Call it after the quotas have changed. */
+void brk_quotas_advise(struct broker *broker);
 /* Put the stored quotas into effect. @return STI_OK, STI_E_NO_MEMORY, STI_E_DATA_LOSS */
 int brk_quotas_load(struct broker *broker, const struct cat_entries *access, struct sti_err *err);
 /* Run a command about quotas, like sti_auth.manage. */
