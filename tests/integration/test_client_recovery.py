@@ -165,7 +165,7 @@ class Consuming(Case):
         cluster.nodes[1].on_fetch = None
         harness.until("the record", lambda: both_print(b"v0\n"))
 
-    def test_the_command_waits_for_its_turn_at_a_quota(self):
+    def test_the_command_waits_for_its_turn_at_a_limit(self):
         cluster = self.cluster(1)
         self.send(self.producer(cluster.addresses))
         cluster.nodes[1].on_fetch = refuse(pb.THROTTLED, retriable=True, retry_after_ms=100)

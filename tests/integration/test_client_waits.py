@@ -45,9 +45,21 @@ class Time(Case):
             self.assertLessEqual({driver.reports()[0][0]}, codes)
             driver.kill()
 
-    def test_an_upload_that_is_over_its_quota_each_time(self):
+    def test_a_quota_delays_the_lookup_and_the_producer_id_beyond_the_timeout(self):
+        def throttle():
+            pauses = iter([(pb.THROTTLED, {"retriable": True, "over_quota": True, "retry_after_ms": harness.EXPIRY_MS // 4})] * 5)
+            return lambda request: next(pauses, None)
+        server = self.server()
+        server.on_describe, server.on_init = throttle(), throttle()
+        driver = self.producer(server, acks=0, idempotence=1, delivery_timeout_ms=harness.EXPIRY_MS)
+        driver.ok("send", 1, 0, "v")
+        driver.ok("flush", 60000)
+        self.assertEqual((driver.reports()[0][0], server.ids), ("OK", 1))
+        driver.end()
+
+    def test_an_upload_that_meets_a_limit_each_time(self):
         """It takes longer than the timeout, and ends only if it never gets its turn."""
-        pause = (pb.THROTTLED, {"retriable": True, "retry_after_ms": harness.EXPIRY_MS // 5, "message": "over its quota"})
+        pause = (pb.THROTTLED, {"retriable": True, "retry_after_ms": harness.EXPIRY_MS // 5, "message": "the pool is full"})
         server = self.server()
         seen = []
         server.on_row = lambda row: seen.append(row.values) or (pause if len(seen) % 2 else None)

@@ -50,6 +50,7 @@ class FakeServer(GroupCalls, streamit_pb2_grpc.StreamItServicer):
                                # the stream; "late": store, and answer with an unknown outcome
         self.on_fetch = None   # (request, context, log) -> iterator of responses, instead of ours
         self.on_describe = None  # (request) -> None: answer; (code, {fields of Error}): fail
+        self.on_init = None    # likewise, for InitProducer
         self.on_time = None    # (time in ms) -> the first offset since then, instead of the end
         self.leader = leader   # (host, port, node id), if it is another server
         self.node_id = 1
@@ -100,13 +101,16 @@ class FakeServer(GroupCalls, streamit_pb2_grpc.StreamItServicer):
         hint = f"127.0.0.1:{self.ports[leader]}" if leader in self.ports else ""
         return pb.NOT_LEADER, {"retriable": True, "refresh": True, "leader_hint": hint, "message": f"node {leader} leads"}
 
-    def DescribeTopic(self, request, context):
-        self._pause(context)
-        self.describes += 1
-        refusal = self.on_describe and self.on_describe(request)
+    @staticmethod
+    def _refuse(context, refusal):
         if refusal:
             context.set_trailing_metadata((("streamit-error-bin", pb.Error(code=refusal[0], **refusal[1]).SerializeToString()),))
             context.abort(grpc.StatusCode.UNAVAILABLE, "refused")
+
+    def DescribeTopic(self, request, context):
+        self._pause(context)
+        self.describes += 1
+        self._refuse(context, self.on_describe and self.on_describe(request))
         if self.unknown:
             error = pb.Error(code=pb.UNKNOWN_TOPIC, message="there is no such topic", refresh=True)
             context.set_trailing_metadata((("streamit-error-bin", error.SerializeToString()),))
@@ -162,6 +166,7 @@ class FakeServer(GroupCalls, streamit_pb2_grpc.StreamItServicer):
         return pb.ListOffsetsResponse(partitions=rows)
 
     def InitProducer(self, request, context):
+        self._refuse(context, self.on_init and self.on_init(request))
         with self.lock:
             self.ids += 1
             mine = self.ids + 1000 * (self.node_id - 1)
