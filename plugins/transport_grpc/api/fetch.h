@@ -41,7 +41,7 @@ struct gsv_fetch {
     bool writing;             /* a message is being sent. @locks rpc->mu */
     struct sti_timer pause;   /* delays the next round when a quota is exceeded */
     bool pausing;             /* `pause` is armed. @locks rpc->mu */
-    uint32_t pause_ms;        /* what is left of the pause after the current message */
+    uint32_t pause_ms;        /* the pause after the current message */
     uint64_t silent_since_us; /* see silence_ms; 0: no round or pause has begun yet */
 };
 

@@ -16,8 +16,7 @@
  * record, whatever min_bytes is, so it delays no record.
  *
  * A round after a pause, or after a round without a message, does not begin on a network thread. The
- * client's share of that thread cannot limit it, so it waits for a turn of the client instead. If a
- * pause is longer than max_wait_ms, empty messages interrupt it, without a call to the broker.
+ * client's share of that thread cannot limit it, so it waits for a turn of the client instead.
  *
  * `round` counts the calls to the broker, so that a late event of one round cannot cancel the next.
  */
@@ -29,7 +28,6 @@
 enum { ERROR_BYTES_FREE = 512 };
 
 static void begin(struct gsv_fetch *fetch);
-static void step(struct gsv_fetch *fetch);
 
 /* Turn a THROTTLED row into a pause of the stream. If the pause is longer than the stream may be
  * silent, the row keeps its error, so that the client learns the reason. */
@@ -76,9 +74,6 @@ static void on_pause_over(struct sti_task *task)
     pthread_mutex_unlock(&rpc->mu);
     if (closed || gsv_context_continues(rpc, &err) != STI_OK) {
         gsv_stream_end(fetch->rpc, err.code, &err);
-    } else if (fetch->pause_ms > 0) { /* send an empty message, and pause again */
-        fetch->call.row_count = 0;
-        step(fetch);
     } else {
         begin_in_turn(fetch);
     }
@@ -89,10 +84,9 @@ static void begin_later(struct gsv_fetch *fetch)
 {
     struct gsv_rpc *rpc = fetch->rpc;
     const struct sti_host *host = rpc->gsv->host;
-    uint32_t part_ms = MIN(fetch->pause_ms, MAX(fetch->wait_ms, (uint32_t)GSV_IDLE_MS_MIN));
-    uint64_t now_us = sti_now_us(host), due_us = now_us + (uint64_t)part_ms * 1000u;
+    uint64_t now_us = sti_now_us(host), due_us = now_us + (uint64_t)fetch->pause_ms * 1000u;
     (void)silence_ms(fetch, now_us);
-    fetch->pause_ms -= part_ms;
+    fetch->pause_ms = 0;
     pthread_mutex_lock(&rpc->mu);
     fetch->pausing = true;
     fetch->pause = (struct sti_timer){.task.run = on_pause_over};
