@@ -53,6 +53,10 @@ static struct copy *copy_new(const struct brk_fetch *f, size_t len, size_t capac
 {
     struct ledger_account *account = account_open(f);
     enum ledger_verdict verdict = account == NULL ? LEDGER_OK : ledger_check(account, len, 0);
+    /* A response that has records ends here, and leaves the rest to the client's other fetches. */
+    if (account != NULL && verdict == LEDGER_OK && f->bytes > 0 && ledger_is_tight(account)) {
+        verdict = ledger_report(account, LEDGER_OVER_SHARE);
+    }
     struct copy *copy =
         account != NULL && verdict == LEDGER_OK ? malloc(sizeof *copy + capacity) : NULL;
     if (copy == NULL) {

@@ -632,8 +632,8 @@ static void test_reads_from_disk_take_turns(void **state)
 static void test_copies_of_storage_have_a_share(void **state)
 {
     struct fixture *fix = *state;
-    struct fetch_call f[3];
-    fix->conf.requests.fetch_copy_bytes_max = fix_total_for(fix, 100000);
+    struct fetch_call f[4];
+    fix->conf.requests.fetch_copy_bytes_max = fix_total_for(fix, 130000);
     fix_stop(fix);
     fix->fs->vtable.iface.caps |= STI_STORAGE_FILES;
     fix_start(fix);
@@ -646,9 +646,9 @@ static void test_copies_of_storage_have_a_share(void **state)
         produce_wait(&p);
         produce_fini(&p);
     }
-    for (int i = 0; i < 3; i++) {
+    for (int i = 0; i < 4; i++) {
         fetch_init(&f[i], 0);
-        f[i].call.request = i == 2 ? &bob : NULL;
+        f[i].call.request = i == 3 ? &bob : NULL;
         for (int32_t partition = 0; partition < 3; partition++) {
             fetch_add(&f[i], "t", partition, 0);
         }
@@ -657,9 +657,10 @@ static void test_copies_of_storage_have_a_share(void **state)
     }
     assert_true(f[0].rows[1].slice_count == 1 && f[0].rows[2].slice_count == 0);
     assert_int_equal(f[0].rows[2].status, STI_OK); /* the response only ends early */
-    assert_int_equal(f[1].rows[0].status, STI_E_THROTTLED);
-    assert_int_equal(f[2].rows[1].slice_count, 1);
-    for (int i = 0; i < 3; i++) {
+    assert_true(f[1].rows[0].slice_count == 1 && f[1].rows[1].slice_count == 0);
+    assert_int_equal(f[2].rows[0].status, STI_E_THROTTLED);
+    assert_int_equal(f[3].rows[1].slice_count, 1);
+    for (int i = 0; i < 4; i++) {
         fetch_fini(&f[i]);
     }
     assert_int_equal(atomic_load(&((struct broker *)fix->self)->requests->copies.used), 0);
