@@ -307,7 +307,7 @@ static int load_all(struct krn_node *node, struct krn_config *config, struct sti
         struct krn_instance *item = node->registry->items[i];
         status = krn_check_providers(node->registry, config, item->pool, item, item->conf, err);
     }
-    return status;
+    return status == STI_OK ? krn_check_ports(node->registry, err) : status;
 }
 
 int krn_node_variables(const struct krn_node *node, struct krn_config *config, struct krn_log *log,

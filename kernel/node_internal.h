@@ -123,6 +123,8 @@ int krn_check_providers(const struct krn_registry *registry, struct krn_config *
 /* Check that an administrator could log in. The auth plugin keeps what the listeners offer.
  * @return STI_OK, STI_E_CONFIG */
 int krn_check_logins(const struct krn_registry *registry, struct sti_err *err);
+/* Refuse two instances that would listen on the same address. @return STI_OK, STI_E_CONFIG */
+int krn_check_ports(const struct krn_registry *registry, struct sti_err *err);
 /* The marker of each instance, in the order of the registry. */
 const struct plugin_marker **krn_markers_of(const struct krn_node *node, apr_pool_t *pool);
 /* Compare the instances with the plugins that have written the data folder.

@@ -174,7 +174,7 @@ static bool covers(const char *host, const char *other)
            (strcmp(host, "0.0.0.0") == 0 && strchr(other, ':') == NULL);
 }
 
-static int check_ports(const struct krn_registry *registry, struct sti_err *err)
+int krn_check_ports(const struct krn_registry *registry, struct sti_err *err)
 {
     for (size_t i = 0; i < registry->count; i++) {
         struct place one = place_of(registry->items[i]);
@@ -249,9 +249,6 @@ int krn_check_start(const struct krn_node *node, struct sti_err *err)
     int status = check_data_dir(node, err);
     if (status == STI_OK) {
         status = check_audit_folder(node, err);
-    }
-    if (status == STI_OK) {
-        status = check_ports(node->registry, err);
     }
     return status == STI_OK ? krn_check_logins(node->registry, err) : status;
 }

@@ -32,19 +32,6 @@ static bool is_same(const struct krn_instance *who, const union listen_address *
     return memcmp((const uint8_t *)&has, (const uint8_t *)wanted, sizeof has) == 0;
 }
 
-/* The instance that has a socket on this port, which is in network order; or NULL. */
-static const struct krn_instance *owner_of_port(const struct krn_registry *running, uint16_t port)
-{
-    for (size_t i = 0; i < running->count; i++) {
-        for (const struct krn_socket *at = running->items[i]->sockets; at != NULL; at = at->next) {
-            if (at->port == port) {
-                return running->items[i];
-            }
-        }
-    }
-    return NULL;
-}
-
 /* Duplicate the socket of a leaving instance, or open a new one. */
 static int socket_get(const struct krn_instance *who, struct krn_socket *out, struct sti_err *err)
 {
@@ -66,13 +53,6 @@ static int socket_get(const struct krn_instance *who, struct krn_socket *out, st
         }
     }
     int status = listen_open(&out->wanted, beside, &out->fd, err);
-    const struct krn_instance *other = owner_of_port(running, out->wanted.v4.sin_port);
-    if (status == STI_E_IN_USE && other != NULL && !other->leaving) {
-        return sti_err_set(
-            err, status,
-            "cannot listen on port %u: this node uses it already; change %s.port or %s.port",
-            ntohs(out->wanted.v4.sin_port), who->section, other->section);
-    }
     if ((status == STI_E_IN_USE || status == STI_E_PERMISSION_DENIED) && err != NULL) {
         struct sti_err cause = *err;
         sti_err_set(err, status, "%s; change %s.port", cause.msg, who->section);

@@ -282,8 +282,8 @@ class Running(harness.TestCase):
         port = harness.reserve_port()
         node = self.node(sets=[f"plugins.{name}.port={port}" for name in ("transport_kafka", "metrics_prom")]).start(wait=False)
         self.assertFalse(node.wait_started())
-        self.assertEqual(node._ended(), 1)
-        self.assertIn("this node uses it already; change plugins.transport_kafka.port or plugins.metrics_prom.port", node.log_text())
+        self.assertEqual(node._ended(), 2)
+        self.assertIn(f"plugins.transport_kafka and plugins.metrics_prom both listen on port {port}", node.log_text())
 
     def test_a_second_daemon_on_the_same_data_folder(self):
         node = self.node().start()
