@@ -166,7 +166,7 @@ static int absolute(apr_pool_t *pool, const char *path, const char **out, struct
 static int read_node_group(struct krn_node *node, struct krn_config *config, struct sti_err *err)
 {
     void *conf;
-    int status = krn_config_section(config, node->pool, "node", krn_node_options,
+    int status = krn_config_section(config, node->pool, "node", "node", krn_node_options,
                                     sizeof(struct krn_node_conf), &conf, err);
     if (status != STI_OK) {
         return status;
@@ -202,7 +202,7 @@ int krn_node_folder(const char *config_path, char **data_dir, int32_t *node_id, 
     }
     int status = krn_config_read(pool, config_path, NULL, 0, groups, roots, &config, err);
     if (status == STI_OK) {
-        status = krn_config_section(config, pool, "node", krn_node_options,
+        status = krn_config_section(config, pool, "node", "node", krn_node_options,
                                     sizeof(struct krn_node_conf), &conf, err);
     }
     if (status == STI_OK) {
@@ -241,8 +241,8 @@ static struct krn_instance *add_instance(struct krn_node *node, const char *name
 static int fill_section(struct krn_config *config, struct krn_instance *item, struct sti_err *err)
 {
     const struct sti_plugin *desc = item->plugin.desc;
-    return krn_config_section(config, item->pool, item->section, desc->options, desc->conf_size,
-                              &item->conf, err);
+    return krn_config_section(config, item->pool, item->section, desc->name, desc->options,
+                              desc->conf_size, &item->conf, err);
 }
 
 static int load_builtins(struct krn_node *node, struct krn_config *config, struct sti_err *err)
@@ -302,6 +302,10 @@ static int load_all(struct krn_node *node, struct krn_config *config, struct sti
     }
     if (status == STI_OK) {
         status = krn_config_finish(config, err);
+    }
+    for (int i = 0; krn_config_warning(config, i) != NULL; i++) {
+        krn_log_event(node->args.log, STI_LOG_WARN, "option_retired",
+                      krn_config_warning(config, i));
     }
     for (size_t i = 0; i < node->registry->count && status == STI_OK; i++) {
         struct krn_instance *item = node->registry->items[i];

@@ -6,10 +6,12 @@
 #include <string.h>
 
 #include <apr_strings.h>
+#include <apr_tables.h>
 #include <libconfig.h>
 
 #include "kernel/config/config_text.h"
 #include "kernel/config/option.h"
+#include "kernel/config/retired.h"
 
 /* One --set, or one call of krn_config_override. */
 struct set {
@@ -28,7 +30,9 @@ struct krn_config {
     size_t set_count;
     size_t override_count; /* the first of `sets` are from krn_config_override */
     const char *const *builtins, *const *roots;
-    config_setting_t *plugins; /* NULL: none */
+    config_setting_t *plugins;    /* NULL: none */
+    const char *reader;           /* the plugin whose section is being read */
+    apr_array_header_t *warnings; /* of const char * */
 };
 
 static const char file_key[] = "file";
@@ -212,6 +216,25 @@ static const struct sti_option *find_option(const struct sti_option *const *tabl
     return NULL;
 }
 
+/* Find the option that a key sets, also by its former name, which adds a warning.
+ * @param removed  set to true if the key is accepted but has no effect; the result is then NULL */
+static const struct sti_option *resolve_key(struct krn_config *config,
+                                            const struct sti_option *const *table, const char *key,
+                                            const char *where, bool *removed)
+{
+    const struct sti_option *opt = find_option(table, key);
+    const struct krn_retired *old = opt == NULL ? krn_retired_find(config->reader, key) : NULL;
+    *removed = old != NULL && old->successor == NULL;
+    if (old == NULL) {
+        return opt;
+    }
+    APR_ARRAY_PUSH(config->warnings, const char *) =
+        *removed ? apr_psprintf(config->pool, "%s has no effect: remove it, and see %s", where,
+                                old->instead)
+                 : apr_psprintf(config->pool, "%s has a new name: write %s", where, old->successor);
+    return *removed ? NULL : find_option(table, old->successor);
+}
+
 static const char *suggest_option(const char *key, const struct sti_option *const *table,
                                   bool has_file)
 {
@@ -233,9 +256,10 @@ static int apply_sets(struct krn_config *config, apr_pool_t *pool, const char *p
         }
         const char *key = set->path + len + 1;
         const char *where = set->where;
-        const struct sti_option *opt = find_option(table, key);
+        bool removed;
+        const struct sti_option *opt = resolve_key(config, table, key, where, &removed);
         set->used = true;
-        if (opt == NULL && has_file && strcmp(key, file_key) == 0) {
+        if (removed || (opt == NULL && has_file && strcmp(key, file_key) == 0)) {
             continue;
         }
         if (opt == NULL) {
@@ -271,21 +295,22 @@ static int fill_group(struct krn_config *config, apr_pool_t *pool, const char *p
     int count = group == NULL ? 0 : config_setting_length(group);
     for (int i = 0; i < count && status == STI_OK; i++) {
         config_setting_t *at = config_setting_get_elem(group, (unsigned)i);
-        const struct sti_option *opt = find_option(table, at->name);
         const char *at_path = apr_pstrcat(pool, path, ".", at->name, NULL);
+        const char *where = place(config, pool, at, at_path);
+        bool removed;
+        const struct sti_option *opt = resolve_key(config, table, at->name, where, &removed);
         if (opt != NULL && (opt->flags & STI_OPT_ROOT) != 0) {
             status = sti_err_set(
                 err, STI_E_CONFIG,
                 "%s: '%s' belongs at the top level of the file, outside the groups: move it there",
-                place(config, pool, at, at_path), at->name);
+                where, at->name);
         } else if (opt != NULL) {
             status = fill_value(config, pool, opt, at_path, at, conf, err);
-        } else if (!has_file || strcmp(at->name, file_key) != 0) {
+        } else if (!removed && (!has_file || strcmp(at->name, file_key) != 0)) {
             const char *what =
                 apr_psprintf(pool, "option '%s'%s", at->name,
                              table == NULL || *table == NULL ? " (it takes no options)" : "");
-            status = unknown_key(place(config, pool, at, at_path), what,
-                                 suggest_option(at->name, table, has_file), err);
+            status = unknown_key(where, what, suggest_option(at->name, table, has_file), err);
         }
     }
     for (size_t i = 0; status == STI_OK && table != NULL && table[i] != NULL; i++) {
@@ -427,6 +452,7 @@ int krn_config_read(apr_pool_t *pool, const char *path, const char *const *sets,
     config->path = apr_pstrdup(pool, path);
     config->builtins = builtins;
     config->roots = roots;
+    config->warnings = apr_array_make(pool, 0, sizeof(const char *));
     int status = krn_config_text_read(pool, path, &config->text, err);
     if (status != STI_OK) {
         return status;
@@ -517,8 +543,8 @@ void krn_config_instance_remove(struct krn_config *config, size_t i)
 }
 
 int krn_config_section(struct krn_config *config, apr_pool_t *pool, const char *section,
-                       const struct sti_option *const *table, uint64_t conf_size, void **conf,
-                       struct sti_err *err)
+                       const char *plugin, const struct sti_option *const *table,
+                       uint64_t conf_size, void **conf, struct sti_err *err)
 {
     static const char prefix[] = "plugins.";
     config_setting_t *group = config_setting_get_member(config_root_setting(&config->cfg), section);
@@ -526,6 +552,7 @@ int krn_config_section(struct krn_config *config, apr_pool_t *pool, const char *
     if (is_instance && config->plugins != NULL) {
         group = config_setting_get_member(config->plugins, section + sizeof prefix - 1);
     }
+    config->reader = plugin;
     void *filled = table == NULL || *table == NULL ? NULL : apr_pcalloc(pool, conf_size);
     int status = fill_group(config, pool, section, group, table, is_instance, filled, err);
     if (status == STI_OK && !is_instance) {
@@ -547,6 +574,11 @@ const char *krn_config_where(struct krn_config *config, apr_pool_t *pool, const 
         return apr_pstrcat(pool, "--set ", path, NULL);
     }
     return at == NULL ? NULL : place(config, pool, at, path);
+}
+
+const char *krn_config_warning(const struct krn_config *config, int i)
+{
+    return i < config->warnings->nelts ? APR_ARRAY_IDX(config->warnings, i, const char *) : NULL;
 }
 
 void krn_config_skip(struct krn_config *config, const char *section)

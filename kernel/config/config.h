@@ -49,16 +49,19 @@ void krn_config_instance_add(struct krn_config *config, const char *instance, co
 void krn_config_instance_remove(struct krn_config *config, size_t i);
 
 /* Fill a struct of `conf_size` bytes from a section ("node", "plugins.storage_mmap"). A missing
- * section gives the defaults. *conf is NULL if `table` is NULL. */
+ * section gives the defaults. *conf is NULL if `table` is NULL.
+ * @param plugin  the name of the plugin that has this table, or "node"; see retired.h */
 int krn_config_section(struct krn_config *config, apr_pool_t *pool, const char *section,
-                       const struct sti_option *const *table, uint64_t conf_size, void **conf,
-                       struct sti_err *err);
+                       const char *plugin, const struct sti_option *const *table,
+                       uint64_t conf_size, void **conf, struct sti_err *err);
 /* Accept a section without reading it. It belongs to an optional plugin that could not be loaded.
  */
 void krn_config_skip(struct krn_config *config, const char *section);
 /* The place where an option was set, as a prefix for messages. NULL: it has its default. */
 const char *krn_config_where(struct krn_config *config, apr_pool_t *pool, const char *section,
                              const char *key);
+/* The i-th warning about a retired option in the sections read so far; NULL after the last one. */
+const char *krn_config_warning(const struct krn_config *config, int i);
 /* Fail if an override was not used by any section. */
 int krn_config_finish(struct krn_config *config, struct sti_err *err);
 

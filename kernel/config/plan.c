@@ -173,8 +173,8 @@ static int read_options(struct krn_plan *plan, struct krn_change *change, struct
 {
     const struct sti_plugin *desc = change->old->plugin.desc;
     apr_pool_create(&change->pool, change->old->pool);
-    int status = krn_config_section(plan->config, change->pool, change->section, desc->options,
-                                    desc->conf_size, &change->conf, err);
+    int status = krn_config_section(plan->config, change->pool, change->section, desc->name,
+                                    desc->options, desc->conf_size, &change->conf, err);
     change->conf = status == STI_OK ? change->conf : NULL;
     return status;
 }
@@ -272,7 +272,7 @@ static int compare_all(struct krn_plan *plan, struct sti_err *err)
         apr_pcalloc(plan->scratch, (1 + running->count + count) * sizeof *plan->changes);
     plan->changes[plan->count++] =
         (struct krn_change){.name = "node", .section = "node", .reason = ""};
-    int status = krn_config_section(plan->config, plan->scratch, "node", krn_node_options,
+    int status = krn_config_section(plan->config, plan->scratch, "node", "node", krn_node_options,
                                     sizeof *plan->node_conf, &plan->changes[0].conf, err);
     plan->node_conf = plan->changes[0].conf;
     for (; status == STI_OK && *builtin != NULL; builtin++) {
@@ -306,8 +306,9 @@ static int instance_make(struct krn_plan *plan, apr_pool_t *pool, struct krn_reg
         item->generation = change->old->generation + 1;
         item->plugin.optional = false; /* otherwise a failure would end both instances */
     }
-    return krn_config_section(plan->config, item->pool, item->section, item->plugin.desc->options,
-                              item->plugin.desc->conf_size, &item->conf, err);
+    return krn_config_section(plan->config, item->pool, item->section, item->plugin.desc->name,
+                              item->plugin.desc->options, item->plugin.desc->conf_size, &item->conf,
+                              err);
 }
 
 static int registry_make(struct krn_plan *plan, struct sti_err *err)
