@@ -234,7 +234,7 @@ def go_first():
 
 def commit():
     def git(*args):
-        return subprocess.run(["git", "-C", ROOT, *args], capture_output=True, text=True, check=False).stdout.strip()
+        return subprocess.run(["git", "-C", ROOT, *args], capture_output=True, text=True, check=False).stdout.strip() if shutil.which("git") else ""
     changed = git("status", "--porcelain", "-uno", "--", ":!*.md", ":!docs", ":!bench/results.json")  # not by a run before this one
     return (git("rev-parse", "--short=12", "HEAD") or "unknown") + (", with local changes" if changed else "")
 

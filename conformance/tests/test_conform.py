@@ -139,7 +139,10 @@ class Refusals(Case):
             file.write(b"not a library")
         os.chmod(junk, 0o644)
         self.assertIn("cannot be loaded", self.refused(junk))
-        self.assertIn("not a StreamIt plugin", self.refused(os.path.join(BUILD, "lib", "libstreamit-batch.so.1")))
+        with tempfile.TemporaryDirectory() as folder:
+            library = shutil.copy(os.path.join(BUILD, "lib", "libstreamit-batch.so.1"), folder)
+            os.chmod(library, 0o755)  # under the umask 002 it would be refused for its mode
+            self.assertIn("not a StreamIt plugin", self.refused(library))
         others = shutil.copy(MMAP, self.dir)
         os.chmod(others, 0o666)
         self.assertIn("chmod go-w", self.refused(others))

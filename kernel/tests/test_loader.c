@@ -389,6 +389,7 @@ static void test_plugin_check_describes(void **state)
 static int setup(void **state)
 {
     (void)state;
+    umask(022); /* the loader refuses files that the group may write to */
     dir = test_dir_new("loader");
     apr_initialize();
     return apr_pool_create(&pool, NULL);

@@ -36,6 +36,7 @@ def make_sysroot():
                            "--include=" + ",".join(libraries), release, new, *(f"deb {mirror} {suite} main" for suite in suites)], check=False)
     if done.returncode != 0:
         raise unittest.SkipTest("arm64 is untested: Debian's libraries for it could not be downloaded")
+    shutil.rmtree(f"{new}/dev", ignore_errors=True)  # the emulator would open these in place of the real devices
     if not os.path.exists(f"{new}/lib"):
         os.symlink("usr/lib", f"{new}/lib")
     for link in filter(os.path.islink, glob.glob(f"{new}/usr/lib/aarch64-linux-gnu/*")):
