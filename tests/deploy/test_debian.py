@@ -16,11 +16,11 @@ import harness  # noqa: E402
 
 PREPARE = """apt-get update
 apt-get install -y --no-install-recommends make sudo
-useradd --create-home --uid 1234 user
+useradd --create-home --home-dir /user --uid 1234 user
 echo 'user ALL=(ALL) NOPASSWD: ALL' > /etc/sudoers.d/user
 """
 STEPS = """umask 002
-export HOME=/home/user PATH=/usr/bin:/bin
+export HOME=/user PATH=/usr/bin:/bin
 cd; tar -xf /source.tar; cd streamit
 make run > run.log 2>&1 &
 until grep -q 'The node is ready' run.log; do
