@@ -77,9 +77,9 @@ def fetch_cold(bench):
 
 
 def transport(bench):
-    """The same loads over transport_http2, and over gRPC's C core (transport_grpc)."""
+    """The same loads over transport_grpc, and over gRPC's C core (transport_grpc_core)."""
     plan = bench.plan
-    for name, sets in (("own", ()), ("c_core", ["plugins.transport_grpc.file=transport_grpc.so"])):
+    for name, sets in (("own", ()), ("c_core", ["plugins.transport_grpc.file=transport_grpc_core.so"])):
         node = bench.node(sets).start()
         bench.prepare(plan.large * 1024)
         load(bench, node, f"{name}_produce", "produce", create(node, "large"), "--count", plan.large)
@@ -265,9 +265,9 @@ GROUPS = (
     Group("fetch-cold", fetch_cold, 4, "the node is restarted and its pages are evicted; the limit reads a second topic", (
         Row("fetch 1 KB, cold", "MB/s", "cold_mb", (Limit("a sequential read", "cold_disk"),)),)),
     Group("transport", transport, 3, "records of 1 KB, acks=leader; gRPC's C core is a node whose listener is transport_grpc. A null call is FindLeader", (
-        Row("transport_http2: produce", "MB/s", "own_produce_mb", (Limit("gRPC's C core", "c_core_produce_mb"),)),
-        Row("transport_http2: fetch", "MB/s", "own_fetch_mb", (Limit("gRPC's C core", "c_core_fetch_mb"),)),
-        Row("transport_http2: one record at a time, p50", "ms", "own_p50", (Limit("gRPC's C core", "c_core_p50"), Limit("a null call", "own_call"))))),
+        Row("transport_grpc: produce", "MB/s", "own_produce_mb", (Limit("gRPC's C core", "c_core_produce_mb"),)),
+        Row("transport_grpc: fetch", "MB/s", "own_fetch_mb", (Limit("gRPC's C core", "c_core_fetch_mb"),)),
+        Row("transport_grpc: one record at a time, p50", "ms", "own_p50", (Limit("gRPC's C core", "c_core_p50"), Limit("a null call", "own_call"))))),
     Group("many", many, 3, "one process, 64 partitions, 1 KB, unlimited rate, produced and read at once; a window of 2 MiB each", (
         Row("64 producers, 64 consumers", "MB/s", "many_mb", (Limit("one of each", "pair_mb"),)),)),
     Group("partitions", partitions, 3, "1,000 topics; every partition is written to before the kill. Then 100 consumers wait for records", (

@@ -232,6 +232,9 @@ static const struct advice advice[] = {
     {"no_authentication", false, "Everybody who can connect may read, write and delete topics.",
      "Set broker.auth for clients and plugins.peer_grpc.tls = \"require\" for peers, or allow the "
      "ports only for trusted machines (firewall)."},
+    {"unlimited_listener", false, "One client can exhaust the memory of the node.",
+     "Unless you trust all clients, set `file` of that listener to transport_grpc.so, and "
+     "restart."},
     {"anonymous_allowed", false, "A client can bypass the rules by not logging in.",
      "Give all clients credentials, then set plugins.auth_acl.anonymous = \"refuse\" and send "
      "SIGHUP."},
@@ -241,8 +244,9 @@ static const struct advice advice[] = {
     {"tls_expires", false, "New TLS connections will fail after that.",
      "Replace the certificate: see \"Renew a certificate\" in docs/guides/tls.md."},
     {"tls_crl_missing", false, "This listener does not check whether certificates are revoked.",
-     "Set tls_crl for it too, and send SIGHUP. If it loads transport_grpc.so, replace that with "
-     "transport_http2.so first."},
+     "Set tls_crl for it too, and send SIGHUP. If it loads transport_grpc_core.so, replace that "
+     "with "
+     "transport_grpc.so first."},
     {"tls_key_readable", false, "Everybody who has the key can act as this node.",
      "Give the file to the user that runs the node (chown), and run `chmod 600` on it."},
     {"memory", false, "The page cache is small, so consumers read from the disk.",

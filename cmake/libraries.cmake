@@ -101,7 +101,7 @@ streamit_optional(metrics_prom "A node has no web console, /metrics or /ready. R
 if(NOT GRPC_HAS_LOG_FUNCTION)
   set(missing "grpc<1.67")
 endif()
-streamit_optional(transport_grpc "transport_http2 serves the same API, and all shipped configurations use it.")
+streamit_optional(transport_grpc_core "transport_grpc serves the same API, and all shipped configurations use it.")
 
 streamit_find(CMOCKA cmocka)
 streamit_optional("make test" "The programs are complete.")

@@ -165,7 +165,7 @@ static void markdown_head(FILE *out)
         "their own\n"
         "    plugins: {\n"
         "      storage_mmap: { };                              # from storage_mmap.so\n"
-        "      second: { file = \"transport_http2.so\"; port = 0; };\n"
+        "      second: { file = \"transport_grpc.so\"; port = 0; };\n"
         "    };\n\n"
         "- **Command line**: `streamitd --set PATH=VALUE` overrides an option, for example "
         "`--set broker.retention_ms=3d`. Separate the\n  strings of a list by commas.\n"
@@ -339,15 +339,12 @@ static void reference_option(FILE *out, const struct sti_option *opt, const char
 
 /* Print a group of options.
  * @param file  the plugin's file if the instance has another name, else NULL */
-static void reference_group(FILE *out, const char *name, const char *file, const char *text,
+static void reference_group(FILE *out, const char *name, const char *text,
                             const struct sti_option *const *table, const char *indent)
 {
     char inner[16];
     snprintf(inner, sizeof inner, "%s  ", indent);
     fprintf(out, "%s# %s\n%s%s: {\n", indent, text, indent, name);
-    if (file != NULL) {
-        fprintf(out, "%sfile = \"%s\";\n", inner, file);
-    }
     for (size_t i = 0; table != NULL && table[i] != NULL; i++) {
         reference_option(out, table[i], inner);
     }
@@ -373,7 +370,7 @@ static void section(struct doc *doc, const char *name, const char *text,
 {
     char title[160];
     if (doc->reference) {
-        reference_group(doc->out, name, NULL, text, table, is_plugin ? "  " : "");
+        reference_group(doc->out, name, text, table, is_plugin ? "  " : "");
         return;
     }
     snprintf(title, sizeof title, "`%s%s`", is_plugin ? "plugins." : "", name);
@@ -401,27 +398,21 @@ static void plugin_section(void *arg, const char *file, const struct sti_plugin 
     size_t stem_len = strlen(file) > 3 ? strlen(file) - 3 : 0;
     snprintf(name, sizeof name, "%.*s", (int)stem_len, file);
     snprintf(text, sizeof text, "%s%s", desc->summary, stop);
-    /* Two plugins serve the public API with the same options and the instance name transport_grpc,
-     * so only the default plugin is listed. peer_sim is only for tests. */
-    if (strcmp(name, "transport_grpc") == 0 || strcmp(name, "peer_sim") == 0) {
+    /* Skip a link with a former name. transport_grpc_core has the options of transport_grpc, and
+     * peer_sim is only for tests. */
+    if (strcmp(name, desc->name) != 0 || strcmp(name, "transport_grpc_core") == 0 ||
+        strcmp(name, "peer_sim") == 0) {
         return;
     }
     struct doc *doc = arg;
     bool is_replaced =
         (desc->flags & STI_PLUGIN_LIVE) != 0 && krn_interface_below(desc, KRN_SWAP_ALL) == NULL;
     fixed_word = is_replaced ? "new instance" : "restart";
-    bool api = strcmp(name, "transport_http2") == 0;
     if (doc->reference && !is_standalone(name)) {
-        reference_group(doc->out, name, NULL, text, desc->options, "  # ");
+        reference_group(doc->out, name, text, desc->options, "  # ");
         return;
     }
-    if (doc->reference && api) {
-        reference_group(doc->out, "transport_grpc", file, text, desc->options, "  ");
-        return;
-    }
-    snprintf(text, sizeof text, "%s%s%s", desc->summary, stop,
-             api ? " The instance needs `file = \"transport_http2.so\"`." : "");
-    section(doc, api ? "transport_grpc" : name, text, desc->options, true);
+    section(doc, name, text, desc->options, true);
 }
 
 static int is_plugin_file(const struct dirent *entry)

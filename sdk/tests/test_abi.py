@@ -136,7 +136,7 @@ plugins: {{
   peer: {{ file = "{0}/peer.so"; through = "peer_grpc"; }};
   transport: {{ file = "{0}/transport.so"; port = 0; }};
   peer_grpc: {{ host = "127.0.0.1"; port = 0; }};
-  transport_grpc: {{ file = "transport_http2.so"; port = 0; }};
+  transport_grpc: {{ port = 0; }};
 }};
 """
 

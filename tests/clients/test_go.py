@@ -18,7 +18,7 @@ from test_authorization import PASSWORD, Case  # noqa: E402  (it sets the path f
 import guides  # noqa: E402
 import harness  # noqa: E402
 
-PLUGINS = ("transport_http2.so", "transport_grpc.so")
+PLUGINS = ("transport_grpc.so", "transport_grpc_core.so")
 GRPCURL = "github.com/fullstorydev/grpcurl/cmd/grpcurl@v1.8.9"
 
 

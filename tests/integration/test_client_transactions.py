@@ -82,7 +82,7 @@ class Wire(harness.TestCase):
 
 
 class WireOnGrpcCore(Wire):
-    sets = ["plugins.transport_grpc.file=transport_grpc.so"]
+    sets = ["plugins.transport_grpc.file=transport_grpc_core.so"]
 
 
 class Case(harness.TestCase):

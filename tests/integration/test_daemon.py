@@ -19,7 +19,7 @@ import grpc_client  # noqa: E402
 import harness  # noqa: E402
 
 PLUGINS = ["coordinator_range", "coordinator_sticky", "metadata_local", "metrics_prom", "replication_none", "storage_memory", "storage_mmap",
-           "transport_http2", "transport_kafka"]
+           "transport_grpc", "transport_kafka"]
 
 
 class Options(harness.TestCase):
@@ -169,8 +169,8 @@ class Refusals(harness.TestCase):
 
         folder = self.path("plugins")
         os.mkdir(folder, 0o755)
-        path = os.path.join(folder, "transport_grpc.so")
-        shutil.copy(os.path.join(harness.BUILD, "lib", "streamit", "transport_grpc.so"), path)
+        path = os.path.join(folder, "transport_grpc_core.so")
+        shutil.copy(os.path.join(harness.BUILD, "lib", "streamit", "transport_grpc_core.so"), path)
         os.chmod(path, 0o666)
         err = self.refused(harness.CONFIG, f"plugins.transport_grpc.file={path}")
         self.assertIn(path, err)

@@ -18,7 +18,7 @@ from grpc_client import grpc, pb  # noqa: E402
 from harness import WAIT_S  # noqa: E402
 
 DIRECT = [("x-routing", "client")]
-CORE = "plugins.transport_grpc.file=transport_grpc.so"
+CORE = "plugins.transport_grpc.file=transport_grpc_core.so"
 
 
 def codes(rows):

@@ -595,7 +595,7 @@ class Listeners(harness.TestCase):
         """A node with these listeners; returns the port of each."""
         with open(harness.CONFIG, encoding="utf-8") as file:
             text = file.read()
-        rows = "".join(f'\n  {name}: {{ file = "transport_grpc.so"; port = 0; {options} }};'
+        rows = "".join(f'\n  {name}: {{ file = "transport_grpc_core.so"; port = 0; {options} }};'
                        for name, options in instances.items())
         text, count = re.subn(r"^(plugins\s*[:=]\s*\{)", lambda m: m.group(1) + rows, text, flags=re.M)
         self.assertEqual(count, 1)

@@ -24,7 +24,7 @@ from grpc_client import Client, pb  # noqa: E402
 FULL = os.environ.get("STREAMIT_TEST_FULL") == "1"
 PLUGINS = os.path.join(harness.BUILD, "lib", "streamit")
 MOODY = f'file = "{os.path.join(harness.BUILD, "tests", "plugins", "moody.so")}";'
-GRPC = 'file = "transport_http2.so"; host = "127.0.0.1"; port = 0;'
+GRPC = 'file = "transport_grpc.so"; host = "127.0.0.1"; port = 0;'
 KAFKA = 'file = "transport_kafka.so"; host = "127.0.0.1"; port = 0;'
 HTTP = 'address = "127.0.0.1"; port = 0;'
 BASE = {"storage_mmap": "", "metadata_local": "", "replication_none": "", "coordinator_sticky": "",
@@ -130,7 +130,7 @@ class Listeners(Case):
                         client.sendall(request)
                     client.recv(1)
                 served.add(instance)
-        core = {"core": GRPC.replace("http2", "grpc")}
+        core = {"core": GRPC.replace("grpc", "grpc_core")}
         node, ended, served = self.start(**core), threading.Event(), set()
         preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
         requests = {"transport_grpc": preface, "core": preface, "transport_kafka": kafka_wire.encode_request("ApiVersions", 0, {}),
@@ -226,7 +226,7 @@ class Listeners(Case):
         self.assertEqual((self.plugins(), self.conditions()), (before, set()))
         self.write()
         self.assertRegex(self.cli(self.it, "reload").out, r"\ntransport_grpc +unchanged")
-        self.assertRegex(self.cli(self.it, "plugin", "list").out, r"\ntransport_grpc +transport_http2.so +\S+ +1\b")
+        self.assertRegex(self.cli(self.it, "plugin", "list").out, r"\ntransport_grpc +transport_grpc.so +\S+ +1\b")
 
     def test_new_code_needs_a_new_file_name(self):
         os.mkdir(self.path("plugins"), 0o755)
@@ -241,9 +241,9 @@ class Listeners(Case):
 
     def test_a_plugin_that_binds_by_itself_needs_a_restart(self):
         self.start()
-        self.assertEqual(self.reload(transport_grpc=GRPC.replace("http2", "grpc"), metrics_log="", status=1),
+        self.assertEqual(self.reload(transport_grpc=GRPC.replace("grpc", "grpc_core"), metrics_log="", status=1),
                          {"transport_grpc": "restart", "metrics_log": "added"})
-        self.assertIn("transport_grpc.so does not support", self.reasons["transport_grpc"])
+        self.assertIn("transport_grpc_core.so does not support", self.reasons["transport_grpc"])
 
 
 class Failures(Case):

@@ -530,7 +530,7 @@ class KafkasMeaning(Case):
         self.check_subjects()
 
     def test_the_subject_with_grpcs_core(self):
-        self.check_subjects("plugins.transport_grpc.file=transport_grpc.so", "plugins.transport_grpc.tls=require")
+        self.check_subjects("plugins.transport_grpc.file=transport_grpc_core.so", "plugins.transport_grpc.tls=require")
 
     def check_subjects(self, *sets):
         def statuses(pair):

@@ -256,7 +256,7 @@ class Wire(Case):
 
 
 class WireOfGrpcCore(Wire):
-    transport = ["plugins.transport_grpc.file=transport_grpc.so", "plugins.transport_grpc.tls=require"]
+    transport = ["plugins.transport_grpc.file=transport_grpc_core.so", "plugins.transport_grpc.tls=require"]
 
 
 class Rights(Case):

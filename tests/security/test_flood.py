@@ -485,7 +485,7 @@ class CompleteOnGrpcCore(Complete):
     of any client. So only floods that stay far below that quota can pass. See plugins/transport_grpc/core/README.md."""
 
     sent_bytes_max = math.inf if MEASURE else SETTINGS["plugins.transport_grpc.memory_bytes_max"] // 4
-    transport = ["plugins.transport_grpc.file=transport_grpc.so", "plugins.transport_grpc.tls=require"]
+    transport = ["plugins.transport_grpc.file=transport_grpc_core.so", "plugins.transport_grpc.tls=require"]
 
 
 if __name__ == "__main__":

@@ -359,7 +359,7 @@ class Http2(GnuTls, Revoking, Grpc, Case):
 
 
 class Core(Grpc, Case):
-    sets = ["plugins.transport_grpc.file=transport_grpc.so"]
+    sets = ["plugins.transport_grpc.file=transport_grpc_core.so"]
 
     def node(self, *args, **kwargs):
         node = super().node(*args, **kwargs)
@@ -371,10 +371,10 @@ class Core(Grpc, Case):
 
     def test_accept_serves_both(self):
         """Not with this plugin."""
-        self.assertIn("transport_http2.so", self.check(*self.ca.sets(self.instance, tls="accept")))
+        self.assertIn("transport_grpc.so", self.check(*self.ca.sets(self.instance, tls="accept")))
 
     def test_a_revocation_list_is_refused(self):
-        self.assertIn("transport_http2.so", self.check(*self.ca.sets(self.instance), f"plugins.transport_grpc.tls_crl={self.ca.revoke()}"))
+        self.assertIn("transport_grpc.so", self.check(*self.ca.sets(self.instance), f"plugins.transport_grpc.tls_crl={self.ca.revoke()}"))
 
 
 class Http(GnuTls, Revoking, Port, Case):

@@ -74,11 +74,11 @@ extern const struct sti_requirement *const gsv_needs[];
                    "Limit on open connections. Beyond it, idle connections are closed; if there "  \
                    "are none, calls on new connections fail with RESOURCE_EXHAUSTED. All "         \
                    "listeners together get about three quarters of the open files of the "         \
-                   "process. 0: no limit. Has no effect in transport_grpc.so."),                   \
+                   "process. 0: no limit. Has no effect in transport_grpc_core.so."),              \
         OPTION_INT(conf, "connections_per_address_max", connections_per_address_max, "0", 0,       \
                    1 << 20, NULL,                                                                  \
                    "Limit on open connections per client address. 0: no limit. Has no effect in "  \
-                   "transport_grpc.so."),                                                          \
+                   "transport_grpc_core.so."),                                                     \
         OPTION_INT(conf, "connection_idle_ms", connection_idle_ms, "0", 0, 86400000, "ms",         \
                    "A connection without calls for this long is closed gracefully; clients "       \
                    "reconnect by themselves. 0: never."),                                          \

@@ -1,6 +1,6 @@
 /* services.h -- the gRPC services of a node, and their interface to a transport.
  *
- * A transport (transport_http2, transport_grpc) owns the sockets and the calls. It reports events
+ * A transport (transport_grpc, transport_grpc_core) owns the sockets and the calls. It reports events
  * with gsv_begin, gsv_received, gsv_sent and gsv_closed, and the services act through struct
  * gsv_wire. Both directions mirror lib/http2/http2.h. Its structs for a request, a header and a
  * status are used here, but none of its functions.

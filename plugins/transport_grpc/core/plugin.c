@@ -11,7 +11,7 @@ static const struct sti_option *const options[] = {GSV_OPTION_ROWS(struct gsv_co
 static int refuse_crl(struct sti_err *err)
 {
     return sti_err_set(err, STI_E_CONFIG,
-                       "tls_crl needs file = \"transport_http2.so\": gRPC's core cannot end the "
+                       "tls_crl needs file = \"transport_grpc.so\": gRPC's core cannot end the "
                        "connections of a revoked certificate");
 }
 
@@ -21,7 +21,7 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     *self = NULL;
     if (tls->mode == TLS_ACCEPT) {
         return sti_err_set(err, STI_E_CONFIG,
-                           "tls = \"accept\" needs file = \"transport_http2.so\": gRPC's core "
+                           "tls = \"accept\" needs file = \"transport_grpc.so\": gRPC's core "
                            "cannot serve TLS and plain connections on one port");
     }
     if (tls_has_crl(tls)) {
@@ -84,10 +84,10 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .abi_major = STI_ABI_MAJOR,
     .abi_minor = 0,
     .flags = STI_PLUGIN_RESIDENT,
-    .name = "transport_grpc",
+    .name = "transport_grpc_core",
     .version = "0.2.0",
     .license = "Apache-2.0",
-    .summary = "The public API over gRPC, based on gRPC's C core. transport_http2 is the default.",
+    .summary = "The public API over gRPC, based on gRPC's C core. transport_grpc is the default.",
     .options = options,
     .conf_size = sizeof(struct gsv_conf),
     .provides = gsv_provides,

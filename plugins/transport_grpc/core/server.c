@@ -172,6 +172,10 @@ int tgr_server_start(void *self, struct sti_err *err)
         core_close(t);
         return rc;
     }
+    static const char warning[] =
+        "transport_grpc_core limits neither connections nor unfinished messages: do not expose it";
+    sti_log(t->host, STI_LOG_WARN, "unlimited_listener", warning);
+    t->host->health(t->host->ctx, "unlimited_listener", STI_HEALTH_ADVICE, warning);
     grpc_server_start(t->server);
     rc = tgr_slots_post(t, err);
     if (rc != STI_OK) {

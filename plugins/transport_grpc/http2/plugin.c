@@ -1,4 +1,4 @@
-/* plugin.c -- transport_http2: the gRPC services of the node on lib/http2.
+/* plugin.c -- transport_grpc: the gRPC services of the node on lib/http2.
  *
  * The callbacks of lib/http2 are forwarded to the services (../api), and the requests of the
  * services to lib/http2.
@@ -414,7 +414,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .abi_major = STI_ABI_MAJOR,
     .abi_minor = 0,
     .flags = STI_PLUGIN_RESIDENT | STI_PLUGIN_LIVE,
-    .name = "transport_http2",
+    .name = "transport_grpc",
     .version = "0.2.0",
     .license = "Apache-2.0",
     .summary = "The public API over gRPC, with health checks and reflection.",

@@ -134,7 +134,7 @@ static void test_member_gone(void **state)
     test_call_free(&waiting);
 }
 
-/* A member dies before it calls again. Only transport_http2 knows when a connection closes. */
+/* A member dies before it calls again. Only transport_grpc knows when a connection closes. */
 static void test_member_gone_between_calls(void **state)
 {
     struct served *f = *state;
@@ -148,7 +148,7 @@ static void test_member_gone_between_calls(void **state)
     test_call_run(&call, own, API "LeaveGroup", "\012\002g2\022\002m1", 8);
     test_call_free(&call);
     grpc_channel_destroy(own);
-    if (strcmp(f->plugin->name, "transport_http2") == 0) {
+    if (strcmp(f->plugin->name, "transport_grpc") == 0) {
         AWAIT(f, members_gone, 1);
         assert_said(f, "8: g1 'm1' 0 rows 0: --1 -1 -1 flags 0 start 0 0");
     }

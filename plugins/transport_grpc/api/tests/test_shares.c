@@ -245,7 +245,7 @@ static void test_files(void **state)
     struct rlimit before, low;
     struct pollfd crowd[CROWD];
     int closed = 0;
-    if (strstr(served_file, "transport_grpc") != NULL) {
+    if (strstr(served_file, "transport_grpc_core") != NULL) {
         skip(); /* gRPC's C core has no limit on connections */
     }
     assert_int_equal(getrlimit(RLIMIT_NOFILE, &before), 0);
