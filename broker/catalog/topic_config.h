@@ -50,7 +50,7 @@ enum { TOPIC_CONFIG_STORAGE_MAX = 64, TOPIC_CONFIG_VALUE_MAX = 1024 };
     TOPIC(TOPIC_CONFIG_FOLLOWER_RATE, follower_rate, "0", 0, INT64_MAX, NULL, "bytes",             \
           "Bytes per second that a node fetches from each other node for replicas that are not "   \
           "in sync, while replicas move to it. Only for the whole cluster, not for a single "      \
-          "topic. 0: the plugin's option catch_up_bytes_per_second.")                              \
+          "topic. 0: the plugin's option catch_up_bytes_per_s.")                                   \
     INT("index.interval.bytes", index_interval_bytes, "4k", 64, 1 << 30, "bytes",                  \
         "Bytes of log between two entries of the offset index.")                                   \
     INT("local.retention.bytes", local_retention_bytes, "-2", -2, INT64_MAX, "bytes",              \

@@ -29,7 +29,7 @@ const struct pool_size pool_sizes[MEMORY_POOLS] = {
     [POOL_COMPACTION] = {"broker.compaction_memory_bytes", "keys during compaction", 4, 48, NULL},
     [POOL_REMOTE_CACHE] = {"broker.remote_cache_bytes", "records from the object store", 6, 64,
                            NULL},
-    [POOL_HTTP_RESPONSES] = {"plugins.metrics_prom.answer_bytes_max", "unread HTTP responses", 2,
+    [POOL_HTTP_RESPONSES] = {"plugins.metrics_prom.response_bytes_max", "unread HTTP responses", 2,
                              64, STI_METRICS_ID},
 };
 

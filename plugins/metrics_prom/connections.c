@@ -235,9 +235,9 @@ void mpr_connections_init(struct mpr_connections *all, const struct sti_host *ho
                 &(struct ledger_limits){.resource = "http_connections",
                                         .what = "HTTP connections",
                                         .total_option = "metrics_prom.connections_max",
-                                        .share_option = "metrics_prom.connections_per_ip_max",
+                                        .share_option = "metrics_prom.connections_per_address_max",
                                         .total = (uint64_t)conf->connections_max,
-                                        .share = (uint64_t)conf->connections_per_ip_max});
+                                        .share = (uint64_t)conf->connections_per_address_max});
     ledger_publish(&all->ledger, host);
     pthread_mutex_init(&all->mu, NULL);
     pthread_cond_init(&all->idle, NULL);

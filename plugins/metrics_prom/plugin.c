@@ -151,7 +151,7 @@ static void prom_destroy(void *self)
 
 #define CONF struct mpr_conf
 static const struct sti_option *const prom_options[] = {
-    OPTION_STRING(CONF, "address", address, "0.0.0.0", 1, 255,
+    OPTION_STRING(CONF, "host", address, "0.0.0.0", 1, 255,
                   "Address to listen on. 0.0.0.0: all IPv4 addresses, \"::\": all addresses, "
                   "127.0.0.1: this machine only."),
     OPTION_INT(CONF, "port", port, "9090", 0, 65535, NULL,
@@ -163,10 +163,11 @@ static const struct sti_option *const prom_options[] = {
     OPTION_INT(CONF, "connections_max", connections_max, "64", 1, 10000, NULL,
                "Limit on open connections. Beyond it, the longest idle one is closed: first of a "
                "network or address that has many, last of addresses that have authenticated."),
-    OPTION_INT(CONF, "connections_per_ip_max", connections_per_ip_max, "32", 1, 10000, NULL,
+    OPTION_INT(CONF, "connections_per_address_max", connections_per_address_max, "32", 1, 10000,
+               NULL,
                "Limit on open connections per client address. Beyond it, the connection of that "
                "address that had no request for the longest time is closed."),
-    OPTION_INT(CONF, "answer_bytes_max", answer_bytes_max, "-1", -1, INT64_MAX, "bytes",
+    OPTION_INT(CONF, "response_bytes_max", response_bytes_max, "-1", -1, INT64_MAX, "bytes",
                "Limit on metrics and console data that clients have not read yet. Beyond it, "
                "requests get 503. 0: no limit." POOL_DEFAULT_HELP),
     OPTION_INT(CONF, "queries_max", queries_max, "256", 1, 10000, NULL,

@@ -510,11 +510,11 @@ int mpr_server_start(struct mpr_server **out, const struct sti_host *host,
     (void)gethostname(server->names.machine, sizeof server->names.machine - 1);
     mpr_connections_init(&server->all, host, conf);
     ledger_init_shared(&server->answers, host,
-                       &(struct ledger_limits){
-                           .resource = "http_answer_bytes",
-                           .what = "bytes of unread HTTP responses",
-                           .total_option = "metrics_prom.answer_bytes_max",
-                           .total = pool_total(host, POOL_HTTP_RESPONSES, conf->answer_bytes_max)});
+                       &(struct ledger_limits){.resource = "http_answer_bytes",
+                                               .what = "bytes of unread HTTP responses",
+                                               .total_option = "metrics_prom.response_bytes_max",
+                                               .total = pool_total(host, POOL_HTTP_RESPONSES,
+                                                                   conf->response_bytes_max)});
     ledger_publish(&server->answers, host);
     if (!threads_start(server, conf, fd)) {
         (void)close(fd);

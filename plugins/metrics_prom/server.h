@@ -17,8 +17,8 @@ struct mpr_conf {
     int64_t port;
     struct sti_option_strings host_names;
     int64_t connections_max;
-    int64_t connections_per_ip_max;
-    int64_t answer_bytes_max;
+    int64_t connections_per_address_max;
+    int64_t response_bytes_max;
     int64_t queries_max;
     int64_t timeout_ms;
     bool console, remote_records;

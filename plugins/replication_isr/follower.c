@@ -370,7 +370,7 @@ uint64_t isr_fetcher_throttle(struct isr_fetcher *fetcher, uint64_t bytes)
     STI_ASSERT_LOCKED(&fetcher->mu);
     const struct isr *isr = fetcher->node->isr;
     int64_t throttle = atomic_load(&isr->throttle);
-    uint64_t rate = (uint64_t)(throttle > 0 ? throttle : isr->conf->catch_up_bytes_per_second);
+    uint64_t rate = (uint64_t)(throttle > 0 ? throttle : isr->conf->catch_up_bytes_per_s);
     if (rate > 0 && lane_of(fetcher) == ISR_CATCH_UP) {
         uint64_t now_us = sti_now_us(fetcher->node->isr->host);
         fetcher->due_us = MAX(fetcher->due_us, now_us) + bytes * 1000000u / rate;

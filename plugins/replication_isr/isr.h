@@ -30,7 +30,7 @@ enum {
 
 struct isr_conf {
     int64_t fetch_bytes, fetch_partition_bytes, fetch_wait_ms, replica_lag_max_ms;
-    int64_t catch_up_bytes_per_second;
+    int64_t catch_up_bytes_per_s;
 };
 
 /* The bytes of records that fit into a message of the peer plugin. */
@@ -244,7 +244,7 @@ struct isr {
     void *peer_self;
     uint64_t response_bytes_max; /* this node's limit for records in a response */
     struct isr_metrics metrics;
-    _Atomic int64_t throttle; /* the cluster's rate limit; 0: catch_up_bytes_per_second */
+    _Atomic int64_t throttle; /* the cluster's rate limit; 0: catch_up_bytes_per_s */
     atomic_bool stopping;
     atomic_uint tasks;   /* posted tasks, armed timers, and responses in progress */
     atomic_uint stopped; /* partitions that have stopped following */

@@ -22,8 +22,7 @@ static const struct sti_option *const options[] = {
     OPTION_INT(
         CONF, "replica_lag_max_ms", replica_lag_max_ms, "2000", 100, 3600000, "ms",
         "A replica is removed from the in-sync replicas when it has lacked records for this long."),
-    OPTION_INT(CONF, "catch_up_bytes_per_second", catch_up_bytes_per_second, "0", 0, INT64_MAX,
-               "bytes",
+    OPTION_INT(CONF, "catch_up_bytes_per_s", catch_up_bytes_per_s, "0", 0, INT64_MAX, "bytes",
                "Limit on the bytes per second that replicas which are not in sync fetch from one "
                "leader. 0: no limit."),
     NULL};

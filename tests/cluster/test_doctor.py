@@ -44,7 +44,7 @@ class Doctor(ClusterCase):
         self.assertIn("a restart loses them", found["topic_in_memory"]["what"])
 
     def test_one_node(self):
-        node = self.node(sets=["plugins.transport_grpc.host=127.0.0.1", "plugins.metrics_prom.address=127.0.0.1"]).start()
+        node = self.node(sets=["plugins.transport_grpc.host=127.0.0.1", "plugins.metrics_prom.host=127.0.0.1"]).start()
         self.assertEqual(set(self.doctor(node)) - HERE, set())
         self.assertEqual([c["node"] for c in self.report["clocks"]], [1])
         self.cli(node, "create-topic", "orders")

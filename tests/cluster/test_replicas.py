@@ -65,7 +65,7 @@ class Replicas(LoadCase):
         follower = cluster[cluster.leader("old", 0).id % 3 + 1]
         follower.kill()
         self.cli(cluster.servers, "produce", "old", "--size", 1000, "--count", 3000, "--batch-bytes", 50000)
-        follower.sets.append("plugins.replication_isr.catch_up_bytes_per_second=1")
+        follower.sets.append("plugins.replication_isr.catch_up_bytes_per_s=1")
         follower.start()
         self.visible(follower, "a restarted node has not caught up yet")
         self.assertEqual(follower.get("/in-sync")[0], 503)

@@ -117,7 +117,7 @@ class Data(harness.TestCase):
                 self.assertFalse(self.get(node, "cluster", headers)[1].get("records"))
 
     def test_remote_records_need_a_name_of_the_node(self):
-        node = self.node(sets=["plugins.metrics_prom.address=0.0.0.0", "plugins.metrics_prom.remote_records=true"]).start()
+        node = self.node(sets=["plugins.metrics_prom.host=0.0.0.0", "plugins.metrics_prom.remote_records=true"]).start()
         self.cli(node, "create-topic", "--name", "t")
         for host, status in ("localhost:9090", 200), ("192.0.2.1", 200), ("page.example", 403), ("page.local", 403):
             self.assertEqual(self.get(node, "records", {"Host": host, "X-Forwarded-For": "192.0.2.2"}, topic="t")[0], status, host)

@@ -274,9 +274,9 @@ class Logs(Case):
 
 class Pressure(Case):
     def test_scrapes_beside_each_other_under_load_and_at_the_stop(self):
-        node = self.node(sets=["plugins.metrics_prom.connections_max=200", "plugins.metrics_prom.connections_per_ip_max=200",
+        node = self.node(sets=["plugins.metrics_prom.connections_max=200", "plugins.metrics_prom.connections_per_address_max=200",
                                "plugins.metrics_prom.timeout_ms=10m",
-                               "plugins.metrics_prom.answer_bytes_max=192M"])  # 100 pages exceed the default share
+                               "plugins.metrics_prom.response_bytes_max=192M"])  # 100 pages exceed the default share
         node.start()
         self.cli(node, "create-topic", "--name", "t", "--partitions", "8")
         loader = harness.spawn([harness.CLI, "--server", node.server, "produce", "--topic", "t", "--size", "100",

@@ -26,7 +26,7 @@ PLUGINS = os.path.join(harness.BUILD, "lib", "streamit")
 MOODY = f'file = "{os.path.join(harness.BUILD, "tests", "plugins", "moody.so")}";'
 GRPC = 'file = "transport_grpc.so"; host = "127.0.0.1"; port = 0;'
 KAFKA = 'file = "transport_kafka.so"; host = "127.0.0.1"; port = 0;'
-HTTP = 'address = "127.0.0.1"; port = 0;'
+HTTP = 'host = "127.0.0.1"; port = 0;'
 BASE = {"storage_mmap": "", "metadata_local": "", "replication_none": "", "coordinator_sticky": "",
         "transport_grpc": GRPC, "transport_kafka": KAFKA, "metrics_prom": HTTP}
 # Options that only a new instance can use.

@@ -27,7 +27,7 @@ CHOICES = [
     ["", PEER],
     ["coordinator_sticky: { };", "coordinator_range: { };"],
     [*(f'transport_grpc: {{ file = "transport_{name}.so"; host = "127.0.0.1"; port = 0; }};' for name in ("grpc", "grpc_core")), KAFKA],
-    ["", "metrics_log: { };", 'metrics_prom: { address = "127.0.0.1"; port = 0; };'],
+    ["", "metrics_log: { };", 'metrics_prom: { host = "127.0.0.1"; port = 0; };'],
     ["", 'objects_folder: { path = "STORE"; };'],
 ]
 

@@ -171,7 +171,7 @@ class ClusterNode(harness.Node):
                      f"plugins.peer_grpc.advertised_host={self.host}", f"plugins.peer_grpc.advertised_port={PEERS}",
                      f"plugins.transport_grpc.host={self.host}", f"plugins.transport_grpc.port={CLIENTS}",
                      f"plugins.transport_grpc.advertised_host={self.host}",
-                     f"plugins.metrics_prom.address={self.host}", f"plugins.metrics_prom.port={HTTP}", *sets]
+                     f"plugins.metrics_prom.host={self.host}", f"plugins.metrics_prom.port={HTTP}", *sets]
 
     @property
     def server(self):

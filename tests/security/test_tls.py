@@ -574,7 +574,7 @@ class Reports(Case):
 
     def test_one_warning_names_the_open_listeners(self):
         self.assertNotIn("no_authentication", self.node("local").start().log_text())
-        node = self.start("plugins.transport_grpc.host=0.0.0.0", "plugins.transport_kafka.host=0.0.0.0", "plugins.metrics_prom.address=0.0.0.0")
+        node = self.start("plugins.transport_grpc.host=0.0.0.0", "plugins.transport_kafka.host=0.0.0.0", "plugins.metrics_prom.host=0.0.0.0")
         [warning] = [line for line in node.logs() if line["event"] == "no_authentication"]
         self.assertCountEqual(warning["addresses"].split(", "), [f"{address} ({name})" for name, address in node.listeners.items()])
 

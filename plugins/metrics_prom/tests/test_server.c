@@ -29,8 +29,8 @@ static struct test_host *real; /* time and timers */
 static const struct mpr_conf conf = {.address = "127.0.0.1",
                                      .port = 0,
                                      .connections_max = 16,
-                                     .connections_per_ip_max = 8,
-                                     .answer_bytes_max = 100 << 20,
+                                     .connections_per_address_max = 8,
+                                     .response_bytes_max = 100 << 20,
                                      .timeout_ms = 1500};
 
 static int setup(void **state)
@@ -315,7 +315,7 @@ static bool is_closed(int fd)
 static void test_slow_clients_make_room(void **state)
 {
     (void)state;
-    enum { EACH = 8 }; /* connections_per_ip_max; two addresses reach connections_max */
+    enum { EACH = 8 }; /* connections_per_address_max; two addresses reach connections_max */
     int slow[2 * EACH];
     for (int i = 0; i < 2 * EACH; i++) {
         slow[i] = dial_from(i < EACH ? 1 : 2);
@@ -472,7 +472,7 @@ static void test_unread_answers_cost_only_their_client(void **state)
     check_answer(
         scrape_from(2),
         "127.0.0.2 would exceed its share of bytes of unread HTTP "
-        "responses (node.client_share_percent of metrics_prom.answer_bytes_max = 1048576)");
+        "responses (node.client_share_percent of metrics_prom.response_bytes_max = 1048576)");
     check_answer(scrape_from(3), "\npage 3\n");
     (void)close(lazy);
 }

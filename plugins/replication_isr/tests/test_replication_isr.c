@@ -463,7 +463,7 @@ static void test_lost_records(void **state)
 static void test_catches_up(void **state)
 {
     (void)state;
-    const char *const options[] = {"catch_up_bytes_per_second", "240000", /* 10,000 records */
+    const char *const options[] = {"catch_up_bytes_per_s", "240000", /* 10,000 records */
                                    "fetch_partition_bytes", "4096", NULL};
     struct world *w = start_with((struct world_conf){.options = options});
     world_kill(w, 2, 10 * MS);
