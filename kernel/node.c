@@ -304,7 +304,7 @@ static int load_all(struct krn_node *node, struct krn_config *config, struct sti
         status = krn_config_finish(config, err);
     }
     for (int i = 0; krn_config_warning(config, i) != NULL; i++) {
-        krn_log_event(node->args.log, STI_LOG_WARN, "option_retired",
+        krn_log_event(node->args.log, STI_LOG_WARN | STI_LOG_EVERY, "option_retired",
                       krn_config_warning(config, i));
     }
     for (size_t i = 0; i < node->registry->count && status == STI_OK; i++) {

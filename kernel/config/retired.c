@@ -9,12 +9,34 @@ static const struct krn_retired rows[] = {
     {"metrics_prom", "answer_bytes_max", .successor = "response_bytes_max"},
     {"metrics_prom", "connections_per_ip_max", .successor = "connections_per_address_max"},
     {"replication_isr", "catch_up_bytes_per_second", .successor = "catch_up_bytes_per_s"},
+    {"broker", "fetch_copy_bytes_per_client_max", .instead = "node.client_share_percent"},
+    {"broker", "group_bytes_per_client_max", .instead = "node.client_share_percent"},
+    {"broker", "group_lookups_per_client_max", .instead = "node.client_share_percent"},
+    {"broker", "group_match_steps_per_client_per_s", .instead = "the quota request_percentage"},
+    {"broker", "group_query_bytes_per_client_max", .instead = "node.client_share_percent"},
+    {"broker", "inflate_threads_max", .instead = "docs/guides/limits.md"},
+    {"broker", "inflight_share_percent", .instead = "node.client_share_percent"},
+    {"broker", "pause_heavy_owners",
+     .instead = "the quotas producer_byte_rate and request_percentage"},
+    {"broker", "producer_state_bytes_per_client_max", .instead = "node.client_share_percent"},
+    {"broker", "topic_changes_per_client_per_s", .instead = "the quota controller_mutation_rate"},
+    {"broker", "transaction_bytes_per_client_max", .instead = "node.client_share_percent"},
+    {"metrics_prom", "answer_bytes_per_client_max", .instead = "node.client_share_percent"},
+    {"metrics_prom", "queries_per_client_max", .instead = "node.client_share_percent"},
+    {"transport_grpc*", "calls_per_client_max", .instead = "node.client_share_percent"},
+    {"transport_grpc*", "memory_bytes_per_client_max", .instead = "node.client_share_percent"},
+    {"transport_grpc*", "waiting_fetches_per_client_max", .instead = "node.client_share_percent"},
+    {"transport_grpc*", "loop_share_percent", .instead = "the quota request_percentage"},
+    {"transport_kafka", "fetch_session_bytes_per_client_max",
+     .instead = "node.client_share_percent"},
+    {"transport_kafka", "loop_share_percent", .instead = "the quota request_percentage"},
+    {"transport_kafka", "memory_bytes_per_client_max", .instead = "node.client_share_percent"},
 };
 
 const struct krn_retired *krn_retired_find(const char *plugin, const char *key)
 {
     for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
-        if (strcmp(rows[i].key, key) == 0 && fnmatch(rows[i].plugins, plugin, FNM_EXTMATCH) == 0) {
+        if (strcmp(rows[i].key, key) == 0 && fnmatch(rows[i].plugins, plugin, 0) == 0) {
             return &rows[i];
         }
     }

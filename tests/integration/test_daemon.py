@@ -278,6 +278,20 @@ class Running(harness.TestCase):
         self.assertIn(f"cannot listen on [::1]:{port}: another process uses the port", node.log_text())
         self.assertIn("change plugins.transport_grpc.port", node.log_text())
 
+    def test_all_options_of_the_last_release_are_accepted(self):
+        node = self.node(config=os.path.join(harness.ROOT, "tests/upgrade/reference-0.2.0.cfg"), sets=["plugins.metrics_prom.address=127.0.0.2"]).start()
+        self.assertRegex(node.http, r"^127\.0\.0\.2:", "a renamed option keeps its effect")
+        warnings = "\n".join(line["message"] for line in node.events("option_retired"))
+        self.assertIn("--set plugins.metrics_prom.address has a new name: write host", warnings)
+        self.assertRegex(warnings, r"cfg:\d+: broker.pause_heavy_owners has no effect: remove it, and see the quotas")
+        self.cli(node, "reload")
+        self.assertIn("unknown option", self.daemon("--config", harness.CONFIG, "--check", "--set=node.pause_heavy_owners=true").err)
+
+    def test_only_the_engine_without_limits_warns(self):
+        for name, warns in ("transport_grpc", False), ("transport_grpc_core", True):
+            node = self.node(name, sets=[f"plugins.transport_grpc.file={name}.so"]).start()
+            self.assertEqual("do not expose it" in self.cli(node, "doctor", status=None).out, warns)
+
     def test_two_listeners_on_one_port(self):
         port = harness.reserve_port()
         node = self.node(sets=[f"plugins.{name}.port={port}" for name in ("transport_kafka", "metrics_prom")]).start(wait=False)
