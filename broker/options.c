@@ -174,7 +174,7 @@ const struct sti_option *const brk_options[] = {
     OPTION_BOOL(
         CONF, "limit_topic_settings", topics.limit_topic_settings, "true",
         "Clients that may not alter the cluster cannot choose another storage, or topic "
-        "settings that cause very many segments or slow requests. SECURITY.md has the ranges."),
+        "settings that cause very many segments or slow requests. docs/guides/limits.md has the ranges."),
     OPTION_STRING(CONF, "metadata", metadata, NULL, 1, TOPIC_CONFIG_STORAGE_MAX,
                   "Metadata instance to use; needed only if several are configured.",
                   .iface = STI_METADATA_ID),
