@@ -298,7 +298,7 @@ GROUPS = (
         Row("empty node: resident memory", "MB", "native.resident_mb",
             (peer("nats", "resident_mb"), peer("redis", "resident_mb"), Limit("Kafka", "kafka.resident_mb"))))),
     Group("produce", produce, 3, "500,000 records of 1 KB (NATS, Redis: 50,000), 1 partition, acks=leader, unlimited rate. The bare client "
-          "and node are raw_replicas.c. Bare writes fill files of 128 MiB, and a second thread syncs each full file", (
+          "and node are baselines/replicas.c. Bare writes fill files of 128 MiB, and a second thread syncs each full file", (
               *both("produce 1 KB", "MB/s", "mb", fastest(), peer("java", "mb"), peer("nats", "mb"), peer("redis", "mb"),
                     Limit("bare client and node", "bare_log.mb"), Limit("bare writes", "bare.mb")),
               *both("produce 1 KB: CPU of the node", "s/GB", "cpu_per_gb", peer("kafka", "cpu_per_gb")))),
@@ -311,15 +311,15 @@ GROUPS = (
     Group("latency", latency, 11, "20,000 records/s of 1 KB for 1.5 s after 0.3 s of warm-up, acks=leader; open loop, from the scheduled time to the ack", (
         *both("20,000 records/s, onroll: p50", "ms", "p50", best("the best peer", ("kafka", "nats", "redis"), "p50")),
         *tail("p99", "p99"), *tail("p999", "p99.9"))),
-    Group("commit", commit, 3, "the same with flush.policy=commit. The bare file is raw_paced.c. The bare client and node are `raw_ack grpc thread app`", (
+    Group("commit", commit, 3, "the same with flush.policy=commit. The bare file is baselines/paced.c. The bare client and node are `raw_ack grpc thread app`", (
         Row("20,000 records/s, commit: p50", "ms", "native.p50",
             (Limit("bare, recycled file", "bare.p50"), Limit("bare client and node", "bare_grpc.p50"))),
         Row("the same: bare client and node", "ms", "bare_grpc.p50", (Limit("bare, recycled file", "bare.p50"),)))),
-    Group("cpu", cpu, 3, "20,000 records/s of 1 KB, and a consumer that waits for them. The bare server is raw_paced.c", (
+    Group("cpu", cpu, 3, "20,000 records/s of 1 KB, and a consumer that waits for them. The bare server is baselines/paced.c", (
         *both("20,000 records/s in and out: CPU of the node", "cores", "cpu_cores", Limit("bare server, as many requests", "bare.cpu_cores"),
               peer("kafka", "cpu_cores")),
         Row("20,000 records/s in and out: appends; libstreamit", "per s", "native.requests", (Limit("bare server", "bare.requests"),)))),
-    Group("one-at-a-time", one_at_a_time, 5, "2,000 records of 1 KB, each after the ack of the one before, acks=leader. The bare clients are raw_produce.c", (
+    Group("one-at-a-time", one_at_a_time, 5, "2,000 records of 1 KB, each after the ack of the one before, acks=leader. The bare clients are baselines/produce.c", (
         *both("one record at a time: p50", "ms", "p50", peer("nats", "p50"), peer("redis", "p50"), peer("kafka", "p50")),
         Row("the same: a bare client on gRPC's C core, with a poll thread", "ms", "bare_polled.p50", (peer("nats", "p50"),)),
         Row("the same: a bare client on gRPC's C core", "ms", "bare_grpc.p50", (peer("nats", "p50"),)),

@@ -2,8 +2,8 @@
 
 A player is a server with a client. The value "kafka.p99" is the p99 of the player "kafka" in the current round of a group.
 
-    native   StreamIt, libstreamit        kafka   Kafka, librdkafka       nats    NATS JetStream, raw_peer.c
-    wire     StreamIt, librdkafka         java    Kafka, its Java client  redis   Redis streams, raw_peer.c
+    native   StreamIt, libstreamit        kafka   Kafka, librdkafka       nats    NATS JetStream, loads/redis_nats.c
+    wire     StreamIt, librdkafka         java    Kafka, its Java client  redis   Redis streams, loads/redis_nats.c
 """
 
 import contextlib

@@ -1,6 +1,6 @@
 """The figures of transactions: `run.py --rows transactions`. Each function measures one round of a group.
 
-raw_transactions.c has the loads of libstreamit. Java's client 4 uses Kafka's new protocol for transactions, and 3.9 the old one.
+loads/transactions.c has the loads of libstreamit. Java's client 4 uses Kafka's new protocol for transactions, and 3.9 the old one.
 """
 
 import contextlib

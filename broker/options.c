@@ -171,10 +171,10 @@ const struct sti_option *const brk_options[] = {
                "How often the controller moves leadership back to the preferred leaders, which "
                "lose it when they restart. 0: never; use elect-leaders instead. Kafka: "
                "auto.leader.rebalance.enable and leader.imbalance.check.interval.seconds."),
-    OPTION_BOOL(
-        CONF, "limit_topic_settings", topics.limit_topic_settings, "true",
-        "Clients that may not alter the cluster cannot choose another storage, or topic "
-        "settings that cause very many segments or slow requests. docs/guides/limits.md has the ranges."),
+    OPTION_BOOL(CONF, "limit_topic_settings", topics.limit_topic_settings, "true",
+                "Clients that may not alter the cluster cannot choose another storage, or topic "
+                "settings that cause very many segments or slow requests. docs/guides/limits.md "
+                "has the ranges."),
     OPTION_STRING(CONF, "metadata", metadata, NULL, 1, TOPIC_CONFIG_STORAGE_MAX,
                   "Metadata instance to use; needed only if several are configured.",
                   .iface = STI_METADATA_ID),

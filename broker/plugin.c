@@ -284,10 +284,10 @@ static int broker_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     brk_cluster_stop(broker);
     quiesce(broker);
     brk_topic_metrics_stop(broker);
-    ledger_unpublish(&broker->partitions->producer_bytes);
-    ledger_unpublish(&broker->requests->copies);
-    ledger_unpublish(&broker->limits->produce_budget.pool);
-    ledger_unpublish(&broker->limits->fetch_budget.pool);
+    pool_unpublish(&broker->partitions->producer_bytes);
+    pool_unpublish(&broker->requests->copies);
+    pool_unpublish(&broker->limits->produce_budget.pool);
+    pool_unpublish(&broker->limits->fetch_budget.pool);
     atomic_store(&broker->state, BRK_STOPPED);
     brk_groups_stop(broker);
     brk_transactions_stop(broker);
@@ -340,8 +340,8 @@ static int broker_start(void *self, struct sti_err *err)
         return rc;
     }
     brk_topic_metrics_start(broker);
-    ledger_publish(&broker->partitions->producer_bytes, broker->host);
-    ledger_publish(&broker->requests->copies, broker->host);
+    pool_publish(&broker->partitions->producer_bytes, broker->host);
+    pool_publish(&broker->requests->copies, broker->host);
     brk_groups_start(broker);
     brk_transactions_start(broker);
     if (broker->clustered) {
@@ -410,7 +410,7 @@ static const struct sti_broker vtable = {
     .plugins = brk_plugins,
 };
 
-static struct turns *large_queue(void *self)
+static struct fair_queue *large_queue(void *self)
 {
     return &((struct broker *)self)->queues.large;
 }

@@ -16,7 +16,7 @@
 #include <sys/resource.h>
 
 #include "bench.h"
-#include "load.h"
+#include "load_generator.h"
 
 enum { LEAD_US = 20000, POLL_MS = 20, CLOCK_EVERY = 16 };
 

@@ -317,7 +317,7 @@ json_t *cli_lag_causes(const struct sti_admin_group_description *group,
  * @param client  its first server is `node` */
 json_t *cli_probe_kafka(struct sti_client *client, const struct sti_admin_node *node);
 
-/* ---- reading.c ---- */
+/* ---- consume_common.c ---- */
 
 /* The topic that a command reads. */
 struct cli_source {

@@ -15,7 +15,7 @@
 
 #include "cli.h"
 #include "input.h"
-#include "load.h"
+#include "load_generator.h"
 
 enum {
     OPT_PARTITION = CLI_OPT_OWN,

@@ -3,7 +3,7 @@
 #include <sys/param.h>
 
 #include "cli.h"
-#include "load.h"
+#include "load_generator.h"
 
 enum { OPT_ID = CLI_OPT_OWN, OPT_OLDER_THAN, OPT_ALL, LEADER_WAIT_MS = 5000, MARKERS_US = 5000 };
 

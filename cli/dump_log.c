@@ -17,7 +17,7 @@
 #include <unistd.h>
 
 #include "dump.h"
-#include "lib/base/unfinished.h"
+#include "lib/base/torn_write.h"
 
 enum { WINDOW = 256 * 1024 };
 

@@ -1,5 +1,5 @@
 # libstreamit, the C client library.
-add_library(client_objects OBJECT client.c tls.c login.c timer.c call.c request.c wire.c topic.c partitioner.c pace.c block.c
+add_library(client_objects OBJECT client.c tls.c login.c timer.c call.c request.c wire.c topic.c partitioner.c adaptive_batching.c huge_pages.c
   producer.c producer_retry.c producer_stream.c producer_topic.c producer_transaction.c
   consumer.c consumer_stream.c assignment.c member.c commit.c
   admin.c admin_cluster.c admin_groups.c admin_access.c admin_transactions.c admin_reload.c admin_remote.c)

@@ -19,7 +19,7 @@
 
 enum {
     IMMEDIATE_RETRIES_MAX = 3, /* retries at a new leader without backoff; hints can form a loop */
-    TURN_US = 100000,          /* the most that is added to the wait for a quota */
+    FAIR_SLICE_US = 100000,    /* the most that is added to the wait for a quota */
     SILENCE_US = 1000000       /* after max_wait_ms plus this time, look up the leader */
 };
 
@@ -173,7 +173,7 @@ static uint64_t retry_wait_us(const struct sti_client *client, const struct cl_f
     }
     if (failure->err.code == STI_E_THROTTLED && asked_ms >= client->config.backoff_min_ms) {
         /* Consumers that share a quota take turns: the one that was refused most often is first. */
-        return (uint64_t)asked_ms * 1000u + TURN_US / failures;
+        return (uint64_t)asked_ms * 1000u + FAIR_SLICE_US / failures;
     }
     return cl_backoff_us(client, failures - 1, asked_ms) /
            (failure->err.code == STI_E_NOT_LEADER ? CL_ELECTION_BACKOFF_DIVISOR : 1u);

@@ -11,7 +11,7 @@
 #include <sys/param.h>
 #include <time.h>
 
-#include "block.h"
+#include "huge_pages.h"
 #include "lib/base/poison.h"
 
 /* A batch that is slightly too large is sent, because the server may have a newer limit. A much

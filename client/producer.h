@@ -15,8 +15,8 @@
 #ifndef CLIENT_PRODUCER_H
 #define CLIENT_PRODUCER_H
 
+#include "adaptive_batching.h"
 #include "internal.h"
-#include "pace.h"
 
 enum batch_state {
     BATCH_OPEN,      /* accepts records */

@@ -1,6 +1,6 @@
 # The executor alone also serves the tests of plugins and broker, through tests/lib/test_host.c.
 add_library(streamit_executor STATIC services/executor.c)
-target_link_libraries(streamit_executor PRIVATE streamit_flags PUBLIC lib_base)
+target_link_libraries(streamit_executor PRIVATE streamit_flags PUBLIC lib_limits)
 
 add_library(streamit_kernel STATIC node.c
   config/check.c config/config.c config/config_text.c config/option.c config/plan.c config/reload.c config/retired.c

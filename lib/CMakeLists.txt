@@ -10,6 +10,7 @@ function(streamit_library name)
 endfunction()
 
 add_subdirectory(base)
+add_subdirectory(limits)
 add_subdirectory(datadir)
 add_subdirectory(tls)
 add_subdirectory(net)

@@ -30,17 +30,18 @@ LAYERS = {
     "proto": {"sdk/include", "proto"},
     "proto/internal": {"proto/internal"},
     "lib/base": {"sdk/include", "lib/base"},
-    "lib": {"sdk/include", "lib/base", "lib"},
-    "kernel": {"sdk/include", "lib/base", "lib", "kernel"},
-    "conformance": {"sdk/include", "lib/base", "lib", "kernel", "conformance"},
-    "broker": {"sdk/include", "lib/base", "broker", "proto/internal"},
-    "plugins/*": {"sdk/include", "lib/base", "lib", "proto", "plugins/*"},
+    "lib/limits": {"sdk/include", "lib/base", "lib/limits"},
+    "lib": {"sdk/include", "lib/base", "lib/limits", "lib"},
+    "kernel": {"sdk/include", "lib/base", "lib/limits", "lib", "kernel"},
+    "conformance": {"sdk/include", "lib/base", "lib/limits", "lib", "kernel", "conformance"},
+    "broker": {"sdk/include", "lib/base", "lib/limits", "broker", "proto/internal"},
+    "plugins/*": {"sdk/include", "lib/base", "lib/limits", "lib", "proto", "plugins/*"},
     "daemon": {"sdk/include", "lib/base", "kernel", "broker", "daemon"},
     "client": {"sdk/include", "lib/base", "proto", "client"},
     "cli": {"sdk/include", "lib/base", "lib", "kernel", "proto", "client", "cli"},
     "bench": {"sdk/include", "lib/base", "proto", "client", "cli", "bench"},
-    "tools": {"sdk/include", "lib/base", "kernel", "broker", "tools"},
-    "tests": {"sdk/include", "sdk", "lib/base", "lib", "kernel", "broker", "proto", "proto/internal", "client", "tests"},
+    "tools": {"sdk/include", "lib/base", "lib/limits", "kernel", "broker", "tools"},
+    "tests": {"sdk/include", "sdk", "lib/base", "lib/limits", "lib", "kernel", "broker", "proto", "proto/internal", "client", "tests"},
 }
 
 # The order of the folders inside a layer. A folder may include itself and the folders before it. Files that lie
@@ -48,13 +49,13 @@ LAYERS = {
 FOLDER_ORDER = {
     "broker": ["common", "catalog", "limits", "partition", "cluster", "users", "compaction", "topics", "tiering", "requests", "journal", "groups",
                "transactions"],
-    "lib": ["base", "datadir", "tls", "net", "http2", "peer", "metadata_log", "console", "objects"],
+    "lib": ["base", "limits", "datadir", "tls", "net", "http2", "peer", "metadata_log", "console", "objects"],
 }
 
 # The order of the C files inside a folder. A file may use the functions of the files before it. Names in one string
 # may use each other: they form one state machine. Every C file of the folder must be listed.
 FILE_ORDER = {
-    "broker/catalog": ["image", "command", "draft", "access", "remote_logs", "elections", "nodes", "placement", "room", "topic_config", "catalog"],
+    "broker/catalog": ["image", "command", "draft", "access", "remote_logs", "elections", "nodes", "placement", "topic_limits", "topic_config", "catalog"],
 
     "broker/partition": ["state", "table", "places", "clock", "producer_id", "producer_state", "remote_frame", "remote_base", "epochs", "cleaner_checkpoint",
                          "watermark_checkpoint", "timestamp", "transaction_log", "stable", "refusals", "idempotence", "joins",
@@ -65,7 +66,7 @@ FILE_ORDER = {
                        "maintenance", "describe", "producer_ids", "cluster"],
 
     # "broker/groups"
-    "broker/groups": ["charge", "churn", "pattern", "regex", "index", "topics", "group", "assign", "classic", "classic_records", "records", "state", "changes", "shares", "reply",
+    "broker/groups": ["memory", "churn", "pattern", "regex", "index", "topics", "group", "assign", "classic", "classic_records", "records", "state", "changes", "admission", "reply",
                       "shard matching writer staged log_offsets offset_reset lag cluster_lag classic_shard", "offsets", "heartbeat", "describe", "requests", "classic_requests", "groups"],
 
     "broker/tiering": ["format", "store", "cache", "read", "survey", "commit", "upload", "change", "sweep", "scan", "restore", "inspect", "tiering"],
@@ -84,7 +85,7 @@ EXCEPTIONS = {
 # Libraries whose types must not appear outside the folders named.
 LIBRARIES = [
     (re.compile(r"^libconfig\.h"), ("kernel", "tools", "tests")),
-    (re.compile(r"^apr[_a-z]*\.h|^apr-1"), ("lib/base", "lib", "kernel", "plugins/*", "client", "cli", "daemon", "tests")),
+    (re.compile(r"^apr[_a-z]*\.h|^apr-1"), ("lib/base", "lib/limits", "lib", "kernel", "plugins/*", "client", "cli", "daemon", "tests")),
     (re.compile(r"^grpc/"), ("plugins/*", "client", "bench", "tests")),  # bench: a bare server, as a limit
     (re.compile(r"^microhttpd\.h"), ("plugins/*",)),
     (re.compile(r"^curl/|^expat\.h"), ("plugins/*", "bench")),
@@ -129,8 +130,8 @@ def layer_of(path):
         return "plugins/*", parts[1]
     if path.startswith("sdk/include/"):
         return "sdk/include", None
-    if path.startswith("lib/base/"):
-        return "lib/base", None
+    if path.startswith(("lib/base/", "lib/limits/")):
+        return "/".join(parts[:2]), None
     if path.startswith("proto/streamit/internal/"):
         return "proto/internal", None
     return (parts[0], None) if parts[0] in LAYERS else (None, None)

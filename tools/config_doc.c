@@ -18,8 +18,8 @@
 #include "broker/catalog/topic_config.h"
 #include "kernel/node.h"
 #include "kernel/plugin/interfaces.h"
-#include "lib/base/pool_sizes.h"
 #include "lib/base/units.h"
+#include "lib/limits/pool_sizes.h"
 
 struct doc {
     FILE *out;

@@ -12,19 +12,19 @@ enum { CORES_MIN = 8 }; /* the executor has two threads for each core, and for a
 void brk_queues_init(struct brk_queues *queues, const struct sti_host *host)
 {
     uint32_t cores = (uint32_t)MAX(cores_available(), CORES_MIN);
-    uint32_t reads = MIN(cores * 3 / 2, (uint32_t)TURNS_MAX);
-    turns_init_cpu(&queues->cpu, host);
-    turns_init(&queues->reads, host, reads, reads - 1);
-    turns_init(&queues->syncs, host, reads / 2, reads / 4);
-    turns_init(&queues->large, host, 1, 1);
+    uint32_t reads = MIN(cores * 3 / 2, (uint32_t)FAIR_SLOTS_MAX);
+    fair_queue_init_cpu(&queues->cpu, host);
+    fair_queue_init(&queues->reads, host, reads, reads - 1);
+    fair_queue_init(&queues->syncs, host, reads / 2, reads / 4);
+    fair_queue_init(&queues->large, host, 1, 1);
 }
 
 void brk_queues_fini(struct brk_queues *queues)
 {
-    turns_fini(&queues->cpu);
-    turns_fini(&queues->reads);
-    turns_fini(&queues->syncs);
-    turns_fini(&queues->large);
+    fair_queue_fini(&queues->cpu);
+    fair_queue_fini(&queues->reads);
+    fair_queue_fini(&queues->syncs);
+    fair_queue_fini(&queues->large);
 }
 
 void brk_fatal(const struct broker *broker, const char *what)

@@ -17,7 +17,7 @@
 #include "broker/common/timeouts.h"
 #include "lib/base/list.h"
 #include "lib/base/reload.h"
-#include "lib/base/turns.h"
+#include "lib/limits/fair_queue.h"
 #include "streamit/engine.h"
 #include "streamit/plugin.h"
 
@@ -27,10 +27,10 @@ enum brk_state { BRK_CREATED = 0, BRK_SERVING = 1, BRK_DRAINING = 2, BRK_STOPPED
 
 /* The fair queues in front of the executor. A task in one of them never waits for another slot. */
 struct brk_queues {
-    struct turns cpu;   /* decompression, and requests with many rows */
-    struct turns reads; /* fetches, searches and scans that may wait for the disk */
-    struct turns syncs; /* deletions of records and snapshots of producers, which sync files */
-    struct turns large; /* one slot: see struct large_batches */
+    struct fair_queue cpu;   /* decompression, and requests with many rows */
+    struct fair_queue reads; /* fetches, searches and scans that may wait for the disk */
+    struct fair_queue syncs; /* deletions of records and snapshots of producers, which sync files */
+    struct fair_queue large; /* one slot: see struct large_batches */
 };
 
 struct broker {

@@ -581,8 +581,7 @@ static void next_segment(struct run *run)
 static int track_producer(struct run *run, const struct sti_batch_header *header)
 {
     const struct producers_limits limits = {.max = atomic_load(&run->part->config.producers_max),
-                                            .ledger =
-                                                &run->part->broker->partitions->producer_bytes};
+                                            .pool = &run->part->broker->partitions->producer_bytes};
     return producers_note(&run->filter.producers, &limits, header, header->base_offset, 0);
 }
 

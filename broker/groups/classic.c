@@ -65,7 +65,7 @@ size_t grp_metadata_len_max(const struct sti_classic_entry *const *protocols, ui
 
 bool grp_classic_set_protocols(struct grp_member *member,
                                const struct sti_classic_entry *const *protocols, uint32_t count,
-                               struct ledger_account *payer)
+                               struct pool_account *payer)
 {
     size_t len = grp_entries_len(protocols, count);
     struct sti_classic_entry *copies = malloc(len + 1);
@@ -117,7 +117,7 @@ size_t grp_classic_len(const struct grp_group *group)
 }
 
 bool grp_pending_add(struct grp_group *group, const char *id, uint64_t due_us,
-                     struct ledger_account *payer)
+                     struct pool_account *payer)
 {
     size_t len = strlen(id) + 1;
     struct grp_pending *pending = calloc(1, sizeof *pending + len);
@@ -576,7 +576,7 @@ static int has_id(const void *id, const void *member)
 }
 
 bool grp_classic_assign(struct grp_group *group, const struct sti_group_classic *call,
-                        struct ledger_account *payer, uint64_t now_us)
+                        struct pool_account *payer, uint64_t now_us)
 {
     struct grp_classic *classic = group->classic;
     size_t count = group->member_count, len = 0;

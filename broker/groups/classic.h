@@ -66,7 +66,7 @@ struct grp_classic {
 struct grp_joiner {
     uint64_t now_us, delay_us;
     const char *new_id; /* for a member that has none */
-    struct ledger_account *payer;
+    struct pool_account *payer;
 };
 
 /* Make a group without members classic. @return false if memory has run out */
@@ -78,7 +78,7 @@ struct grp_member *grp_classic_add(struct grp_group *group, const char *id, cons
  * @return false if memory has run out; nothing has changed then */
 bool grp_classic_set_protocols(struct grp_member *member,
                                const struct sti_classic_entry *const *protocols, uint32_t count,
-                               struct ledger_account *payer);
+                               struct pool_account *payer);
 /* Replace the assignment of a member. @return false if memory has run out */
 bool grp_classic_set_assignment(struct grp_member *member, const uint8_t *data, uint32_t len);
 /* Set the phase, and start its deadline. */
@@ -99,7 +99,7 @@ bool grp_classic_is_stable(const struct grp_group *group);
 
 /* Note an id that a client will join with. @return false if memory has run out */
 bool grp_pending_add(struct grp_group *group, const char *id, uint64_t due_us,
-                     struct ledger_account *payer);
+                     struct pool_account *payer);
 /* Find such an id. @return the link that points to it, or NULL */
 struct grp_pending **grp_pending_find(const struct grp_group *group, const char *id);
 /* Forget the id that the link points to. */
@@ -139,7 +139,7 @@ bool grp_classic_is_absent(const struct grp_member *member);
 void grp_classic_next_generation(struct grp_group *group, uint64_t now_us);
 /* Take the assignments of the leader's SYNC. @return false if memory has run out */
 bool grp_classic_assign(struct grp_group *group, const struct sti_group_classic *call,
-                        struct ledger_account *payer, uint64_t now_us);
+                        struct pool_account *payer, uint64_t now_us);
 /* Remove and free a member, and start a rebalance. It must have no waiting call. */
 void grp_classic_remove(struct grp_group *group, struct grp_member *member, uint64_t now_us);
 

@@ -79,9 +79,9 @@ static int read_member(struct grp_group *group, struct cursor *in, struct sti_er
 static void read_owner(const struct grp_table *table, struct cursor *in, struct grp_charge *charge,
                        size_t bytes)
 {
-    struct ledger_account *payer = get_owner(table, in);
+    struct pool_account *payer = get_owner(table, in);
     grp_charge_set(charge, payer, bytes);
-    ledger_close(payer);
+    pool_close(payer);
 }
 
 /* Read what follows Kafka's fields. A record that Kafka has written ends before it. */

@@ -115,7 +115,7 @@ static int join_check(struct grp_shard *shard, struct grp_group *group,
 /* Process a JOIN within the limits. After STI_OK the call waits, or has been completed. */
 static int join_admitted(struct grp_shard *shard, struct grp_group *group,
                          struct grp_member *member, struct sti_group_classic *call,
-                         struct ledger_account *payer, struct sti_err *err)
+                         struct pool_account *payer, struct sti_err *err)
 {
     struct broker *broker = shard->broker;
     char id[ID_SIZE];
@@ -149,7 +149,7 @@ static int join_admitted(struct grp_shard *shard, struct grp_group *group,
 static int join(struct grp_shard *shard, struct sti_group_classic *call, struct sti_err *err)
 {
     struct grp_group *group = grp_find(&shard->groups, call->group);
-    struct ledger_account *payer = NULL;
+    struct pool_account *payer = NULL;
     struct grp_member *member = NULL;
     int rc = join_check(shard, group, call, &member, err);
     if (rc == STI_OK) {
@@ -164,7 +164,7 @@ static int join(struct grp_shard *shard, struct sti_group_classic *call, struct 
     if (rc == STI_OK && group != NULL) {
         rc = join_admitted(shard, group, member, call, payer, err);
     }
-    ledger_close(payer);
+    pool_close(payer);
     return rc;
 }
 
@@ -181,7 +181,7 @@ static int rebalancing(const struct grp_group *group, struct sti_err *err)
 static int take_assignments(struct grp_shard *shard, struct grp_group *group,
                             struct sti_group_classic *call, struct sti_err *err)
 {
-    struct ledger_account *payer = NULL;
+    struct pool_account *payer = NULL;
     int rc = grp_payer_open(shard->broker, call->request, &payer, err);
     if (rc == STI_OK) {
         rc = grp_admit_assignments(shard->broker, group, call, payer, err);
@@ -189,7 +189,7 @@ static int take_assignments(struct grp_shard *shard, struct grp_group *group,
     if (rc == STI_OK && !grp_classic_assign(group, call, payer, sti_now_us(shard->broker->host))) {
         rc = no_memory(err);
     }
-    ledger_close(payer);
+    pool_close(payer);
     return rc;
 }
 

@@ -273,7 +273,7 @@ static struct grp_topic *read_topic(struct broker *broker, struct grp_group *gro
 {
     char name[GRP_NAME_MAX + 1];
     get_name(in, name);
-    struct ledger_account *payer = member->charge.account;
+    struct pool_account *payer = member->charge.account;
     if (in->failed || name[0] == '\0') {
         return NULL;
     }

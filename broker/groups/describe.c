@@ -327,7 +327,7 @@ void grp_describe(struct grp_shard *shard, struct sti_group_call *call)
 /* ---- all groups ---------------------------------------------------------------------------- */
 
 struct listing {
-    struct turn turn; /* its task then visits the shards */
+    struct fair_task turn; /* its task then visits the shards */
     struct broker *broker;
     struct sti_group_call *call;
     struct grp_shard *shard; /* the shard being visited */
@@ -374,8 +374,8 @@ static void list_end(struct sti_task *task)
     free(list->groups);
     grp_charge_end(&list->charge);
     quota_timer_stop(&timer);
-    turns_leave(&list->broker->queues.cpu, list->turn.owner);
-    turns_leave(&list->broker->groups->listing, list->turn.owner);
+    fair_queue_leave(&list->broker->queues.cpu, list->turn.owner);
+    fair_queue_leave(&list->broker->groups->listing, list->turn.owner);
     sti_work_end(list->broker->groups->pending);
     free(list);
 }
@@ -530,7 +530,7 @@ static void listing_next(struct listing *list)
     pthread_mutex_unlock(&groups->mu);
     if (shard == NULL) { /* the calls of the last shard must not wait for the response */
         list->turn.task.run = list_end;
-        turns_enter(&list->broker->queues.cpu, &list->turn);
+        fair_queue_enter(&list->broker->queues.cpu, &list->turn);
     }
 }
 
@@ -582,7 +582,7 @@ void grp_list(struct broker *broker, struct sti_group_call *call)
         free(list);
         return;
     }
-    list->turn = (struct turn){.task.run = list_begin, .owner = ledger_owner_key(call->request)};
+    list->turn = (struct fair_task){.task.run = list_begin, .owner = client_key_of(call->request)};
     sti_work_begin(broker->groups->pending);
-    turns_enter(&broker->groups->listing, &list->turn);
+    fair_queue_enter(&broker->groups->listing, &list->turn);
 }

@@ -48,13 +48,13 @@ static inline int malformed(struct sti_err *err, const char *what)
 }
 
 /* Open the account of an owner that a record names. The caller closes it. */
-static inline struct ledger_account *account_of(const struct grp_table *table, const char *owner)
+static inline struct pool_account *account_of(const struct grp_table *table, const char *owner)
 {
-    return table->ledger == NULL ? NULL : ledger_open(table->ledger, owner);
+    return table->pool == NULL ? NULL : pool_open(table->pool, owner);
 }
 
 /* Read an owner, which older records lack, and open its account. */
-static inline struct ledger_account *get_owner(const struct grp_table *table, struct cursor *in)
+static inline struct pool_account *get_owner(const struct grp_table *table, struct cursor *in)
 {
     char owner[GRP_NAME_MAX + 1] = "";
     if (in->left > 0) {

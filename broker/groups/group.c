@@ -26,7 +26,7 @@ struct grp_group *grp_find(const struct grp_table *table, const char *name)
     return NULL;
 }
 
-struct grp_group *grp_get(struct grp_table *table, const char *name, struct ledger_account *payer)
+struct grp_group *grp_get(struct grp_table *table, const char *name, struct pool_account *payer)
 {
     struct grp_group *group = grp_find(table, name);
     if (group != NULL) {
@@ -108,7 +108,7 @@ size_t grp_metadata_len(const struct sti_group_row *row)
                                    : strlen(row->metadata);
 }
 
-void grp_charge_metadata(struct grp_partition *partition, struct ledger_account *payer)
+void grp_charge_metadata(struct grp_partition *partition, struct pool_account *payer)
 {
     grp_charge_set(&partition->charge, partition->metadata == NULL ? NULL : payer,
                    grp_metadata_cost(partition->metadata_len));
@@ -205,7 +205,7 @@ void grp_clear(struct grp_table *table)
         grp_drop(table, group);
     }
     hash_table_fini(&table->by_name);
-    *table = (struct grp_table){.serial = table->serial, .ledger = table->ledger};
+    *table = (struct grp_table){.serial = table->serial, .pool = table->pool};
 }
 
 /* ---- subscriptions ------------------------------------------------------------------------- */
@@ -305,7 +305,7 @@ void grp_subscriptions_trim(struct grp_group *group)
 }
 
 static void make_past(struct grp_group *group, struct grp_subscription *s,
-                      struct ledger_account *payer)
+                      struct pool_account *payer)
 {
     free(s->matches); /* a past subscription tracks no topics */
     s->matches = NULL;
@@ -338,7 +338,7 @@ static void subscription_set(struct grp_group *group, struct grp_member *member,
 
 struct grp_subscription *grp_subscribe(struct grp_group *group, struct grp_member *member,
                                        const char *const *topics, uint32_t count,
-                                       struct ledger_account *payer)
+                                       struct pool_account *payer)
 {
     struct grp_subscription *subscription = subscription_get(group, topics, count);
     if (subscription != NULL && member != NULL) {
@@ -606,7 +606,7 @@ static int check_caller(const struct grp_group *group, const struct sti_group_po
 }
 
 int grp_poll(struct grp_group *group, const struct sti_group_poll *call,
-             const struct grp_times *times, const char *new_id, struct ledger_account *payer,
+             const struct grp_times *times, const char *new_id, struct pool_account *payer,
              struct grp_member **out, struct sti_err *err)
 {
     struct grp_member *member;
@@ -646,7 +646,7 @@ int grp_poll(struct grp_group *group, const struct sti_group_poll *call,
     }
     if (member->revoking > 0) {
         mark_reported(group, call, true);
-        if (!member->in_debt || !keeps_revoked(group, member, call->member_epoch)) {
+        if (!member->over_quota || !keeps_revoked(group, member, call->member_epoch)) {
             release_revoked(group, member, call->member_epoch, false);
         }
         mark_reported(group, call, false);

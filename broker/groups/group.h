@@ -20,8 +20,8 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "broker/groups/charge.h"
 #include "broker/groups/churn.h"
+#include "broker/groups/memory.h"
 #include "broker/groups/pattern.h"
 #include "lib/base/hash_table.h"
 #include "lib/base/list.h"
@@ -105,7 +105,7 @@ struct grp_member {
     int32_t join_epoch;     /* the epoch that stores its ids, owner and subscription */
     int32_t release_epoch;  /* the epoch that stores its timeouts, releases and `dropped` */
     uint32_t revoking;      /* number of partitions that the member must release */
-    bool in_debt;        /* it may only release all revoked partitions at once: see grp_run_poll */
+    bool over_quota;     /* it may only release all revoked partitions at once: see grp_run_poll */
     uint32_t unreadable; /* number of its partitions with a `read_status` */
     uint32_t session_ms, rebalance_ms;
     struct grp_subscription *subscription;
@@ -252,11 +252,11 @@ struct grp_group {
 /* A hash table of groups, by name. */
 struct grp_table {
     struct hash_table by_name;
-    struct list all;        /* the oldest first; the order of by_name differs from run to run */
-    uint64_t serial;        /* of the newest group that it ever had */
-    struct ledger *ledger;  /* for the owners in records; NULL: nothing is charged */
-    int32_t partitions_max; /* limit on partition numbers in records; 0: the default */
-    size_t kept, added;     /* partitions at and since the last trim of a load: see records.c */
+    struct list all;            /* the oldest first; the order of by_name differs from run to run */
+    uint64_t serial;            /* of the newest group that it ever had */
+    struct resource_pool *pool; /* for the owners in records; NULL: nothing is charged */
+    int32_t partitions_max;     /* limit on partition numbers in records; 0: the default */
+    size_t kept, added;         /* partitions at and since the last trim of a load: see records.c */
 };
 
 /* Visit all groups of a table, as `struct grp_group *var`. The body must not add or delete any. */
@@ -295,7 +295,7 @@ static inline bool grp_is_past(const struct grp_subscription *subscription)
 /* Find a group. @return NULL if there is none */
 struct grp_group *grp_find(const struct grp_table *table, const char *name);
 /* Find a group, or create it at the cost of `payer`. @return NULL if memory has run out */
-struct grp_group *grp_get(struct grp_table *table, const char *name, struct ledger_account *payer);
+struct grp_group *grp_get(struct grp_table *table, const char *name, struct pool_account *payer);
 /* Note that the group is stored up to `epoch`, and free the members removed until then. */
 void grp_set_stored(struct grp_group *group, int32_t epoch);
 /* Continue with epoch 1, which is not stored yet. The group must have no members, and no write of
@@ -323,7 +323,7 @@ uint64_t grp_topics_hash(const char *const *topics, uint32_t count);
 /* Add a name to a set that is not sealed yet. */
 void grp_names_add(struct grp_names *names, const char *name);
 /* Finish a set, and charge it to `payer`, which may be NULL. */
-void grp_names_seal(struct grp_names *names, struct ledger_account *payer);
+void grp_names_seal(struct grp_names *names, struct pool_account *payer);
 /* True if two sealed sets may have a name in common. False positives are possible. */
 bool grp_names_overlap(const struct grp_names *a, const struct grp_names *b);
 /* Make a set empty. */
@@ -341,7 +341,7 @@ struct grp_member *grp_find_caller(const struct grp_group *group,
  * @param payer  the caller, who becomes the owner of the member
  * @return STI_OK, STI_E_UNKNOWN_MEMBER, STI_E_FENCED, STI_E_NO_MEMORY */
 int grp_poll(struct grp_group *group, const struct sti_group_poll *call,
-             const struct grp_times *times, const char *new_id, struct ledger_account *payer,
+             const struct grp_times *times, const char *new_id, struct pool_account *payer,
              struct grp_member **out, struct sti_err *err);
 /* Replace the id, client ID and host of a member. @return false if memory has run out */
 bool grp_rename_member(struct grp_group *group, struct grp_member *member, const char *id,
@@ -375,7 +375,7 @@ size_t grp_topics_len(const char *const *topics, uint32_t count);
  * @return NULL if memory has run out; nothing has changed then */
 struct grp_subscription *grp_subscribe(struct grp_group *group, struct grp_member *member,
                                        const char *const *topics, uint32_t count,
-                                       struct ledger_account *payer);
+                                       struct pool_account *payer);
 /* The number of past subscriptions. */
 uint32_t grp_past_count(const struct grp_group *group);
 /* Free the past subscriptions that exceed the limits or have no `since_index`. */
@@ -401,11 +401,11 @@ struct grp_partition *grp_partition_add(struct grp_topic *topic, int32_t index);
 bool grp_topic_fill(struct grp_topic *topic);
 /* Check that `payer` has room for grp_topic_put. @return STI_OK, STI_E_RESOURCE_EXHAUSTED */
 int grp_topic_check(const struct grp_group *group, const char *name, int32_t count,
-                    struct ledger_account *payer, struct sti_err *err);
+                    struct pool_account *payer, struct sti_err *err);
 /* Add a topic, or grow it to `count` partitions; `payer` then becomes its owner.
  * @return NULL if memory has run out */
 struct grp_topic *grp_topic_put(struct grp_group *group, const char *name, const uint8_t id[16],
-                                int32_t count, struct ledger_account *payer);
+                                int32_t count, struct pool_account *payer);
 /* Free the topics that are not read and have no offsets. The group must not be `stale`, unless it is
  * being loaded: its subscriptions have no matches then. */
 void grp_topics_trim(struct grp_group *group);
@@ -454,7 +454,7 @@ void grp_set_offset(struct grp_partition *partition, const struct sti_group_row 
 /* The bytes of the metadata of a row. */
 size_t grp_metadata_len(const struct sti_group_row *row);
 /* Charge exactly the metadata that the partition has, to `payer`. */
-void grp_charge_metadata(struct grp_partition *partition, struct ledger_account *payer);
+void grp_charge_metadata(struct grp_partition *partition, struct pool_account *payer);
 /* True if a member has reported that it cannot read one of its partitions. */
 bool grp_is_stalled(const struct grp_group *group);
 /* True if the member is the assignee of the partition, and already was in `epoch`. */

@@ -12,24 +12,24 @@ bool brk_groups_init(struct broker *broker, const struct brk_groups_conf *conf)
     struct brk_groups *groups = broker->groups;
     groups->conf = conf;
     groups->broker = broker;
-    ledger_init_shared(
+    pool_init_shared(
         &groups->state, broker->host,
-        &(struct ledger_limits){.resource = "group_bytes",
-                                .what = "bytes of consumer groups",
-                                .total_option = "broker.group_bytes_max",
-                                .total = pool_total(broker->host, POOL_GROUPS, conf->bytes_max)});
-    ledger_init_shared(&groups->queries, broker->host,
-                       &(struct ledger_limits){.resource = "group_query_bytes",
-                                               .what = "bytes of queries about groups",
-                                               .total_option = "broker.group_query_bytes_max",
-                                               .total = pool_total(broker->host, POOL_GROUP_QUERIES,
-                                                                   conf->query_bytes_max)});
-    ledger_init_shared(&groups->lookups, broker->host,
-                       &(struct ledger_limits){.resource = "group_lookups",
-                                               .what = "offset lookups of groups",
-                                               .total_option = "broker.group_lookups_max",
-                                               .total = (uint64_t)conf->lookups_max});
-    turns_init(&groups->listing, broker->host, LISTINGS_MAX, 1);
+        &(struct pool_limits){.resource = "group_bytes",
+                              .what = "bytes of consumer groups",
+                              .total_option = "broker.group_bytes_max",
+                              .total = pool_total(broker->host, POOL_GROUPS, conf->bytes_max)});
+    pool_init_shared(&groups->queries, broker->host,
+                     &(struct pool_limits){.resource = "group_query_bytes",
+                                           .what = "bytes of queries about groups",
+                                           .total_option = "broker.group_query_bytes_max",
+                                           .total = pool_total(broker->host, POOL_GROUP_QUERIES,
+                                                               conf->query_bytes_max)});
+    pool_init_shared(&groups->lookups, broker->host,
+                     &(struct pool_limits){.resource = "group_lookups",
+                                           .what = "offset lookups of groups",
+                                           .total_option = "broker.group_lookups_max",
+                                           .total = (uint64_t)conf->lookups_max});
+    fair_queue_init(&groups->listing, broker->host, LISTINGS_MAX, 1);
     pthread_mutex_init(&groups->mu, NULL);
     pthread_mutex_init(&groups->lags_mu, NULL);
     brk_ticker_init(&groups->polling, broker->host, grp_reports_poll, groups);
@@ -45,14 +45,14 @@ void brk_groups_fini(struct broker *broker)
     for (int i = 0; i < BRK_OFFSETS_PARTITIONS_MAX; i++) {
         grp_shard_free(groups->shards[i]);
     }
-    ledger_fini(&groups->state);
+    pool_fini(&groups->state);
     for (struct grp_assignors *set = groups->assignors, *older; set != NULL; set = older) {
         older = set->older;
         free(set);
     }
-    ledger_fini(&groups->queries);
-    ledger_fini(&groups->lookups);
-    turns_fini(&groups->listing);
+    pool_fini(&groups->queries);
+    pool_fini(&groups->lookups);
+    fair_queue_fini(&groups->listing);
     brk_journal_topic_fini(&groups->topic);
     brk_ticker_fini(&groups->polling);
     grp_reports_clear(groups);
@@ -175,9 +175,9 @@ static void post_all(struct broker *broker, bool end)
 void brk_groups_start(struct broker *broker)
 {
     grp_metrics_start(broker);
-    ledger_publish(&broker->groups->state, broker->host);
-    ledger_publish(&broker->groups->queries, broker->host);
-    ledger_publish(&broker->groups->lookups, broker->host);
+    pool_publish(&broker->groups->state, broker->host);
+    pool_publish(&broker->groups->queries, broker->host);
+    pool_publish(&broker->groups->lookups, broker->host);
     brk_journal_topic_start(&broker->groups->topic);
     if (broker->clustered && broker->cluster->conf->controller_only) {
         brk_ticker_schedule(&broker->groups->polling, sti_now_us(broker->host));
@@ -194,9 +194,9 @@ void brk_groups_drain(struct broker *broker)
 void brk_groups_stop(struct broker *broker)
 {
     grp_metrics_stop(broker);
-    ledger_unpublish(&broker->groups->state);
-    ledger_unpublish(&broker->groups->queries);
-    ledger_unpublish(&broker->groups->lookups);
+    pool_unpublish(&broker->groups->state);
+    pool_unpublish(&broker->groups->queries);
+    pool_unpublish(&broker->groups->lookups);
     post_all(broker, true);
 }
 

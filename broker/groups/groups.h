@@ -7,7 +7,7 @@
 #include "broker/journal/journal.h"
 #include "broker/limits/quota.h"
 #include "broker/requests/requests.h"
-#include "lib/base/ledger.h"
+#include "lib/limits/resource_pool.h"
 #include "streamit/peer.h"
 
 #define BRK_OFFSETS_TOPIC CAT_OFFSETS_TOPIC
@@ -41,10 +41,10 @@ struct brk_groups {
     struct grp_assignors *_Atomic assignors;
     _Atomic uint32_t assigning;         /* calls of an assignment plugin that are in progress */
     _Atomic bool wanted[GRP_ASSIGNORS]; /* a group has used it since the start */
-    struct ledger state;                /* the bytes of all groups: see charge.h */
-    struct ledger queries; /* the bytes of descriptions, listings and resets in progress */
-    struct ledger lookups; /* counts open queries for offsets: see grp_query_open */
-    struct turns listing;  /* one listing of each client at a time */
+    struct resource_pool state;         /* the bytes of all groups: see memory.h */
+    struct resource_pool queries; /* the bytes of descriptions, listings and resets in progress */
+    struct resource_pool lookups; /* counts open queries for offsets: see grp_query_open */
+    struct fair_queue listing;    /* one listing of each client at a time */
     /* Protects `shards`, the flags, and the `waiting` and `ended` of each shard. */
     pthread_mutex_t mu;
     struct grp_shard *shards[BRK_OFFSETS_PARTITIONS_MAX]; /* created on first use */

@@ -263,7 +263,7 @@ static void member_update(const struct beat *beat)
 }
 
 static int view_run(struct beat *beat, struct grp_times times, const char *new_id,
-                    struct ledger_account *payer, struct sti_err *err)
+                    struct pool_account *payer, struct sti_err *err)
 {
     struct sti_group_poll *call = beat->call;
     const struct grp_member *old = beat->member;
@@ -352,7 +352,7 @@ static void leave(const struct beat *beat)
 }
 
 int grp_heartbeat(struct grp_shard *shard, struct grp_group *group, struct sti_group_poll *call,
-                  const struct grp_times *times, const char *new_id, struct ledger_account *payer,
+                  const struct grp_times *times, const char *new_id, struct pool_account *payer,
                   struct sti_err *err)
 {
     static const struct sti_group_heartbeat unchanged = {.struct_size = sizeof unchanged};

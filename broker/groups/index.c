@@ -177,7 +177,7 @@ void grp_names_add(struct grp_names *names, const char *name)
     }
 }
 
-void grp_names_seal(struct grp_names *names, struct ledger_account *payer)
+void grp_names_seal(struct grp_names *names, struct pool_account *payer)
 {
     size_t bytes = names->count * sizeof *names->hashes;
     if (names->any || (bytes > 0 && grp_check_room(NULL, payer, bytes, NULL) != STI_OK)) {

@@ -41,7 +41,7 @@ struct lag_owner {
     struct list_node in_node;       /* in groups->lags. @locks lags_mu */
     struct list_node in_shard;      /* in shard->lag_owners */
     struct list_node turn;          /* in shard->lag_turns */
-    struct ledger_account *account; /* holds a reference; may be NULL */
+    struct pool_account *account;   /* holds a reference; may be NULL */
     struct list unvisited, visited; /* of struct grp_group */
     bool in_round;
     uint64_t due_us;           /* the time of the next round */
@@ -73,7 +73,7 @@ static void lag_add(struct grp_lag *to, const struct grp_lag *from)
 /* ---- owners -------------------------------------------------------------------------------- */
 
 /* Find or add the owner of an account. @return NULL if memory has run out */
-static struct lag_owner *owner_get(struct grp_shard *shard, struct ledger_account *account)
+static struct lag_owner *owner_get(struct grp_shard *shard, struct pool_account *account)
 {
     struct brk_groups *groups = shard->broker->groups;
     LIST_FOR_EACH (owner, &shard->lag_owners, struct lag_owner, in_shard) {
@@ -85,7 +85,7 @@ static struct lag_owner *owner_get(struct grp_shard *shard, struct ledger_accoun
     if (owner == NULL) {
         return NULL;
     }
-    owner->account = account == NULL ? NULL : ledger_ref(account);
+    owner->account = account == NULL ? NULL : pool_ref(account);
     list_push_back(&shard->lag_owners, &owner->in_shard);
     pthread_mutex_lock(&groups->lags_mu);
     LIST_FOR_EACH (other, &groups->lags, struct lag_owner, in_node) {
@@ -113,7 +113,7 @@ static void owner_free(struct brk_groups *groups, struct lag_owner *owner)
     pthread_mutex_unlock(&groups->lags_mu);
     list_remove(&owner->in_shard);
     list_remove(&owner->turn);
-    ledger_close(owner->account);
+    pool_close(owner->account);
     free(owner->result);
     free(owner);
 }
@@ -174,8 +174,8 @@ static void round_end(struct grp_shard *shard, struct lag_owner *owner)
     pthread_mutex_unlock(&broker->groups->lags_mu);
     free(old);
     /* The account covers all shards, so it is no use to spread the groups over them. */
-    const struct ledger_account *account = owner->account;
-    uint64_t offsets = account == NULL ? 0 : ledger_held(account) / GRP_PARTITION_BYTES;
+    const struct pool_account *account = owner->account;
+    uint64_t offsets = account == NULL ? 0 : pool_held(account) / GRP_PARTITION_BYTES;
     owner->due_us = MAX(owner->due_us, sti_now_us(broker->host) + offsets * ROW_US);
     owner->in_round = false;
     list_move_all(&owner->visited, &owner->unvisited); /* new groups go last */
@@ -382,7 +382,7 @@ void grp_lag_labels(char *labels, const char *group, const char *topic)
 static uint64_t series_count(const struct brk_groups *groups, uint32_t share)
 {
     STI_ASSERT_LOCKED(&groups->lags_mu);
-    const struct ledger_account *account = NULL;
+    const struct pool_account *account = NULL;
     uint64_t count = 0;
     uint32_t left = share;
     LIST_FOR_EACH (owner, &groups->lags, struct lag_owner, in_node) {
@@ -420,7 +420,7 @@ void grp_lags_visit(const struct brk_groups *groups, grp_lag_fn *visit, void *ar
 {
     STI_ASSERT_LOCKED(&groups->lags_mu);
     struct division division = divide(groups);
-    const struct ledger_account *account = NULL;
+    const struct pool_account *account = NULL;
     struct grp_lag rest = {.known = false};
     uint32_t taken = 0;
     LIST_FOR_EACH (owner, &groups->lags, struct lag_owner, in_node) {

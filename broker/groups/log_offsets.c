@@ -28,7 +28,7 @@ enum {
 
 /* A lookup of partitions that this node leads. It shares one allocation with its arrays. */
 struct lookup {
-    struct turn turn;
+    struct fair_task turn;
     struct sti_request request; /* the owner and the deadline, if there is no client's request */
     struct broker *broker;
     void (*done)(struct lookup *lookup); /* runs on the executor, and frees the lookup */
@@ -169,7 +169,7 @@ static bool needs_search(const struct grp_log_offset *row)
 static void lookup_searched(struct sti_list_offsets *list)
 {
     struct lookup *lookup = list->user;
-    turns_enter(&lookup->broker->queues.cpu, &lookup->turn);
+    fair_queue_enter(&lookup->broker->queues.cpu, &lookup->turn);
 }
 
 static void lookup_run(struct sti_task *task)
@@ -179,13 +179,13 @@ static void lookup_run(struct sti_task *task)
     uint64_t began_us = sti_now_us(host), now = began_us;
     struct quota_timer timer;
     quota_timer_start(&timer, &lookup->broker->limits->quota, lookup->list.request);
-    while (now < began_us + TURN_US && lookup->resolved < lookup->count) {
+    while (now < began_us + FAIR_SLICE_US && lookup->resolved < lookup->count) {
         struct grp_log_offset *row = lookup->rows[lookup->resolved++];
         resolve_row(lookup, row, needs_search(row) ? &lookup->searches[lookup->found++] : NULL);
         now = sti_now_us(host);
     }
     quota_timer_stop(&timer);
-    turns_leave(&lookup->broker->queues.cpu, lookup->turn.owner);
+    fair_queue_leave(&lookup->broker->queues.cpu, lookup->turn.owner);
     if (lookup->resolved < lookup->count) {
         lookup_searched(&lookup->list);
     } else {
@@ -231,7 +231,7 @@ static void lookup_start(struct lookup *lookup, const struct sti_request *reques
             lookup->search_rows[searches++] = search;
         }
     }
-    lookup->turn.owner = ledger_owner_key(request);
+    lookup->turn.owner = client_key_of(request);
     lookup->list = (struct sti_list_offsets){.struct_size = sizeof lookup->list,
                                              .row_count = searches,
                                              .request = request,
@@ -249,7 +249,7 @@ static void lookup_start(struct lookup *lookup, const struct sti_request *reques
 struct peer_query {
     struct sti_peer_incoming *incoming;
     const struct cat_image *image;
-    char owner[LEDGER_OWNER_SIZE];
+    char owner[CLIENT_NAME_SIZE];
     struct grp_log_offset rows[];
 };
 
@@ -449,17 +449,17 @@ struct grp_offset_query *grp_query_new(struct grp_shard *shard, size_t rows, siz
 static int place_take(struct grp_offset_query *query, const struct sti_request *request,
                       uint32_t *retry_after_ms, struct sti_err *err)
 {
-    char owner[LEDGER_OWNER_SIZE];
-    ledger_owner_of(request, owner);
-    struct ledger_account *account = ledger_open(&query->shard->broker->groups->lookups, owner);
+    char owner[CLIENT_NAME_SIZE];
+    client_name_of(request, owner);
+    struct pool_account *account = pool_open(&query->shard->broker->groups->lookups, owner);
     if (account == NULL) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
     }
-    enum ledger_verdict verdict = ledger_take(account, 1);
-    if (verdict != LEDGER_OK) {
-        int rc = ledger_refusal(account, verdict, STI_E_THROTTLED, err);
+    enum pool_verdict verdict = pool_take(account, 1);
+    if (verdict != POOL_OK) {
+        int rc = pool_refusal(account, verdict, STI_E_THROTTLED, err);
         *retry_after_ms = GRP_RETRY_US / 1000;
-        ledger_close(account);
+        pool_close(account);
         return rc;
     }
     query->place = (struct grp_charge){.account = account, .bytes = 1};

@@ -22,7 +22,7 @@ uint64_t grp_rules_version(struct broker *broker)
 static int add_match(struct grp_group *group, const struct grp_member *member,
                      const struct cat_topic *cat, struct sti_err *err)
 {
-    struct ledger_account *payer = member->charge.account;
+    struct pool_account *payer = member->charge.account;
     int rc = grp_topic_check(group, cat->name, cat->partition_count, payer, err);
     if (rc != STI_OK) {
         return rc;
@@ -192,7 +192,7 @@ static int authorize_again(struct grp_shard *shard, struct grp_member *member, s
     struct grp_subscription *s = member->subscription;
     const struct sti_request request = grp_member_request(member);
     const struct grp_allowance now = {.rules = grp_rules_version(shard->broker),
-                                      .owner = ledger_owner_key(&request),
+                                      .owner = client_key_of(&request),
                                       .operation = member->kafka ? STI_OP_DESCRIBE : STI_OP_READ};
     bool is_known = s->allowed.rules == now.rules && s->allowed.owner == now.owner &&
                     s->allowed.operation == now.operation;
@@ -224,12 +224,12 @@ static int authorize_again(struct grp_shard *shard, struct grp_member *member, s
  * with a somewhat lower limit per client removes no member. */
 static bool may_exceed_share(const struct grp_member *member, const struct cat_image *image)
 {
-    const struct ledger_account *account = member->charge.account;
-    if (!member->restored || account == NULL || account->ledger->limits.share == 0) {
+    const struct pool_account *account = member->charge.account;
+    if (!member->restored || account == NULL || account->pool->limits.share == 0) {
         return member->restored;
     }
     uint64_t shares = (image->nodes == NULL ? 1 : MAX(image->nodes->count, 1u)) + 1;
-    return ledger_held(account) / shares <= account->ledger->limits.share;
+    return pool_held(account) / shares <= account->pool->limits.share;
 }
 
 int grp_match_topics(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,

@@ -141,7 +141,7 @@ static struct grp_offset_query *start_query_open(struct grp_shard *shard,
     struct grp_offset_query *query = NULL;
     struct sti_err err;
     uint32_t wait_ms = 0;
-    if (grp_debt_check(shard->broker, &request, &wait_ms, &err) == STI_OK) {
+    if (grp_overdraft_check(shard->broker, &request, &wait_ms, &err) == STI_OK) {
         (void)grp_query_open(shard, &request, (size_t)topic->count, text_len, init_resolved, &query,
                              &wait_ms, &err);
     }
@@ -320,7 +320,7 @@ static int reset_admit(const struct grp_offset_query *query, struct sti_group_ca
                        struct sti_err *err)
 {
     struct grp_shard *shard = query->shard;
-    struct ledger_account *payer = NULL;
+    struct pool_account *payer = NULL;
     struct grp_group *group = NULL;
     size_t len = 0;
     int rc = grp_quota_check(shard, call->request, &call->retry_after_ms, err);
@@ -351,7 +351,7 @@ static int reset_admit(const struct grp_offset_query *query, struct sti_group_ca
     if (rc == STI_OK) {
         grp_quota_charge(shard->broker, call->request, len);
     }
-    ledger_close(payer);
+    pool_close(payer);
     return rc;
 }
 

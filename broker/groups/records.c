@@ -411,7 +411,7 @@ static void trim(struct grp_table *table)
 /* Find or create a topic with at least `count` partitions. A topic with another id is replaced. */
 static struct grp_topic *topic_of(struct grp_table *table, struct grp_group *group,
                                   const char *name, const uint8_t id[16], int32_t count,
-                                  struct ledger_account *payer)
+                                  struct pool_account *payer)
 {
     static const uint8_t any[16];
     struct grp_topic *topic = grp_find_topic(group, name);
@@ -457,14 +457,14 @@ static struct grp_topic *offset_topic(struct grp_table *table, const char *name,
                                       const char *topic_name, int32_t index,
                                       const struct offset_tags *tags)
 {
-    struct ledger_account *payer = account_of(table, tags->topic_owner);
+    struct pool_account *payer = account_of(table, tags->topic_owner);
     struct grp_group *group = grp_get(table, name, payer);
     struct grp_topic *topic =
         group == NULL ? NULL : topic_of(table, group, topic_name, tags->id, 0, payer);
     if (topic != NULL) {
         grp_charge_set(&topic->charge, payer, topic->charge.bytes);
     }
-    ledger_close(payer);
+    pool_close(payer);
     if (topic != NULL && grp_partition_of(topic, index) == NULL) {
         size_t before = size_of(topic);
         if (grp_partition_add(topic, index) == NULL) {
@@ -513,9 +513,9 @@ static int read_offset(struct grp_table *table, const char *name, struct cursor 
     if (group == NULL || p == NULL) {
         return gone ? STI_OK : sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
-    struct ledger_account *other =
+    struct pool_account *other =
         tags.metadata_owner[0] == '\0' ? NULL : account_of(table, tags.metadata_owner);
-    struct ledger_account *payer = other == NULL ? topic->charge.account : other;
+    struct pool_account *payer = other == NULL ? topic->charge.account : other;
     struct sti_group_row row = {.partition = i,
                                 .topic = topic->name,
                                 .offset = offset,
@@ -535,7 +535,7 @@ static int read_offset(struct grp_table *table, const char *name, struct cursor 
         (void)snprintf(staged->owner, sizeof staged->owner, "%s",
                        other == NULL ? tags.topic_owner : tags.metadata_owner);
     }
-    ledger_close(other);
+    pool_close(other);
     topic->used_ms = MAX(topic->used_ms, commit_ms);
     group->active_ms = MAX(group->active_ms, commit_ms);
     return STI_OK;
@@ -646,12 +646,12 @@ static int read_subscription(const struct grp_table *table, struct grp_group *gr
     }
     struct cursor data = get_block(&in);
     uint64_t since_index = cursor_get64(&data);
-    struct ledger_account *payer = get_owner(table, &data);
+    struct pool_account *payer = get_owner(table, &data);
     struct grp_subscription *subscription =
         ok && !in.failed
             ? grp_subscribe(group, member, (const char *const *)topics, (uint32_t)count, payer)
             : NULL;
-    ledger_close(payer);
+    pool_close(payer);
     if (subscription != NULL && subscription->since_index == 0) {
         subscription->since_index = since_index;
     }
@@ -781,9 +781,9 @@ static int read_server_driven(struct grp_table *table, struct grp_group *group,
         rc = read_past(table, group, value, err);
     }
     if (rc == STI_OK) {
-        struct ledger_account *payer = get_owner(table, value);
+        struct pool_account *payer = get_owner(table, value);
         grp_charge_set(&group->charge, payer, group->charge.bytes);
-        ledger_close(payer);
+        pool_close(payer);
     }
     while (rc != STI_OK && group->member_count > 0) { /* the members must join again */
         remove_member(group, group->members[0]);
@@ -825,9 +825,9 @@ static int read_group(struct grp_table *table, const char *name, struct cursor *
     if (value->failed) {
         return malformed(err, "a group");
     }
-    struct ledger_account *nobody = account_of(table, "");
+    struct pool_account *nobody = account_of(table, "");
     group = grp_get(table, name, nobody);
-    ledger_close(nobody);
+    pool_close(nobody);
     if (group == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }

@@ -129,7 +129,7 @@ static void keep_session(struct grp_shard *shard, struct sti_group_poll *call, u
 
 /* Apply a poll to its group. After STI_OK it is answered or waits. */
 static int poll_apply(struct grp_shard *shard, struct grp_group *group, struct sti_group_poll *call,
-                      const struct grp_times *times, struct ledger_account *payer,
+                      const struct grp_times *times, struct pool_account *payer,
                       struct sti_err *err)
 {
     struct grp_member *member = NULL;
@@ -166,7 +166,7 @@ static void poll_run(struct sti_task *task)
             timeout_of(call->rebalance_timeout_ms, conf->rebalance_timeout_ms, 1, INT32_MAX)};
     struct grp_group *group = NULL;
     struct sti_err err;
-    struct ledger_account *payer = NULL;
+    struct pool_account *payer = NULL;
     int rc = grp_check_serving(shard, &call->leader_hint, &err);
     if (shard->state == GRP_LOADING && grp_is_heartbeat(call)) {
         call->leader_hint = shard->broker->host->node->node_id;
@@ -191,7 +191,7 @@ static void poll_run(struct sti_task *task)
     if (rc == STI_OK && group != NULL) {
         rc = poll_apply(shard, group, call, &times, payer, &err);
     }
-    ledger_close(payer);
+    pool_close(payer);
     if (rc == STI_E_THROTTLED) {
         keep_session(shard, call, now);
     }
@@ -367,7 +367,7 @@ static bool is_kafka(const struct sti_group_call *call)
  * partition must be assigned to it; only other commits add partitions.
  * @return STI_OK, STI_E_FENCED, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY */
 static int row_admit(struct grp_group *group, const struct grp_member *member, int32_t epoch,
-                     const struct sti_group_row *row, struct ledger_account *payer,
+                     const struct sti_group_row *row, struct pool_account *payer,
                      struct sti_err *err)
 {
     int rc = member != NULL ? STI_OK
@@ -398,7 +398,7 @@ static int row_admit(struct grp_group *group, const struct grp_member *member, i
  * @return the bytes that the valid rows will write */
 static size_t rows_admit(struct grp_shard *shard, struct grp_group *group,
                          const struct grp_member *member, struct sti_group_call *call,
-                         struct ledger_account *payer)
+                         struct pool_account *payer)
 {
     const struct cat_image *image = cat_get(shard->broker->catalog);
     size_t len = 0, owner_len = strlen(payer->owner);
@@ -450,7 +450,7 @@ static int committer_check(const struct grp_group *group, const struct sti_group
 
 /* Queue all rows of a commit in a transaction, or none. @param len  of the valid rows */
 static int stage(struct grp_shard *shard, struct grp_group *group, struct sti_group_call *call,
-                 size_t len, struct ledger_account *payer, struct sti_err *err)
+                 size_t len, struct pool_account *payer, struct sti_err *err)
 {
     bool valid = true;
     for (uint32_t i = 0; i < call->row_count; i++) {
@@ -486,7 +486,7 @@ static int commit_begin(struct grp_shard *shard, struct sti_group_call *call, in
                         struct sti_err *err)
 {
     struct grp_group *group = grp_find(&shard->groups, call->group);
-    struct ledger_account *payer = NULL;
+    struct pool_account *payer = NULL;
     const struct grp_member *member = NULL;
     const struct sti_transaction *transaction = grp_transaction_of(call);
     int rc =
@@ -521,7 +521,7 @@ static int commit_begin(struct grp_shard *shard, struct sti_group_call *call, in
             grp_commit_rows(shard, call, len);
         }
     }
-    ledger_close(payer);
+    pool_close(payer);
     return rc;
 }
 

@@ -33,12 +33,12 @@ static bool load_has_room(struct grp_shard *shard)
     if (shard->load.records % ROOM_RECORDS != 0 || atomic_load(&groups->overdrawing) == shard) {
         return true;
     }
-    struct ledger_account *nobody = ledger_open(&groups->state, "");
-    bool fits = nobody != NULL && ledger_overdraw(nobody, 1) == LEDGER_OK;
+    struct pool_account *nobody = pool_open(&groups->state, "");
+    bool fits = nobody != NULL && pool_overdraw(nobody, 1) == POOL_OK;
     if (fits) {
-        ledger_give(nobody, 1);
+        pool_give(nobody, 1);
     }
-    ledger_close(nobody);
+    pool_close(nobody);
     return fits || atomic_compare_exchange_strong(&groups->overdrawing, &none, shard);
 }
 
@@ -374,7 +374,7 @@ void grp_refresh_later(struct grp_shard *shard, struct grp_group *group, const c
     group->queued = true;
     const struct grp_charge *payer =
         group->member_count > 0 ? &group->members[0]->charge : &group->charge;
-    char name[LEDGER_OWNER_SIZE];
+    char name[CLIENT_NAME_SIZE];
     owner = owner[0] != '\0' ? owner : grp_owner(payer);
     const struct sti_request request = {
         .principal = group->following ? grp_second_account(owner, name) : owner};
@@ -472,7 +472,7 @@ static const struct sti_err *wait_error(const struct grp_shard *shard,
 void grp_evict_denied(struct grp_shard *shard, struct grp_group *group)
 {
     struct broker *broker = shard->broker;
-    const struct ledger_account *allowed = NULL;
+    const struct pool_account *allowed = NULL;
     /* Only rules that the cluster manages are known to depend on the principal alone. */
     if (brk_managed_auth(broker) == NULL || brk_check_serving(broker, NULL) != STI_OK) {
         return;
@@ -824,7 +824,7 @@ static struct grp_shard *shard_new(struct broker *broker, int32_t index)
     }
     shard->broker = broker;
     shard->index = index;
-    shard->groups.ledger = &broker->groups->state;
+    shard->groups.pool = &broker->groups->state;
     shard->check_task.run = check_run;
     shard->drain_task.run = drain_run;
     shard->end_task.run = end_run;
@@ -835,7 +835,7 @@ static struct grp_shard *shard_new(struct broker *broker, int32_t index)
     shard->timer_us = GRP_NEVER;
     shard->backlog.broker = broker;
     shard->backlog.topic = CAT_OFFSETS_TOPIC;
-    ledger_init(&shard->queued, &(struct ledger_limits){.resource = "queued_commit_bytes"});
+    pool_init(&shard->queued, &(struct pool_limits){.resource = "queued_commit_bytes"});
     brk_journal_queue_init(&shard->waiting, broker, &shard->strand, &broker->groups->mu, calls_ran);
     sti_work_begin(broker->groups->pending);
     return shard;
@@ -863,7 +863,7 @@ void grp_shard_free(struct grp_shard *shard)
         for (int i = 0; i < GRP_VIEWS; i++) {
             free(shard->views[i].names.data);
         }
-        ledger_fini(&shard->queued);
+        pool_fini(&shard->queued);
         brk_journal_writer_fini(&shard->writer);
         free(shard);
     }

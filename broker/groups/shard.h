@@ -139,7 +139,7 @@ struct grp_shard {
     bool denied_left;    /* the last tick has not removed all members without rights */
     uint64_t evict_us;   /* when grp_evict_transactions next looks for old transactions */
     int64_t evict_end;   /* the high watermark when it last did */
-    char spender[LEDGER_OWNER_SIZE]; /* the last payer of grp_spend in this refresh, or "" */
+    char spender[CLIENT_NAME_SIZE]; /* the last payer of grp_spend in this refresh, or "" */
     enum grp_shard_state state;
     bool draining, ending;
     bool on_executor;           /* the running task is known not to be on a network thread */
@@ -163,7 +163,7 @@ struct grp_shard {
     struct list committing;        /* groups that have calls */
     struct sti_group_call *sent;   /* calls in the batch being written */
     struct grp_group *sent_groups; /* groups in the batch being written */
-    struct ledger queued;          /* the bytes that each client has in the calls of groups */
+    struct resource_pool queued;   /* the bytes that each client has in the calls of groups */
     struct brk_journal_writer writer;
     uint32_t write_generation;
     uint64_t retry_us;      /* after a failed write, the time of the next attempt */
@@ -221,14 +221,14 @@ bool grp_is_concerned(struct grp_shard *shard, struct grp_group *group,
  * @param round  the image that all groups were compared with; NULL: keep the last one */
 void grp_changes_reset(struct grp_shard *shard, const struct cat_image *round);
 
-/* ---- shares.c ---- */
+/* ---- admission.c ---- */
 
 /* Open the caller's account for the state of groups. @return STI_OK, STI_E_UNAVAILABLE */
 int grp_payer_open(struct broker *broker, const struct sti_request *request,
-                   struct ledger_account **payer, struct sti_err *err);
+                   struct pool_account **payer, struct sti_err *err);
 /* Find a group, or create it if the limits allow that.
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_UNAVAILABLE */
-int grp_admit_group(struct grp_shard *shard, const char *name, struct ledger_account *payer,
+int grp_admit_group(struct grp_shard *shard, const char *name, struct pool_account *payer,
                     struct grp_group **group, struct sti_err *err);
 /* Check that the next write of a server-driven group has room for the record of one more member,
  * whose subscription has `len` bytes. @return STI_OK, STI_E_THROTTLED */
@@ -239,27 +239,27 @@ int grp_admit_member_write(const struct grp_group *group, size_t len, uint32_t *
  * @param rewrites  the record of the member changes, even if its subscription does not
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_THROTTLED */
 int grp_admit_poll(struct grp_shard *shard, struct grp_group *group, struct sti_group_poll *call,
-                   bool rewrites, struct ledger_account *payer, struct sti_err *err);
+                   bool rewrites, struct pool_account *payer, struct sti_err *err);
 /* grp_poll for an admitted poll. A member that releases only a part of its revoked partitions pays
  * for the write. While it is far over its quota, it can only release all of them at once. */
 int grp_run_poll(struct broker *broker, struct grp_group *group, const struct sti_group_poll *call,
-                 const struct grp_times *times, const char *new_id, struct ledger_account *payer,
+                 const struct grp_times *times, const char *new_id, struct pool_account *payer,
                  struct grp_member **out, struct sti_err *err);
 /* Check the limits for the JOIN of a classic member, which is NULL if it is new.
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_THROTTLED */
 int grp_admit_join(struct grp_shard *shard, struct grp_group *group,
                    const struct grp_member *member, struct sti_group_classic *call,
-                   struct ledger_account *payer, struct sti_err *err);
+                   struct pool_account *payer, struct sti_err *err);
 /* Check the limits for the SYNC of a leader.
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_THROTTLED */
 int grp_admit_assignments(struct broker *broker, struct grp_group *group,
-                          struct sti_group_classic *call, struct ledger_account *payer,
+                          struct sti_group_classic *call, struct pool_account *payer,
                           struct sti_err *err);
 /* The limit on the names and patterns of a subscription. @thread any */
 uint32_t grp_names_max(const struct broker *broker);
 /* The name under which work of an owner waits if other clients have caused it by changing topics.
  * That work then delays no call of the owner. @return `name` */
-const char *grp_second_account(const char *owner, char name[LEDGER_OWNER_SIZE]);
+const char *grp_second_account(const char *owner, char name[CLIENT_NAME_SIZE]);
 /* Count work in the slice. The next slice takes a turn of the owner of `payer`. */
 void grp_spend(struct grp_shard *shard, const struct grp_charge *payer, uint64_t steps);
 /* True if the group is server-driven, and its assignment can take a millisecond or more. */
@@ -285,8 +285,8 @@ bool grp_may_split(struct broker *broker);
 int grp_quota_check(struct grp_shard *shard, const struct sti_request *request,
                     uint32_t *retry_after_ms, struct sti_err *err);
 /* Like grp_quota_check, but the quota may be overdrawn by some seconds, because producers use it up. */
-int grp_debt_check(struct broker *broker, const struct sti_request *request,
-                   uint32_t *retry_after_ms, struct sti_err *err);
+int grp_overdraft_check(struct broker *broker, const struct sti_request *request,
+                        uint32_t *retry_after_ms, struct sti_err *err);
 /* Charge written bytes to the produce quota of the caller. */
 void grp_quota_charge(struct broker *broker, const struct sti_request *request, size_t bytes);
 /* Note who pays for the writes and the time of the group, until its rebalance ends. */
@@ -451,7 +451,7 @@ void grp_delete_topic(struct grp_shard *shard, struct grp_group *group, struct g
 /* Like grp_commit_rows, for a commit in a transaction whose rows are all valid.
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_UNAVAILABLE */
 int grp_stage(struct grp_shard *shard, struct grp_group *group, struct sti_group_call *call,
-              size_t len, struct ledger_account *payer, struct sti_err *err);
+              size_t len, struct pool_account *payer, struct sti_err *err);
 /* Take over such a commit from the queue. */
 void grp_staged_dequeue(struct grp_shard *shard, struct sti_group_call *copy);
 /* Start the writes of those commits. The batch with the earlier commits must have been started. */
@@ -484,8 +484,8 @@ struct brk_open_transaction grp_oldest_staged(const struct grp_group *group, uin
 /* Apply the rule of STI_TRANSACTION_SAME_CONNECTION. @param leader  out, after a refusal by it
  * @return STI_OK, STI_E_UNAVAILABLE, STI_E_RESOURCE_EXHAUSTED */
 int grp_admit_caller(struct grp_shard *shard, struct grp_group *group,
-                     const struct sti_group_call *call, struct ledger_account *payer,
-                     int32_t *leader, struct sti_err *err);
+                     const struct sti_group_call *call, struct pool_account *payer, int32_t *leader,
+                     struct sti_err *err);
 /* Forget the connections of the group's producers if all were idle for an hour. */
 void grp_expire_callers(struct grp_group *group, uint64_t now_us);
 
@@ -617,7 +617,7 @@ int grp_delete_partitions(struct grp_shard *shard, struct sti_group_call *call,
 /* Run a poll that is a heartbeat of KIP-848. After STI_OK it is answered or waits.
  * @param new_id  the id for a joining member that has not chosen one */
 int grp_heartbeat(struct grp_shard *shard, struct grp_group *group, struct sti_group_poll *call,
-                  const struct grp_times *times, const char *new_id, struct ledger_account *payer,
+                  const struct grp_times *times, const char *new_id, struct pool_account *payer,
                   struct sti_err *err);
 
 /* ---- describe.c ---- */

@@ -182,7 +182,7 @@ static void settle(struct grp_staged *first, struct sti_storage_partition *store
 /* ---- writing ------------------------------------------------------------------------------- */
 
 int grp_stage(struct grp_shard *shard, struct grp_group *group, struct sti_group_call *call,
-              size_t len, struct ledger_account *payer, struct sti_err *err)
+              size_t len, struct pool_account *payer, struct sti_err *err)
 {
     size_t cost = cost_of(call->row_count, len) + WRITER_BYTES;
     int rc = grp_check_room(NULL, payer, cost, err);
@@ -324,9 +324,9 @@ static struct grp_staged *staged_of(struct grp_shard *shard, const struct sti_ba
         staged_new(shard, from->group,
                    grp_internal_call(from->group->name, "", any, header->record_count, len, NULL));
     if (staged != NULL) {
-        struct ledger_account *payer = ledger_open(shard->groups.ledger, from->owner);
+        struct pool_account *payer = pool_open(shard->groups.pool, from->owner);
         grp_charge_set(&staged->charge, payer, cost_of(staged->copy->row_count, len));
-        ledger_close(payer);
+        pool_close(payer);
         staged->transaction.producer_id = header->producer_id;
         staged->since = shard->load.end; /* if its marker is earlier, the replay finishes it */
         staged->text_end = staged->text + len;
@@ -605,7 +605,7 @@ static bool is_idle(const struct grp_caller *caller, uint64_t now)
 /* Find or add the entry of a producer, and make it the last one. A producer whose entry was
  * replaced only has to repeat one call. @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_UNAVAILABLE */
 static int caller_touch(struct grp_group *group, int64_t producer_id, uint64_t now,
-                        struct ledger_account *payer, struct sti_err *err)
+                        struct pool_account *payer, struct sti_err *err)
 {
     uint32_t count = group->caller_count, at = 0;
     while (at < count && group->callers[at].producer_id != producer_id) {
@@ -633,8 +633,8 @@ static int caller_touch(struct grp_group *group, int64_t producer_id, uint64_t n
 }
 
 int grp_admit_caller(struct grp_shard *shard, struct grp_group *group,
-                     const struct sti_group_call *call, struct ledger_account *payer,
-                     int32_t *leader, struct sti_err *err)
+                     const struct sti_group_call *call, struct pool_account *payer, int32_t *leader,
+                     struct sti_err *err)
 {
     const struct sti_host *host = shard->broker->host;
     uint64_t now = sti_now_us(host);

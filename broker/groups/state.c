@@ -79,7 +79,7 @@ uint64_t grp_session_due(struct grp_shard *shard, const struct grp_member *membe
         return due_us;
     }
     const struct sti_request client = {.principal = grp_owner(&member->charge)};
-    return brk_journal_is_behind(&shard->waiting, ledger_owner_key(&client), due_us)
+    return brk_journal_is_behind(&shard->waiting, client_key_of(&client), due_us)
                ? now + GRP_RETRY_US
                : due_us;
 }

@@ -107,13 +107,13 @@ static void sparse_move(struct grp_topic *topic)
     }
 }
 
-static void topic_charge(struct grp_topic *topic, struct ledger_account *payer)
+static void topic_charge(struct grp_topic *topic, struct pool_account *payer)
 {
     grp_charge_set(&topic->charge, payer,
                    grp_topic_cost(topic->name, topic->count + (int32_t)topic->sparse_count));
 }
 
-static bool topic_grow(struct grp_topic *topic, int32_t count, struct ledger_account *payer)
+static bool topic_grow(struct grp_topic *topic, int32_t count, struct pool_account *payer)
 {
     struct grp_partition *partitions =
         count <= topic->count ? topic->partitions
@@ -164,7 +164,7 @@ struct grp_partition *grp_partition_add(struct grp_topic *topic, int32_t index)
 }
 
 int grp_topic_check(const struct grp_group *group, const char *name, int32_t count,
-                    struct ledger_account *payer, struct sti_err *err)
+                    struct pool_account *payer, struct sti_err *err)
 {
     const struct grp_topic *topic = grp_find_topic(group, name);
     return topic != NULL && topic->count >= count
@@ -174,7 +174,7 @@ int grp_topic_check(const struct grp_group *group, const char *name, int32_t cou
 }
 
 struct grp_topic *grp_topic_put(struct grp_group *group, const char *name, const uint8_t id[16],
-                                int32_t count, struct ledger_account *payer)
+                                int32_t count, struct pool_account *payer)
 {
     bool found;
     uint32_t at = grp_topic_index(group->topics, group->topic_count, name, &found);

@@ -84,7 +84,7 @@ void grp_hold_row(const struct grp_group *group, const struct sti_group_row *row
 
 /* Like grp_commit. @param payer  is charged `bytes` while the call waits; may be NULL */
 static void commit_for(struct grp_shard *shard, struct sti_group_call *call,
-                       struct ledger_account *payer, size_t bytes)
+                       struct pool_account *payer, size_t bytes)
 {
     STI_ASSERT_ON_STRAND(&shard->strand);
     struct grp_group *group = grp_find(&shard->groups, call->group);
@@ -106,12 +106,12 @@ void grp_commit(struct grp_shard *shard, struct sti_group_call *call)
 
 void grp_commit_rows(struct grp_shard *shard, struct sti_group_call *call, size_t len)
 {
-    char owner[LEDGER_OWNER_SIZE];
-    ledger_owner_of(call->request, owner);
-    struct ledger_account *account = ledger_open(&shard->queued, owner);
+    char owner[CLIENT_NAME_SIZE];
+    client_name_of(call->request, owner);
+    struct pool_account *account = pool_open(&shard->queued, owner);
     grp_quota_charge(shard->broker, call->request, len);
     commit_for(shard, call, account, len);
-    ledger_close(account);
+    pool_close(account);
 }
 
 void grp_fail_commits(struct grp_shard *shard, int status, int32_t leader,
@@ -234,7 +234,7 @@ struct sti_group_call *grp_tombstones(const struct grp_group *group, const struc
 /* Queue tombstones for the offsets of a topic. If memory runs out, the next load finds the offsets
  * again and deletes them. @param payer  is charged while they wait; may be NULL */
 static void delete_offsets(struct grp_shard *shard, const struct grp_group *group,
-                           const struct grp_topic *topic, struct ledger_account *payer)
+                           const struct grp_topic *topic, struct pool_account *payer)
 {
     struct sti_group_call *call = grp_tombstones(group, topic, NULL);
     if (call != NULL) {

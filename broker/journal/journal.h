@@ -3,7 +3,7 @@
 #define STREAMIT_BROKER_JOURNAL_JOURNAL_H
 
 #include "broker/partition/partition.h"
-#include "lib/base/turns.h"
+#include "lib/limits/fair_queue.h"
 
 enum {
     BRK_JOURNAL_WAIT_US = 5000,       /* the pause before a load is tried again */
@@ -116,7 +116,7 @@ static inline bool brk_journal_is_appended(const struct brk_journal_writer *writ
     return writer->batch.stamps.written != 0;
 }
 
-/* ---- queue.c --------------------------------------------------------------------------------- */
+/* ---- call_queue.c --------------------------------------------------------------------------------- */
 
 enum { BRK_JOURNAL_LANES = 512 };
 
@@ -143,7 +143,7 @@ struct brk_journal_queue {
     struct sti_strand *strand;
     void (*ran)(struct brk_journal_queue *queue);
     _Atomic bool busy;                          /* the strand must not end */
-    _Atomic uint64_t owners[BRK_JOURNAL_LANES]; /* of the lanes: see owner_slot */
+    _Atomic uint64_t owners[BRK_JOURNAL_LANES]; /* of the lanes: see client_key_slot */
     pthread_mutex_t *mu;                        /* protects the fields from here to `posted` */
     struct brk_journal_lane lanes[BRK_JOURNAL_LANES];
     struct list waiting;       /* lanes, in the order of their turns */
@@ -173,13 +173,13 @@ void brk_journal_measure(struct brk_journal_queue *queue, const struct sti_reque
  * @thread any @locks none */
 bool brk_journal_is_behind(struct brk_journal_queue *queue, uint64_t owner, uint64_t at_us);
 
-/* ---- backlog.c: on the strand of the coordinator --------------------------------------------- */
+/* ---- write_queue.c: on the strand of the coordinator --------------------------------------------- */
 
 /* The entries that a coordinator has to write. Those of one owner keep their order. The caller sets
  * `broker` and `topic`, and zeroes the other fields. */
 struct brk_backlog {
     struct broker *broker;
-    _Atomic uint64_t owners[BRK_JOURNAL_LANES]; /* of the lanes: see owner_slot */
+    _Atomic uint64_t owners[BRK_JOURNAL_LANES]; /* of the lanes: see client_key_slot */
     struct brk_backlog_lane {
         struct list entries;
         struct list_node node;

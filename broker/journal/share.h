@@ -7,27 +7,27 @@
 #ifndef STREAMIT_BROKER_JOURNAL_SHARE_H
 #define STREAMIT_BROKER_JOURNAL_SHARE_H
 
-#include "lib/base/ledger.h"
+#include "lib/limits/resource_pool.h"
 
-/* Like ledger_take, with the rule above. The ledger still counts a refusal when the rule applies, so
+/* Like pool_take, with the rule above. The pool still counts a refusal when the rule applies, so
  * that `streamit doctor` reports the full node. Any thread. */
-static inline enum ledger_verdict brk_journal_charge(struct ledger_account *account, uint64_t bytes)
+static inline enum pool_verdict brk_journal_charge(struct pool_account *account, uint64_t bytes)
 {
-    const struct ledger_limits *limits = &account->ledger->limits;
-    struct ledger_usage usage;
-    enum ledger_verdict verdict = ledger_take(account, bytes);
-    if (verdict != LEDGER_OVER_TOTAL || limits->share == 0) {
+    const struct pool_limits *limits = &account->pool->limits;
+    struct pool_usage usage;
+    enum pool_verdict verdict = pool_take(account, bytes);
+    if (verdict != POOL_OVER_TOTAL || limits->share == 0) {
         return verdict;
     }
-    ledger_usage(account->ledger, &usage);
+    pool_usage(account->pool, &usage);
     uint64_t excess = usage.top_used > limits->share ? usage.top_used - limits->share : 0;
-    bool small = ledger_held(account) + bytes <= limits->share / LEDGER_SMALL_PART;
-    uint64_t total = limits->total - (small ? 0 : limits->total / LEDGER_RESERVE_PART);
+    bool small = pool_held(account) + bytes <= limits->share / POOL_SMALL_PART;
+    uint64_t total = limits->total - (small ? 0 : limits->total / POOL_RESERVE_PART);
     if (excess == 0 || usage.used + bytes > total + excess) {
         return verdict;
     }
-    ledger_force(account, bytes);
-    return LEDGER_OK;
+    pool_force(account, bytes);
+    return POOL_OK;
 }
 
 #endif /* STREAMIT_BROKER_JOURNAL_SHARE_H */

@@ -13,14 +13,14 @@
 #include <sys/param.h>
 
 #include "broker/limits/limits.h"
-#include "lib/base/owner_key.h"
+#include "lib/limits/client_key.h"
 
 void brk_budget_fini(struct brk_budget *budget)
 {
     for (size_t i = 0; i < BRK_CACHED_ACCOUNTS; i++) {
-        ledger_close(budget->accounts[i]);
+        pool_close(budget->accounts[i]);
     }
-    ledger_fini(&budget->pool);
+    pool_fini(&budget->pool);
 }
 
 /* Look up the account of a claim by name, and leave it in the cache if that has room. This is not
@@ -29,10 +29,10 @@ __attribute__((noinline)) static void account_open(struct brk_budget *budget, si
                                                    const struct sti_request *request,
                                                    struct brk_claim *claim)
 {
-    char owner[LEDGER_OWNER_SIZE];
-    struct ledger_account *none = NULL;
-    ledger_owner_of(request, owner);
-    claim->account = ledger_open(&budget->pool, owner);
+    char owner[CLIENT_NAME_SIZE];
+    struct pool_account *none = NULL;
+    client_name_of(request, owner);
+    claim->account = pool_open(&budget->pool, owner);
     claim->has_ref =
         budget->keys[slot] != claim->owner ||
         !atomic_compare_exchange_strong(&budget->accounts[slot], &none, claim->account);
@@ -42,8 +42,8 @@ __attribute__((noinline)) static void account_open(struct brk_budget *budget, si
 static inline bool claim_open(struct brk_budget *budget, const struct sti_request *request,
                               uint64_t amount, struct brk_claim *claim)
 {
-    uint64_t owner = ledger_owner_key(request);
-    size_t slot = owner_slot(budget->keys, BRK_CACHED_ACCOUNTS, owner);
+    uint64_t owner = client_key_of(request);
+    size_t slot = client_key_slot(budget->keys, BRK_CACHED_ACCOUNTS, owner);
     *claim = (struct brk_claim){.amount = MIN(amount, (budget->pool.limits.share + 1) / 2),
                                 .connection = request == NULL ? 0 : request->connection,
                                 .owner = owner,
@@ -57,23 +57,23 @@ static inline bool claim_open(struct brk_budget *budget, const struct sti_reques
 static void claim_close(const struct brk_claim *claim)
 {
     if (claim->has_ref) {
-        ledger_close(claim->account);
+        pool_close(claim->account);
     }
 }
 
 /* True if so little is in flight that `amount` fits for every client. */
-static bool fits_anybody(const struct ledger *pool, uint64_t amount)
+static bool fits_anybody(const struct resource_pool *pool, uint64_t amount)
 {
     return atomic_load(&pool->used) + amount <= pool->limits.share / 2;
 }
 
-static enum ledger_verdict verdict_of(const struct brk_claim *claim)
+static enum pool_verdict verdict_of(const struct brk_claim *claim)
 {
-    uint64_t limit = claim->account->ledger->limits.share;
-    uint64_t spare = MIN(claim->amount, limit / LEDGER_SMALL_PART);
-    return ledger_held(claim->account) + claim->amount + spare > limit
-               ? LEDGER_OVER_SHARE
-               : ledger_fits(claim->account, claim->amount);
+    uint64_t limit = claim->account->pool->limits.share;
+    uint64_t spare = MIN(claim->amount, limit / POOL_SMALL_PART);
+    return pool_held(claim->account) + claim->amount + spare > limit
+               ? POOL_OVER_SHARE
+               : pool_fits(claim->account, claim->amount);
 }
 
 int brk_budget_enter(struct brk_budget *budget, const struct sti_request *request, uint64_t amount,
@@ -82,23 +82,22 @@ int brk_budget_enter(struct brk_budget *budget, const struct sti_request *reques
     if (!claim_open(budget, request, amount, claim)) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory for a request");
     }
-    enum ledger_verdict verdict =
-        fits_anybody(&budget->pool, amount) ? LEDGER_OK : verdict_of(claim);
-    if (verdict != LEDGER_OK) {
+    enum pool_verdict verdict = fits_anybody(&budget->pool, amount) ? POOL_OK : verdict_of(claim);
+    if (verdict != POOL_OK) {
         sti_metric_add(budget->refused[verdict], 1);
-        (void)ledger_refusal(claim->account, ledger_report(claim->account, verdict),
-                             STI_E_THROTTLED, err);
+        (void)pool_refusal(claim->account, pool_report(claim->account, verdict), STI_E_THROTTLED,
+                           err);
         claim_close(claim);
         return STI_E_THROTTLED;
     }
-    ledger_force(claim->account, claim->amount);
+    pool_force(claim->account, claim->amount);
     sti_metric_add(budget->gauge, claim->amount);
     return STI_OK;
 }
 
 void brk_budget_leave(struct brk_budget *budget, const struct brk_claim *claim)
 {
-    ledger_give(claim->account, claim->amount);
+    pool_give(claim->account, claim->amount);
     sti_metric_sub(budget->gauge, claim->amount);
     claim_close(claim);
 }
@@ -117,7 +116,7 @@ struct waiter {
 };
 
 /* The list for a new waiter of a client. @locks admit_mu held */
-static struct list *queue_of(struct brk_limits *limits, const struct ledger_account *account)
+static struct list *queue_of(struct brk_limits *limits, const struct pool_account *account)
 {
     LIST_FOR_EACH (oldest, &limits->admit_clients, struct waiter, node) {
         if (oldest->claim.account == account) {
@@ -132,7 +131,7 @@ static void resume_waiters(struct brk_limits *limits)
     struct list ready = {0}, served = {0};
     pthread_mutex_lock(&limits->admit_mu);
     LIST_FOR_EACH_SAFE (oldest, &limits->admit_clients, struct waiter, node) {
-        if (verdict_of(&oldest->claim) != LEDGER_OK) {
+        if (verdict_of(&oldest->claim) != POOL_OK) {
             continue;
         }
         list_remove(&oldest->node);
@@ -170,7 +169,7 @@ static bool waiter_add(struct brk_limits *limits, struct sti_admit *admit,
 {
     pthread_mutex_lock(&limits->admit_mu);
     atomic_fetch_add(&limits->admit_waiting, 1);
-    struct waiter *waiter = verdict_of(claim) != LEDGER_OK ? malloc(sizeof *waiter) : NULL;
+    struct waiter *waiter = verdict_of(claim) != POOL_OK ? malloc(sizeof *waiter) : NULL;
     bool waits = waiter != NULL;
     if (waits) {
         *waiter = (struct waiter){.admit = admit, .claim = *claim};
@@ -195,9 +194,9 @@ int brk_admit(void *self, struct sti_admit *admit)
         !claim_open(budget, admit->request, admit->bytes, &claim)) {
         return STI_OK;
     }
-    enum ledger_verdict verdict = verdict_of(&claim);
-    if (verdict != LEDGER_OK) {
-        (void)ledger_report(claim.account, verdict);
+    enum pool_verdict verdict = verdict_of(&claim);
+    if (verdict != POOL_OK) {
+        (void)pool_report(claim.account, verdict);
         if (waiter_add(limits, admit, &claim)) {
             return STI_E_THROTTLED;
         }

@@ -21,8 +21,8 @@
 #include <sys/param.h>
 
 #include "broker/limits/limits.h"
-#include "lib/base/ledger.h"
-#include "lib/base/owner_key.h"
+#include "lib/limits/client_key.h"
+#include "lib/limits/resource_pool.h"
 
 enum {
     CHECK_SHARE = 8,
@@ -504,8 +504,8 @@ static struct brk_disk *low_journal_disk(struct broker *broker)
 
 static _Atomic uint64_t *reserve_used_by(struct brk_disk *disk, const struct sti_request *request)
 {
-    uint64_t owner = ledger_owner_key(request);
-    return &disk->reserve_used[owner_slot(disk->reserve_owners, BRK_RESERVE_SLOTS, owner)];
+    uint64_t owner = client_key_of(request);
+    return &disk->reserve_used[client_key_slot(disk->reserve_owners, BRK_RESERVE_SLOTS, owner)];
 }
 
 void brk_reserve_charge(struct broker *broker, const struct sti_request *request, uint64_t bytes)
@@ -520,7 +520,7 @@ int brk_reserve_check(struct broker *broker, const struct sti_request *request,
                       uint32_t *retry_after_ms, struct sti_err *err)
 {
     struct brk_disk *disk = low_journal_disk(broker);
-    char owner[LEDGER_OWNER_SIZE];
+    char owner[CLIENT_NAME_SIZE];
     if (disk == NULL || request == &brk_internal_request) {
         return STI_OK;
     }
@@ -529,7 +529,7 @@ int brk_reserve_check(struct broker *broker, const struct sti_request *request,
         brk_disk_has_reserve(disk, used)) {
         return STI_OK;
     }
-    ledger_owner_of(request, owner);
+    client_name_of(request, owner);
     *retry_after_ms = RESERVE_RETRY_MS;
     return sti_err_set(err, STI_E_THROTTLED,
                        "the disk of storage %.40s is full, and %.60s has used its share of "

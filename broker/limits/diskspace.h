@@ -73,7 +73,7 @@ struct brk_disk {
     uint64_t retention_due_us;
     _Atomic bool trim_failed; /* retention failed for lack of space, and must retry soon */
     _Atomic bool has_journal; /* an internal topic has used the reserve */
-    _Atomic uint64_t reserve_owners[BRK_RESERVE_SLOTS]; /* see owner_slot */
+    _Atomic uint64_t reserve_owners[BRK_RESERVE_SLOTS]; /* see client_key_slot */
     _Atomic uint64_t reserve_used[BRK_RESERVE_SLOTS];   /* bytes, since the reserve became low */
     struct sti_metric *level_metric, *free_metric, *total_metric, *refused, *throttled;
 };

@@ -6,21 +6,21 @@ static void budgets_register(struct broker *broker)
     static const char produce[] = "Produce requests refused by a limit on requests in flight";
     static const char fetch[] = "Fetch requests refused by a limit on requests in flight";
     struct brk_budget *in = &broker->limits->produce_budget, *out = &broker->limits->fetch_budget;
-    ledger_publish(&in->pool, broker->host);
-    ledger_publish(&out->pool, broker->host);
+    pool_publish(&in->pool, broker->host);
+    pool_publish(&out->pool, broker->host);
     in->gauge = brk_metric(broker, STI_METRIC_GAUGE, "streamit_produce_inflight_bytes", NULL,
                            "Bytes of produce requests in flight, plus 1 KiB per partition");
-    in->refused[LEDGER_OVER_TOTAL] =
+    in->refused[POOL_OVER_TOTAL] =
         brk_metric(broker, STI_METRIC_COUNTER, "streamit_produce_throttled_total",
                    "limit=\"inflight_bytes\"", produce);
-    in->refused[LEDGER_OVER_SHARE] = brk_metric(
+    in->refused[POOL_OVER_SHARE] = brk_metric(
         broker, STI_METRIC_COUNTER, "streamit_produce_throttled_total", "limit=\"share\"", produce);
     out->gauge = brk_metric(broker, STI_METRIC_GAUGE, "streamit_fetch_partitions_in_flight", NULL,
                             "Partitions of fetch requests in flight");
-    out->refused[LEDGER_OVER_TOTAL] =
+    out->refused[POOL_OVER_TOTAL] =
         brk_metric(broker, STI_METRIC_COUNTER, "streamit_fetch_throttled_total",
                    "limit=\"fetch_partitions_max\"", fetch);
-    out->refused[LEDGER_OVER_SHARE] = brk_metric(
+    out->refused[POOL_OVER_SHARE] = brk_metric(
         broker, STI_METRIC_COUNTER, "streamit_fetch_throttled_total", "limit=\"share\"", fetch);
 }
 
@@ -51,16 +51,16 @@ int brk_limits_init(struct broker *broker, const struct brk_limits_conf *conf, s
     limits->conf = conf;
     limits->secured_node = -1;
     uint64_t bytes = pool_total(broker->host, POOL_INFLIGHT, conf->inflight_bytes_max);
-    ledger_init_shared(&limits->produce_budget.pool, broker->host,
-                       &(struct ledger_limits){.resource = "inflight_bytes",
-                                               .what = "bytes of produce requests in flight",
-                                               .total_option = "broker.inflight_bytes_max",
-                                               .total = bytes != 0 ? bytes : INT64_MAX});
-    ledger_init_shared(&limits->fetch_budget.pool, broker->host,
-                       &(struct ledger_limits){.resource = "fetch_partitions",
-                                               .what = "partitions in fetch requests",
-                                               .total_option = "broker.fetch_partitions_max",
-                                               .total = (uint64_t)conf->fetch_partitions_max});
+    pool_init_shared(&limits->produce_budget.pool, broker->host,
+                     &(struct pool_limits){.resource = "inflight_bytes",
+                                           .what = "bytes of produce requests in flight",
+                                           .total_option = "broker.inflight_bytes_max",
+                                           .total = bytes != 0 ? bytes : INT64_MAX});
+    pool_init_shared(&limits->fetch_budget.pool, broker->host,
+                     &(struct pool_limits){.resource = "fetch_partitions",
+                                           .what = "partitions in fetch requests",
+                                           .total_option = "broker.fetch_partitions_max",
+                                           .total = (uint64_t)conf->fetch_partitions_max});
     pthread_mutex_init(&limits->admit_mu, NULL);
     quota_init(&limits->quota, broker->host);
     brk_disk_init(broker);

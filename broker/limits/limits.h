@@ -6,8 +6,8 @@
 #include "broker/common/broker.h"
 #include "broker/limits/diskspace.h"
 #include "broker/limits/quota.h"
-#include "lib/base/ledger.h"
 #include "lib/base/list.h"
+#include "lib/limits/resource_pool.h"
 #include "streamit/auth.h"
 #include "streamit/broker.h"
 
@@ -22,18 +22,18 @@ struct brk_limits_conf {
 
 /* A pool of requests in flight. */
 struct brk_budget {
-    struct ledger pool;
-    /* The accounts of the first clients stay open, at their owner_slot. So their requests need no
+    struct resource_pool pool;
+    /* The accounts of the first clients stay open, at their client_key_slot. So their requests need no
      * lock and no allocation. */
     _Atomic uint64_t keys[BRK_CACHED_ACCOUNTS];
-    struct ledger_account *_Atomic accounts[BRK_CACHED_ACCOUNTS];
-    struct sti_metric *gauge, *refused[3]; /* indexed by enum ledger_verdict */
+    struct pool_account *_Atomic accounts[BRK_CACHED_ACCOUNTS];
+    struct sti_metric *gauge, *refused[3]; /* indexed by enum pool_verdict */
 };
 
 /* What one request has taken from a budget. */
 struct brk_claim {
-    uint64_t amount, connection, owner; /* owner: ledger_owner_key */
-    struct ledger_account *account;
+    uint64_t amount, connection, owner; /* owner: client_key_of */
+    struct pool_account *account;
     bool has_ref; /* false: `account` is borrowed from the budget */
 };
 

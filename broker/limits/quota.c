@@ -22,10 +22,10 @@
 
 enum { SLOTS_MIN = 16, LOG_INTERVAL_S = 10, US_PER_PERCENT = 10000 };
 
-#define NS_PER_S    1000000000u
-#define DEBT_MAX_NS ((uint64_t)QUOTA_DEBT_MAX_MS * 1000000u)
-#define RATE_MAX    INT64_C(1000000000000)
-#define ANY         "*"
+#define NS_PER_S        1000000000u
+#define THROTTLE_MAX_NS ((uint64_t)QUOTA_THROTTLE_MAX_MS * 1000000u)
+#define RATE_MAX        INT64_C(1000000000000)
+#define ANY             "*"
 
 /* ---- options -------------------------------------------------------------------------------- */
 
@@ -233,7 +233,7 @@ static struct quota_entity *entity_new(struct quota *q, struct quota_shard *shar
     return e;
 }
 
-/* Give an entity its rates from the current rules, and convert its debt to them. */
+/* Give an entity its rates from the current rules, and convert its throttle time to them. */
 static void entity_apply_rule(struct quota_entity *e, const struct quota_rules *rules,
                               const double rates[QUOTA_KINDS], uint64_t now_ns)
 {
@@ -243,9 +243,9 @@ static void entity_apply_rule(struct quota_entity *e, const struct quota_rules *
         if (rate <= 0 || e->rate[k] <= 0 || e->full_ns[k] <= now_ns) {
             e->full_ns[k] = now_ns;
         } else if (rate < e->rate[k] || rate > e->rate[k]) {
-            double debt_ns = (double)(e->full_ns[k] - now_ns) * e->rate[k] / rate;
-            e->full_ns[k] =
-                now_ns + (debt_ns < (double)DEBT_MAX_NS ? (uint64_t)debt_ns : DEBT_MAX_NS);
+            double throttle_ns = (double)(e->full_ns[k] - now_ns) * e->rate[k] / rate;
+            e->full_ns[k] = now_ns + (throttle_ns < (double)THROTTLE_MAX_NS ? (uint64_t)throttle_ns
+                                                                            : THROTTLE_MAX_NS);
         }
         e->rate[k] = rate;
     }
@@ -345,14 +345,15 @@ static double amount_per_s(const struct bucket *b, enum quota_kind kind)
 static uint64_t cost_ns(const struct bucket *b, enum quota_kind kind, uint64_t amount)
 {
     double cost = (double)amount * NS_PER_S / amount_per_s(b, kind);
-    return cost < (double)DEBT_MAX_NS ? (uint64_t)(cost + 0.5) : DEBT_MAX_NS;
+    return cost < (double)THROTTLE_MAX_NS ? (uint64_t)(cost + 0.5) : THROTTLE_MAX_NS;
 }
 
 static void bucket_use(struct bucket *b, enum quota_kind kind, uint64_t amount)
 {
     uint64_t *full = &b->entity->full_ns[kind];
-    uint64_t debt_max_ms = kind == QUOTA_TIME ? QUOTA_TIME_DEBT_MAX_MS : QUOTA_DEBT_MAX_MS;
-    uint64_t latest_ns = b->now_ns + b->window_ns + debt_max_ms * 1000000u;
+    uint64_t throttle_max_ms =
+        kind == QUOTA_TIME ? QUOTA_TIME_THROTTLE_MAX_MS : QUOTA_THROTTLE_MAX_MS;
+    uint64_t latest_ns = b->now_ns + b->window_ns + throttle_max_ms * 1000000u;
     *full = MAX(*full, b->now_ns) + cost_ns(b, kind, amount);
     *full = MIN(*full, latest_ns);
 }
@@ -432,8 +433,8 @@ bool quota_take(struct quota *q, const struct sti_request *request, enum quota_k
     return true;
 }
 
-bool quota_in_debt(struct quota *q, const struct sti_request *request, enum quota_kind kind,
-                   uint64_t now_us, struct quota_refusal *refusal)
+bool quota_is_overdrawn(struct quota *q, const struct sti_request *request, enum quota_kind kind,
+                        uint64_t now_us, struct quota_refusal *refusal)
 {
     return is_overdrawn(q, request, kind, QUOTA_GRACE_MS, now_us, refusal);
 }

@@ -9,8 +9,8 @@
  *
  * Each quota is a token bucket that holds rate x window tokens, and starts full. A request is
  * accepted while the bucket is not empty, and may overdraw it. So a batch that is larger than the
- * bucket only delays the next one, by at most QUOTA_DEBT_MAX_MS. Measured time includes stalls of
- * the machine, so it delays a client by at most QUOTA_TIME_DEBT_MAX_MS.
+ * bucket only delays the next one, by at most QUOTA_THROTTLE_MAX_MS. Measured time includes stalls of
+ * the machine, so it delays a client by at most QUOTA_TIME_THROTTLE_MAX_MS.
  *
  * Cost. Without rules, a check is one relaxed load. With rules, it takes a hash and one of 64
  * locks, once for the client ID and once for the principal.
@@ -47,10 +47,10 @@ enum quota_by { QUOTA_CLIENT_ID = 0, QUOTA_PRINCIPAL = 1, QUOTA_BYS = 2 };
 enum {
     QUOTA_SHARDS = 64,
     QUOTA_NAME_MAX = 255,
-    QUOTA_DEBT_MAX_MS = 86400000,
-    QUOTA_TIME_DEBT_MAX_MS = 10000,
+    QUOTA_THROTTLE_MAX_MS = 86400000,
+    QUOTA_TIME_THROTTLE_MAX_MS = 10000,
     QUOTA_OVERDRAFT_MS = 1000,
-    QUOTA_GRACE_MS = 10000 /* see quota_in_debt */
+    QUOTA_GRACE_MS = 10000 /* see quota_is_overdrawn */
 };
 
 /* One row of broker.quotas. */
@@ -106,7 +106,7 @@ void quota_init(struct quota *q, const struct sti_host *host);
 /* Register the metrics. */
 void quota_metrics(struct quota *q);
 void quota_fini(struct quota *q);
-/* Replace the rules; after an error the old rules stay. A client's debt is converted to its new
+/* Replace the rules; after an error the old rules stay. A client's throttle time is converted to its new
  * rate: if the rate doubles, the remaining wait halves.
  * @param conf  its rules are borrowed until the next quota_set or quota_fini returns
  * @return STI_OK, STI_E_CONFIG, STI_E_NO_MEMORY */
@@ -125,8 +125,8 @@ bool quota_take(struct quota *q, const struct sti_request *request, enum quota_k
                 uint64_t amount, uint64_t now_us, struct quota_refusal *refusal);
 /* True if a quota is overdrawn by more than QUOTA_GRACE_MS; `refusal` is then filled. This is the
  * check for work that must go on while the client's other requests keep the bucket empty. */
-bool quota_in_debt(struct quota *q, const struct sti_request *request, enum quota_kind kind,
-                   uint64_t now_us, struct quota_refusal *refusal);
+bool quota_is_overdrawn(struct quota *q, const struct sti_request *request, enum quota_kind kind,
+                        uint64_t now_us, struct quota_refusal *refusal);
 /* Charge `amount` without a check. This is for an amount that is known only after the request.
  * @return the time for which the client is now over the quota, in ms; 0 if it is not */
 uint32_t quota_charge(struct quota *q, const struct sti_request *request, enum quota_kind kind,

@@ -22,7 +22,7 @@ static bool awaits_sync(const struct brk_partition *part, const struct brk_batch
 
 /* A sync in progress. It holds a reference, a read and a turn. */
 struct sync {
-    struct turn turn;
+    struct fair_task turn;
     struct sti_storage_sync op;
     struct brk_partition *part;
     struct sti_storage_partition *store;
@@ -34,7 +34,7 @@ static void sync_done(struct sti_storage_sync *op, int status, const struct sti_
     struct sync *sync = STI_CONTAINER_OF(op, struct sync, op);
     struct brk_partition *part = sync->part;
     (void)err;
-    turns_leave(&part->broker->partitions->syncing, sync->turn.owner);
+    fair_queue_leave(&part->broker->partitions->syncing, sync->turn.owner);
     pthread_mutex_lock(&part->mu);
     part->acks.syncing = false;
     /* The next sync begins before this read ends, so a move would never see its own read alone. */
@@ -85,7 +85,7 @@ static void sync_start(struct brk_partition *part)
         part->acks.syncing = true;
         part->reads++;
         brk_partition_ref(part);
-        turns_enter(&part->broker->partitions->syncing, &sync->turn);
+        fair_queue_enter(&part->broker->partitions->syncing, &sync->turn);
     }
 }
 

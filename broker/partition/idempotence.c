@@ -44,14 +44,14 @@ static struct producers_limits limits_of(const struct brk_partition *part)
 {
     return (struct producers_limits){.max = atomic_load(&part->config.producers_max),
                                      .idle_max_s = atomic_load(&part->config.producer_idle_max_s),
-                                     .ledger = &part->broker->partitions->producer_bytes};
+                                     .pool = &part->broker->partitions->producer_bytes};
 }
 
 static struct txlog_limits txlog_limits_of(const struct brk_partition *part)
 {
     struct brk_partitions *parts = part->broker->partitions;
     return (struct txlog_limits){.spans_max = (uint32_t)parts->conf->transactions_aborted_max,
-                                 .ledger = &parts->producer_bytes,
+                                 .pool = &parts->producer_bytes,
                                  .shares = &parts->span_bytes,
                                  .owner = strand_owner(&part->strand),
                                  .now_us = sti_now_us(part->broker->host),
@@ -370,7 +370,7 @@ int brk_producers_describe(struct brk_partition *part, struct sti_transaction_ca
  * partitions, on every replica. So the owners of the topics take turns. A snapshot is larger than
  * its state, so UNWRITTEN_MAX limits the waiting snapshots of the node. */
 struct snapshot_job {
-    struct turn turn;
+    struct fair_task turn;
     struct brk_partition *part;
     struct sti_storage_partition *store;
     const char *file;
@@ -396,7 +396,7 @@ static void snapshot_run(struct sti_task *task)
     struct brk_partition *part = s->part;
     write_snapshot(s);
     atomic_fetch_sub(&part->broker->partitions->snapshot_bytes, s->len);
-    turns_leave(&part->broker->queues.syncs, s->turn.owner);
+    fair_queue_leave(&part->broker->queues.syncs, s->turn.owner);
     free(s);
     atomic_store(&part->producers.saving, false);
     brk_partition_read_end(part); /* the broker may be freed after this */
@@ -460,12 +460,12 @@ void brk_producers_save(struct brk_partition *part)
         return;
     }
     *s = snapshot;
-    s->turn = (struct turn){.task.run = snapshot_run, .owner = strand_owner(&part->strand)};
+    s->turn = (struct fair_task){.task.run = snapshot_run, .owner = strand_owner(&part->strand)};
     atomic_store(&part->producers.saving, true);
     atomic_fetch_add(&part->broker->partitions->snapshot_bytes, s->len);
     brk_partition_ref(part);
     (void)brk_partition_read_begin(part);
-    turns_enter(&part->broker->queues.syncs, &s->turn);
+    fair_queue_enter(&part->broker->queues.syncs, &s->turn);
 }
 
 void brk_producers_close(struct brk_partition *part)
@@ -559,8 +559,8 @@ static int reserve_producer(struct brk_partition *part, struct brk_batch *batch,
                             struct sti_err *err)
 {
     const struct producers_limits limits = limits_of(part);
-    char owner[LEDGER_OWNER_SIZE];
-    ledger_owner_of(batch->request, owner);
+    char owner[CLIENT_NAME_SIZE];
+    client_name_of(batch->request, owner);
     uint32_t before = part->producers.known.count;
     int rc =
         producers_reserve(&part->producers.known, &limits, batch->header.producer_id, owner, err);

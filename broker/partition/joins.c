@@ -37,7 +37,7 @@ enum {
 struct join {
     struct list_node node;
     int64_t producer_id;
-    uint64_t owner;                /* ledger_owner_key of its client; 0: not known yet */
+    uint64_t owner;                /* client_key_of of its client; 0: not known yet */
     uint64_t number;               /* of the transaction; 0: not known */
     uint64_t due_us;               /* when to ask again */
     struct brk_question *question; /* in flight, or NULL */
@@ -157,7 +157,7 @@ static void parked_release(struct brk_partition *part, struct join *join,
     struct brk_batch_queue excess = {NULL, NULL};
     uint32_t retried = 0;
     const struct sti_request asker = brk_question_request(q);
-    uint64_t owner = ledger_owner_key(&asker);
+    uint64_t owner = client_key_of(&asker);
     pthread_mutex_lock(&part->mu);
     struct brk_batch *batch = join->parked.queue.head, *next;
     join->parked.queue = again;
@@ -174,7 +174,7 @@ static void parked_release(struct brk_partition *part, struct join *join,
         }
         if (meant || part->state != BRK_PART_ONLINE) {
             queue_push(&refused, batch);
-        } else if (q->status == STI_OK || ledger_owner_key(batch->request) != owner) {
+        } else if (q->status == STI_OK || client_key_of(batch->request) != owner) {
             queue_push(&again, batch);
         } else {
             queue_push(retried++ < RETRIED_MAX ? &last : &excess, batch);
@@ -422,7 +422,7 @@ static bool end_if_lost(struct brk_partition *part, struct join *join)
 static bool is_nearly_full(const struct brk_partition *part)
 {
     int64_t max = part->broker->partitions->conf->transactions_open_max;
-    return part->transactions.join_count >= max - max / LEDGER_RESERVE_PART;
+    return part->transactions.join_count >= max - max / POOL_RESERVE_PART;
 }
 
 /* A join whose owner is unknown counts for every client. So it must not wait long for its question
@@ -609,14 +609,14 @@ static bool has_more(const struct brk_partition *part, uint64_t owner, int64_t l
 static int check_room(const struct brk_partition *part, const struct sti_request *request,
                       struct sti_err *err)
 {
-    uint64_t owner = ledger_owner_key(request);
+    uint64_t owner = client_key_of(request);
     int64_t max = part->broker->partitions->conf->transactions_open_max;
     int64_t count = part->transactions.join_count;
-    if (!is_nearly_full(part) || (count < max && !has_more(part, owner, max / LEDGER_SMALL_PART))) {
+    if (!is_nearly_full(part) || (count < max && !has_more(part, owner, max / POOL_SMALL_PART))) {
         return STI_OK;
     }
-    char name[LEDGER_OWNER_SIZE];
-    ledger_owner_of(request, name);
+    char name[CLIENT_NAME_SIZE];
+    client_name_of(request, name);
     return sti_err_set(err, STI_E_THROTTLED,
                        "%.80s-%d has too many open transactions, so %.60s cannot open one "
                        "(broker.transactions_per_partition_max = %lld)",
@@ -645,7 +645,7 @@ int brk_join_check(struct brk_partition *part, struct brk_batch *batch, struct s
             return sti_err_set(err, STI_E_NO_MEMORY, "%.80s-%d: out of memory", part->topic,
                                part->index);
         }
-        join->owner = ledger_owner_key(batch->request);
+        join->owner = client_key_of(batch->request);
     }
     if (join->confirmed && strcmp(join->id, batch->transaction->id) != 0) {
         return sti_err_set(err, STI_E_UNKNOWN_PRODUCER,

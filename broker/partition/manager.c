@@ -16,18 +16,18 @@ void brk_partitions_init(struct broker *broker, const struct brk_partitions_conf
     pthread_mutex_init(&parts->epoch_bump.mu, NULL);
     pthread_mutex_init(&parts->isr.mu, NULL);
     pthread_mutex_init(&parts->refusals.mu, NULL);
-    ledger_init_shared(&parts->producer_bytes, broker->host,
-                       &(struct ledger_limits){.resource = "producer_state_bytes",
-                                               .what = "bytes of remembered producers",
-                                               .total_option = "broker.producer_state_bytes_max",
-                                               .total = pool_total(broker->host, POOL_PRODUCERS,
-                                                                   conf->producer_bytes_max)});
-    struct ledger_limits spans = parts->producer_bytes.limits;
+    pool_init_shared(&parts->producer_bytes, broker->host,
+                     &(struct pool_limits){.resource = "producer_state_bytes",
+                                           .what = "bytes of remembered producers",
+                                           .total_option = "broker.producer_state_bytes_max",
+                                           .total = pool_total(broker->host, POOL_PRODUCERS,
+                                                               conf->producer_bytes_max)});
+    struct pool_limits spans = parts->producer_bytes.limits;
     spans.total = spans.share;
     spans.share /= 4;
-    ledger_init(&parts->span_bytes, &spans);
+    pool_init(&parts->span_bytes, &spans);
     pthread_mutex_init(&parts->reports.mu, NULL);
-    turns_init(&parts->syncing, broker->host, TURNS_MAX, SYNCS_PER_OWNER_MAX);
+    fair_queue_init(&parts->syncing, broker->host, FAIR_SLOTS_MAX, SYNCS_PER_OWNER_MAX);
     brk_open_queue_init(broker);
     brk_clock_init(broker);
     brk_places_init(&parts->moves.places);
@@ -51,9 +51,9 @@ void brk_partitions_fini(struct broker *broker)
     brk_places_fini(&parts->moves.places);
     brk_open_queue_fini(broker);
     pthread_mutex_destroy(&parts->reports.mu);
-    turns_fini(&parts->syncing);
-    ledger_fini(&parts->producer_bytes);
-    ledger_fini(&parts->span_bytes);
+    fair_queue_fini(&parts->syncing);
+    pool_fini(&parts->producer_bytes);
+    pool_fini(&parts->span_bytes);
     pthread_mutex_destroy(&parts->clock.mu);
     pthread_mutex_destroy(&parts->refusals.mu);
     pthread_mutex_destroy(&parts->isr.mu);

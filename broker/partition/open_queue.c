@@ -21,7 +21,7 @@
 
 #include "broker/partition/internal.h"
 #include "lib/base/cores.h"
-#include "lib/base/owner_key.h"
+#include "lib/limits/client_key.h"
 
 enum { PROGRESS_US = 1000000, HEALTH_US = 100000, PARALLEL_MIN = 2, PARALLEL_MAX = 64 };
 
@@ -54,7 +54,8 @@ static void start_open(struct brk_open_queue *queue, struct brk_partition *part)
 
 static struct list *urgent_lane(struct brk_open_queue *queue, const struct brk_partition *part)
 {
-    return &queue->urgent[owner_slot(queue->owners, BRK_OPEN_LANES, strand_owner(&part->strand))];
+    return &queue->urgent[client_key_slot(queue->owners, BRK_OPEN_LANES,
+                                          strand_owner(&part->strand))];
 }
 
 /* Queue an urgent partition. Those that were only promoted stay behind all others of their lane.

@@ -20,7 +20,7 @@
 #include "broker/partition/transaction_log.h"
 #include "lib/base/buffer.h"
 #include "lib/base/strand.h"
-#include "lib/base/turns.h"
+#include "lib/limits/fair_queue.h"
 #include "streamit/broker.h"
 #include "streamit/log_files.h"
 #include "streamit/replication.h"
@@ -99,7 +99,7 @@ struct brk_table_shard {
 /* Partitions that wait to be opened: open_queue.c. */
 struct brk_open_queue {
     pthread_mutex_t mu;
-    _Atomic uint64_t owners[BRK_OPEN_LANES];        /* of `urgent`: see owner_slot */
+    _Atomic uint64_t owners[BRK_OPEN_LANES];        /* of `urgent`: see client_key_slot */
     struct list urgent[BRK_OPEN_LANES], background; /* @locks mu */
     struct list posted;                             /* the opens in progress. @locks mu */
     uint32_t lane;     /* the index in `urgent` that was served last. @locks mu */
@@ -183,11 +183,12 @@ struct brk_partitions {
     struct brk_moves moves;
     struct brk_clock clock;
     struct brk_refusals refusals;
-    _Atomic uint64_t snapshot_bytes; /* of producers, that wait to be written: idempotence.c */
-    _Atomic uint32_t markers;        /* the sum of `markers` of all partitions */
-    struct ledger producer_bytes;    /* the memory of remembered producers: producer_state.h */
-    struct ledger span_bytes; /* the part of it for transactions, by the owner of the topic */
-    struct turns syncing;     /* the syncs of transactions, by the owner of the topic: acks.c */
+    _Atomic uint64_t snapshot_bytes;     /* of producers, that wait to be written: idempotence.c */
+    _Atomic uint32_t markers;            /* the sum of `markers` of all partitions */
+    struct resource_pool producer_bytes; /* the memory of remembered producers: producer_state.h */
+    struct resource_pool
+        span_bytes;            /* the part of it for transactions, by the owner of the topic */
+    struct fair_queue syncing; /* the syncs of transactions, by the owner of the topic: acks.c */
     struct brk_reports reports;
     _Atomic uint64_t checks_without_read; /* runs of stall.c since a follower last read */
     _Atomic bool progressed;              /* some work on a disk has ended since stall.c last ran */
@@ -310,14 +311,14 @@ struct brk_question {
     bool must_be_added;                    /* JOIN in the old protocol */
     char id[STI_TRANSACTIONAL_ID_MAX + 1]; /* JOIN */
     /* JOIN: the client of the batch, as in struct sti_request. It pays for the question. */
-    char principal[LEDGER_OWNER_SIZE], client_id[QUOTA_NAME_MAX + 1], peer[LEDGER_OWNER_SIZE];
-    struct ledger_account *account; /* for the callback `ask` */
+    char principal[CLIENT_NAME_SIZE], client_id[QUOTA_NAME_MAX + 1], peer[CLIENT_NAME_SIZE];
+    struct pool_account *account; /* for the callback `ask` */
     /* The answer. With STI_OK, `number` is 0 if the transaction is unknown. Otherwise it has an
      * outcome, or is open for left_ms more. */
     int status, outcome;
     uint64_t number;
     uint32_t left_ms;
-    uint64_t owner; /* ledger_owner_key of the client of the transaction */
+    uint64_t owner; /* client_key_of of the client of the transaction */
     struct sti_err err;
     void (*done)(struct brk_question *question); /* any thread, without locks */
     struct brk_partition *part;                  /* for joins.c, like the next two */
@@ -449,7 +450,7 @@ struct brk_partition {
     struct {
         struct list waiters;   /* rows of parked fetches and of watches: requests/watch.c */
         struct list unchecked; /* more of them, which `turn` will check for new records */
-        struct turn turn;
+        struct fair_task turn;
         bool checking;           /* `turn` is in use, and holds a reference */
         uint16_t loads;          /* counts the ends of loads from the object store */
         uint32_t changes;        /* counts BRK_WAKE_ALL, for rows that were not linked then */

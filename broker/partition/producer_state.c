@@ -48,7 +48,7 @@ struct producer_table {
     struct list by_age;        /* ordered by their last batches, the oldest first */
     struct list_node *skipped; /* all producers of by_age up to this one are pinned; or NULL */
     struct producer_tombstone *tombstones; /* the oldest first */
-    struct ledger_account *account;        /* NULL without a ledger */
+    struct pool_account *account;          /* NULL without a pool */
     uint64_t charged;                      /* what `account` holds for this table */
     uint32_t tag;
     uint32_t bucket_count, count;
@@ -87,14 +87,14 @@ static uint64_t table_bytes(const struct producer_table *t)
 }
 
 /* Charge for `more` bytes than the table has now, unless that was done or exceeds a limit. */
-static enum ledger_verdict charge(struct producer_table *t, uint64_t more)
+static enum pool_verdict charge(struct producer_table *t, uint64_t more)
 {
     uint64_t bytes = table_bytes(t) + more;
     if (t->account == NULL || bytes <= t->charged) {
-        return LEDGER_OK;
+        return POOL_OK;
     }
-    enum ledger_verdict verdict = ledger_take(t->account, bytes - t->charged);
-    if (verdict == LEDGER_OK) {
+    enum pool_verdict verdict = pool_take(t->account, bytes - t->charged);
+    if (verdict == POOL_OK) {
         t->charged = bytes;
     }
     return verdict;
@@ -105,9 +105,9 @@ static void settle(struct producer_table *t)
 {
     uint64_t bytes = table_bytes(t);
     if (t->account != NULL && bytes > t->charged) {
-        ledger_force(t->account, bytes - t->charged);
+        pool_force(t->account, bytes - t->charged);
     } else if (t->account != NULL) {
-        ledger_give(t->account, t->charged - bytes);
+        pool_give(t->account, t->charged - bytes);
     }
     t->charged = bytes;
 }
@@ -116,21 +116,21 @@ static void settle(struct producer_table *t)
  * @return STI_OK; STI_E_THROTTLED, STI_E_NO_MEMORY: nothing has changed */
 static int transfer(struct producer_table *t, const char *owner, uint64_t more, struct sti_err *err)
 {
-    struct ledger_account *to = ledger_open(t->account->ledger, owner);
+    struct pool_account *to = pool_open(t->account->pool, owner);
     if (to == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
     uint64_t bytes = table_bytes(t) + more;
-    enum ledger_verdict verdict = to == t->account ? charge(t, more) : ledger_take(to, bytes);
-    int rc = verdict == LEDGER_OK ? STI_OK : ledger_refusal(to, verdict, STI_E_THROTTLED, err);
+    enum pool_verdict verdict = to == t->account ? charge(t, more) : pool_take(to, bytes);
+    int rc = verdict == POOL_OK ? STI_OK : pool_refusal(to, verdict, STI_E_THROTTLED, err);
     if (rc == STI_OK && to != t->account) {
-        struct ledger_account *from = t->account;
-        ledger_give(from, t->charged);
+        struct pool_account *from = t->account;
+        pool_give(from, t->charged);
         t->account = to;
         t->charged = bytes;
         to = from;
     }
-    ledger_close(to);
+    pool_close(to);
     return rc;
 }
 
@@ -186,8 +186,8 @@ static void table_free(struct producer_table *t)
         free(p);
     }
     if (t->account != NULL) {
-        ledger_give(t->account, t->charged);
-        ledger_close(t->account);
+        pool_give(t->account, t->charged);
+        pool_close(t->account);
     }
     free((void *)t->buckets);
     free(t->tombstones);
@@ -195,7 +195,7 @@ static void table_free(struct producer_table *t)
 }
 
 /* Find or add the table for an ID. Returns NULL if memory has run out. */
-static struct producer_table *table_get(struct producers *producers, struct ledger *ledger,
+static struct producer_table *table_get(struct producers *producers, struct resource_pool *pool,
                                         int64_t id)
 {
     struct producer_table *t = table_find(producers, id);
@@ -212,11 +212,11 @@ static struct producer_table *table_get(struct producers *producers, struct ledg
     if (t == NULL) {
         return NULL;
     }
-    char name[LEDGER_OWNER_SIZE];
+    char name[CLIENT_NAME_SIZE];
     t->tag = producer_id_tag(id);
     (void)snprintf(name, sizeof name, "producer IDs 0x%" PRIx32 "*", t->tag);
-    if (ledger != NULL &&
-        (t->account = ledger_open(ledger, t->tag == 0 ? STI_PRINCIPAL_ANONYMOUS : name)) == NULL) {
+    if (pool != NULL &&
+        (t->account = pool_open(pool, t->tag == 0 ? STI_PRINCIPAL_ANONYMOUS : name)) == NULL) {
         free(t);
         return NULL;
     }
@@ -408,7 +408,7 @@ static void tombstone_add(struct producer_table *t, const struct producer_tombst
     uint32_t capacity = t->tombstone_capacity;
     max = MIN(max, TOMBSTONES_MAX);
     if (t->tombstone_count == capacity && capacity < max &&
-        (capacity == 0 || charge(t, tombstone_bytes(capacity)) == LEDGER_OK)) {
+        (capacity == 0 || charge(t, tombstone_bytes(capacity)) == POOL_OK)) {
         tombstones_pack(t, MAX(TOMBSTONES_MIN, capacity * 2));
     }
     max = MIN(max, t->tombstone_capacity);
@@ -461,7 +461,7 @@ static void expire_table(struct producers *producers, struct producer_table *t,
                          const struct producers_limits *limits, uint32_t now_s)
 {
     uint32_t idle_max_s = limits->idle_max_s;
-    if (t->account != NULL && ledger_is_crowded(t->account)) {
+    if (t->account != NULL && pool_is_crowded(t->account)) {
         idle_max_s = MIN(idle_max_s, PRODUCERS_CROWDED_IDLE_S);
     }
     while (t->tombstone_count > 0 &&
@@ -560,11 +560,11 @@ static bool is_too_large_for(const struct producer_table *t, const char *owner)
     if (t->account == NULL || table_bytes(t) <= SMALL_TABLE_BYTES) {
         return false;
     }
-    struct ledger_account *to = ledger_open(t->account->ledger, owner);
-    uint64_t share = t->account->ledger->limits.share;
-    bool large = to != NULL && to != t->account && share != 0 &&
-                 ledger_held(to) + table_bytes(t) > share / 4;
-    ledger_close(to);
+    struct pool_account *to = pool_open(t->account->pool, owner);
+    uint64_t share = t->account->pool->limits.share;
+    bool large =
+        to != NULL && to != t->account && share != 0 && pool_held(to) + table_bytes(t) > share / 4;
+    pool_close(to);
     return large;
 }
 
@@ -578,7 +578,7 @@ int producers_reserve(struct producers *producers, const struct producers_limits
                            "node.client_share_percent)",
                            owner);
     }
-    struct producer_table *t = table_get(producers, limits->ledger, producer_id);
+    struct producer_table *t = table_get(producers, limits->pool, producer_id);
     if (t == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
@@ -605,11 +605,11 @@ int producers_reserve(struct producers *producers, const struct producers_limits
  * grow at all, because clients of an open node can invent any number of tags. */
 static uint32_t room_of(struct producer_table *t, const struct producers_limits *limits)
 {
-    enum ledger_verdict verdict = t->count < limits->max ? charge(t, PRODUCER_BYTES) : LEDGER_OK;
-    if (verdict == LEDGER_OK) {
+    enum pool_verdict verdict = t->count < limits->max ? charge(t, PRODUCER_BYTES) : POOL_OK;
+    if (verdict == POOL_OK) {
         return limits->max;
     }
-    return verdict == LEDGER_OVER_TOTAL && t->tag != 0
+    return verdict == POOL_OVER_TOTAL && t->tag != 0
                ? t->count
                : MIN(limits->max, MAX(t->count, PRODUCERS_MIN));
 }
@@ -693,7 +693,7 @@ bool producers_needs(const struct producers *producers, int64_t producer_id, int
 static int note_new(struct producers *producers, const struct producers_limits *limits, int64_t id,
                     uint32_t now_s, struct producer **out)
 {
-    struct producer_table *t = table_get(producers, limits->ledger, id);
+    struct producer_table *t = table_get(producers, limits->pool, id);
     *out = NULL;
     if (t == NULL) {
         return STI_E_NO_MEMORY;
@@ -846,7 +846,7 @@ static int load_row(struct producers *producers, const struct producers_limits *
         return STI_OK;
     }
     if (last_offset < 0 && header.producer_id >= 0) {
-        struct producer_table *t = table_get(producers, limits->ledger, header.producer_id);
+        struct producer_table *t = table_get(producers, limits->pool, header.producer_id);
         if (t == NULL) {
             return STI_E_NO_MEMORY;
         }

@@ -14,7 +14,7 @@
  * removed producer, so that a retry of its first batch is not taken for a new producer.
  * A producer with an open transaction is never removed.
  *
- * Memory. A table is charged to an account of the node's ledger: to its principal after
+ * Memory. A table is charged to an account of the node's pool: to its principal after
  * producers_claim, and to its tag before that. The table of IDs without an owner is charged to the
  * client that has added the last one; but a transactional producer replaces the oldest instead, if
  * the table would take much of its share. Without room, producers_reserve refuses a new producer.
@@ -30,7 +30,7 @@
 #ifndef STREAMIT_BROKER_PARTITION_PRODUCER_STATE_H
 #define STREAMIT_BROKER_PARTITION_PRODUCER_STATE_H
 
-#include "lib/base/ledger.h"
+#include "lib/limits/resource_pool.h"
 #include "streamit/record_batch.h"
 
 enum {
@@ -52,9 +52,9 @@ struct producers {
 };
 
 struct producers_limits {
-    uint32_t max;          /* the most producers and tombstones of each owner; at least 1 */
-    uint32_t idle_max_s;   /* a producer expires after this idle time */
-    struct ledger *ledger; /* counts the bytes of all partitions; NULL: they are not limited */
+    uint32_t max;               /* the most producers and tombstones of each owner; at least 1 */
+    uint32_t idle_max_s;        /* a producer expires after this idle time */
+    struct resource_pool *pool; /* counts the bytes of all partitions; NULL: they are not limited */
 };
 
 /* The log end offset of a snapshot. The epoch and CRC of the last batch show whether the log still

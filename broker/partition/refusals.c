@@ -11,7 +11,7 @@
  */
 #include "broker/partition/internal.h"
 #include "lib/base/hash.h"
-#include "lib/base/ledger.h"
+#include "lib/limits/resource_pool.h"
 
 enum { REMEMBER_US = 30000000, SET_SLOTS = 16, OWNER_SHIFT = 40 };
 
@@ -25,7 +25,7 @@ static uint64_t key_of(const struct sti_request *request, const struct sti_produ
     uint64_t key = hash64_bytes(HASH64_INIT, numbers, sizeof numbers);
     key = brk_id_is_zero(row->topic_id) ? hash64_text(key, row->topic)
                                         : hash64_bytes(key, row->topic_id, sizeof row->topic_id);
-    return ledger_owner_key(request) >> OWNER_SHIFT << OWNER_SHIFT |
+    return client_key_of(request) >> OWNER_SHIFT << OWNER_SHIFT |
            ((key ^ key >> 32) & ((UINT64_C(1) << OWNER_SHIFT) - 1));
 }
 

@@ -25,27 +25,27 @@ static void remove_spans(struct txlog_spans *spans, uint32_t at, uint32_t count)
 /* @return false if memory has run out */
 static bool open_accounts(struct txlog *log, const struct txlog_limits *limits)
 {
-    char owner[LEDGER_OWNER_SIZE];
+    char owner[CLIENT_NAME_SIZE];
     if (log->share == NULL) {
         (void)snprintf(owner, sizeof owner, "%" PRIx64, limits->owner);
-        log->share = ledger_open(limits->shares, owner);
+        log->share = pool_open(limits->shares, owner);
     }
     if (log->share != NULL && log->account == NULL) {
-        log->account = ledger_open(limits->ledger, "transactions of partitions");
+        log->account = pool_open(limits->pool, "transactions of partitions");
     }
     return log->account != NULL;
 }
 
-/* @return false if a ledger has no room; nothing is charged then */
+/* @return false if a pool has no room; nothing is charged then */
 static bool charge(struct txlog *log, uint64_t bytes, bool force)
 {
     if (force) {
-        ledger_force(log->share, bytes);
-        ledger_force(log->account, bytes);
-    } else if (ledger_take(log->share, bytes) != LEDGER_OK) {
+        pool_force(log->share, bytes);
+        pool_force(log->account, bytes);
+    } else if (pool_take(log->share, bytes) != POOL_OK) {
         return false;
-    } else if (ledger_take(log->account, bytes) != LEDGER_OK) {
-        ledger_give(log->share, bytes);
+    } else if (pool_take(log->account, bytes) != POOL_OK) {
+        pool_give(log->share, bytes);
         return false;
     }
     log->charged += bytes;
@@ -55,8 +55,8 @@ static bool charge(struct txlog *log, uint64_t bytes, bool force)
 static void uncharge(struct txlog *log, uint64_t bytes)
 {
     if (log->account != NULL) {
-        ledger_give(log->share, bytes);
-        ledger_give(log->account, bytes);
+        pool_give(log->share, bytes);
+        pool_give(log->account, bytes);
         log->charged -= bytes;
     }
 }
@@ -74,15 +74,15 @@ static void shrink(struct txlog *log, struct txlog_spans *spans)
     }
 }
 
-/* Make room for one more span, unless `max` or a ledger forbids it. A `max` of UINT32_MAX
- * overrides the ledgers. @return false if memory has run out */
+/* Make room for one more span, unless `max` or a pool forbids it. A `max` of UINT32_MAX
+ * overrides the pools. @return false if memory has run out */
 static bool grow(struct txlog *log, struct txlog_spans *spans, const struct txlog_limits *limits,
                  uint32_t max)
 {
     if (spans->count < spans->capacity || spans->capacity >= max) {
         return true;
     }
-    if (limits->ledger != NULL && !open_accounts(log, limits)) {
+    if (limits->pool != NULL && !open_accounts(log, limits)) {
         return false;
     }
     uint32_t capacity = MIN(max, MAX(SPANS_MIN, spans->capacity * 2));
@@ -166,8 +166,8 @@ void txlog_clear(struct txlog *log)
     free(log->ended.rows);
     free(log->aborted.rows);
     uncharge(log, log->charged);
-    ledger_close(log->account);
-    ledger_close(log->share);
+    pool_close(log->account);
+    pool_close(log->share);
     *log = (struct txlog){.account = NULL};
 }
 

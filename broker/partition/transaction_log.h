@@ -6,7 +6,7 @@
 #ifndef STREAMIT_BROKER_PARTITION_TRANSACTION_LOG_H
 #define STREAMIT_BROKER_PARTITION_TRANSACTION_LOG_H
 
-#include "lib/base/ledger.h"
+#include "lib/limits/resource_pool.h"
 #include "streamit/record_batch.h"
 
 enum { TXLOG_MERGED = -1 /* the producer ID of a span that stands for several transactions */ };
@@ -35,14 +35,14 @@ struct txlog {
     struct txlog_spans open;    /* sorted by `first` */
     struct txlog_spans ended;   /* those whose marker may not be below the watermark; by `last` */
     struct txlog_spans aborted; /* by `last` */
-    struct ledger_account *account, *share; /* both pay for `charged` bytes; or NULL */
+    struct pool_account *account, *share; /* both pay for `charged` bytes; or NULL */
     uint64_t charged;
 };
 
 struct txlog_limits {
     uint32_t spans_max; /* of `ended` and of `aborted`, at least 2. Beyond it, spans are merged */
-    struct ledger *ledger; /* spans are also merged if it has no room; NULL: no limit */
-    struct ledger *shares; /* likewise, by `owner`; it must be set if `ledger` is */
+    struct resource_pool *pool;   /* spans are also merged if it has no room; NULL: no limit */
+    struct resource_pool *shares; /* likewise, by `owner`; it must be set if `pool` is */
     uint64_t owner;
     int64_t high_watermark;
     uint64_t now_us; /* monotonic */

@@ -13,7 +13,7 @@
 #include <stdlib.h>
 
 #include "broker/requests/await.h"
-#include "lib/base/owner_key.h"
+#include "lib/limits/client_key.h"
 
 enum {
     PAUSE_FIRST_US = 1000,
@@ -29,7 +29,7 @@ static void turn_run(struct sti_task *task)
     uint64_t owner = await->turn.owner;
     (void)atomic_fetch_sub(await->paused_count, 1);
     await->resume(await);
-    turns_leave(&broker->queues.cpu, owner);
+    fair_queue_leave(&broker->queues.cpu, owner);
     sti_work_end(broker->pending);
 }
 
@@ -37,7 +37,7 @@ static void timer_run(struct sti_task *task)
 {
     struct brk_await *await = STI_CONTAINER_OF(task, struct brk_await, timer.task);
     sti_work_begin(await->broker->pending); /* the turn may end after the response */
-    turns_enter(&await->broker->queues.cpu, &await->turn);
+    fair_queue_enter(&await->broker->queues.cpu, &await->turn);
 }
 
 void brk_await_init(struct brk_await *await, struct broker *broker,
@@ -45,7 +45,7 @@ void brk_await_init(struct brk_await *await, struct broker *broker,
 {
     uint64_t limit_us =
         sti_now_us(broker->host) + (uint64_t)broker->partitions->conf->opening_wait_max_ms * 1000u;
-    *await = (struct brk_await){.turn = {.task.run = turn_run, .owner = ledger_owner_key(request)},
+    *await = (struct brk_await){.turn = {.task.run = turn_run, .owner = client_key_of(request)},
                                 .broker = broker,
                                 .request = request,
                                 .due_us = MIN(brk_deadline_us(request), limit_us),
@@ -76,8 +76,8 @@ bool brk_await_pause(struct brk_await *await)
         atomic_load(&await->broker->state) != BRK_SERVING) {
         return false;
     }
-    await->paused_count = &requests->paused_counts[owner_slot(requests->paused_owners,
-                                                              BRK_AWAIT_SLOTS, await->turn.owner)];
+    await->paused_count = &requests->paused_counts[client_key_slot(
+        requests->paused_owners, BRK_AWAIT_SLOTS, await->turn.owner)];
     uint64_t others = atomic_fetch_add(await->paused_count, 1);
     uint64_t spaced = MIN(others * CHECK_SPACING_US, SPACED_PAUSE_MAX_US);
     uint64_t pause = MIN(MAX(await->pause_us, spaced), await->due_us - now);

@@ -6,7 +6,7 @@
 
 struct brk_await {
     struct sti_timer timer;
-    struct turn turn;
+    struct fair_task turn;
     struct broker *broker;
     const struct sti_request *request;
     _Atomic uint32_t *paused_count;          /* of its client, until the next check */

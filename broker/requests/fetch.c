@@ -665,8 +665,8 @@ static bool is_overdrawn(const struct brk_fetch *f)
 {
     struct quota_refusal refusal;
     return f->quota_left != UINT64_MAX &&
-           quota_in_debt(&f->broker->limits->quota, f->call->request, QUOTA_FETCH_BYTES,
-                         sti_now_us(f->broker->host), &refusal);
+           quota_is_overdrawn(&f->broker->limits->quota, f->call->request, QUOTA_FETCH_BYTES,
+                              sti_now_us(f->broker->host), &refusal);
 }
 
 /* Serve f->read from the cache of the object store. @return as read_start */
@@ -964,7 +964,7 @@ int brk_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
     f->claim = claim;
     sti_metric_add(broker->metrics.fetch_requests, 1);
     if (brk_fetch_work(f) > BRK_FETCH_ROWS_FREE ||
-        ledger_held(claim.account) > claim.amount + BRK_FETCH_ROWS_FREE) {
+        pool_held(claim.account) > claim.amount + BRK_FETCH_ROWS_FREE) {
         f->takes_turns = true;
         fetch_resume(f);
         return STI_OK;

@@ -39,7 +39,7 @@ struct brk_fetch {
     struct broker *broker;
     struct sti_fetch *call;
     struct sti_watch *watch; /* or NULL */
-    struct turn turn;        /* its task continues the fetch on the executor, also without a turn */
+    struct fair_task turn;   /* its task continues the fetch on the executor, also without a turn */
     struct brk_timeout timeout;
     struct brk_claim claim;
     _Atomic uint32_t refs;
@@ -88,18 +88,19 @@ static inline bool fetch_claim(struct brk_fetch *f)
 }
 
 /* A turn ends after its fetch has responded, so the broker's stop must wait for it. */
-static inline void fetch_turn_enter(struct broker *broker, struct turns *turns, struct turn *turn,
-                                    uint64_t owner, void (*run)(struct sti_task *))
+static inline void fetch_turn_enter(struct broker *broker, struct fair_queue *turns,
+                                    struct fair_task *turn, uint64_t owner,
+                                    void (*run)(struct sti_task *))
 {
     turn->task.run = run;
     turn->owner = owner;
     sti_work_begin(broker->pending);
-    turns_enter(turns, turn);
+    fair_queue_enter(turns, turn);
 }
 
-static inline void fetch_turn_leave(struct broker *broker, struct turns *turns, uint64_t owner)
+static inline void fetch_turn_leave(struct broker *broker, struct fair_queue *turns, uint64_t owner)
 {
-    turns_leave(turns, owner);
+    fair_queue_leave(turns, owner);
     sti_work_end(broker->pending);
 }
 

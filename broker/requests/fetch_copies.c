@@ -24,25 +24,25 @@ enum {
 struct copy {
     struct sti_slice_owner owner; /* must be first */
     _Atomic uint32_t refs;
-    struct ledger_account *account; /* holds a reference */
-    size_t len;                     /* what is charged: for `bytes`, or for the read of `stored` */
-    struct sti_slice stored;        /* a slice from storage, or all zero */
+    struct pool_account *account; /* holds a reference */
+    size_t len;                   /* what is charged: for `bytes`, or for the read of `stored` */
+    struct sti_slice stored;      /* a slice from storage, or all zero */
     _Alignas(struct sti_aborted) uint8_t bytes[];
 };
 
 /* @return NULL if memory has run out */
-static struct ledger_account *account_open(const struct brk_fetch *f)
+static struct pool_account *account_open(const struct brk_fetch *f)
 {
-    char owner[LEDGER_OWNER_SIZE];
-    ledger_owner_of(f->call->request, owner);
-    return ledger_open(&f->broker->requests->copies, owner);
+    char owner[CLIENT_NAME_SIZE];
+    client_name_of(f->call->request, owner);
+    return pool_open(&f->broker->requests->copies, owner);
 }
 
 uint64_t brk_fetch_copy_room(const struct brk_fetch *f, uint64_t wanted)
 {
-    struct ledger_account *account = account_open(f);
-    uint64_t most = account != NULL ? ledger_grant(account, BRK_FETCH_COPY_MAX) : 0;
-    ledger_close(account);
+    struct pool_account *account = account_open(f);
+    uint64_t most = account != NULL ? pool_grant(account, BRK_FETCH_COPY_MAX) : 0;
+    pool_close(account);
     return MIN(wanted, most - MIN(f->copied, most));
 }
 
@@ -51,21 +51,21 @@ uint64_t brk_fetch_copy_room(const struct brk_fetch *f, uint64_t wanted)
 static struct copy *copy_new(const struct brk_fetch *f, size_t len, size_t capacity, int *rc,
                              struct sti_err *err)
 {
-    struct ledger_account *account = account_open(f);
-    enum ledger_verdict verdict = account == NULL ? LEDGER_OK : ledger_check(account, len, 0);
+    struct pool_account *account = account_open(f);
+    enum pool_verdict verdict = account == NULL ? POOL_OK : pool_check(account, len, 0);
     /* A response that has records ends here, and leaves the rest to the client's other fetches. */
-    if (account != NULL && verdict == LEDGER_OK && f->bytes > 0 && ledger_is_tight(account)) {
-        verdict = ledger_report(account, LEDGER_OVER_SHARE);
+    if (account != NULL && verdict == POOL_OK && f->bytes > 0 && pool_is_tight(account)) {
+        verdict = pool_report(account, POOL_OVER_SHARE);
     }
     struct copy *copy =
-        account != NULL && verdict == LEDGER_OK ? malloc(sizeof *copy + capacity) : NULL;
+        account != NULL && verdict == POOL_OK ? malloc(sizeof *copy + capacity) : NULL;
     if (copy == NULL) {
-        *rc = verdict == LEDGER_OK ? STI_E_NO_MEMORY
-                                   : ledger_refusal(account, verdict, STI_E_THROTTLED, err);
-        ledger_close(account);
+        *rc = verdict == POOL_OK ? STI_E_NO_MEMORY
+                                 : pool_refusal(account, verdict, STI_E_THROTTLED, err);
+        pool_close(account);
         return NULL;
     }
-    ledger_force(account, len);
+    pool_force(account, len);
     copy->account = account;
     copy->len = len;
     copy->stored = (struct sti_slice){0};
@@ -75,8 +75,8 @@ static struct copy *copy_new(const struct brk_fetch *f, size_t len, size_t capac
 static void copy_free(struct copy *copy)
 {
     sti_slice_release(&copy->stored);
-    ledger_give(copy->account, copy->len);
-    ledger_close(copy->account);
+    pool_give(copy->account, copy->len);
+    pool_close(copy->account);
     free(copy);
 }
 
@@ -86,7 +86,7 @@ static struct copy *copy_shrink(struct copy *copy, size_t len)
     if (smaller == NULL) {
         return copy;
     }
-    ledger_give(smaller->account, smaller->len - len);
+    pool_give(smaller->account, smaller->len - len);
     smaller->len = len;
     return smaller;
 }

@@ -14,7 +14,7 @@
  * are repeated after a pause. So are deletions and uploads, until they are committed.
  *
  * Fairness. A request that may read a log, or has many rows, takes turns with those of other clients
- * (lib/base/turns.h), so a short search does not wait for a long one. If the client cancels or its
+ * (lib/limits/fair_queue.h), so a short search does not wait for a long one. If the client cancels or its
  * deadline passes, the request ends before its next batch. Deletions sync files, so they always take
  * turns. A row keeps its turn while it is on the partition's strand. A large batch is read again in a
  * turn of the queue for large batches.
@@ -27,7 +27,7 @@
 #include "broker/partition/remote.h"
 #include "broker/requests/await.h"
 #include "broker/tiering/tiering.h"
-#include "lib/base/ledger.h"
+#include "lib/limits/resource_pool.h"
 
 enum {
     GOAL_PAUSE_US = 20000, /* between two looks at the uploads and deletions of tiered partitions */
@@ -39,8 +39,8 @@ enum {
 enum request_kind { LISTS, DELETES, UPLOADS };
 
 struct brk_list_offsets {
-    struct turn turn;
-    struct turns *turns; /* NULL: the request is quick */
+    struct fair_task turn;
+    struct fair_queue *turns; /* NULL: the request is quick */
     uint64_t turn_ends_us;
     struct brk_await await;
     struct broker *broker;
@@ -78,16 +78,16 @@ static void turn_enter(struct brk_list_offsets *o)
 {
     if (o->turns != NULL) {
         /* A search decompresses, so more of them than cores would only take memory. */
-        turns_enter_limited(o->turns, &o->turn, o->broker->queues.cpu.per_owner_max);
+        fair_queue_enter_limited(o->turns, &o->turn, o->broker->queues.cpu.per_owner_max);
     } else {
         o->broker->host->post(o->broker->host->ctx, &o->turn.task);
     }
 }
 
-static void turn_leave(struct turns *turns, uint64_t owner)
+static void turn_leave(struct fair_queue *turns, uint64_t owner)
 {
     if (turns != NULL) {
-        turns_leave(turns, owner);
+        fair_queue_leave(turns, owner);
     }
 }
 
@@ -100,7 +100,7 @@ static bool turn_yield(struct brk_list_offsets *o)
     if (o->turns == NULL || (!moves && sti_now_us(o->broker->host) < o->turn_ends_us)) {
         return false;
     }
-    turns_leave(o->turns, o->turn.owner);
+    fair_queue_leave(o->turns, o->turn.owner);
     if (moves) {
         o->turns = o->large ? &queues->large : &queues->reads;
     }
@@ -521,7 +521,7 @@ static int deletion_charge(struct brk_list_offsets *o, struct sti_list_offsets_r
     if (request == &brk_internal_request || !quota_active(quota, QUOTA_PRODUCE_BYTES)) {
         return STI_OK;
     }
-    if (quota_in_debt(quota, request, QUOTA_PRODUCE_BYTES, now_us, &refusal)) {
+    if (quota_is_overdrawn(quota, request, QUOTA_PRODUCE_BYTES, now_us, &refusal)) {
         row->retry_after_ms = refusal.retry_after_ms - QUOTA_GRACE_MS;
         return brk_quota_refused(request, &refusal, &row->err);
     }
@@ -604,7 +604,7 @@ static void deletion_done(struct brk_deletion *deletion, int status, const struc
 /* Start the current row. Returns false if it waits for its partition; `o` must then not be used. */
 static bool row_begin(struct brk_list_offsets *o, struct sti_list_offsets_row *row)
 {
-    struct turns *turns = o->turns;
+    struct fair_queue *turns = o->turns;
     uint64_t owner = o->turn.owner;
     struct brk_partition *part = row_partition(o, row);
     bool waits = part != NULL && brk_await_partition(&o->await, part, needs_watermark(o, row));
@@ -691,7 +691,7 @@ static void fail_remaining_rows(struct brk_list_offsets *o, int status)
 /* Repeat the unfinished rows after a pause. Returns true if so; `o` must then not be used. */
 static bool repeat_unfinished(struct brk_list_offsets *o)
 {
-    struct turns *turns = o->turns;
+    struct fair_queue *turns = o->turns;
     uint64_t owner = o->turn.owner;
     bool unfinished = o->unfinished;
     o->unfinished = false;
@@ -713,7 +713,7 @@ static bool repeat_unfinished(struct brk_list_offsets *o)
  * last pass fails them. Returns true if the request continues; `o` must then not be used. */
 static bool repeat_loading(struct brk_list_offsets *o)
 {
-    struct turns *turns = o->turns;
+    struct fair_queue *turns = o->turns;
     uint64_t owner = o->turn.owner;
     if (o->loading == 0) {
         return false;
@@ -731,7 +731,7 @@ static bool repeat_loading(struct brk_list_offsets *o)
 static void offsets_continue(struct brk_list_offsets *o)
 {
     struct sti_list_offsets *call = o->call;
-    o->turn_ends_us = sti_now_us(o->broker->host) + TURN_US;
+    o->turn_ends_us = sti_now_us(o->broker->host) + FAIR_SLICE_US;
     for (; o->next < call->row_count && o->loading < LOADING_ROWS_MAX; o->next++) {
         const struct sti_list_offsets_row *row = call->rows[o->next];
         bool repeats = o->next < o->visited;
@@ -782,8 +782,8 @@ static void offsets_resume(struct brk_await *await)
 }
 
 /* Return the queue of a request, or NULL if it is quick. */
-static struct turns *turns_of(struct broker *broker, const struct sti_list_offsets *call,
-                              bool deletes)
+static struct fair_queue *turns_of(struct broker *broker, const struct sti_list_offsets *call,
+                                   bool deletes)
 {
     if (deletes) {
         return &broker->queues.syncs;
@@ -818,7 +818,7 @@ static int offsets_start(struct broker *broker, struct sti_list_offsets *call,
         return sti_err_set(err, STI_E_NO_MEMORY, "list offsets: out of memory");
     }
     o->turn.task.run = offsets_run;
-    o->turn.owner = ledger_owner_key(call->request);
+    o->turn.owner = client_key_of(call->request);
     o->broker = broker;
     o->call = call;
     o->authorized = authorized;

@@ -6,7 +6,7 @@
  * everything that is stored. A row that fails gets its own error; the others continue.
  *
  * A request with a compressed batch or very many rows is checked on the executor instead
- * (produce_queue.c). Its remaining rows fail when its client has gone, or when it has reached
+ * (produce_offload.c). Its remaining rows fail when its client has gone, or when it has reached
  * inflate_bytes_max.
  * A large batch has its turn in another queue, so that smaller batches do not wait for it.
  *
@@ -25,7 +25,7 @@
 #include "broker/compaction/compaction.h"
 #include "broker/requests/produce.h"
 #include "broker/requests/timings.h"
-#include "lib/base/ledger.h"
+#include "lib/limits/resource_pool.h"
 
 enum {
     PAUSE_MAX_MS = 100, /* a paused request sees a cancellation or a stop after this time */
@@ -289,8 +289,8 @@ static int check_continues(const struct brk_produce *p, struct sti_produce_row *
         rc = check_queue_time(p, row, err);
     }
     if (rc == STI_OK && p->inflated >= (uint64_t)max) {
-        char owner[LEDGER_OWNER_SIZE];
-        ledger_owner_of(p->call->request, owner);
+        char owner[CLIENT_NAME_SIZE];
+        client_name_of(p->call->request, owner);
         row->retry_after_ms = BRK_RETRY_AFTER_MS;
         rc = sti_err_set(err, STI_E_THROTTLED,
                          "%.60s-%d: this request of %.60s decompresses to too many bytes "
@@ -309,7 +309,7 @@ static bool may_pause(const struct brk_produce *p)
            sti_now_us(p->broker->host) < MIN(produce_due_us(p), limit_us);
 }
 
-static struct turns *turns_of(const struct brk_produce *p)
+static struct fair_queue *turns_of(const struct brk_produce *p)
 {
     return p->large ? &p->broker->queues.large : &p->broker->queues.cpu;
 }
@@ -317,7 +317,7 @@ static struct turns *turns_of(const struct brk_produce *p)
 static void pause_ended(struct sti_task *task)
 {
     struct brk_produce *p = STI_CONTAINER_OF(task, struct brk_produce, pause.task);
-    turns_enter(turns_of(p), &p->turn);
+    fair_queue_enter(turns_of(p), &p->turn);
 }
 
 /* Repeat the next row later. The request must be queued, and the caller must not use it any more. */
@@ -380,8 +380,8 @@ static void produce_submitted(struct brk_produce *p)
 static void on_turn(struct sti_task *task)
 {
     struct brk_produce *p = STI_CONTAINER_OF(task, struct brk_produce, turn.task);
-    struct turns *turns = turns_of(p);
-    uint64_t ends_us = sti_now_us(p->broker->host) + TURN_US;
+    struct fair_queue *turns = turns_of(p);
+    uint64_t ends_us = sti_now_us(p->broker->host) + FAIR_SLICE_US;
     bool submitted;
     struct quota_timer timer;
     quota_timer_start(&timer, &p->broker->limits->quota, p->call->request);
@@ -390,11 +390,11 @@ static void on_turn(struct sti_task *task)
     } while (submitted && p->next_row < p->row_count && turns_of(p) == turns &&
              sti_now_us(p->broker->host) < ends_us);
     quota_timer_stop(&timer);
-    turns_leave(turns, p->turn.owner);
+    fair_queue_leave(turns, p->turn.owner);
     if (!submitted) {
         produce_pause(p);
     } else if (p->next_row < p->row_count) {
-        turns_enter(turns_of(p), &p->turn);
+        fair_queue_enter(turns_of(p), &p->turn);
     } else {
         brk_produce_dequeue(p);
         produce_submitted(p);

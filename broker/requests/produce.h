@@ -1,4 +1,4 @@
-/* produce.h -- the state of a produce request, shared with produce_queue.c and timings.c. */
+/* produce.h -- the state of a produce request, shared with produce_offload.c and timings.c. */
 #ifndef STREAMIT_BROKER_REQUESTS_PRODUCE_H
 #define STREAMIT_BROKER_REQUESTS_PRODUCE_H
 
@@ -21,7 +21,7 @@ struct brk_produce {
     uint64_t started_us, bytes;
     uint64_t inflated;      /* bytes that its batches have decompressed to */
     struct brk_claim claim; /* the request's part of the produce budget */
-    struct turn turn;
+    struct fair_task turn;
     struct sti_timer pause; /* after a throttled row */
     struct list_node node;  /* in a queue. @locks its mu */
     struct list later;      /* the requests that wait behind this one. @locks mu of its queue */

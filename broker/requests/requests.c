@@ -5,12 +5,12 @@ void brk_requests_init(struct broker *broker, const struct brk_requests_conf *co
 {
     struct brk_requests *requests = broker->requests;
     requests->conf = conf;
-    ledger_init_shared(&requests->copies, broker->host,
-                       &(struct ledger_limits){.resource = "fetch_copy_bytes",
-                                               .what = "bytes that fetches have copied",
-                                               .total_option = "broker.fetch_copy_bytes_max",
-                                               .total = pool_total(broker->host, POOL_FETCH_COPIES,
-                                                                   conf->fetch_copy_bytes_max)});
+    pool_init_shared(&requests->copies, broker->host,
+                     &(struct pool_limits){.resource = "fetch_copy_bytes",
+                                           .what = "bytes that fetches have copied",
+                                           .total_option = "broker.fetch_copy_bytes_max",
+                                           .total = pool_total(broker->host, POOL_FETCH_COPIES,
+                                                               conf->fetch_copy_bytes_max)});
     for (int i = 0; i < BRK_SHARDS; i++) {
         pthread_mutex_init(&requests->parked_mu[i], NULL);
         pthread_mutex_init(&requests->queues[i].mu, NULL);
@@ -20,7 +20,7 @@ void brk_requests_init(struct broker *broker, const struct brk_requests_conf *co
 void brk_requests_fini(struct broker *broker)
 {
     struct brk_requests *requests = broker->requests;
-    ledger_fini(&requests->copies);
+    pool_fini(&requests->copies);
     for (int i = 0; i < BRK_SHARDS; i++) {
         pthread_mutex_destroy(&requests->parked_mu[i]);
         pthread_mutex_destroy(&requests->queues[i].mu);

@@ -4,8 +4,8 @@
 
 #include "broker/partition/partition.h"
 #include "broker/topics/topics.h"
-#include "lib/base/ledger.h"
-#include "lib/base/turns.h"
+#include "lib/limits/fair_queue.h"
+#include "lib/limits/resource_pool.h"
 
 enum {
     BRK_QUICK_ROWS_MAX = 64,      /* a lookup of more offsets takes turns even without a search */
@@ -23,7 +23,7 @@ struct brk_requests_conf {
     int64_t fetch_copy_bytes_max;
 };
 
-/* The queued produce requests of the connections that hash to one shard: produce_queue.c. */
+/* The queued produce requests of the connections that hash to one shard: produce_offload.c. */
 struct brk_produce_queue {
     pthread_mutex_t mu;     /* a leaf */
     struct list firsts;     /* the first request of each connection. @locks mu */
@@ -35,7 +35,7 @@ struct brk_requests {
     /* For cancelling fetches; chosen by the call's address. */
     pthread_mutex_t parked_mu[BRK_SHARDS];
     struct brk_produce_queue queues[BRK_SHARDS];
-    struct ledger copies; /* fetch_copies.c */
+    struct resource_pool copies; /* fetch_copies.c */
     /* await.c: for each client, the number of its requests that wait for their next check. */
     _Atomic uint64_t paused_owners[BRK_AWAIT_SLOTS];
     _Atomic uint32_t paused_counts[BRK_AWAIT_SLOTS];

@@ -20,7 +20,7 @@ enum {
 };
 
 struct topology {
-    struct turn turn;
+    struct fair_task turn;
     struct broker *broker;
     struct sti_topology *call;
     const struct cat_image *image;
@@ -384,7 +384,7 @@ static bool is_large(const struct topology *t)
 static bool advance(struct topology *t)
 {
     struct sti_topology *call = t->call;
-    uint64_t ends_us = sti_now_us(t->broker->host) + TURN_US;
+    uint64_t ends_us = sti_now_us(t->broker->host) + FAIR_SLICE_US;
     int rc = brk_request_check_alive(t->broker, call->request);
     if (rc != STI_OK) {
         (void)sti_err_set(&call->err, rc, "metadata: %s", sti_status_text(rc));
@@ -428,11 +428,11 @@ static void run(struct sti_task *task)
     } else {
         t->in_turn = true;
         sti_work_begin(broker->pending);
-        turns_enter(&broker->queues.cpu, &t->turn);
+        fair_queue_enter(&broker->queues.cpu, &t->turn);
     }
     if (had_turn) {
         quota_timer_stop(&timer);
-        turns_leave(&broker->queues.cpu, owner);
+        fair_queue_leave(&broker->queues.cpu, owner);
         sti_work_end(broker->pending);
     }
 }
@@ -464,7 +464,7 @@ int brk_metadata(void *self, struct sti_topology *call, struct sti_err *err)
         return sti_err_set(err, STI_E_NO_MEMORY, "metadata: out of memory");
     }
     t->turn.task.run = run;
-    t->turn.owner = ledger_owner_key(call->request);
+    t->turn.owner = client_key_of(call->request);
     t->broker = broker;
     t->call = call;
     t->image = image;

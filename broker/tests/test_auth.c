@@ -497,7 +497,7 @@ static void test_a_first_login_passes_a_flood(void **state)
     struct fixture *fix = *state;
     /* The hashes differ from run to run, and the user must not get the counter of a flood. */
     const char *other =
-        share_a_counter(known_user_of("alice"), known_user_of("bob")) ? "carol" : "alice";
+        share_a_counter(trusted_user_of("alice"), trusted_user_of("bob")) ? "carol" : "alice";
     bool collides = share_a_counter(origin_of("200.0.0.1").network, origin_of("0.0.0.1").network);
     uint32_t ip = (collides ? 201u : 200u) << 24 | 1;
     for (int kind = 0; kind < 2; kind++) {

@@ -448,15 +448,15 @@ static void an_assignment_adds_no_topic_at_the_cost_of_a_member(void **state)
     assert_int_equal(call(fix, &a, STI_CLASSIC_JOIN), STI_E_WOULD_BLOCK);
     assert_int_equal(call(fix, &b, STI_CLASSIC_JOIN), STI_E_WOULD_BLOCK);
     virtual_host_run(vh, SECOND_US / 2);
-    const struct ledger *ledger = &((struct broker *)fix->self)->groups->state;
-    uint64_t before = atomic_load(&ledger->used);
+    const struct resource_pool *pool = &((struct broker *)fix->self)->groups->state;
+    uint64_t before = atomic_load(&pool->used);
     memcpy(a.sent_id, a.id, sizeof a.id);
     a.entry = (struct sti_classic_entry){
         .struct_size = sizeof a.entry, .len = sizeof foreign, .data = foreign, .name = b.id};
     a.call.operation = STI_CLASSIC_SYNC;
     assert_int_equal(fix->vt->group_classic(fix->self, &a.call, NULL), STI_OK);
     virtual_host_run(vh, TICK_US);
-    assert_int_equal(atomic_load(&ledger->used), before + sizeof foreign);
+    assert_int_equal(atomic_load(&pool->used), before + sizeof foreign);
 }
 
 static void count_warning(void *arg, int32_t node_id, const char *event)

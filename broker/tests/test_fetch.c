@@ -4,7 +4,7 @@
 
 #include "broker/requests/fetch.h"
 #include "fixture.h"
-#include "lib/base/ledger.h"
+#include "lib/limits/resource_pool.h"
 
 static struct fixture *with_topic(void **state, int32_t partitions)
 {
@@ -553,15 +553,15 @@ static void do_nothing(struct sti_task *task)
 }
 
 /* Occupy all turns of the client of fetch_init, or give them back. */
-static void turns_hold_of(struct turns *turns, bool hold)
+static void turns_hold_of(struct fair_queue *turns, bool hold)
 {
-    static struct turn held[TURNS_MAX];
+    static struct fair_task held[FAIR_SLOTS_MAX];
     for (uint32_t i = 0; i < turns->per_owner_max; i++) {
         if (hold) {
-            held[i] = (struct turn){.task.run = do_nothing, .owner = ledger_owner_key(NULL)};
-            turns_enter(turns, &held[i]);
+            held[i] = (struct fair_task){.task.run = do_nothing, .owner = client_key_of(NULL)};
+            fair_queue_enter(turns, &held[i]);
         } else {
-            turns_leave(turns, ledger_owner_key(NULL));
+            fair_queue_leave(turns, client_key_of(NULL));
         }
     }
 }
@@ -605,7 +605,7 @@ static const struct sti_request bob = {.struct_size = sizeof bob,
 static void test_reads_from_disk_take_turns(void **state)
 {
     struct fixture *fix = with_topic(state, 1);
-    struct turns *reading = &((struct broker *)fix->self)->queues.reads;
+    struct fair_queue *reading = &((struct broker *)fix->self)->queues.reads;
     struct fetch_call f[2];
     fix_produce(fix, "t", 0, 1);
     turns_hold_of(reading, true);
@@ -669,7 +669,7 @@ static void test_copies_of_storage_have_a_share(void **state)
 static void test_a_woken_fetch_waits_for_the_disk_in_a_turn(void **state)
 {
     struct fixture *fix = with_topic(state, 1);
-    struct turns *reading = &((struct broker *)fix->self)->queues.reads;
+    struct fair_queue *reading = &((struct broker *)fix->self)->queues.reads;
     struct fetch_call *f = park_many(fix, 2);
     turns_hold_of(reading, true);
     FAKE_SET(fix->fs, would_block, 2);

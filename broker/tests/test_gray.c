@@ -11,7 +11,7 @@
 #include "broker/partition/stall.h"
 #include "broker/requests/requests.h"
 #include "cluster_fixture.h"
-#include "lib/base/ledger.h"
+#include "lib/limits/resource_pool.h"
 
 enum { ALONE_CHECKS = 6, PATIENT_CHECKS = 60, MANY_CHECKS = 200 };
 
@@ -366,20 +366,20 @@ static void test_searches_for_other_nodes_take_the_turns_of_their_clients(void *
 {
     struct fixture *fix = fix_new();
     const struct sti_request eve = {.principal = "User:eve"};
-    struct turn turn = {.task.run = keep_turn, .owner = ledger_owner_key(&eve)};
+    struct fair_task turn = {.task.run = keep_turn, .owner = client_key_of(&eve)};
     struct positions slow, other;
     (void)state;
     cl_start(fix);
-    struct turns *turns = &((struct broker *)fix->self)->queues.reads;
+    struct fair_queue *turns = &((struct broker *)fix->self)->queues.reads;
     turns->per_owner_max = 1;
     fix->fp->vtable.respond = on_positions;
-    turns_enter(turns, &turn);
+    fair_queue_enter(turns, &turn);
     ask_positions(fix, &slow, eve.principal);
     ask_positions(fix, &other, ""); /* an older version names no client */
     flag_wait(&other.done, 1);
     test_host_settle(fix->th, NULL);
     assert_true(other.answered && !slow.answered);
-    turns_leave(turns, turn.owner);
+    fair_queue_leave(turns, turn.owner);
     flag_wait(&slow.done, 1);
     fix_free(fix);
 }

@@ -38,8 +38,8 @@ struct client {
 };
 
 struct world {
-    struct ledger ledger;
-    struct ledger_account *owners[2];
+    struct resource_pool pool;
+    struct pool_account *owners[2];
     bool splits;
     struct grp_table table;
     struct client clients[CLIENTS];
@@ -130,7 +130,7 @@ static void log_read(struct world *w, struct grp_table *table)
 
 static void check_replay(struct world *w, const struct grp_group *group)
 {
-    struct grp_table table = {.ledger = &w->ledger};
+    struct grp_table table = {.pool = &w->pool};
     log_read(w, &table);
     const struct grp_group *copy = grp_find(&table, "g");
     assert_non_null(copy);
@@ -363,10 +363,10 @@ static void history(uint64_t seed, bool verbose)
     assert_non_null(w);
     w->random = seed * 2654435761u + 1;
     w->verbose = verbose;
-    ledger_init(&w->ledger, &(struct ledger_limits){.total = 0});
-    w->table.ledger = &w->ledger;
-    w->owners[0] = ledger_open(&w->ledger, "User:a");
-    w->owners[1] = ledger_open(&w->ledger, "User:b");
+    pool_init(&w->pool, &(struct pool_limits){.total = 0});
+    w->table.pool = &w->pool;
+    w->owners[0] = pool_open(&w->pool, "User:a");
+    w->owners[1] = pool_open(&w->pool, "User:b");
     uint32_t split_step = any(w, STEPS);
     for (int k = 0; k < CLIENTS; k++) {
         struct client *c = &w->clients[k];
@@ -409,10 +409,10 @@ static void history(uint64_t seed, bool verbose)
         free(w->log[i]);
     }
     grp_clear(&w->table);
-    ledger_close(w->owners[0]);
-    ledger_close(w->owners[1]);
-    assert_int_equal(atomic_load(&w->ledger.used), 0);
-    ledger_fini(&w->ledger);
+    pool_close(w->owners[0]);
+    pool_close(w->owners[1]);
+    assert_int_equal(atomic_load(&w->pool.used), 0);
+    pool_fini(&w->pool);
     free(w);
 }
 
@@ -492,7 +492,7 @@ static size_t block_bytes(size_t len)
 
 static void a_past_subscription_pays_for_its_memory(void **state)
 {
-    struct grp_table table = {.ledger = NULL};
+    struct grp_table table = {.pool = NULL};
     const char *name = "t";
     (void)state;
     const struct grp_subscription *s =
@@ -505,7 +505,7 @@ static void a_past_subscription_pays_for_its_memory(void **state)
 static void chosen_names_do_not_collide_and_groups_keep_their_order(void **state)
 {
     enum { COUNT = 128 };
-    struct grp_table table = {.ledger = NULL};
+    struct grp_table table = {.pool = NULL};
     const struct grp_group *made[COUNT];
     char name[16];
     unsigned count = 0, used = 0;
@@ -549,7 +549,7 @@ static void load_offset(struct grp_table *table, struct sti_batch_builder *build
 
 static void a_load_does_not_keep_what_later_records_have_deleted(void **state)
 {
-    struct grp_table table = {.ledger = NULL};
+    struct grp_table table = {.pool = NULL};
     struct sti_batch_builder *builder = batch_begin();
     char name[16];
     (void)state;
@@ -573,7 +573,7 @@ static void a_load_takes_partitions_in_any_order(void **state)
     struct sti_batch_builder *builder = batch_begin();
     (void)state;
     for (int32_t count = 1; count < 200; count += 7) {
-        struct grp_table table = {.ledger = NULL};
+        struct grp_table table = {.pool = NULL};
         for (int32_t i = 0; i < 2 * count; i++) { /* each one twice; 211 is a prime */
             load_offset(&table, builder, "g", (i * 211 + count / 2) % count, i / count + 1);
         }

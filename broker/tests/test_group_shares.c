@@ -7,10 +7,10 @@
 static uint64_t held(struct fixture *fix, const struct sti_request *who)
 {
     const struct broker *broker = fix->self;
-    struct ledger_account *account = ledger_open(&broker->groups->state, who->principal);
+    struct pool_account *account = pool_open(&broker->groups->state, who->principal);
     assert_non_null(account);
-    uint64_t bytes = ledger_held(account);
-    ledger_close(account);
+    uint64_t bytes = pool_held(account);
+    pool_close(account);
     return bytes;
 }
 
@@ -359,18 +359,18 @@ static void the_lookups_of_a_client_are_limited(void **state)
     struct broker *broker = fix->self;
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
     assert_int_equal(fix_create(fix, "u", 2, NULL, NULL), STI_OK);
-    struct ledger_account *account = ledger_open(&broker->groups->lookups, eve.principal);
-    assert_int_equal(ledger_take(account, 1), LEDGER_OK);
+    struct pool_account *account = pool_open(&broker->groups->lookups, eve.principal);
+    assert_int_equal(pool_take(account, 1), POOL_OK);
     assert_int_equal(run_as(fix, &eve, STI_GROUP_RESET, "e", NULL), STI_E_THROTTLED);
     assert_int_equal(run_as(fix, &bob, STI_GROUP_RESET, "b", NULL), STI_OK);
     assert_int_equal(join_as(fix, &r, &eve, "g", "u"), STI_OK);
     virtual_host_run(vh, TICK_US);
     assert_false(group_g(fix)->topics[0]->ready);
-    ledger_give(account, 1);
+    pool_give(account, 1);
     reader_await(fix, &r, 2);
     assert_int_equal(run_as(fix, &eve, STI_GROUP_RESET, "e", NULL), STI_OK);
-    assert_int_equal(ledger_held(account), 0);
-    ledger_close(account);
+    assert_int_equal(pool_held(account), 0);
+    pool_close(account);
 }
 
 static void a_topic_without_a_leader_leaves_the_lookups_to_others(void **state)
@@ -403,15 +403,15 @@ static void keep_turn(struct sti_task *task)
 static void a_search_takes_the_turns_of_its_client_until_its_deadline(void **state)
 {
     struct fixture *fix = *state;
-    struct turns *turns = &((struct broker *)fix->self)->queues.reads;
+    struct fair_queue *turns = &((struct broker *)fix->self)->queues.reads;
     turns->per_owner_max = 1;
-    struct turn turn = {.task.run = keep_turn, .owner = ledger_owner_key(&eve)};
+    struct fair_task turn = {.task.run = keep_turn, .owner = client_key_of(&eve)};
     struct sti_request hurried = eve;
     struct offsets slow, o;
     struct sti_err err;
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
     assert_int_equal(commit_as(fix, &eve, "g", 0, NULL), STI_OK);
-    turns_enter(turns, &turn);
+    fair_queue_enter(turns, &turn);
     hurried.deadline_us = sti_now_us(((struct broker *)fix->self)->host) + TICK_US;
     offsets_init(&slow, STI_GROUP_RESET, "g", NULL);
     offsets_init(&o, STI_GROUP_RESET, "g", NULL);
@@ -423,7 +423,7 @@ static void a_search_takes_the_turns_of_its_client_until_its_deadline(void **sta
     assert_int_equal(fix->vt->group_call(fix->self, &slow.call, &err), STI_OK);
     assert_int_equal(offsets_run(fix, &o), STI_OK);
     virtual_host_run(vh, 2 * TICK_US);
-    turns_leave(turns, turn.owner);
+    fair_queue_leave(turns, turn.owner);
     flag_wait(&slow.done, 1);
     assert_int_equal(slow.call.status, STI_E_UNAVAILABLE);
     assert_non_null(strstr(slow.call.err.msg, sti_status_text(STI_E_TIMED_OUT)));
@@ -432,12 +432,12 @@ static void a_search_takes_the_turns_of_its_client_until_its_deadline(void **sta
 static void the_start_offsets_of_a_deleted_group_do_not_reach_its_successor(void **state)
 {
     struct fixture *fix = *state;
-    struct turns *turns = &((struct broker *)fix->self)->queues.cpu;
-    struct turn turn = {.task.run = keep_turn, .owner = ledger_owner_key(&eve)};
+    struct fair_queue *turns = &((struct broker *)fix->self)->queues.cpu;
+    struct fair_task turn = {.task.run = keep_turn, .owner = client_key_of(&eve)};
     struct reader r;
     turns->per_owner_max = 1;
     assert_int_equal(fix_create(fix, "t", 8, NULL, NULL), STI_OK);
-    turns_enter(turns, &turn);
+    fair_queue_enter(turns, &turn);
     reader_init(&r, "g", "t");
     r.call.request = &eve;
     assert_int_equal(reader_poll(fix, &r), STI_OK);
@@ -445,7 +445,7 @@ static void the_start_offsets_of_a_deleted_group_do_not_reach_its_successor(void
     leave(fix, &r);
     assert_int_equal(run_as(fix, &eve, STI_GROUP_DELETE, "g", NULL), STI_OK);
     assert_int_equal(commit_as(fix, &eve, "g", 1, NULL), STI_OK); /* it has only two partitions */
-    turns_leave(turns, turn.owner);
+    fair_queue_leave(turns, turn.owner);
     virtual_host_run(vh, TICK_US);
     assert_int_equal(committed(fix, 0), -1);
 }
@@ -711,16 +711,16 @@ static void clients_share_the_series_of_lag_and_only_a_large_one_waits(void **st
     assert_true(series.count['e'] == 5 && series.records['e'] == 10 && series.records['*'] == 30);
     assert_int_equal(commit_as(fix, &bob, "b0", 99, NULL), STI_OK);
     assert_int_equal(commit_as(fix, &bob, "b1", 99, NULL), STI_OK);
-    struct ledger_account *large =
-        ledger_open(&((struct broker *)fix->self)->groups->state, eve.principal);
-    ledger_force(large, 1 << 30);
+    struct pool_account *large =
+        pool_open(&((struct broker *)fix->self)->groups->state, eve.principal);
+    pool_force(large, 1 << 30);
     series = lag_after_a_round(fix);
     assert_true(series.count['e'] == 3 && series.count['b'] == 2 && series.records['*'] == 34);
     fix_produce(fix, "t", 99, 1);
     series = lag_after_a_round(fix);
     assert_true(series.records['e'] == 6 && series.records['b'] == 6);
-    ledger_give(large, 1 << 30);
-    ledger_close(large);
+    pool_give(large, 1 << 30);
+    pool_close(large);
     assert_int_equal(run_as(fix, &bob, STI_GROUP_DELETE, "b0", NULL), STI_OK);
     assert_int_equal(commit_as(fix, &bob, "b2", 99, NULL), STI_OK);
     assert_int_equal(commit_as(fix, &bob, "b3", 99, NULL), STI_OK);

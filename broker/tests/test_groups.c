@@ -813,21 +813,21 @@ static void a_lookup_of_start_offsets_needs_query_memory(void **state)
     fix->conf.groups.query_bytes_max = fix_total_for(fix, 10000);
     fix_restart(fix);
     struct broker *broker = fix->self;
-    struct ledger_account *account = ledger_open(&broker->groups->queries, bob.principal);
-    assert_int_equal(ledger_take(account, 10000), LEDGER_OK);
+    struct pool_account *account = pool_open(&broker->groups->queries, bob.principal);
+    assert_int_equal(pool_take(account, 10000), POOL_OK);
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
     reader_init(&r, "g", "t");
     r.call.request = &bob;
     assert_int_equal(reader_poll(fix, &r), STI_OK);
     virtual_host_run(vh, TICK_US);
     assert_false(group_g(fix)->topics[0]->ready);
-    ledger_give(account, 10000);
+    pool_give(account, 10000);
     reader_await(fix, &r, 2);
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
     reader_await(fix, &r, 0);
     assert_int_equal(group_g(fix)->members[0]->subscription->match_capacity, 0);
-    assert_int_equal(ledger_held(account), 0);
-    ledger_close(account);
+    assert_int_equal(pool_held(account), 0);
+    pool_close(account);
 }
 
 static void a_reset_is_small_enough_to_be_replicated(void **state)

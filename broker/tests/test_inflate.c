@@ -5,7 +5,7 @@
 #include <unistd.h>
 
 #include "fixture.h"
-#include "lib/base/ledger.h"
+#include "lib/limits/resource_pool.h"
 
 enum { VALUE_LEN = 10000 };
 
@@ -54,7 +54,7 @@ static void send_rows(struct fixture *fix, struct produce_call *p, const struct 
 
 /* Turns of a client that last until the test ends them. */
 struct busy {
-    struct turn turn;
+    struct fair_task turn;
     struct flag started;
 };
 
@@ -67,7 +67,7 @@ static void test_a_busy_client_delays_only_its_connection(void **state)
 {
     enum { BUSY = 3 };
     struct fixture *fix = *state;
-    struct turns *turns = &((struct broker *)fix->self)->queues.cpu;
+    struct fair_queue *turns = &((struct broker *)fix->self)->queues.cpu;
     struct sti_request heavy = from("User:heavy", 1), gone = heavy, second = from("User:heavy", 2);
     struct sti_request other = from("User:other", 1 + BRK_SHARDS);
     static struct produce_call first, cancelled, behind, plain, polite;
@@ -76,8 +76,8 @@ static void test_a_busy_client_delays_only_its_connection(void **state)
     turns->max = BUSY + 1;
     turns->per_owner_max = BUSY; /* as on a machine with three cores */
     for (int i = 0; i < BUSY; i++) {
-        busy[i] = (struct busy){.turn = {.task.run = on_busy, .owner = ledger_owner_key(&heavy)}};
-        turns_enter(turns, &busy[i].turn);
+        busy[i] = (struct busy){.turn = {.task.run = on_busy, .owner = client_key_of(&heavy)}};
+        fair_queue_enter(turns, &busy[i].turn);
         flag_wait(&busy[i].started, 1);
     }
     send_rows(fix, &first, &heavy, STI_CODEC_ZSTD, 1);
@@ -89,7 +89,7 @@ static void test_a_busy_client_delays_only_its_connection(void **state)
     produce_fini(&polite);
     __atomic_store_n(&gone.cancelled, 1, __ATOMIC_RELAXED);
     for (int i = 0; i < BUSY; i++) {
-        turns_leave(turns, ledger_owner_key(&heavy));
+        fair_queue_leave(turns, client_key_of(&heavy));
     }
     produce_fini(&first);
     produce_fini(&cancelled);
@@ -120,7 +120,7 @@ static void test_a_request_has_a_limit(void **state)
                         "(broker.inflate_bytes_max = 20000); send the batch again");
 }
 
-static void wait_for_waiters(struct turns *queue, size_t count)
+static void wait_for_waiters(struct fair_queue *queue, size_t count)
 {
     for (size_t found = 0; found < count; (void)sched_yield()) {
         found = 0;
@@ -159,7 +159,7 @@ static struct sti_list_offsets search_of(const struct sti_request *r,
 static void test_only_large_batches_wait_for_the_single_slot(void **state)
 {
     struct fixture *fix = *state;
-    struct turns *queue = &((struct broker *)fix->self)->queues.large;
+    struct fair_queue *queue = &((struct broker *)fix->self)->queues.large;
     static struct busy held = {.turn.task.run = on_busy};
     struct sti_request heavy = from("User:heavy", 1), other = from("User:other", 2);
     struct sti_request second = from("User:heavy", 3);
@@ -171,7 +171,7 @@ static void test_only_large_batches_wait_for_the_single_slot(void **state)
     ((struct broker *)fix->self)->queues.cpu.per_owner_max = 1;
     send_zeros(fix, &large, &heavy, STI_CODEC_ZSTD, 1, STI_BATCH_SMALL_MAX);
     produce_fini(&large);
-    turns_enter(queue, &held.turn);
+    fair_queue_enter(queue, &held.turn);
     flag_wait(&held.started, 1);
     send_zeros(fix, &large, &heavy, STI_CODEC_ZSTD, 1, STI_BATCH_SMALL_MAX);
     assert_int_equal(brk_list_offsets(fix->self, &search, NULL), STI_OK);
@@ -182,7 +182,7 @@ static void test_only_large_batches_wait_for_the_single_slot(void **state)
     struct sti_list_offsets quick = search_of(&other, late_rows, &found);
     assert_int_equal(brk_list_offsets(fix->self, &quick, NULL), STI_OK);
     flag_wait(&found, 1);
-    turns_leave(queue, held.turn.owner);
+    fair_queue_leave(queue, held.turn.owner);
     produce_fini(&large);
     flag_wait(&found, 2);
     assert_int_equal(small.rows[0].base_offset, 1);
@@ -193,7 +193,7 @@ static void test_only_large_batches_wait_for_the_single_slot(void **state)
 
 /* A search that waits for its turn at a large batch. */
 struct waiting_search {
-    struct turns *turns;
+    struct fair_queue *turns;
     struct sti_request request;
     struct busy held;
     struct flag found;
@@ -213,8 +213,8 @@ static struct waiting_search *search_behind_a_turn(struct fixture *fix)
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     send_zeros(fix, &large, &s.request, STI_CODEC_ZSTD, 1, STI_BATCH_SMALL_MAX);
     produce_fini(&large);
-    s.held.turn = (struct turn){.task.run = on_busy, .owner = ledger_owner_key(&s.request)};
-    turns_enter(s.turns, &s.held.turn);
+    s.held.turn = (struct fair_task){.task.run = on_busy, .owner = client_key_of(&s.request)};
+    fair_queue_enter(s.turns, &s.held.turn);
     flag_wait(&s.held.started, 1);
     assert_int_equal(brk_list_offsets(fix->self, &s.call, NULL), STI_OK);
     wait_for_waiters(s.turns, 1);
@@ -225,7 +225,7 @@ static struct waiting_search *search_behind_a_turn(struct fixture *fix)
 static int search_status(struct waiting_search *s)
 {
     assert_int_equal(flag_get(&s->found), 0);
-    turns_leave(s->turns, s->held.turn.owner);
+    fair_queue_leave(s->turns, s->held.turn.owner);
     flag_wait(&s->found, 1);
     return s->row.status;
 }
@@ -249,19 +249,19 @@ static void test_a_search_that_was_cancelled_while_it_waited_reads_nothing(void 
 static void test_a_request_without_a_deadline_does_not_wait_forever(void **state)
 {
     struct fixture *fix = *state;
-    struct turns *turns = &((struct broker *)fix->self)->queues.cpu;
+    struct fair_queue *turns = &((struct broker *)fix->self)->queues.cpu;
     struct sti_request r = from("User:heavy", 1);
-    struct busy held = {.turn = {.task.run = on_busy, .owner = ledger_owner_key(&r)}};
+    struct busy held = {.turn = {.task.run = on_busy, .owner = client_key_of(&r)}};
     struct produce_call p;
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     r.flags = STI_REQUEST_DELAY;
     fix->conf.requests.produce_timeout_ms = 1;
     turns->per_owner_max = 1;
-    turns_enter(turns, &held.turn);
+    fair_queue_enter(turns, &held.turn);
     flag_wait(&held.started, 1);
     send_rows(fix, &p, &r, STI_CODEC_ZSTD, 1);
     (void)usleep(202000); /* the limit of check_queue_time */
-    turns_leave(turns, held.turn.owner);
+    fair_queue_leave(turns, held.turn.owner);
     produce_fini(&p);
     assert_int_equal(p.rows[0].status, STI_E_TIMED_OUT);
     assert_non_null(strstr(p.rows[0].err.msg, "(broker.produce_timeout_ms = 1)"));

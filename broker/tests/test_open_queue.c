@@ -618,11 +618,11 @@ static void test_many_waits_of_a_client_are_checked_less_often(void **state)
     }
     holds_timers = false;
     eve.cancelled = bob.cancelled = 1;
-    struct turns *turns = &((struct broker *)fix->self)->queues.cpu;
-    static struct turn kept[TURNS_MAX]; /* all turns that eve can get */
+    struct fair_queue *turns = &((struct broker *)fix->self)->queues.cpu;
+    static struct fair_task kept[FAIR_SLOTS_MAX]; /* all turns that eve can get */
     for (uint32_t i = 0; i < turns->per_owner_max; i++) {
-        kept[i] = (struct turn){.task.run = keep_turn, .owner = ledger_owner_key(&eve)};
-        turns_enter(turns, &kept[i]);
+        kept[i] = (struct fair_task){.task.run = keep_turn, .owner = client_key_of(&eve)};
+        fair_queue_enter(turns, &kept[i]);
     }
     for (int i = 0; i <= MANY; i++) {
         timers[i]->task.run(&timers[i]->task);
@@ -630,7 +630,7 @@ static void test_many_waits_of_a_client_are_checked_less_often(void **state)
     flag_wait(&calls[MANY].done, 1);
     assert_int_equal(flag_get(&calls[0].done), 0);
     for (uint32_t i = 0; i < turns->per_owner_max; i++) {
-        turns_leave(turns, kept[i].owner);
+        fair_queue_leave(turns, kept[i].owner);
     }
     for (int i = 0; i < MANY; i++) {
         flag_wait(&calls[i].done, 1);

@@ -380,20 +380,20 @@ static void test_owners_are_separate(void **state)
 
 enum { SHARE = 64 << 10, TOTAL = 4 * SHARE };
 
-static struct producers_limits generous_topic(struct ledger *ledger)
+static struct producers_limits generous_topic(struct resource_pool *pool)
 {
-    ledger_init(ledger, &(struct ledger_limits){.what = "bytes",
-                                                .total_option = "total",
-                                                .share_option = "share",
-                                                .total = TOTAL,
-                                                .share = SHARE});
-    return (struct producers_limits){.max = 10000000, .idle_max_s = 86400, .ledger = ledger};
+    pool_init(pool, &(struct pool_limits){.what = "bytes",
+                                          .total_option = "total",
+                                          .share_option = "share",
+                                          .total = TOTAL,
+                                          .share = SHARE});
+    return (struct producers_limits){.max = 10000000, .idle_max_s = 86400, .pool = pool};
 }
 
-static uint64_t used(struct ledger *ledger)
+static uint64_t used(struct resource_pool *pool)
 {
-    struct ledger_usage usage;
-    ledger_usage(ledger, &usage);
+    struct pool_usage usage;
+    pool_usage(pool, &usage);
     return usage.used;
 }
 
@@ -406,8 +406,8 @@ static void note(struct producers *p, const struct producers_limits *limits, int
 /* A leader refuses new producers at the share. The room returns when they have been idle. */
 static void test_share_on_a_leader(void **state)
 {
-    struct ledger ledger;
-    const struct producers_limits limits = generous_topic(&ledger);
+    struct resource_pool pool;
+    const struct producers_limits limits = generous_topic(&pool);
     struct producers parts[2] = {{.tables = NULL}};
     int64_t count = 0;
     (void)state;
@@ -426,22 +426,22 @@ static void test_share_on_a_leader(void **state)
     producers_expire(parts, &limits, PRODUCERS_CROWDED_IDLE_S + 1);
     assert_int_equal(parts[0].count, 1);
     assert_true(producers_has(parts, owned(2, 0)));
-    assert_true(used(&ledger) < SHARE / 4);
+    assert_true(used(&pool) < SHARE / 4);
     assert_int_equal(producers_reserve(parts + 1, &limits, owned(1, 0), "a", NULL), STI_OK);
     producers_clear(parts);
     producers_clear(parts + 1);
-    assert_int_equal(used(&ledger), 0);
-    ledger_fini(&ledger);
+    assert_int_equal(used(&pool), 0);
+    pool_fini(&pool);
 }
 
 /* Client "a" fills tables with invented IDs. The transactions of "b" must not take them all over. */
 static void test_a_transaction_does_not_pay_for_the_producers_of_others(void **state)
 {
     enum { PARTITIONS = 8, INVENTED = SHARE / 128 / PARTITIONS / 2 };
-    struct ledger ledger;
-    const struct producers_limits limits = generous_topic(&ledger);
+    struct resource_pool pool;
+    const struct producers_limits limits = generous_topic(&pool);
     struct producers parts[PARTITIONS] = {{.tables = NULL}};
-    struct ledger_account *b = ledger_open(&ledger, "b");
+    struct pool_account *b = pool_open(&pool, "b");
     const int64_t transactional = producer_id_transactional(1, 0);
     (void)state;
     for (int i = 0; i < PARTITIONS; i++) {
@@ -453,24 +453,24 @@ static void test_a_transaction_does_not_pay_for_the_producers_of_others(void **s
         note(&parts[i], &limits, transactional);
         assert_true(producers_has(&parts[i], transactional));
     }
-    assert_in_range(ledger_held(b), 1, SHARE / 4 + 1024);
+    assert_in_range(pool_held(b), 1, SHARE / 4 + 1024);
     assert_int_equal(parts[PARTITIONS - 1].count, INVENTED);
     for (int i = 0; i < PARTITIONS; i++) {
         producers_clear(&parts[i]);
     }
-    ledger_close(b);
-    assert_int_equal(used(&ledger), 0);
-    ledger_fini(&ledger);
+    pool_close(b);
+    assert_int_equal(used(&pool), 0);
+    pool_fini(&pool);
 }
 
 /* The same after the producers of "a" have expired, so that none can be replaced. */
 static void test_a_transaction_does_not_pay_for_the_tombstones_of_others(void **state)
 {
     enum { PARTITIONS = 16, INVENTED = SHARE / 128 / 2 };
-    struct ledger ledger;
-    const struct producers_limits limits = generous_topic(&ledger);
+    struct resource_pool pool;
+    const struct producers_limits limits = generous_topic(&pool);
     struct producers parts[PARTITIONS] = {{.tables = NULL}};
-    struct ledger_account *b = ledger_open(&ledger, "b");
+    struct pool_account *b = pool_open(&pool, "b");
     const int64_t transactional = producer_id_transactional(1, 0);
     (void)state;
     for (int i = 0; i < PARTITIONS; i++) {
@@ -485,21 +485,21 @@ static void test_a_transaction_does_not_pay_for_the_tombstones_of_others(void **
         int64_t first;
         assert_int_equal(producers_check(&parts[i], &retry, &first), STI_E_UNKNOWN_PRODUCER);
     }
-    assert_in_range(ledger_held(b), 1, SHARE / 4 + PARTITIONS * 1024);
+    assert_in_range(pool_held(b), 1, SHARE / 4 + PARTITIONS * 1024);
     for (int i = 0; i < PARTITIONS; i++) {
         producers_clear(&parts[i]);
     }
-    ledger_close(b);
-    assert_int_equal(used(&ledger), 0);
-    ledger_fini(&ledger);
+    pool_close(b);
+    assert_int_equal(used(&pool), 0);
+    pool_fini(&pool);
 }
 
 /* A follower cannot refuse batches. It keeps the newest producers of an owner at its share. */
 static void test_share_on_a_follower(void **state)
 {
     enum { PARTITIONS = 4, MANY = 5000 };
-    struct ledger ledger;
-    const struct producers_limits limits = generous_topic(&ledger);
+    struct resource_pool pool;
+    const struct producers_limits limits = generous_topic(&pool);
     struct producers parts[PARTITIONS] = {{.tables = NULL}};
     (void)state;
     for (int i = 0; i < PARTITIONS; i++) {
@@ -510,17 +510,17 @@ static void test_share_on_a_follower(void **state)
         assert_true(producers_has(&parts[i], owned(1, MANY - PRODUCERS_MIN)));
         assert_true(producers_has(&parts[i], owned(2, 0)));
     }
-    assert_in_range(used(&ledger), SHARE, SHARE + SHARE / 4);
+    assert_in_range(used(&pool), SHARE, SHARE + SHARE / 4);
     for (int64_t owner = 3; owner < MANY; owner++) { /* invented tags */
         note(parts, &limits, owned(owner, 0));
     }
-    assert_in_range(used(&ledger), SHARE, TOTAL + 1024);
+    assert_in_range(used(&pool), SHARE, TOTAL + 1024);
     assert_true(producers_has(parts, owned(2, 0)));
     for (int i = 0; i < PARTITIONS; i++) {
         producers_clear(&parts[i]);
     }
-    assert_int_equal(used(&ledger), 0);
-    ledger_fini(&ledger);
+    assert_int_equal(used(&pool), 0);
+    pool_fini(&pool);
 }
 
 /* What a leader does with the first batch of a producer, before it notes it. */
@@ -538,19 +538,19 @@ static void test_forgotten_producers_are_not_new(void **state)
     enum { MANY = 40 };
     (void)state;
     for (int node_is_full = 0; node_is_full < 2; node_is_full++) {
-        struct ledger ledger;
-        const struct producers_limits limits = generous_topic(&ledger);
+        struct resource_pool pool;
+        const struct producers_limits limits = generous_topic(&pool);
         struct producers p = {.tables = NULL}, restarted = {.tables = NULL};
         char name[32];
         (void)snprintf(name, sizeof name, "producer IDs 0x%x*",
                        (unsigned)producer_id_tag(owned(1, 0)));
-        struct ledger_account *filler = ledger_open(&ledger, node_is_full ? "b" : name);
-        ledger_force(filler, node_is_full ? TOTAL : SHARE);
+        struct pool_account *filler = pool_open(&pool, node_is_full ? "b" : name);
+        pool_force(filler, node_is_full ? TOTAL : SHARE);
         for (int64_t n = 0; n < MANY; n++) {
             note(&p, &limits, owned(1, n));
         }
-        ledger_give(filler, node_is_full ? TOTAL : SHARE);
-        ledger_close(filler);
+        pool_give(filler, node_is_full ? TOTAL : SHARE);
+        pool_close(filler);
         load(&restarted, &p);
         producers_expire(&p, &limits, PRODUCERS_CROWDED_IDLE_S);
         for (int64_t n = 0; n < MANY; n++) {
@@ -563,7 +563,7 @@ static void test_forgotten_producers_are_not_new(void **state)
         assert_int_equal(admit(&p, &limits, owned(1, MANY)), STI_OK);
         producers_clear(&p);
         producers_clear(&restarted);
-        ledger_fini(&ledger);
+        pool_fini(&pool);
     }
 }
 

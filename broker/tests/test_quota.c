@@ -111,7 +111,7 @@ static void test_time(void **state)
     assert_int_equal(delay_ms, 201);
     assert_int_equal(test_host_logged(b->th, "quota_exceeded"), 1);
     assert_int_equal(quota_charge(&b->q, &a, QUOTA_TIME, UINT32_MAX, S),
-                     QUOTA_TIME_DEBT_MAX_MS + 1);
+                     QUOTA_TIME_THROTTLE_MAX_MS + 1);
     bench_free(b);
 }
 
@@ -156,11 +156,11 @@ static void test_credit(void **state)
     assert_int_equal(take(b, &other, QUOTA_PRODUCE_BYTES, 1, 3 * S + 1000), 0);
     /* A byte a second, and 16 MiB at once: a day is the longest that anybody is put off. */
     assert_int_equal(take(b, &slow, QUOTA_PRODUCE_BYTES, 16u << 20, S), 0);
-    assert_in_range(take(b, &slow, QUOTA_PRODUCE_BYTES, 1, S), 86399000, QUOTA_DEBT_MAX_MS + 1);
+    assert_in_range(take(b, &slow, QUOTA_PRODUCE_BYTES, 1, S), 86399000, QUOTA_THROTTLE_MAX_MS + 1);
     for (int i = 0; i < 10; i++) {
         quota_charge(&b->q, &slow, QUOTA_PRODUCE_BYTES, UINT64_MAX / 2, S);
     }
-    assert_in_range(take(b, &slow, QUOTA_PRODUCE_BYTES, 1, S), 86399000, QUOTA_DEBT_MAX_MS + 1);
+    assert_in_range(take(b, &slow, QUOTA_PRODUCE_BYTES, 1, S), 86399000, QUOTA_THROTTLE_MAX_MS + 1);
     assert_int_equal(quota_left(&b->q, &slow, QUOTA_PRODUCE_BYTES, S), 0);
     assert_int_equal(take(b, &slow, QUOTA_PRODUCE_BYTES, 1, (86402u) * (uint64_t)S), 0);
     bench_free(b);
@@ -220,9 +220,9 @@ static void test_an_empty_client_id_hides_no_debt_of_the_principal(void **state)
     struct sti_request a = who("a", "User:p");
     struct quota_refusal refusal;
     quota_charge(&b->q, &a, QUOTA_REQUESTS, 10, S);
-    assert_false(quota_in_debt(&b->q, &a, QUOTA_REQUESTS, S, &refusal));
+    assert_false(quota_is_overdrawn(&b->q, &a, QUOTA_REQUESTS, S, &refusal));
     quota_charge(&b->q, &a, QUOTA_REQUESTS, 10, S);
-    assert_true(quota_in_debt(&b->q, &a, QUOTA_REQUESTS, S, &refusal));
+    assert_true(quota_is_overdrawn(&b->q, &a, QUOTA_REQUESTS, S, &refusal));
     assert_int_equal(refusal.by, QUOTA_PRINCIPAL);
     bench_free(b);
 }

@@ -415,10 +415,9 @@ static void pending_offsets_count_against_the_share(void **state)
 
 static uint64_t held_by(struct fixture *fix, const char *owner)
 {
-    struct ledger_account *account =
-        ledger_open(&((struct broker *)fix->self)->groups->state, owner);
-    uint64_t held = ledger_held(account);
-    ledger_close(account);
+    struct pool_account *account = pool_open(&((struct broker *)fix->self)->groups->state, owner);
+    uint64_t held = pool_held(account);
+    pool_close(account);
     return held;
 }
 

@@ -154,13 +154,13 @@ static void ids_and_questions_have_shares(void **state)
     struct producer bob = start_as(fix, "User:bob", "c");
     assert_int_equal(end(fix, &eve, true), STI_OK);
     struct broker *broker = fix->self;
-    struct ledger_account *asked = ledger_open(&broker->transactions->questions, "User:eve");
-    ledger_force(asked, 1600);
+    struct pool_account *asked = pool_open(&broker->transactions->questions, "User:eve");
+    pool_force(asked, 1600);
     virtual_host_run(vh, MOMENT_US);
     assert_int_equal(send_one(fix, &eve, 0), STI_E_THROTTLED);
     SEND(&bob, 0);
-    ledger_give(asked, 1600);
-    ledger_close(asked);
+    pool_give(asked, 1600);
+    pool_close(asked);
 }
 
 /* The restart with lower limits stands for a failover. */
@@ -353,12 +353,12 @@ static void a_client_lists_and_describes_one_at_a_time(void **state)
                                      STI_TRANSACTION_PRODUCERS};
     struct fixture *fix = *state;
     struct producer eve = user("User:eve", "a"), bob = start_as(fix, "User:bob", "b");
-    struct turns *turns = &((struct broker *)fix->self)->transactions->inquiring;
-    struct turn running = {.task.run = keep_turn, .owner = ledger_owner_key(&eve.request)};
+    struct fair_queue *turns = &((struct broker *)fix->self)->transactions->inquiring;
+    struct fair_task running = {.task.run = keep_turn, .owner = client_key_of(&eve.request)};
     struct sti_transaction_row row = {.struct_size = sizeof row, .topic = "t"}, *rows[] = {&row};
     struct sti_transaction_call calls[3];
     unsigned before = flag_get(&answers);
-    turns_enter(turns, &running);
+    fair_queue_enter(turns, &running);
     for (int i = 0; i < 3; i++) {
         calls[i] = (struct sti_transaction_call){.struct_size = sizeof calls[i],
                                                  .operation = operations[i],
@@ -372,7 +372,7 @@ static void a_client_lists_and_describes_one_at_a_time(void **state)
     }
     virtual_host_run(vh, MOMENT_US);
     assert_int_equal(flag_get(&answers), before);
-    turns_leave(turns, running.owner);
+    fair_queue_leave(turns, running.owner);
     flag_wait(&answers, before + 3);
     assert_true(calls[0].status == STI_OK && calls[1].status == STI_E_NOT_FOUND &&
                 calls[2].status == STI_OK);
@@ -709,7 +709,7 @@ static void syncs_wait_for_their_turn(void **state)
     struct fixture *fix = *state;
     struct producer eve = start_as(fix, "User:eve", "a");
     struct brk_partition *part = partition_of(fix, 0);
-    struct turns *syncing = &part->broker->partitions->syncing;
+    struct fair_queue *syncing = &part->broker->partitions->syncing;
     struct produce_call c;
     SEND(&eve, 0);
     FAKE_SET(fix->fs, auto_sync, false);
@@ -718,7 +718,7 @@ static void syncs_wait_for_their_turn(void **state)
     send_begin(fix, &eve, 0, &c);
     virtual_host_run(vh, MOMENT_US);
     assert_int_equal(atomic_load(&part->offsets.synced_end), 1);
-    turns_leave(syncing, 0);
+    fair_queue_leave(syncing, 0);
     produce_fini(&c);
     assert_int_equal(c.rows[0].status, STI_OK);
     assert_int_equal(syncing->running, 0);
@@ -731,7 +731,7 @@ static void scans_for_aborted_transactions_wait_for_their_turn(void **state)
     fix->conf.partitions.transactions_aborted_max = 2;
     struct producer eve = start_as(fix, "User:eve", "a");
     struct broker *broker = fix->self;
-    struct turns *scanning = &broker->queues.reads;
+    struct fair_queue *scanning = &broker->queues.reads;
     struct fetch_call f;
     for (int i = 0; i < 3; i++) { /* the first two are merged */
         SEND(&eve, 0);
@@ -746,7 +746,7 @@ static void scans_for_aborted_transactions_wait_for_their_turn(void **state)
     fetch_send(fix, &f);
     virtual_host_run(vh, MOMENT_US);
     assert_int_equal(f.rows[0].slice_count, 0);
-    turns_leave(scanning, 0);
+    fair_queue_leave(scanning, 0);
     fetch_wait(&f);
     assert_int_equal(f.rows[0].aborted.len, 3 * sizeof(struct sti_aborted));
     fetch_fini(&f);
@@ -871,7 +871,7 @@ static void aborted_transactions_have_a_share_and_give_it_back(void **state)
     struct fixture *fix = *state;
     struct brk_partitions *parts = ((struct broker *)fix->self)->partitions;
     struct txlog_limits limits = {.spans_max = 10000,
-                                  .ledger = &parts->producer_bytes,
+                                  .pool = &parts->producer_bytes,
                                   .shares = &parts->span_bytes,
                                   .high_watermark = INT64_MAX};
     struct txlog logs[2] = {{.account = NULL}, {.account = NULL}};

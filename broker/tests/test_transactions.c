@@ -484,7 +484,7 @@ static void snapshots_wait_for_their_turn(void **state)
 {
     struct fixture *fix = *state;
     struct broker *broker = fix->self;
-    struct turns *syncs = &broker->queues.syncs;
+    struct fair_queue *syncs = &broker->queues.syncs;
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     struct brk_partition *part = partition_of(fix, 0);
     syncs->owners[syncs->running++] = 0; /* takes the only slot */
@@ -494,7 +494,7 @@ static void snapshots_wait_for_their_turn(void **state)
     (void)fix_produce(fix, "t", 0, 1);
     virtual_host_run(vh, MOMENT_US);
     assert_true(atomic_load(&broker->partitions->snapshot_bytes) > 0);
-    turns_leave(syncs, 0);
+    fair_queue_leave(syncs, 0);
     virtual_host_run(vh, MOMENT_US);
     assert_false(atomic_load(&part->producers.saving));
     assert_int_equal(atomic_load(&broker->partitions->snapshot_bytes), 0);

@@ -18,7 +18,7 @@
 #include <stdlib.h>
 
 #include "broker/tiering/internal.h"
-#include "lib/base/owner_key.h"
+#include "lib/limits/client_key.h"
 
 enum {
     ENTRY_COST = 16 << 10, /* added to each entry; it bounds their number */
@@ -148,7 +148,7 @@ static void entry_account(struct tier_entry *entry, uint64_t cost, bool pinned)
     STI_ASSERT_LOCKED(&cache->mu);
     cache->bytes += cost - entry->cost;
     cache->pinned += bytes - entry->pinned;
-    cache->owner_pinned[entry->owner_slot] += bytes - entry->pinned;
+    cache->owner_pinned[entry->client_key_slot] += bytes - entry->pinned;
     entry->cost = cost;
     entry->pinned = bytes;
     sti_metric_set(tiering->metrics.cache_bytes, cache->bytes);
@@ -482,7 +482,7 @@ struct tier_entry *tier_cache_load(struct tier_lookup *lookup, struct tier_entry
         brk_partition_ref(lookup->part);
         entry->part = lookup->part;
         entry->generation = lookup->view.generation;
-        entry->owner_slot = owner_slot(cache->owners, TIER_OWNER_SLOTS, lookup->owner);
+        entry->client_key_slot = client_key_slot(cache->owners, TIER_OWNER_SLOTS, lookup->owner);
         entry->awaited = !lookup->ahead;
         entry->io.tiering = tiering;
         entry->parent = parent;
@@ -491,7 +491,7 @@ struct tier_entry *tier_cache_load(struct tier_lookup *lookup, struct tier_entry
             tier_cache_use(lookup, parent, true);
         }
         uint64_t cost = ENTRY_COST + entry_plan(entry, lookup, offset, bytes);
-        if (make_room(lookup, entry->owner_slot, cost)) {
+        if (make_room(lookup, entry->client_key_slot, cost)) {
             list_push_back(&lookup->cached->entries, &entry->partition_node);
             entry_place(entry, cost, lookup->now_us);
             sti_shared_ref(&entry->shared); /* for the load */

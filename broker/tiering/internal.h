@@ -239,7 +239,7 @@ struct tier_entry {
     enum tier_state state;
     int64_t first, end;
     uint64_t cost, pinned, used_us; /* `pinned`: the bytes that count for its client */
-    size_t owner_slot;
+    size_t client_key_slot;
     bool awaited;              /* a client has asked for it, and has not come back for it yet */
     bool consumed;             /* it was used; blocks: up to their end */
     struct tier_entry *parent; /* that led to it, referenced; NULL: a manifest, a loaded index */
@@ -267,7 +267,7 @@ struct tier_cache {
     uint32_t starved_count, reader_count, active_count;
     uint64_t bytes, pinned;
     uint64_t owner_pinned[TIER_OWNER_SLOTS];
-    _Atomic uint64_t owners[TIER_OWNER_SLOTS]; /* for owner_slot */
+    _Atomic uint64_t owners[TIER_OWNER_SLOTS]; /* for client_key_slot */
     struct brk_ticker ticker;
 };
 

@@ -12,7 +12,7 @@ struct brk_tiering_conf {
 
 /* What a read of the remote log has beside its struct sti_storage_read. */
 struct brk_remote_read {
-    uint64_t owner; /* the client, as ledger_owner_key */
+    uint64_t owner; /* the client, as client_key_of */
     bool committed; /* fill `aborted` */
     /* A search reads nothing ahead, and may skip batches that are older than `timestamp_ms`. */
     bool searches;

@@ -18,7 +18,7 @@
 #include <string.h>
 
 #include "broker/topics/admin.h"
-#include "lib/base/owner_key.h"
+#include "lib/limits/client_key.h"
 
 /* A client's next change waits while those in flight cost this much: 30 small ones, or a large one. */
 enum { FLYING_COST_MAX = 330 };
@@ -476,7 +476,7 @@ int brk_change_propose(struct broker *broker, struct sti_topic_change *call, con
         return sti_err_set(err, STI_E_NO_MEMORY, "topic %s: out of memory", call->name);
     }
     change->call = call;
-    change->client = owner_key(bill.caller, strlen(bill.caller));
+    change->client = client_key(bill.caller, strlen(bill.caller));
     change->cost = brk_bill_cost(bill);
     return change_send(change, reserve, err);
 }
@@ -598,7 +598,7 @@ int brk_topic_call_run(struct broker *broker, struct sti_topic_change *call, int
         rc = call_authorize(broker, call, operation, &cause);
     }
     if (rc == STI_OK) {
-        char caller[LEDGER_OWNER_SIZE];
+        char caller[CLIENT_NAME_SIZE];
         brk_owner_of(broker, call->request, caller);
         rc = run(broker, call, caller, &cause);
     }

@@ -92,13 +92,13 @@ int brk_topic_limits_check(struct broker *broker, const struct sti_topic_change 
 struct cat_limits brk_topic_limits(const struct broker *broker, const struct cat_image *image,
                                    const struct sti_topic_change *call, bool shares);
 
-/* ---- owners.c: the owner "" is not limited -------------------------------------------------- */
+/* ---- limits.c: the owner "" is not limited -------------------------------------------------- */
 
 void brk_owners_init(struct broker *broker);
 void brk_owners_fini(struct broker *broker);
 /* Write the owner of a request, or "" if its client may alter the cluster. */
 void brk_owner_of(struct broker *broker, const struct sti_request *request,
-                  char owner[LEDGER_OWNER_SIZE]);
+                  char owner[CLIENT_NAME_SIZE]);
 /* Callback of cat_diff that charges the change of a topic. `ctx` is the broker.
  * @locks admin_mu held */
 void brk_owner_recount(void *ctx, const struct cat_topic *before, const struct cat_topic *after);

@@ -24,7 +24,7 @@
 #include "broker/partition/remote.h"
 #include "broker/topics/admin.h"
 #include "broker/users/users.h"
-#include "lib/base/owner_key.h"
+#include "lib/limits/client_key.h"
 
 /* ---- local topics --------------------------------------------------------------------------- */
 
@@ -45,8 +45,8 @@ static struct brk_topic *topic_new(struct broker *broker, const struct cat_topic
     atomic_init(&topic->refs, 1);
     topic->broker = broker;
     memcpy(topic->id, from->id, sizeof topic->id);
-    topic->owner = from->owner[0] != '\0' ? owner_key(from->owner, strlen(from->owner))
-                                          : owner_key_of_topic(from->name);
+    topic->owner = from->owner[0] != '\0' ? client_key(from->owner, strlen(from->owner))
+                                          : client_key_of_topic(from->name);
     topic->replication = from->replication;
     return topic;
 }

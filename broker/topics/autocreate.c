@@ -5,7 +5,7 @@
  * retry finds the topic. Describing, listing, fetching and listing offsets never create a topic.
  *
  * Concurrent requests for a topic create it once. At most broker.auto_create_parallel topics are
- * created at a time, and half as many for a limited client (owners.c). The usual limits on topics
+ * created at a time, and half as many for a limited client (limits.c). The usual limits on topics
  * and partitions apply. An internal topic is created only if a client asks for that, and then with
  * its own settings.
  */
@@ -25,7 +25,7 @@ struct brk_auto_creation {
     struct broker *broker;
     bool ended; /* the creation or the request has ended. @locks admin_mu */
     char name[STI_TOPIC_NAME_MAX + 1];
-    char owner[LEDGER_OWNER_SIZE];
+    char owner[CLIENT_NAME_SIZE];
 };
 
 static struct brk_auto_creation *auto_find(struct broker *broker, const char *name)
@@ -134,7 +134,7 @@ static int auto_create(struct broker *broker, const struct sti_request *request,
                                  name)
                    : STI_E_UNKNOWN_TOPIC;
     }
-    char owner[LEDGER_OWNER_SIZE];
+    char owner[CLIENT_NAME_SIZE];
     brk_owner_of(broker, request, owner);
     struct brk_auto_creation *entry = auto_begin(broker, name, owner, &rc, err);
     if (entry == NULL) {

@@ -64,8 +64,8 @@ static void row_remove(struct brk_topic_series *series, size_t index)
 {
     struct brk_own_series *row = &series->own[index];
     row->topic->own_series = false;
-    ledger_give(row->account, 1);
-    ledger_close(row->account);
+    pool_give(row->account, 1);
+    pool_close(row->account);
     memmove(row, row + 1, (--series->own_count - index) * sizeof *row);
 }
 
@@ -73,8 +73,8 @@ static void row_remove(struct brk_topic_series *series, size_t index)
  * @locks series->mu held */
 static void make_room(struct brk_topic_series *series, uint64_t held)
 {
-    struct ledger_usage usage;
-    ledger_usage(&series->owners, &usage);
+    struct pool_usage usage;
+    pool_usage(&series->owners, &usage);
     for (size_t i = series->own_count; usage.top_used >= held + 2 && i-- > 0;) {
         if (strcmp(series->own[i].account->owner, usage.top_owner) == 0) {
             /* The row "*" gets only what the topic counts from now on. `gone` may wrap around. */
@@ -93,23 +93,23 @@ void brk_topic_metrics_add(struct broker *broker, struct brk_topic *topic, const
 {
     struct brk_topic_series *series = &broker->topics->series;
     size_t max = (size_t)broker->topics->conf->metrics_topics_max;
-    struct ledger_account *account = ledger_open(&series->owners, owner);
+    struct pool_account *account = pool_open(&series->owners, owner);
     pthread_mutex_lock(&series->mu);
     if (series->own == NULL) {
         series->own = calloc(max + 1, sizeof *series->own);
     }
     bool possible = account != NULL && series->own != NULL;
     if (possible && series->own_count == max) {
-        make_room(series, ledger_held(account));
+        make_room(series, pool_held(account));
     }
     topic->own_series = possible && series->own_count < max;
     if (topic->own_series) {
-        ledger_force(account, 1);
-        series->own[series->own_count++] = (struct brk_own_series){topic, ledger_ref(account)};
+        pool_force(account, 1);
+        series->own[series->own_count++] = (struct brk_own_series){topic, pool_ref(account)};
     }
     brk_table_add(broker, topic);
     pthread_mutex_unlock(&series->mu);
-    ledger_close(account);
+    pool_close(account);
 }
 
 void brk_topic_metrics_remove(struct broker *broker, struct brk_topic *topic)
@@ -229,17 +229,17 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
 void brk_topic_metrics_init(struct brk_topic_series *series)
 {
     pthread_mutex_init(&series->mu, NULL);
-    ledger_init(&series->owners, &(struct ledger_limits){.resource = "topic_series"});
+    pool_init(&series->owners, &(struct pool_limits){.resource = "topic_series"});
 }
 
 void brk_topic_metrics_fini(struct brk_topic_series *series)
 {
     for (size_t i = 0; i < series->own_count; i++) { /* the topics may be freed already */
-        ledger_give(series->own[i].account, 1);
-        ledger_close(series->own[i].account);
+        pool_give(series->own[i].account, 1);
+        pool_close(series->own[i].account);
     }
     free(series->own);
-    ledger_fini(&series->owners);
+    pool_fini(&series->owners);
     pthread_mutex_destroy(&series->mu);
 }
 

@@ -5,7 +5,7 @@
 #include "broker/catalog/catalog.h"
 #include "broker/limits/quota.h"
 #include "broker/partition/partition.h"
-#include "lib/base/ledger.h"
+#include "lib/limits/resource_pool.h"
 
 /* A topic that the configuration declares. */
 struct brk_declared {
@@ -30,15 +30,15 @@ struct brk_topics_conf {
     int64_t metrics_topics_max;
 };
 
-/* What each client has created, and how often it changes topics (owners.c). */
+/* What each client has created, and how often it changes topics (limits.c). */
 struct brk_owners {
-    struct ledger topics, partitions; /* charged under admin_mu */
+    struct resource_pool topics, partitions; /* charged under admin_mu */
 };
 
 /* A topic with its own row of metrics. */
 struct brk_own_series {
     struct brk_topic *topic;
-    struct ledger_account *account; /* of its creator */
+    struct pool_account *account; /* of its creator */
 };
 
 /* The state of the per-topic metrics (metrics.c). */
@@ -46,9 +46,9 @@ struct brk_topic_series {
     struct broker *broker;
     struct sti_collector collector;
     pthread_mutex_t mu;
-    struct brk_counts gone;     /* counters of deleted topics that had no row. @locks mu */
-    struct ledger owners;       /* counts the rows of each creator */
-    struct brk_own_series *own; /* the oldest first. @locks mu */
+    struct brk_counts gone;      /* counters of deleted topics that had no row. @locks mu */
+    struct resource_pool owners; /* counts the rows of each creator */
+    struct brk_own_series *own;  /* the oldest first. @locks mu */
     size_t own_count;
 };
 

@@ -82,7 +82,7 @@ static struct txn_owner *owner_open(struct txn_shard *shard, const char *name)
     }
     struct txn_owner *owner = calloc(1, sizeof *owner);
     if (owner == NULL ||
-        (owner->account = ledger_open(&shard->broker->transactions->state, name)) == NULL) {
+        (owner->account = pool_open(&shard->broker->transactions->state, name)) == NULL) {
         free(owner);
         return NULL;
     }
@@ -95,7 +95,7 @@ static void owner_close(struct txn_owner *owner)
 {
     if (owner != NULL && --owner->count == 0) {
         list_remove(&owner->node);
-        ledger_close(owner->account);
+        pool_close(owner->account);
         free(owner);
     }
 }
@@ -103,7 +103,7 @@ static void owner_close(struct txn_owner *owner)
 static void uncharge(struct txn *txn)
 {
     if (txn->owner != NULL) {
-        ledger_give(txn->account, txn->charged);
+        pool_give(txn->account, txn->charged);
         list_remove(&txn->by_owner);
         owner_close(txn->owner);
     }
@@ -158,7 +158,7 @@ static void relink(struct txn_shard *shard, struct txn *txn)
 
 int txn_replay(struct txn_shard *shard, const struct sti_record *record, struct sti_err *err)
 {
-    char owner[LEDGER_OWNER_SIZE];
+    char owner[CLIENT_NAME_SIZE];
     struct txn *txn;
     int rc = txn_record_read(record, &txn, owner, err);
     if (rc != STI_OK) {
@@ -180,7 +180,7 @@ int txn_replay(struct txn_shard *shard, const struct sti_record *record, struct 
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
     set_owner(txn, payer, cost_of(txn->id, txn->row_count));
-    ledger_force(txn->account, txn->charged);
+    pool_force(txn->account, txn->charged);
     relink(shard, txn);
     return STI_OK;
 }
@@ -235,9 +235,9 @@ static int check_count(const struct txn_shard *shard, const struct txn_owner *ow
                        struct sti_err *err)
 {
     int64_t max = shard->broker->transactions->conf->ids_max;
-    bool small = owner->count <= MAX(max / LEDGER_SMALL_PART, 1);
+    bool small = owner->count <= MAX(max / POOL_SMALL_PART, 1);
     bool within = owner->count <= max - max / 2;
-    if (within && shard->ids.count < (small ? max : max - max / LEDGER_RESERVE_PART)) {
+    if (within && shard->ids.count < (small ? max : max - max / POOL_RESERVE_PART)) {
         return STI_OK;
     }
     return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
@@ -251,20 +251,20 @@ static int check_count(const struct txn_shard *shard, const struct txn_owner *ow
 static int charge(const struct txn_owner *owner, uint64_t bytes, uint64_t spare,
                   struct sti_err *err)
 {
-    enum ledger_verdict verdict = brk_journal_charge(owner->account, bytes + spare);
-    if (verdict != LEDGER_OK) {
-        return ledger_refusal(owner->account, verdict, STI_E_RESOURCE_EXHAUSTED, err);
+    enum pool_verdict verdict = brk_journal_charge(owner->account, bytes + spare);
+    if (verdict != POOL_OK) {
+        return pool_refusal(owner->account, verdict, STI_E_RESOURCE_EXHAUSTED, err);
     }
-    ledger_give(owner->account, spare);
+    pool_give(owner->account, spare);
     return STI_OK;
 }
 
 int txn_admit(struct txn_shard *shard, const char *id, const struct sti_request *request,
               struct txn **out, struct sti_err *err)
 {
-    char name[LEDGER_OWNER_SIZE];
+    char name[CLIENT_NAME_SIZE];
     struct txn *txn = txn_find(shard, id), *fresh = txn == NULL ? txn_new(id) : NULL;
-    ledger_owner_of(request, name);
+    client_name_of(request, name);
     struct txn_owner *owner = owner_open(shard, name);
     uint64_t bytes = cost_of(id, txn == NULL ? 0 : txn->row_count);
     *out = txn;
@@ -276,10 +276,10 @@ int txn_admit(struct txn_shard *shard, const char *id, const struct sti_request 
     int rc = fresh != NULL ? check_count(shard, owner, err) : STI_OK;
     bool pays = rc == STI_OK && (txn == NULL || txn->owner != owner);
     /* Ids must not take the room for the partitions of their transactions. */
-    uint64_t spare = fresh != NULL ? ledger_held(owner->account) / SPARE_PART : 0;
+    uint64_t spare = fresh != NULL ? pool_held(owner->account) / SPARE_PART : 0;
     if (pays && (rc = charge(owner, bytes, spare, err)) == STI_OK && fresh != NULL &&
         !hash_table_add(&shard->ids, &fresh->by_id, hash_of(shard, fresh->id))) {
-        ledger_give(owner->account, bytes);
+        pool_give(owner->account, bytes);
         rc = sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
     if (rc != STI_OK || !pays) {
@@ -296,7 +296,7 @@ int txn_resize(struct txn *txn, uint32_t count, struct sti_err *err)
 {
     uint64_t bytes = cost_of(txn->id, count);
     if (count == 0) {
-        ledger_give(txn->account, txn->charged - bytes);
+        pool_give(txn->account, txn->charged - bytes);
         free(txn->rows);
         txn->rows = NULL;
         txn->row_count = 0;
@@ -313,7 +313,7 @@ int txn_resize(struct txn *txn, uint32_t count, struct sti_err *err)
         txn->rows = rows;
         txn->charged = bytes;
     } else if (rc == STI_OK) {
-        ledger_give(txn->account, bytes - txn->charged);
+        pool_give(txn->account, bytes - txn->charged);
         rc = sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
     return rc;

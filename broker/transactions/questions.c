@@ -19,8 +19,8 @@ static void complete(struct brk_question *q, int status, const struct sti_err *e
                    status == STI_E_NO_TRANSACTION || status == STI_E_CONCURRENT_TRANSACTIONS ||
                    status == STI_E_RESOURCE_EXHAUSTED || status == STI_E_THROTTLED;
     if (q->account != NULL) {
-        ledger_give(q->account, QUESTION_BYTES);
-        ledger_close(q->account);
+        pool_give(q->account, QUESTION_BYTES);
+        pool_close(q->account);
     }
     q->status = status;
     if (status != STI_OK) {
@@ -91,7 +91,7 @@ static void ask_there(struct broker *broker, struct brk_question *q, int32_t nod
         *call = (struct sti_peer_call){
             .timeout_ms = TIMEOUT_MS, .method = "question", .done = answered_there, .user = q};
     }
-    if (call == NULL || !txn_relay(broker, node, ledger_owner_key(&asker), call, &m.base)) {
+    if (call == NULL || !txn_relay(broker, node, client_key_of(&asker), call, &m.base)) {
         free(call);
         complete(q, STI_E_UNAVAILABLE, NULL);
     }
@@ -101,19 +101,19 @@ static void ask_there(struct broker *broker, struct brk_question *q, int32_t nod
 static int admit(struct broker *broker, struct brk_question *q, struct sti_err *err)
 {
     const struct sti_request asker = brk_question_request(q);
-    char owner[LEDGER_OWNER_SIZE];
-    ledger_owner_of(&asker, owner);
-    struct ledger_account *account = ledger_open(&broker->transactions->questions, owner);
+    char owner[CLIENT_NAME_SIZE];
+    client_name_of(&asker, owner);
+    struct pool_account *account = pool_open(&broker->transactions->questions, owner);
     if (account == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
-    enum ledger_verdict verdict = ledger_check(account, QUESTION_BYTES, 0);
-    if (verdict != LEDGER_OK) {
-        int rc = ledger_refusal(account, verdict, STI_E_THROTTLED, err);
-        ledger_close(account);
+    enum pool_verdict verdict = pool_check(account, QUESTION_BYTES, 0);
+    if (verdict != POOL_OK) {
+        int rc = pool_refusal(account, verdict, STI_E_THROTTLED, err);
+        pool_close(account);
         return rc;
     }
-    ledger_force(account, QUESTION_BYTES);
+    pool_force(account, QUESTION_BYTES);
     q->account = account;
     return STI_OK;
 }

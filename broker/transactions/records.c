@@ -88,7 +88,7 @@ int txn_record_write(struct sti_batch_builder *builder, const struct txn *txn, i
     return rc;
 }
 
-static int get_value(struct cursor *in, struct txn *txn, char owner[LEDGER_OWNER_SIZE])
+static int get_value(struct cursor *in, struct txn *txn, char owner[CLIENT_NAME_SIZE])
 {
     if (cursor_get16(in) != VALUE_VERSION) {
         return STI_E_UNSUPPORTED;
@@ -104,7 +104,7 @@ static int get_value(struct cursor *in, struct txn *txn, char owner[LEDGER_OWNER
     txn->loss_epoch = (int32_t)cursor_get32(in);
     txn->started_ms = (int64_t)cursor_get64(in);
     txn->used_ms = (int64_t)cursor_get64(in);
-    get_text(in, (int16_t)cursor_get16(in), owner, LEDGER_OWNER_SIZE);
+    get_text(in, (int16_t)cursor_get16(in), owner, CLIENT_NAME_SIZE);
     uint32_t count = cursor_get32(in);
     if (in->failed || count > in->left / TXN_ROW_LEN || txn->state > STI_TRANSACTION_ABORTING ||
         txn->started_ms < 0 || txn->used_ms < 0) {
@@ -126,8 +126,8 @@ static int get_value(struct cursor *in, struct txn *txn, char owner[LEDGER_OWNER
     return STI_OK;
 }
 
-int txn_record_read(const struct sti_record *record, struct txn **out,
-                    char owner[LEDGER_OWNER_SIZE], struct sti_err *err)
+int txn_record_read(const struct sti_record *record, struct txn **out, char owner[CLIENT_NAME_SIZE],
+                    struct sti_err *err)
 {
     struct cursor key = cursor_of_bytes(record->key, record->key_len);
     struct cursor value = cursor_of_bytes(record->value, record->value_len);

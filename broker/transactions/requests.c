@@ -39,7 +39,7 @@ static void call_end(struct broker *broker, struct sti_transaction_call *call)
         respond(call);
         return;
     }
-    turns_leave(&all->inquiring, ledger_owner_key(call->request));
+    fair_queue_leave(&all->inquiring, client_key_of(call->request));
     respond(call);
     sti_work_end(all->pending);
 }
@@ -374,7 +374,7 @@ static void call_run(struct broker *broker, struct sti_transaction_call *call)
 }
 
 struct inquiry {
-    struct turn turn;
+    struct fair_task turn;
     struct broker *broker;
     struct sti_transaction_call *call;
 };
@@ -402,12 +402,12 @@ static void inquiry_enter(struct broker *broker, struct sti_transaction_call *ca
         respond(call);
         return;
     }
-    *inquiry = (struct inquiry){
-        .turn = {.task.run = inquiry_run, .owner = ledger_owner_key(call->request)},
-        .broker = broker,
-        .call = call};
+    *inquiry =
+        (struct inquiry){.turn = {.task.run = inquiry_run, .owner = client_key_of(call->request)},
+                         .broker = broker,
+                         .call = call};
     sti_work_begin(broker->transactions->pending);
-    turns_enter(&broker->transactions->inquiring, &inquiry->turn);
+    fair_queue_enter(&broker->transactions->inquiring, &inquiry->turn);
 }
 
 int brk_transaction(void *self, struct sti_transaction_call *call, struct sti_err *err)

@@ -223,7 +223,7 @@ static int add(struct txn_shard *shard, struct txn_request *request, struct txn 
     }
     int rc = txn_resize(txn, total, &request->err);
     if (rc == STI_E_RESOURCE_EXHAUSTED &&
-        ledger_owner_key(txn_client(request)) != txn_owner_key(txn)) { /* hide the owner's name */
+        client_key_of(txn_client(request)) != txn_owner_key(txn)) { /* hide the owner's name */
         return sti_err_set(&request->err, rc,
                            "the owner of the transactional id has no room for more partitions");
     }

@@ -94,7 +94,7 @@ static int check_quota(struct txn_shard *shard, struct txn_request *request)
     const struct sti_request *client = txn_client(request);
     uint32_t unused, *retry_ms = request->call != NULL ? &request->call->retry_after_ms : &unused;
     int rc = brk_backlog_admit(&shard->backlog, client, retry_ms, &request->err);
-    return rc != STI_OK ? rc : grp_debt_check(shard->broker, client, retry_ms, &request->err);
+    return rc != STI_OK ? rc : grp_overdraft_check(shard->broker, client, retry_ms, &request->err);
 }
 
 /* Charge the client for the record that its request has queued, and in advance for its markers.

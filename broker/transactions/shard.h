@@ -43,7 +43,7 @@ struct txn_row {
 /* A client that has ids in a shard. */
 struct txn_owner {
     struct list_node node;
-    struct ledger_account *account; /* holds a reference */
+    struct pool_account *account; /* holds a reference */
     uint32_t count;
     /* markers.c */
     struct list ending; /* ids whose markers wait for room in the window */
@@ -66,7 +66,7 @@ struct txn {
     uint32_t timeout_ms;
     int32_t loss_epoch; /* of the shard's partition, when the record was written */
     int64_t started_ms, used_ms;
-    struct ledger_account *account; /* of the client that has called init; `owner` holds it */
+    struct pool_account *account; /* of the client that has called init; `owner` holds it */
     uint32_t row_count;
     struct txn_row *rows; /* sorted by txn_joined_compare */
 
@@ -182,10 +182,10 @@ static inline struct list *txn_writers(struct txn_shard *shard, int64_t producer
     return &shard->writers[(uint64_t)producer_id / PRODUCER_ID_COORDINATORS % TXN_INDEX_SIZE];
 }
 
-/* The ledger_owner_key of the client that has called init. */
+/* The client_key_of of the client that has called init. */
 static inline uint64_t txn_owner_key(const struct txn *txn)
 {
-    return ledger_owner_key(&(struct sti_request){.principal = txn->account->owner});
+    return client_key_of(&(struct sti_request){.principal = txn->account->owner});
 }
 
 /* ---- records.c ---- */
@@ -199,8 +199,8 @@ int txn_record_write(struct sti_batch_builder *builder, const struct txn *txn, i
                      struct sti_err *err);
 /* Decode a record into a new id without an account; a tombstone sets `dropped`.
  * @return STI_OK, STI_E_UNSUPPORTED, STI_E_CORRUPT_BATCH, STI_E_NO_MEMORY */
-int txn_record_read(const struct sti_record *record, struct txn **out,
-                    char owner[LEDGER_OWNER_SIZE], struct sti_err *err);
+int txn_record_read(const struct sti_record *record, struct txn **out, char owner[CLIENT_NAME_SIZE],
+                    struct sti_err *err);
 /* Allocate an id without a producer. Returns NULL if memory has run out. */
 struct txn *txn_new(const char *id);
 

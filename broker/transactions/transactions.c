@@ -10,17 +10,17 @@ bool brk_transactions_init(struct broker *broker, const struct brk_transactions_
     struct brk_transactions *all = broker->transactions;
     all->conf = conf;
     all->broker = broker;
-    ledger_init_shared(&all->state, broker->host,
-                       &(struct ledger_limits){
-                           .resource = "transaction_bytes",
-                           .what = "bytes of transactional ids",
-                           .total_option = "broker.transaction_bytes_max",
-                           .total = pool_total(broker->host, POOL_TRANSACTIONS, conf->bytes_max)});
-    struct ledger_limits limits = all->state.limits;
+    pool_init_shared(&all->state, broker->host,
+                     &(struct pool_limits){
+                         .resource = "transaction_bytes",
+                         .what = "bytes of transactional ids",
+                         .total_option = "broker.transaction_bytes_max",
+                         .total = pool_total(broker->host, POOL_TRANSACTIONS, conf->bytes_max)});
+    struct pool_limits limits = all->state.limits;
     limits.resource = "transaction_question_bytes";
     limits.what = "bytes of partitions that wait to join transactions";
-    ledger_init(&all->questions, &limits);
-    turns_init(&all->inquiring, broker->host, INQUIRIES_MAX, 1);
+    pool_init(&all->questions, &limits);
+    fair_queue_init(&all->inquiring, broker->host, INQUIRIES_MAX, 1);
     pthread_mutex_init(&all->mu, NULL);
     brk_journal_topic_init(&all->topic, broker, CAT_TRANSACTIONS_TOPIC, PRODUCER_ID_COORDINATORS,
                            "transactions_in_memory");
@@ -34,9 +34,9 @@ void brk_transactions_fini(struct broker *broker)
     for (int i = 0; i < PRODUCER_ID_COORDINATORS; i++) {
         txn_shard_free(all->shards[i]);
     }
-    ledger_fini(&all->state);
-    ledger_fini(&all->questions);
-    turns_fini(&all->inquiring);
+    pool_fini(&all->state);
+    pool_fini(&all->questions);
+    fair_queue_fini(&all->inquiring);
     brk_journal_topic_fini(&all->topic);
     sti_work_free(all->pending);
     pthread_mutex_destroy(&all->mu);
@@ -73,8 +73,8 @@ void brk_transactions_start(struct broker *broker)
 {
     const struct sti_host *host = broker->host;
     struct brk_transactions *all = broker->transactions;
-    ledger_publish(&all->state, host);
-    ledger_publish(&all->questions, host);
+    pool_publish(&all->state, host);
+    pool_publish(&all->questions, host);
     all->collector.collect = collect;
     host->collector_add(host->ctx, &all->collector);
     brk_journal_topic_start(&all->topic);
@@ -98,8 +98,8 @@ void brk_transactions_stop(struct broker *broker)
 {
     struct brk_transactions *all = broker->transactions;
     const struct sti_host *host = broker->host;
-    ledger_unpublish(&all->state);
-    ledger_unpublish(&all->questions);
+    pool_unpublish(&all->state);
+    pool_unpublish(&all->questions);
     host->collector_remove(host->ctx, &all->collector);
     pthread_mutex_lock(&all->mu);
     for (int i = 0; i < PRODUCER_ID_COORDINATORS && !all->stopping; i++) {

@@ -18,9 +18,10 @@ struct brk_transactions_conf {
 struct brk_transactions {
     const struct brk_transactions_conf *conf;
     struct brk_journal_topic topic;
-    struct ledger state;     /* the bytes of all ids */
-    struct ledger questions; /* the bytes of the questions that this node's leaders have asked */
-    struct turns inquiring;  /* listings and descriptions: requests.c */
+    struct resource_pool state; /* the bytes of all ids */
+    struct resource_pool
+        questions; /* the bytes of the questions that this node's leaders have asked */
+    struct fair_queue inquiring; /* listings and descriptions: requests.c */
     struct sti_collector collector;
     struct broker *broker; /* for the collector */
     /* Protects the fields below, and what is posted to a shard from outside. */

@@ -68,7 +68,7 @@ static void identify(struct sti_login *call)
 {
     const char *peer = call->request->peer;
     const struct origin origin = origin_of(peer);
-    uint64_t user = known_user_of(name_of(call));
+    uint64_t user = trusted_user_of(name_of(call));
     const uint64_t keys[BRK_LOGIN_KEYS] = {origin.address, user, origin.subnet, origin.network,
                                            siphash_slot(0, peer, strlen(peer))};
     *state_of(call) = (struct login_state){.user = user, .address = origin.address};
@@ -236,7 +236,7 @@ static void remember(struct brk_logins *logins, struct sti_login *call)
         return;
     }
     pthread_mutex_lock(&logins->mu);
-    int index = known_add(&logins->known, state_of(call)->user, state_of(call)->address);
+    int index = trusted_add(&logins->known, state_of(call)->user, state_of(call)->address);
     pthread_mutex_unlock(&logins->mu);
     if (call->exchange == NULL) {
         digest_of(logins, call, logins->users[index].digest);
@@ -280,13 +280,13 @@ static void run_turn(struct broker *broker)
  * @locks logins->mu held */
 static uint64_t *pause_of(struct brk_logins *logins, struct sti_login *call, uint64_t *pause_us)
 {
-    int index = known_find_user(&logins->known, state_of(call)->user);
-    if (index == KNOWN_NONE) {
+    int index = trusted_find_user(&logins->known, state_of(call)->user);
+    if (index == TRUSTED_NONE) {
         return NULL;
     }
-    int address = known_find_address(&logins->known, index, state_of(call)->address);
-    *pause_us = address == KNOWN_NONE ? OTHER_ADDRESS_PAUSE_US : KNOWN_ADDRESS_PAUSE_US;
-    return &logins->users[index].resume_us[address == KNOWN_NONE ? KNOWN_ADDRESSES : address];
+    int address = trusted_find_address(&logins->known, index, state_of(call)->address);
+    *pause_us = address == TRUSTED_NONE ? OTHER_ADDRESS_PAUSE_US : KNOWN_ADDRESS_PAUSE_US;
+    return &logins->users[index].resume_us[address == TRUSTED_NONE ? TRUSTED_ADDRESSES : address];
 }
 
 /* The time from which a login can be checked early, or BRK_NEVER. @locks logins->mu held */
@@ -309,7 +309,7 @@ static int check_early(struct broker *broker, struct sti_login *call)
         return check(broker, call);
     }
     uint64_t digest[2];
-    uint64_t *right = logins->users[known_find_user(&logins->known, state_of(call)->user)].digest;
+    uint64_t *right = logins->users[trusted_find_user(&logins->known, state_of(call)->user)].digest;
     digest_of(logins, call, digest);
     if (((digest[0] ^ right[0]) | (digest[1] ^ right[1])) != 0) {
         return STI_E_NOT_FOUND;

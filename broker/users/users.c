@@ -13,7 +13,7 @@
 #include <sys/param.h>
 
 #include "broker/catalog/catalog.h"
-#include "lib/base/ledger.h"
+#include "lib/limits/resource_pool.h"
 #include "streamit/transport.h"
 
 enum { RETRY_US = 1000000 };
@@ -21,7 +21,7 @@ enum { RETRY_US = 1000000 };
 /* What the broker keeps in the `state` of a call. */
 struct access_state {
     struct sti_access *next; /* in the queue */
-    uint64_t owner;          /* ledger_owner_key */
+    uint64_t owner;          /* client_key_of */
 };
 
 static struct access_state *state_of(struct sti_access *call)
@@ -189,7 +189,7 @@ static int enqueue(struct broker *broker, struct sti_access *call, uint64_t dela
                    struct sti_err *err)
 {
     struct brk_users *users = broker->users;
-    state_of(call)->owner = ledger_owner_key(call->request);
+    state_of(call)->owner = client_key_of(call->request);
     pthread_mutex_lock(&users->mu);
     bool stopped = users->stopped;
     if (!stopped) {

@@ -5,7 +5,7 @@
 
 #include "broker/limits/limits.h"
 #include "broker/partition/partition.h"
-#include "lib/base/known.h"
+#include "lib/limits/trusted_addresses.h"
 
 struct cat_entries;
 struct cat_image;
@@ -24,7 +24,7 @@ struct brk_login_counter {
 struct brk_login_user {
     uint64_t digest[2]; /* of its last right password. @thread ticker */
     /* No early check runs before this time: for each known address, and last for all others. */
-    uint64_t resume_us[KNOWN_ADDRESSES + 1];
+    uint64_t resume_us[TRUSTED_ADDRESSES + 1];
 };
 
 /* The queue of logins. */
@@ -40,8 +40,8 @@ struct brk_logins {
     uint64_t resume_us; /* no login has its turn before this time */
     uint64_t halved_us; /* when the failures were last halved */
     struct brk_login_counter counters[BRK_LOGIN_KEYS][BRK_LOGIN_COUNTERS];
-    struct known known;
-    struct brk_login_user users[KNOWN_USERS]; /* by their index in `known` */
+    struct trusted_addresses known;
+    struct brk_login_user users[TRUSTED_USERS]; /* by their index in `known` */
 };
 
 /* Copies of the rules that the filters of the current command select. */

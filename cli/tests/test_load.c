@@ -8,9 +8,9 @@
 
 #include <cmocka.h>
 
-#include "load.h"
+#include "load_generator.h"
 
-/* load.c needs only this function of the program. */
+/* load_generator.c needs only this function of the program. */
 uint64_t cli_now_us(void)
 {
     return UINT64_MAX;

@@ -10,9 +10,9 @@
 
 #include <cmocka.h>
 
-#include "block.h"
+#include "adaptive_batching.h"
+#include "huge_pages.h"
 #include "internal.h"
-#include "pace.h"
 #include "producer.h"
 
 /* Results of org.apache.kafka.common.utils.Utils.murmur2, from its own tests. */

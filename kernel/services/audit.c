@@ -9,7 +9,7 @@
 #include <unistd.h>
 
 #include "kernel/services/host.h"
-#include "lib/base/owner_key.h"
+#include "lib/limits/client_key.h"
 
 enum {
     SHARDS = 64,
@@ -73,7 +73,7 @@ struct shard {
 /* The numbers of entries in use, and the bytes of one line of each. */
 struct usage {
     _Atomic int64_t all;
-    _Atomic uint64_t keys[CLIENTS]; /* of the clients: see owner_slot */
+    _Atomic uint64_t keys[CLIENTS]; /* of the clients: see client_key_slot */
     _Atomic int32_t clients[CLIENTS];
     _Atomic int64_t client_bytes[CLIENTS];
 };
@@ -201,7 +201,7 @@ static struct entry *entry_new(struct krn_audit *audit, const struct key *key, e
 {
     struct usage *usage = &audit->usage[key->kind];
     uint64_t hash = hash_of(audit->seed, key->text, key->client_len);
-    uint32_t client = (uint32_t)owner_slot(usage->keys, CLIENTS, hash);
+    uint32_t client = (uint32_t)client_key_slot(usage->keys, CLIENTS, hash);
     uint32_t line_len = line_len_of(key);
     struct entry *entry = has_room(audit, key->kind, client, line_len, room)
                               ? calloc(1, sizeof *entry + key->len)

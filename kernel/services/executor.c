@@ -10,8 +10,8 @@
 #include <time.h>
 
 #include "lib/base/list.h"
-#include "lib/base/owner_key.h"
 #include "lib/base/strand.h"
+#include "lib/limits/client_key.h"
 
 enum {
     STRAND_BURST = 64,  /* tasks of one strand before others get their turn */
@@ -50,7 +50,7 @@ struct krn_executor {
     bool timer_stopping, timer_started;
     pthread_t timer_thread;
 
-    _Atomic uint64_t owners[LANES]; /* of the lanes: see owner_slot */
+    _Atomic uint64_t owners[LANES]; /* of the lanes: see client_key_slot */
     struct lane lanes[LANES];       /* @locks mu */
 };
 
@@ -118,7 +118,7 @@ static void lane_add(struct krn_executor *ex, uint64_t owner, struct sti_task *t
 {
     STI_ASSERT_LOCKED(&ex->mu);
     struct lane *lane =
-        owner == 0 ? &ex->node_lane : &ex->lanes[owner_slot(ex->owners, LANES, owner)];
+        owner == 0 ? &ex->node_lane : &ex->lanes[client_key_slot(ex->owners, LANES, owner)];
     if (lane->head == NULL && owner != 0) {
         list_push_back(&ex->waiting, &lane->node);
     }

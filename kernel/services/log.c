@@ -23,9 +23,9 @@
 #include "lib/base/assert.h"
 #include "lib/base/escape.h"
 #include "lib/base/hash.h"
-#include "lib/base/owner_key.h"
 #include "lib/base/secret.h"
 #include "lib/base/timespec.h"
+#include "lib/limits/client_key.h"
 #include "streamit/auth.h"
 
 enum {
@@ -485,7 +485,7 @@ static bool rate_limit_allows(struct krn_log *log, const char *component, const 
         const char *client = known ? name : peer, *port = known ? NULL : strrchr(peer, ':');
         size_t len = port == NULL ? strlen(client) : (size_t)(port - client);
         key = hash64_step(key, 0xfe);
-        own = slot_find(log->clients, hash64_step(key, owner_key(client, len)), now_us);
+        own = slot_find(log->clients, hash64_step(key, client_key(client, len)), now_us);
         bool over = every ? own->minute.count >= KRN_LOG_CHANGES_PER_MINUTE
                           : own->second.count >= KRN_LOG_BURST ||
                                 own->minute.count >= KRN_LOG_CLIENT_PER_MINUTE;

@@ -1,4 +1,4 @@
-/* test_resources.c -- the metrics and health conditions that the kernel makes of ledgers. */
+/* test_resources.c -- the metrics and health conditions that the kernel makes of pools. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -9,7 +9,7 @@
 #include <cmocka.h>
 
 #include "kernel/services/resources.h"
-#include "lib/base/ledger.h"
+#include "lib/limits/resource_pool.h"
 
 static struct krn_resources all = {.mu = PTHREAD_MUTEX_INITIALIZER,
                                    .limits_mu = PTHREAD_MUTEX_INITIALIZER};
@@ -28,14 +28,14 @@ static void on_remove(void *ctx, struct sti_meter *resource)
     krn_resources_remove(&all, resource);
 }
 
-static void publish(struct ledger *ledger, struct sti_host *host, const char *instance)
+static void publish(struct resource_pool *counted, struct sti_host *host, const char *instance)
 {
-    static const struct ledger_limits limits = {.resource = "seats",
-                                                .what = "seats",
-                                                .total_option = "seats_max",
-                                                .share_option = "seats_per_client_max",
-                                                .total = 200,
-                                                .share = 100};
+    static const struct pool_limits limits = {.resource = "seats",
+                                              .what = "seats",
+                                              .total_option = "seats_max",
+                                              .share_option = "seats_per_client_max",
+                                              .total = 200,
+                                              .share = 100};
     static struct krn_instance owners[8];
     static size_t owner_count;
     assert_in_range(owner_count, 0, 7);
@@ -44,8 +44,8 @@ static void publish(struct ledger *ledger, struct sti_host *host, const char *in
                               .ctx = &owners[owner_count++],
                               .resource_add = on_add,
                               .resource_remove = on_remove};
-    ledger_init(ledger, &limits);
-    ledger_publish(ledger, host);
+    pool_init(counted, &limits);
+    pool_publish(counted, host);
 }
 
 static void note_value(void *arg, int type, const char *name, const char *labels, const char *help,
@@ -82,22 +82,22 @@ static const char *health(void)
     return seen;
 }
 
-static void give_all_and_close(struct ledger_account *account)
+static void give_all_and_close(struct pool_account *account)
 {
-    ledger_give(account, ledger_held(account));
-    ledger_close(account);
+    pool_give(account, pool_held(account));
+    pool_close(account);
 }
 
 static void test_families_span_instances(void **state)
 {
     struct sti_host hosts[2];
-    struct ledger ledgers[2];
+    struct resource_pool pools[2];
     (void)state;
-    publish(&ledgers[0], &hosts[0], "a");
-    publish(&ledgers[1], &hosts[1], "b");
-    struct ledger_account *eve = ledger_open(&ledgers[1], "Cert:\"e\\\n\x1b\xff");
-    assert_int_equal(ledger_take(eve, 7), LEDGER_OK);
-    assert_int_equal(ledger_take(eve, 99), LEDGER_OVER_SHARE);
+    publish(&pools[0], &hosts[0], "a");
+    publish(&pools[1], &hosts[1], "b");
+    struct pool_account *eve = pool_open(&pools[1], "Cert:\"e\\\n\x1b\xff");
+    assert_int_equal(pool_take(eve, 7), POOL_OK);
+    assert_int_equal(pool_take(eve, 99), POOL_OVER_SHARE);
     assert_string_equal(
         metrics(),
         "used{plugin=\"a\",resource=\"seats\"} 0\n"
@@ -111,33 +111,33 @@ static void test_families_span_instances(void **state)
         "refusals_total{plugin=\"a\",resource=\"seats\"} 0\n"
         "refusals_total{plugin=\"b\",resource=\"seats\"} 1\n");
     give_all_and_close(eve);
-    ledger_unpublish(&ledgers[0]);
-    ledger_fini(&ledgers[0]);
-    ledger_fini(&ledgers[1]);
+    pool_unpublish(&pools[0]);
+    pool_fini(&pools[0]);
+    pool_fini(&pools[1]);
     assert_string_equal(metrics(), "");
 }
 
 static void test_conditions(void **state)
 {
     struct sti_host host;
-    struct ledger ledger;
+    struct resource_pool counted;
     (void)state;
-    publish(&ledger, &host, "a");
-    struct ledger_account *bob = ledger_open(&ledger, "User:bob"), *node = ledger_open(&ledger, "");
-    ledger_force(node, 79);
+    publish(&counted, &host, "a");
+    struct pool_account *bob = pool_open(&counted, "User:bob"), *node = pool_open(&counted, "");
+    pool_force(node, 79);
     assert_string_equal(health(), "");
-    ledger_force(bob, 1);
+    pool_force(bob, 1);
     assert_string_equal(
         health(), "a largest_holder:seats 0: seats in use: 80, of which User:bob holds 1 (a)");
-    ledger_force(bob, 79);
+    pool_force(bob, 79);
     assert_string_equal(health(), "a share_nearly_used:seats -1: User:bob holds 80 of the 159 "
                                   "seats in use (seats_per_client_max = 100)");
-    ledger_force(node, 1);
+    pool_force(node, 1);
     assert_string_equal(health(), "a limit_nearly_used:seats -1: User:bob holds 80 of the 160 "
                                   "seats in use (seats_max = 200)");
     give_all_and_close(bob);
     give_all_and_close(node);
-    ledger_fini(&ledger);
+    pool_fini(&counted);
 }
 
 static void on_limit(void *ctx, const char *option, const char *client)
@@ -149,25 +149,25 @@ static void on_limit(void *ctx, const char *option, const char *client)
 static void test_a_limit_that_acts_is_visible(void **state)
 {
     struct sti_host host;
-    struct ledger ledger;
+    struct resource_pool counted;
     (void)state;
-    publish(&ledger, &host, "a");
+    publish(&counted, &host, "a");
     host.limit_reached = on_limit;
-    struct ledger_account *bob = ledger_open(&ledger, "bob"), *eve = ledger_open(&ledger, "eve\n");
-    assert_int_equal(ledger_take(bob, 101), LEDGER_OVER_SHARE);
-    assert_int_equal(ledger_take(eve, 101), LEDGER_OVER_SHARE);
+    struct pool_account *bob = pool_open(&counted, "bob"), *eve = pool_open(&counted, "eve\n");
+    assert_int_equal(pool_take(bob, 101), POOL_OVER_SHARE);
+    assert_int_equal(pool_take(eve, 101), POOL_OVER_SHARE);
     now_us += 1000000;
-    assert_int_equal(ledger_take(bob, 101), LEDGER_OVER_SHARE);
+    assert_int_equal(pool_take(bob, 101), POOL_OVER_SHARE);
     assert_int_equal(logged, 1);
-    assert_int_equal(ledger_take(eve, 101), LEDGER_OVER_SHARE);
+    assert_int_equal(pool_take(eve, 101), POOL_OVER_SHARE);
     assert_int_equal(logged, 2);
     assert_string_equal(health(), "a limit_reached -1: eve%0A was limited by seats_per_client_max "
                                   "(a; count for all clients: 4)");
-    assert_int_equal(ledger_overdraw(eve, 201), LEDGER_OVER_TOTAL);
+    assert_int_equal(pool_overdraw(eve, 201), POOL_OVER_TOTAL);
     assert_int_equal(logged, 3);
-    ledger_close(bob);
-    ledger_close(eve);
-    ledger_fini(&ledger);
+    pool_close(bob);
+    pool_close(eve);
+    pool_fini(&counted);
     now_us += 300000000;
     assert_string_equal(health(), "");
     assert_string_equal(metrics(), "reached_total{plugin=\"a\",option=\"seats_per_client_max\"} 4\n"

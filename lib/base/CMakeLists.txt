@@ -1,7 +1,7 @@
-streamit_library(base address.c base64.c buffer.c cgroup.c cores.c cursor.c escape.c hash_table.c known.c ledger.c listen.c peer_claim.c pool_sizes.c secret.c stateless.c stdfds.c turns.c units.c suggest.c)
+streamit_library(base address.c base64.c buffer.c cgroup.c cores.c cursor.c escape.c hash_table.c listen.c peer_claim.c secret.c stateless.c stdfds.c units.c suggest.c)
 # Only the headers of APR. A program that calls secret.h links the library itself.
 target_include_directories(lib_base SYSTEM PUBLIC ${APR_INCLUDE_DIRS})
 
-foreach(name address base64 containers cores escape hash_table ledger turns units)
+foreach(name address base64 containers cores escape hash_table units)
   streamit_unit_test(test_base_${name} tests/test_${name}.c LINK lib_base)
 endforeach()

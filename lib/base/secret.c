@@ -17,13 +17,14 @@ enum { PART_MIN = 24 }; /* shortest prefix by which a truncated value is recogni
 /* ---- masking ------------------------------------------------------------------------------- */
 
 static pthread_mutex_t mu = PTHREAD_MUTEX_INITIALIZER;
-static struct known {
+static struct trusted_addresses {
     char *value, *reference;
 } known[SECRET_REMEMBERED]; /* the newest first; ends early with a value NULL. @locks mu */
 
 static bool remember(const char *value, const char *reference)
 {
-    struct known row = {.value = strdup(value), .reference = strdup(reference)}, old = row;
+    struct trusted_addresses row = {.value = strdup(value), .reference = strdup(reference)},
+                             old = row;
     bool made = row.value != NULL && row.reference != NULL;
     if (made) {
         size_t i = 0;

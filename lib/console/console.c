@@ -48,8 +48,8 @@ static struct con_query *query_of(struct sti_task *task)
 void con_place_leave(struct con_query *q)
 {
     if (q->place != NULL) {
-        ledger_give(q->place, 1);
-        ledger_close(q->place);
+        pool_give(q->place, 1);
+        pool_close(q->place);
         q->place = NULL;
     }
 }
@@ -57,20 +57,20 @@ void con_place_leave(struct con_query *q)
 /* Charge the query to its principal, or to its address while it has none. Errors are in q->err. */
 static int place_take(struct con_query *q)
 {
-    char owner[LEDGER_OWNER_SIZE];
-    ledger_owner_of(&q->request, owner);
+    char owner[CLIENT_NAME_SIZE];
+    client_name_of(&q->request, owner);
     if (q->place != NULL && strcmp(q->place->owner, owner) == 0) {
         return STI_OK;
     }
     con_place_leave(q);
-    struct ledger_account *account = ledger_open(&q->con->places, owner);
+    struct pool_account *account = pool_open(&q->con->places, owner);
     if (account == NULL) {
         return sti_err_set(&q->err, STI_E_NO_MEMORY, "out of memory");
     }
-    enum ledger_verdict verdict = ledger_take(account, 1);
-    if (verdict != LEDGER_OK) {
-        int rc = ledger_refusal(account, verdict, STI_E_THROTTLED, &q->err);
-        ledger_close(account);
+    enum pool_verdict verdict = pool_take(account, 1);
+    if (verdict != POOL_OK) {
+        int rc = pool_refusal(account, verdict, STI_E_THROTTLED, &q->err);
+        pool_close(account);
         return rc;
     }
     q->place = account;
@@ -394,15 +394,15 @@ struct con *con_new(const struct sti_host *host, uint64_t total, uint64_t share)
         con->host = host;
         con->auth = con_has_auth(host);
         con->turn.run = turn_run;
-        ledger_init(&con->places,
-                    &(struct ledger_limits){
-                        .resource = "console_queries",
-                        .what = "queries of the console",
-                        .total_option = "metrics_prom.queries_max",
-                        .share_option = "node.client_share_percent of metrics_prom.queries_max",
-                        .total = total,
-                        .share = share});
-        turns_init(&con->readers, host, CON_READERS_MAX, 1);
+        pool_init(&con->places,
+                  &(struct pool_limits){.resource = "console_queries",
+                                        .what = "queries of the console",
+                                        .total_option = "metrics_prom.queries_max",
+                                        .share_option =
+                                            "node.client_share_percent of metrics_prom.queries_max",
+                                        .total = total,
+                                        .share = share});
+        fair_queue_init(&con->readers, host, CON_READERS_MAX, 1);
         pthread_mutex_init(&con->mu, NULL);
         pthread_cond_init(&con->idle, NULL);
     }
@@ -413,7 +413,7 @@ int con_start(struct con *con, bool peers, struct sti_err *err)
 {
     con->host->strand_init(con->host->ctx, &con->strand);
     con->started = true;
-    ledger_publish(&con->places, con->host);
+    pool_publish(&con->places, con->host);
     return peers ? con_peers_serve(con, err) : STI_OK;
 }
 
@@ -465,7 +465,7 @@ bool con_drain(struct con *con, uint32_t deadline_ms)
     pthread_mutex_unlock(&con->mu);
     if (first) {
         con_peers_withdraw(con);
-        ledger_unpublish(&con->places);
+        pool_unpublish(&con->places);
     }
     if (!wait_until(con, is_idle, deadline_ms)) {
         return false;
@@ -482,8 +482,8 @@ void con_free(struct con *con)
     if (con != NULL) {
         pthread_cond_destroy(&con->idle);
         pthread_mutex_destroy(&con->mu);
-        turns_fini(&con->readers);
-        ledger_fini(&con->places);
+        fair_queue_fini(&con->readers);
+        pool_fini(&con->places);
         free(con);
     }
 }

@@ -41,7 +41,7 @@
 
 #include <jansson.h>
 
-#include "lib/base/ledger.h"
+#include "lib/limits/resource_pool.h"
 #include "streamit/auth.h"
 #include "streamit/plugin.h"
 #include "streamit/request.h"
@@ -76,8 +76,8 @@ struct con_query {
     /* used by the console */
     struct con *con;
     struct sti_task task;
-    struct ledger_account *place; /* of its address at first, then of its principal */
-    struct list_node node;        /* while it waits for its turn */
+    struct pool_account *place; /* of its address at first, then of its principal */
+    struct list_node node;      /* while it waits for its turn */
     struct sti_request request;
     void (*next)(struct con_query *query); /* the next step of the query */
     void *work;                            /* state of the query's handler */

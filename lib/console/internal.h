@@ -8,7 +8,7 @@
 
 #include "console.h"
 #include "lib/base/peer_claim.h"
-#include "lib/base/turns.h"
+#include "lib/limits/fair_queue.h"
 #include "streamit/broker.h"
 #include "streamit/engine.h"
 #include "streamit/peer.h"
@@ -42,14 +42,14 @@ struct con {
     struct sti_binding broker; /* vtable NULL: not looked up yet. @thread strand */
     struct sti_binding peer;   /* vtable NULL: a standalone node */
     struct peer_claim claim;
-    struct con_peer *peers;    /* @thread strand */
-    struct list logins;        /* wait in the broker. @thread strand */
-    uint32_t cancelled_logins; /* wait there too, but are not in that list. @thread strand */
-    struct ledger places;      /* of queries, except those that wait for a login */
-    struct turns readers;      /* queries for records, which run beside the strand */
-    struct list waiting;       /* queries that wait for their turn. @thread strand */
-    struct sti_task turn;      /* runs the first of them */
-    bool turn_posted;          /* @thread strand */
+    struct con_peer *peers;      /* @thread strand */
+    struct list logins;          /* wait in the broker. @thread strand */
+    uint32_t cancelled_logins;   /* wait there too, but are not in that list. @thread strand */
+    struct resource_pool places; /* of queries, except those that wait for a login */
+    struct fair_queue readers;   /* queries for records, which run beside the strand */
+    struct list waiting;         /* queries that wait for their turn. @thread strand */
+    struct sti_task turn;        /* runs the first of them */
+    bool turn_posted;            /* @thread strand */
     struct con_history history;
     bool ending;              /* `last` waits for the timer of the history. @thread strand */
     struct sti_strand strand; /* every query starts here */

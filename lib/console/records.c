@@ -34,7 +34,7 @@ enum {
 };
 
 struct records {
-    struct turn turn; /* its task runs each step */
+    struct fair_task turn; /* its task runs each step */
     struct con_query *query;
     struct sti_fetch fetch;
     struct sti_fetch_row row;
@@ -242,7 +242,7 @@ static void finish(struct records *work, int rc)
                                  (json_int_t)work->skipped, "records", work->out));
     json_decref(work->out);
     sti_batch_iter_fini(&work->iter);
-    turns_leave(&q->con->readers, work->turn.owner);
+    fair_queue_leave(&q->con->readers, work->turn.owner);
     free(work);
     con_continue(q, respond);
 }
@@ -470,7 +470,7 @@ void con_records(struct con_query *q)
     work->text_len = work->text == NULL ? 0 : strlen(work->text);
     work->last = con_number(q, "last", 0) != 0;
     range_set(work);
-    work->turn.owner = ledger_owner_key(&q->request);
+    work->turn.owner = client_key_of(&q->request);
     work->turn.task.run = begin;
-    turns_enter(&q->con->readers, &work->turn);
+    fair_queue_enter(&q->con->readers, &work->turn);
 }

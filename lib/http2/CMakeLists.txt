@@ -1,4 +1,4 @@
-streamit_library(http2 call.c connection.c dial.c frames_in.c headers.c http2.c message_in.c out.c session.c LINK lib_net PkgConfig::NGHTTP2)
+streamit_library(http2 call.c connection.c dial.c frames_in.c headers.c http2.c message_in.c frames_out.c session.c LINK lib_net PkgConfig::NGHTTP2)
 
 # Over loopback, with gRPC's own client and with frames by hand.
 streamit_unit_test(test_http2 tests/test_http2.c tests/service.c LINK lib_http2 streamit_grpc_client streamit_test_host

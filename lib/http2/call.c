@@ -11,7 +11,7 @@
 #include <string.h>
 
 #include "http2_internal.h"
-#include "lib/net/shares.h"
+#include "lib/net/inflight.h"
 #include "lib/tls/tls.h"
 
 enum { MESSAGE_SIZE = 256, SMALL_OUTPUT_BYTES = 4096 };
@@ -32,7 +32,7 @@ void h2_call_unref(struct h2_call *call)
         struct conn *conn = call->conn;
         free(call->abort_status);
         free(call->request);
-        ledger_close(call->account);
+        pool_close(call->account);
         free(call);
         net_budget_wake(&conn->base); /* the user has freed its memory of the call */
         net_conn_unref(&conn->base);
@@ -87,18 +87,18 @@ void h2_call_count_request(struct h2_call *call)
     net_conn_count_request(&call->conn->base);
 }
 
-void h2_call_set_account(struct h2_call *call, struct ledger_account *account, uint64_t key)
+void h2_call_set_account(struct h2_call *call, struct pool_account *account, uint64_t key)
 {
     struct conn *conn = call->conn;
-    call->account = ledger_ref(account);
+    call->account = pool_ref(account);
     conn->last_key = key;
     if (conn->last_account != account) {
-        ledger_close(conn->last_account);
-        conn->last_account = ledger_ref(account);
+        pool_close(conn->last_account);
+        conn->last_account = pool_ref(account);
     }
 }
 
-struct ledger_account *h2_call_last_account(const struct h2_call *call, uint64_t key)
+struct pool_account *h2_call_last_account(const struct h2_call *call, uint64_t key)
 {
     return call->conn->last_key == key ? call->conn->last_account : NULL;
 }
@@ -134,23 +134,23 @@ static void message_free(struct message *message)
     free(message);
 }
 
-/* Charge the messages of a closed call that are still in the output. If the ledger refuses
+/* Charge the messages of a closed call that are still in the output. If the pool refuses
  * them, close the connection, which frees them. */
 static void charge_output(struct h2_call *call)
 {
     if (call->account == NULL || call->output_bytes == 0 || call->conn->base.closed) {
         return;
     }
-    enum ledger_verdict verdict = LEDGER_OK;
+    enum pool_verdict verdict = POOL_OK;
     if (call->output_bytes <= SMALL_OUTPUT_BYTES) {
-        ledger_force(call->account, call->output_bytes);
+        pool_force(call->account, call->output_bytes);
     } else {
-        verdict = ledger_take(call->account, call->output_bytes);
+        verdict = pool_take(call->account, call->output_bytes);
     }
-    call->output_charged = verdict == LEDGER_OK;
+    call->output_charged = verdict == POOL_OK;
     if (!call->output_charged) {
         struct sti_err err;
-        (void)ledger_refusal(call->account, verdict, STI_E_THROTTLED, &err);
+        (void)pool_refusal(call->account, verdict, STI_E_THROTTLED, &err);
         net_conn_set_error(&call->conn->base, err.msg);
         net_conn_close(&call->conn->base);
     }
@@ -545,7 +545,7 @@ static void on_message_done(struct net_mark *mark, bool sent)
     struct h2_call *call = message->call;
     call->output_bytes -= message->memory_bytes;
     if (call->output_charged) {
-        ledger_give(call->account, message->memory_bytes);
+        pool_give(call->account, message->memory_bytes);
     }
     if (sent && !call->closed) {
         call->out_us = h2_now_us(call->conn);

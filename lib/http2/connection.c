@@ -133,7 +133,7 @@ static void on_closed(struct net_conn *base)
     conn->in.rest = NULL;
     free(conn->headers);
     conn->headers = NULL;
-    ledger_close(conn->last_account);
+    pool_close(conn->last_account);
     conn->last_account = NULL;
 }
 

@@ -2,7 +2,7 @@
  *
  * Two types of frames bypass nghttp2. The payload of a large DATA frame is read from the socket
  * directly into its message; all other input is read into the loop's scratch buffer. WINDOW_UPDATE
- * goes to out.c. nghttp2 gets an empty DATA frame only if a stream ends, or if DATA arrives for a
+ * goes to frames_out.c. nghttp2 gets an empty DATA frame only if a stream ends, or if DATA arrives for a
  * stream without a call.
  *
  * The receive window of the connection is renewed regardless of the user. The window of a stream

@@ -21,7 +21,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#include "lib/base/ledger.h"
+#include "lib/limits/resource_pool.h"
 #include "lib/net/net.h"
 #include "streamit/plugin.h"
 #include "streamit/slice.h"
@@ -173,15 +173,15 @@ void h2_call_set_message_max(struct h2_call *call, uint64_t bytes);
  * `age_us`. The calls in progress continue. @thread the loop of the call, in `begin` */
 void h2_call_dismiss(struct h2_call *call, uint64_t age_us);
 /* Charge the call's incoming messages to a client, and also outgoing ones that outlast the call.
- * If those exceed the share or the ledger's total, the connection is closed.
- * The call takes a reference; the ledger must outlive the call, the slices that it delivers, and
+ * If those exceed the share or the pool's total, the connection is closed.
+ * The call takes a reference; the pool must outlive the call, the slices that it delivers, and
  * its connection.
  * @param key  identifies the account for h2_call_last_account
  * @thread the loop of the call, in `begin` */
-void h2_call_set_account(struct h2_call *call, struct ledger_account *account, uint64_t key);
+void h2_call_set_account(struct h2_call *call, struct pool_account *account, uint64_t key);
 /* The account that was last set for a call of this connection if it has this key, or else NULL. It
  * is borrowed until the next h2_call_set_account. @thread the loop of the call, in `begin` */
-struct ledger_account *h2_call_last_account(const struct h2_call *call, uint64_t key);
+struct pool_account *h2_call_last_account(const struct h2_call *call, uint64_t key);
 /* The node ID in the peer's certificate, or -1 if there is none.
  * @thread the loop of the call, in `begin` or `received` */
 int32_t h2_call_node(const struct h2_call *call);

@@ -11,7 +11,7 @@
 
 #include "http2.h"
 #include "lib/base/encoding.h"
-#include "lib/net/budget.h"
+#include "lib/net/buffer_pool.h"
 #include "lib/net/output.h"
 
 enum {
@@ -61,7 +61,7 @@ struct conn {
     nghttp2_session *session; /* NULL unless the connection is open */
     struct list calls;
     /* The account of the latest call that had one. Holds a reference, or is NULL. */
-    struct ledger_account *last_account;
+    struct pool_account *last_account;
     uint64_t last_key;        /* the user's key for last_account */
     uint64_t pinged_us;       /* when the unanswered keepalive ping was sent, or 0 */
     uint64_t reply_ping_us;   /* no ping is sent during an incoming message before this time */
@@ -136,9 +136,9 @@ struct h2_call {
     atomic_uint refs;
     struct conn *conn; /* holds a reference */
     void *user;
-    struct ledger_account *account; /* holds a reference, or is NULL */
-    struct net_task task;           /* runs `requests` */
-    atomic_uint requests;           /* reads, open and abort that the loop has not handled yet */
+    struct pool_account *account; /* holds a reference, or is NULL */
+    struct net_task task;         /* runs `requests` */
+    atomic_uint requests;         /* reads, open and abort that the loop has not handled yet */
     atomic_bool abort_requested, finish_requested;
     struct final_status *abort_status; /* from h2_call_abort; NULL if memory had run out */
 
@@ -203,7 +203,7 @@ static inline uint64_t h2_now_us(const struct conn *conn)
 /* True if the client of a call holds so much memory that it must be slowed down. */
 static inline bool h2_is_tight(const struct h2_call *call)
 {
-    return call->account != NULL && ledger_is_tight(call->account);
+    return call->account != NULL && pool_is_tight(call->account);
 }
 
 /* ---- connection.c ---------------------------------------------------------------------------- */
@@ -232,7 +232,7 @@ int64_t h2_window_increment(const struct h2_call *call);
 /* Have a WINDOW_UPDATE sent for the call, if one is due. */
 void h2_schedule_window_update(struct h2_call *call);
 
-/* ---- out.c ----------------------------------------------------------------------------------- */
+/* ---- frames_out.c ----------------------------------------------------------------------------------- */
 
 /* The callback `fill` of lib/net. */
 enum net_fill h2_conn_fill(struct net_conn *base);

@@ -53,7 +53,7 @@ static void fail_too_large(struct h2_call *call, size_t len)
  * @param conn, account  consider only its calls; both NULL: all calls of the loop
  * @return true if a call was ended */
 static bool evict_stalled(struct loop *loop, const struct conn *conn,
-                          const struct ledger_account *account, bool include_waiting)
+                          const struct pool_account *account, bool include_waiting)
 {
     LIST_FOR_EACH (call, &loop->incoming, struct h2_call, incoming_node) {
         if (h2_now_us(call->conn) - call->progress_us < EVICT_AFTER_US) {
@@ -110,9 +110,9 @@ static void refuse_message(struct h2_call *call, unsigned exceeded)
 {
     struct sti_err err;
     if (call->account != NULL && exceeded != NET_LIMIT_CONN) {
-        (void)ledger_refusal(call->account,
-                             exceeded == NET_LIMIT_SHARE ? LEDGER_OVER_SHARE : LEDGER_OVER_TOTAL,
-                             STI_E_THROTTLED, &err);
+        (void)pool_refusal(call->account,
+                           exceeded == NET_LIMIT_SHARE ? POOL_OVER_SHARE : POOL_OVER_TOTAL,
+                           STI_E_THROTTLED, &err);
     } else {
         (void)sti_err_set(&err, STI_E_THROTTLED, "%s",
                           exceeded == NET_LIMIT_CONN

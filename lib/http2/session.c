@@ -206,7 +206,7 @@ int h2_session_new(struct conn *conn)
         {NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE, STREAM_WINDOW},
         {NGHTTP2_SETTINGS_MAX_FRAME_SIZE, FRAME_IN_MAX},
         {NGHTTP2_SETTINGS_MAX_HEADER_LIST_SIZE, HEADER_BYTES_MAX},
-        /* Calls take turns (out.c), so priorities of clients are ignored. */
+        /* Calls take turns (frames_out.c), so priorities of clients are ignored. */
         {NGHTTP2_SETTINGS_NO_RFC7540_PRIORITIES, 1},
         {conn->base.dialed ? NGHTTP2_SETTINGS_ENABLE_PUSH : NGHTTP2_SETTINGS_MAX_CONCURRENT_STREAMS,
          conn->base.dialed ? 0 : h2->conf.calls_per_connection_max},

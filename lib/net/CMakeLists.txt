@@ -1,4 +1,4 @@
-streamit_library(net accept.c arena.c budget.c connection.c dial.c gather.c handshake.c listener.c loop.c net.c output.c shares.c LINK lib_base lib_tls)
+streamit_library(net accept.c arena.c buffer_pool.c connection.c dial.c read_coalescing.c handshake.c listener.c loop.c net.c output.c inflight.c LINK lib_limits lib_base lib_tls)
 
 streamit_unit_test(test_net tests/test_net.c tests/frames.c LINK lib_net streamit_test_host LABELS integration)
 streamit_unit_test(test_net_turns tests/test_turns.c tests/frames.c LINK lib_net streamit_test_host)

@@ -2,8 +2,8 @@
  *
  * When connections_max is reached, the new connection goes to the fullest loop, because a client can
  * choose on which loops it keeps its connections. One of that loop is evicted:
- * 1. If over an eighth are strangers, which have not authenticated: an old one of them, even if it
- *    is busy. Addresses with many go first, and known addresses (lib/base/known.h) last.
+ * 1. If over an eighth have not authenticated: an old one of them, even if it
+ *    is busy. Addresses with many go first, and known addresses (lib/limits/trusted_addresses.h) last.
  * 2. If a user has over half of them, from whatever addresses: one of that user, even if it is busy.
  * 3. The oldest connection that never sent a request, unless these are few and its address is known;
  *    else the one idle for the longest time.
@@ -45,11 +45,11 @@
 enum {
     ACCEPTS_PER_PASS = 64,
     PAUSE_US = 50000,
-    STRANGERS_VISITED = 128, /* to choose the one to evict */
-    MAKE_ROOM_US = 50000,    /* how often a large listener checks the limit of all listeners */
-    SEARCH_CONNS = 256,      /* a slow search evicts one more per this many connections */
-    SEARCH_TIME_PART = 5,    /* searches may use this part of the time, */
-    SEARCH_DEBT_US = 50000,  /* and run up this debt */
+    UNAUTHENTICATED_VISITED = 128, /* to choose the one to evict */
+    MAKE_ROOM_US = 50000,   /* how often a large listener checks the limit of all listeners */
+    SEARCH_CONNS = 256,     /* a slow search evicts one more per this many connections */
+    SEARCH_TIME_PART = 5,   /* searches may use this part of the time, */
+    SEARCH_DEBT_US = 50000, /* and run up this debt */
     REFUSED_MAX = 64,
     FULL_QUEUES_MAX = 128,
     UNSENT_BYTES_MAX = 64 << 10
@@ -77,7 +77,7 @@ static bool address_enter(struct net_conn *conn)
         conn->address = *at;
         count = ++conn->address->count;
     }
-    conn->known = known_has_address(&net->known, conn->origin);
+    conn->known = trusted_has_address(&net->known, conn->origin);
     pthread_mutex_unlock(&net->mu);
     if (count > FULL_QUEUES_MAX) {
         const int bytes = UNSENT_BYTES_MAX;
@@ -148,62 +148,62 @@ static void set_peer(struct net_conn *conn, const union net_sockaddr *from)
     conn->network = origin.network;
 }
 
-/* ---- strangers ------------------------------------------------------------------------------- */
+/* ---- unauthenticated connections ------------------------------------------------------------- */
 
-static void stranger_enter(struct net_conn *conn)
+static void unauthenticated_enter(struct net_conn *conn)
 {
-    list_push_back(&conn->loop->strangers, &conn->stranger_node);
-    conn->loop->stranger_count++;
-    net_handshakes_of(conn)->strangers++;
+    list_push_back(&conn->loop->unauthenticated, &conn->unauthenticated_node);
+    conn->loop->unauthenticated_count++;
+    net_handshakes_of(conn)->unauthenticated++;
 }
 
 static void remember(struct net_conn *conn, uint64_t user)
 {
     pthread_mutex_lock(&conn->net->mu);
-    (void)known_add(&conn->net->known, user, conn->origin);
+    (void)trusted_add(&conn->net->known, user, conn->origin);
     pthread_mutex_unlock(&conn->net->mu);
 }
 
-void net_stranger_leave(struct net_conn *conn, uint64_t user)
+void net_unauthenticated_leave(struct net_conn *conn, uint64_t user)
 {
-    if (!list_is_linked(&conn->stranger_node)) {
+    if (!list_is_linked(&conn->unauthenticated_node)) {
         return;
     }
-    list_remove(&conn->stranger_node);
-    conn->loop->stranger_count--;
-    net_handshakes_of(conn)->strangers--;
+    list_remove(&conn->unauthenticated_node);
+    conn->loop->unauthenticated_count--;
+    net_handshakes_of(conn)->unauthenticated--;
     if (user != 0) {
         remember(conn, user);
     }
 }
 
-void net_stranger_certified(struct net_conn *conn, uint64_t user)
+void net_unauthenticated_certified(struct net_conn *conn, uint64_t user)
 {
     if (conn->net->conf.authenticates) {
         conn->known = true;
         remember(conn, user);
     } else {
-        net_stranger_leave(conn, user);
+        net_unauthenticated_leave(conn, user);
     }
 }
 
-/* The stranger to evict, or NULL if there are only few. */
-static struct net_conn *find_stranger(struct net_loop *loop)
+/* The unauthenticated connection to evict, or NULL if there are only few. */
+static struct net_conn *find_unauthenticated(struct net_loop *loop)
 {
     uint64_t count = atomic_load(&loop->net->connections) / loop->net->conf.loops, highest = 0;
     struct net_conn *found = NULL;
     unsigned visited = 0;
-    if (loop->stranger_count <= count / 8 + 1) {
+    if (loop->unauthenticated_count <= count / 8 + 1) {
         return NULL;
     }
-    LIST_FOR_EACH (conn, &loop->strangers, struct net_conn, stranger_node) {
-        uint64_t of_address = net_handshakes_of(conn)->strangers;
+    LIST_FOR_EACH (conn, &loop->unauthenticated, struct net_conn, unauthenticated_node) {
+        uint64_t of_address = net_handshakes_of(conn)->unauthenticated;
         uint64_t rank = of_address > count / 16 + 1 ? 2 + of_address : conn->known ? 1 : 2;
         if (rank > highest) {
             found = conn;
             highest = rank;
         }
-        if (++visited == STRANGERS_VISITED) {
+        if (++visited == UNAUTHENTICATED_VISITED) {
             break;
         }
     }
@@ -226,8 +226,8 @@ static struct net_conn *first_of(struct list *list, const struct net_address *ad
 /* Report that a limit closes or refuses a connection. */
 static void report(const struct net_conn *conn, const char *option)
 {
-    char address[LEDGER_OWNER_SIZE];
-    ledger_owner_of(&(struct sti_request){.peer = conn->peer}, address);
+    char address[CLIENT_NAME_SIZE];
+    client_name_of(&(struct sti_request){.peer = conn->peer}, address);
     sti_limit_reached(conn->net->host, option, address);
 }
 
@@ -266,7 +266,7 @@ static struct net_conn *find_idle_of(struct net_loop *loop, const struct net_add
 
 bool net_evict_idle(struct net_loop *loop)
 {
-    struct net_conn *conn = find_stranger(loop);
+    struct net_conn *conn = find_unauthenticated(loop);
     if (conn == NULL && (conn = find_idle_of(loop, NULL)) == NULL) {
         return false;
     }
@@ -426,9 +426,9 @@ void net_accept_make_room(struct net_loop *loop)
     bool is_large;
     while ((is_large = has_over_half(conf, atomic_load(&loop->net->connections))) &&
            excess_of(conf) > 0) {
-        struct net_conn *stranger = find_stranger(loop);
-        if (stranger != NULL) {
-            evict(stranger);
+        struct net_conn *unauthenticated = find_unauthenticated(loop);
+        if (unauthenticated != NULL) {
+            evict(unauthenticated);
             continue;
         }
         uint64_t began_us = sti_now_us(loop->net->host);
@@ -498,10 +498,10 @@ static bool evict_for(const struct net_conn *conn, uint64_t count)
     const struct net_conf *conf = &conn->net->conf;
     uint64_t max;
     for (bool freed = false; !freed && count > (max = connections_max(conf, count, 0)); count--) {
-        struct net_conn *stranger = find_stranger(conn->loop);
-        if (stranger != NULL) {
-            freed = stranger->refusal == NULL;
-            evict(stranger);
+        struct net_conn *unauthenticated = find_unauthenticated(conn->loop);
+        if (unauthenticated != NULL) {
+            freed = unauthenticated->refusal == NULL;
+            evict(unauthenticated);
         } else if (may_overdraw(conf, count)) {
             break;
         } else if (!search_and_evict(conn, max, &freed)) {
@@ -534,9 +534,9 @@ void net_accept_admit(struct net_task *task)
     }
     conn->idle_us = loop->now_us;
     list_push_back(&loop->unused, &conn->idle_node);
-    stranger_enter(conn);
+    unauthenticated_enter(conn);
     if (loop->stop_phase != STOP_NONE ||
-        (conn->address == NULL && loop->refused_handshakes.strangers > REFUSED_MAX)) {
+        (conn->address == NULL && loop->refused_handshakes.unauthenticated > REFUSED_MAX)) {
         net_conn_close_now(conn, NULL);
     } else if (net->conf.tls != NULL) {
         net_handshake_begin(conn);

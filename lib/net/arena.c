@@ -27,7 +27,7 @@ void net_arena_share(const struct net_arena *arena, struct sti_slice *batch,
         message->len > MESSAGE_BYTES_MAX) {
         return;
     }
-    const struct ledger_limits *limits = &arena->account->ledger->limits;
+    const struct pool_limits *limits = &arena->account->pool->limits;
     uint64_t limit = limits->share != 0 ? limits->share : limits->total;
     if (limit == 0 || limit >= LIMIT_MIN) {
         batch->owner = message->owner;
@@ -37,12 +37,12 @@ void net_arena_share(const struct net_arena *arena, struct sti_slice *batch,
 void net_arena_cover(struct net_arena *arena, uint64_t bytes)
 {
     if (arena->account != NULL && arena->spent + bytes > arena->charged) {
-        ledger_force(arena->account, arena->spent + bytes - arena->charged);
+        pool_force(arena->account, arena->spent + bytes - arena->charged);
         arena->charged = arena->spent + bytes;
     }
 }
 
-void net_arena_set_account(struct net_arena *arena, struct ledger_account *account,
+void net_arena_set_account(struct net_arena *arena, struct pool_account *account,
                            uint64_t fixed_bytes)
 {
     arena->account = account;
@@ -55,10 +55,10 @@ int net_arena_check(const struct net_arena *arena, uint64_t bytes, struct sti_er
     if (arena->account == NULL || arena->unchecked) {
         return STI_OK;
     }
-    enum ledger_verdict verdict =
-        ledger_check(arena->account, bytes, arena->charged + arena->message_bytes);
-    return verdict == LEDGER_OK ? STI_OK
-                                : ledger_refusal(arena->account, verdict, STI_E_THROTTLED, err);
+    enum pool_verdict verdict =
+        pool_check(arena->account, bytes, arena->charged + arena->message_bytes);
+    return verdict == POOL_OK ? STI_OK
+                              : pool_refusal(arena->account, verdict, STI_E_THROTTLED, err);
 }
 
 int net_arena_reserve(struct net_arena *arena, uint64_t bytes, struct sti_err *err)
@@ -140,7 +140,7 @@ void net_arena_rewind(struct net_arena *arena, struct net_arena_mark mark)
     arena->used = arena->blocks != NULL ? arena->blocks->capacity : 0;
     arena->spent = mark.spent;
     if (arena->charged > mark.spent) {
-        ledger_give(arena->account, arena->charged - mark.spent);
+        pool_give(arena->account, arena->charged - mark.spent);
         arena->charged = mark.spent;
     }
 }

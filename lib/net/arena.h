@@ -12,7 +12,7 @@
 
 #include <stddef.h>
 
-#include "lib/base/ledger.h"
+#include "lib/limits/resource_pool.h"
 #include "streamit/slice.h"
 
 struct net_arena_block;
@@ -21,7 +21,7 @@ struct net_arena_block;
 struct net_arena {
     struct net_arena_block *blocks; /* newest first */
     size_t used;                    /* bytes used of the newest block */
-    struct ledger_account *account; /* borrowed; NULL: nothing is charged */
+    struct pool_account *account;   /* borrowed; NULL: nothing is charged */
     uint64_t spent, charged;        /* bytes; what is charged beyond `spent` is reserved */
     uint64_t message_bytes; /* set by the user: what the request holds of the account elsewhere */
     bool unchecked;         /* set by the user: no limit refuses this request */
@@ -35,10 +35,10 @@ struct net_arena_mark {
 
 /* Charge the arena to a client from now on, with what it already has. Call this at most once.
  * @param fixed_bytes  memory of the request outside of the arena, which is charged with it */
-void net_arena_set_account(struct net_arena *arena, struct ledger_account *account,
+void net_arena_set_account(struct net_arena *arena, struct pool_account *account,
                            uint64_t fixed_bytes);
 
-/* Check that the client may spend `bytes` more on this request; see ledger_check.
+/* Check that the client may spend `bytes` more on this request; see pool_check.
  * @return STI_OK, STI_E_THROTTLED */
 int net_arena_check(const struct net_arena *arena, uint64_t bytes, struct sti_err *err);
 

@@ -113,15 +113,15 @@ void net_conn_open(struct net_conn *conn)
 void net_conn_set_client(struct net_conn *conn, uint64_t client)
 {
     conn->client = client;
-    if (list_is_linked(&conn->stranger_node)) {
-        net_stranger_leave(conn, client == conn->address_hash ? 0 : client);
+    if (list_is_linked(&conn->unauthenticated_node)) {
+        net_unauthenticated_leave(conn, client == conn->address_hash ? 0 : client);
     }
 }
 
 void net_conn_set_busy(struct net_conn *conn)
 {
     if (!conn->served && !conn->net->conf.authenticates) {
-        net_stranger_leave(conn, 0);
+        net_unauthenticated_leave(conn, 0);
     }
     conn->served = true;
     list_remove(&conn->idle_node);
@@ -316,7 +316,7 @@ void net_conn_close_now(struct net_conn *conn, const char *error)
     conn->tls = NULL;
     net_socket_close(conn->loop, fd);
     net_handshake_dequeue(conn);
-    net_stranger_leave(conn, 0);
+    net_unauthenticated_leave(conn, 0);
     net_address_leave(conn);
     (void)atomic_fetch_sub(&conn->net->connections, 1);
     (void)atomic_fetch_sub(&conn->loop->conn_count, 1);

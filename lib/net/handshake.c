@@ -46,7 +46,7 @@ static void run_step(struct net_conn *conn)
     }
     const char *name = step == TLS_DONE ? tls_name(conn->tls) : NULL;
     if (name != NULL) {
-        net_stranger_certified(conn, known_user_of(name));
+        net_unauthenticated_certified(conn, trusted_user_of(name));
     }
     if (step == TLS_PLAIN) {
         tls_session_free(conn->tls);

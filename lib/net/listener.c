@@ -24,42 +24,42 @@ void net_memory_init(struct net_memory *memory, const struct sti_host *host, int
                    host->instance);
     (void)snprintf(memory->unauthenticated_option, NET_OPTION_NAME_SIZE, "a part of %.140s",
                    memory->total_option);
-    ledger_init_shared(&memory->clients, host,
-                       &(struct ledger_limits){.resource = "call_bytes",
-                                               .what = "bytes of memory for calls",
-                                               .total_option = memory->total_option,
-                                               .total = total,
-                                               .share = share,
-                                               .firm_reserve = true});
-    ledger_init(&memory->unauthenticated,
-                &(struct ledger_limits){.resource = "unauthenticated_call_bytes",
-                                        .what = "bytes of memory for calls without credentials",
-                                        .share_option = memory->unauthenticated_option,
-                                        .share = part != 0 ? MAX(part, SHARE_BYTES_MIN) : 0});
+    pool_init_shared(&memory->clients, host,
+                     &(struct pool_limits){.resource = "call_bytes",
+                                           .what = "bytes of memory for calls",
+                                           .total_option = memory->total_option,
+                                           .total = total,
+                                           .share = share,
+                                           .firm_reserve = true});
+    pool_init(&memory->unauthenticated,
+              &(struct pool_limits){.resource = "unauthenticated_call_bytes",
+                                    .what = "bytes of memory for calls without credentials",
+                                    .share_option = memory->unauthenticated_option,
+                                    .share = part != 0 ? MAX(part, SHARE_BYTES_MIN) : 0});
 }
 
 void net_memory_fini(struct net_memory *memory)
 {
-    ledger_fini(&memory->clients);
-    ledger_fini(&memory->unauthenticated);
+    pool_fini(&memory->clients);
+    pool_fini(&memory->unauthenticated);
 }
 
-struct ledger_account *net_memory_open(struct net_memory *memory, const char *owner)
+struct pool_account *net_memory_open(struct net_memory *memory, const char *owner)
 {
-    return owner != NULL ? ledger_open(&memory->clients, owner)
-                         : ledger_open(&memory->unauthenticated, "unauthenticated");
+    return owner != NULL ? pool_open(&memory->clients, owner)
+                         : pool_open(&memory->unauthenticated, "unauthenticated");
 }
 
 void net_memory_publish(struct net_memory *memory, const struct sti_host *host)
 {
-    ledger_publish(&memory->clients, host);
-    ledger_publish(&memory->unauthenticated, host);
+    pool_publish(&memory->clients, host);
+    pool_publish(&memory->unauthenticated, host);
 }
 
 void net_memory_unpublish(struct net_memory *memory)
 {
-    ledger_unpublish(&memory->clients);
-    ledger_unpublish(&memory->unauthenticated);
+    pool_unpublish(&memory->clients);
+    pool_unpublish(&memory->unauthenticated);
 }
 
 void net_listener_limit(const struct sti_host *host, int64_t most, struct net_conf *conf)

@@ -2,7 +2,7 @@
 #ifndef STREAMIT_LIB_NET_LISTENER_H
 #define STREAMIT_LIB_NET_LISTENER_H
 
-#include "lib/base/ledger.h"
+#include "lib/limits/resource_pool.h"
 #include "lib/tls/tls.h"
 #include "streamit/plugin.h"
 
@@ -17,15 +17,15 @@ enum { NET_OPTION_NAME_SIZE = 160 };
     "A client with one request in flight is never delayed. 0: always read at once."
 
 /* The memory of a listener's requests. Logins are charged without a check, so requests that come
- * before authentication have a ledger of their own. Admitted anonymous clients use `clients`. */
+ * before authentication have a pool of their own. Admitted anonymous clients use `clients`. */
 struct net_memory {
-    struct ledger clients;
-    struct ledger unauthenticated; /* has one account, and no total */
+    struct resource_pool clients;
+    struct resource_pool unauthenticated; /* has one account, and no total */
     char total_option[NET_OPTION_NAME_SIZE];
     char unauthenticated_option[NET_OPTION_NAME_SIZE]; /* for messages: what sets that limit */
 };
 
-/* Initialize the ledgers from the option memory_bytes_max; 0: no limit. Requests before
+/* Initialize the pools from the option memory_bytes_max; 0: no limit. Requests before
  * authentication get a quarter of the limit per client in addition. Both are at least 4 MiB. */
 void net_memory_init(struct net_memory *memory, const struct sti_host *host, int64_t bytes_max);
 
@@ -33,12 +33,12 @@ void net_memory_init(struct net_memory *memory, const struct sti_host *host, int
 void net_memory_fini(struct net_memory *memory);
 
 /* Take a reference to the account of a client.
- * @param owner  as from ledger_owner_of; NULL: the account of all requests before authentication
+ * @param owner  as from client_name_of; NULL: the account of all requests before authentication
  * @return NULL if memory has run out
  * @thread any */
-struct ledger_account *net_memory_open(struct net_memory *memory, const char *owner);
+struct pool_account *net_memory_open(struct net_memory *memory, const char *owner);
 
-/* Call ledger_publish, or ledger_unpublish, for both ledgers. */
+/* Call pool_publish, or pool_unpublish, for both pools. */
 void net_memory_publish(struct net_memory *memory, const struct sti_host *host);
 void net_memory_unpublish(struct net_memory *memory);
 

@@ -3,7 +3,7 @@
  * A struct net has one or more loops, each a thread with an epoll descriptor, and at most one
  * listening socket. It accepts and dials connections, applies the limits and timeouts, and runs the
  * TLS handshake. The protocol parses and writes the bytes, in the callbacks of struct net_protocol.
- * budget.h has the memory for requests, and output.h sends responses. README.md shows how the parts
+ * buffer_pool.h has the memory for requests, and output.h sends responses. README.md shows how the parts
  * fit together.
  *
  * Threads. A connection belongs to one loop for its whole life. All its callbacks and tasks run on
@@ -39,7 +39,7 @@ struct net_task {
     struct net_conn *conn; /* private */
 };
 
-/* The private state of gather.c for a connection. */
+/* The private state of read_coalescing.c for a connection. */
 struct net_gather {
     struct list_node node;  /* in loop->gathering during a pause */
     uint64_t until_us;      /* the end of the pause */
@@ -81,21 +81,21 @@ struct net_conn {
     struct net_loop *loop;
     struct net_task task; /* hands a new connection to its loop */
     struct list_node loop_node, idle_node, flush_node, handshake_node;
-    struct list_node stranger_node;  /* linked until the client has authenticated */
-    uint32_t origin, network;        /* of struct origin */
-    bool known;                      /* a user had authenticated from its address before */
-    uint64_t client;                 /* see net_conn_set_client; 0: none */
-    struct net_requester *requester; /* see net_conn_set_requester; or NULL */
-    uint64_t muted_us;               /* it is not read before this time; 0: not muted */
-    struct net_address *address;     /* where the connection is counted, or NULL */
-    struct net_dial *dial;           /* NULL unless a dialed connection is being established */
-    bool open;                       /* the callback `open` has been called */
-    bool served;                     /* net_conn_set_busy has been called */
-    bool blocked;                    /* the socket's send buffer is full */
-    bool paused, close_on_eof;       /* see net_pause_reading */
-    bool resumed;                    /* `read` must run even if the socket is not readable */
-    uint32_t refused_bytes;          /* read so far, if `refusal` or `lacks_tls` is set */
-    uint32_t events;                 /* what epoll watches once the connection is open */
+    struct list_node unauthenticated_node; /* linked until the client has authenticated */
+    uint32_t origin, network;              /* of struct origin */
+    bool known;                            /* a user had authenticated from its address before */
+    uint64_t client;                       /* see net_conn_set_client; 0: none */
+    struct net_requester *requester;       /* see net_conn_set_requester; or NULL */
+    uint64_t muted_us;                     /* it is not read before this time; 0: not muted */
+    struct net_address *address;           /* where the connection is counted, or NULL */
+    struct net_dial *dial;     /* NULL unless a dialed connection is being established */
+    bool open;                 /* the callback `open` has been called */
+    bool served;               /* net_conn_set_busy has been called */
+    bool blocked;              /* the socket's send buffer is full */
+    bool paused, close_on_eof; /* see net_pause_reading */
+    bool resumed;              /* `read` must run even if the socket is not readable */
+    uint32_t refused_bytes;    /* read so far, if `refusal` or `lacks_tls` is set */
+    uint32_t events;           /* what epoll watches once the connection is open */
     uint64_t handshake_us, idle_us, write_us; /* start of the handshake, of idleness; last write */
     uint64_t open_us;                         /* when `open` was called */
     struct net_output *out;                   /* NULL while nothing is queued */

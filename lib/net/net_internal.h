@@ -9,8 +9,8 @@
 #include <pthread.h>
 #include <sys/param.h>
 
-#include "budget.h"
-#include "lib/base/known.h"
+#include "buffer_pool.h"
+#include "lib/limits/trusted_addresses.h"
 #include "lib/tls/tls.h"
 #include "net.h"
 #include "output.h"
@@ -25,7 +25,7 @@ struct net_networks {
 
 /* The connections of one address, on one loop, that have not authenticated. */
 struct net_handshakes {
-    uint32_t strangers;            /* their number */
+    uint32_t unauthenticated;      /* their number */
     struct list conns;             /* those whose TLS handshake can continue */
     struct net_networks *networks; /* has `node`, while `conns` is not empty */
     struct list_node node;
@@ -77,7 +77,7 @@ struct net {
     bool started, stopped;
     unsigned threads, running; /* threads that were started; those that have not ended */
     struct net_address *addresses[ADDRESS_BUCKETS];
-    struct known known;
+    struct trusted_addresses known;
 };
 
 /* What another thread can request of a loop's next pass, as bits. */
@@ -118,10 +118,11 @@ struct net_loop {
     struct list handshakes;   /* struct net_networks, in the order of their turns */
     struct list closed;       /* connections that an event of this pass may still point to */
     struct list waiters;      /* struct net_waiter, in order of arrival */
-    struct list gathering;    /* connections in a pause of gather.c */
+    struct list gathering;    /* connections in a pause of read_coalescing.c */
 
-    struct list strangers; /* accepted connections that have not authenticated, the oldest first */
-    uint64_t stranger_count;
+    struct list
+        unauthenticated; /* accepted connections that have not authenticated, the oldest first */
+    uint64_t unauthenticated_count;
     uint32_t searches_skipped; /* how many more evictions do not search for a greedy user */
     uint64_t make_room_us;     /* the next time for net_accept_make_room */
 
@@ -194,11 +195,11 @@ void net_accept_pause(struct net_loop *loop, bool paused);
 /* Close the connection that has been idle for the longest time. @return false if none is idle */
 bool net_evict_idle(struct net_loop *loop);
 /* Note that a connection has authenticated as `user`, which is a hash. With 0 it has no user, but
- * is no stranger either. Only the first call has an effect. */
-void net_stranger_leave(struct net_conn *conn, uint64_t user);
+ * counts as authenticated too. Only the first call has an effect. */
+void net_unauthenticated_leave(struct net_conn *conn, uint64_t user);
 /* The peer has shown the certificate of `user`, so its address is known. If the protocol
- * authenticates, it stays a stranger until net_conn_set_client: no user would count it before. */
-void net_stranger_certified(struct net_conn *conn, uint64_t user);
+ * authenticates, it stays unauthenticated until net_conn_set_client: no user would count it before. */
+void net_unauthenticated_certified(struct net_conn *conn, uint64_t user);
 /* The part of the connection's address, or of refused connections, that belongs to its loop. */
 static inline struct net_handshakes *net_handshakes_of(const struct net_conn *conn)
 {
@@ -208,7 +209,7 @@ static inline struct net_handshakes *net_handshakes_of(const struct net_conn *co
 /* Remove the connection from the count of its address. */
 void net_address_leave(struct net_conn *conn);
 
-/* ---- gather.c -------------------------------------------------------------------------------- */
+/* ---- read_coalescing.c -------------------------------------------------------------------------------- */
 
 /* Call these around a turn of an open connection. The second one may start a pause. */
 void net_gather_turn_begin(struct net_conn *conn);
@@ -248,7 +249,7 @@ bool net_out_flush(struct net_conn *conn);
 /* Drop the output of a closed connection, and complete its marks. */
 void net_out_discard(struct net_conn *conn);
 
-/* ---- budget.c -------------------------------------------------------------------------------- */
+/* ---- buffer_pool.c -------------------------------------------------------------------------------- */
 
 /* Fund and resume the waiting buffers that fit now. */
 void net_budget_resume(struct net_loop *loop);

@@ -77,7 +77,7 @@ int tls_files_parse(const struct tls *tls, struct tls_files *files, struct sti_e
 /* Drop a reference; the last one wipes and frees the texts. NULL is ignored. */
 void tls_files_unref(struct tls_files *files);
 
-/* ---- cost.c ---- */
+/* ---- certificate_limits.c ---- */
 #define TLS_MALFORMED "is malformed, or has a chain of more than 8"
 /* Check that an unverified certificate is cheap to parse, and that its key is cheap to use.
  * @param elements  a sum for the whole chain; 0 before its first certificate

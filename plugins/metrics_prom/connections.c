@@ -15,8 +15,8 @@ struct mpr_connection {
     struct list_node node;
     uint64_t since_us; /* time of its last progress */
     int fd;
-    bool cut;                       /* it was cut, and is in no list */
-    struct ledger_account *address; /* counts the connections in the list */
+    bool cut;                     /* it was cut, and is in no list */
+    struct pool_account *address; /* counts the connections in the list */
     struct origin origin;
     bool known;              /* a user has authenticated from its address */
     struct tls_session *tls; /* NULL: plain */
@@ -34,7 +34,7 @@ static void track(struct mpr_connections *all, struct mpr_connection *connection
 {
     connection->since_us = sti_now_us(all->host);
     list_push_back(&all->list, &connection->node);
-    ledger_force(connection->address, 1);
+    pool_force(connection->address, 1);
     all->count++;
     all->known_count += connection->known;
     all->networks[connection->origin.network % MPR_NETWORKS]++;
@@ -43,7 +43,7 @@ static void track(struct mpr_connections *all, struct mpr_connection *connection
 static void untrack(struct mpr_connections *all, struct mpr_connection *connection)
 {
     list_remove(&connection->node);
-    ledger_give(connection->address, 1);
+    pool_give(connection->address, 1);
     all->count--;
     all->known_count -= connection->known;
     all->networks[connection->origin.network % MPR_NETWORKS]--;
@@ -60,9 +60,9 @@ static void cut(struct mpr_connections *all, struct mpr_connection *connection)
 /* The connection with the highest rank is cut when the server has too many. */
 static uint64_t rank_of(const struct mpr_connections *all, const struct mpr_connection *connection)
 {
-    uint64_t total = all->ledger.limits.total, few = total / FEW_PART;
+    uint64_t total = all->pool.limits.total, few = total / FEW_PART;
     uint64_t network = all->networks[connection->origin.network % MPR_NETWORKS];
-    uint64_t address = ledger_held(connection->address);
+    uint64_t address = pool_held(connection->address);
     if (connection->known && all->known_count <= total / 2) {
         return 0;
     }
@@ -72,8 +72,8 @@ static uint64_t rank_of(const struct mpr_connections *all, const struct mpr_conn
 /* If a limit is exceeded, cut the longest idle connection of those with the highest rank. */
 static void enforce_limits(struct mpr_connections *all, const struct mpr_connection *newest)
 {
-    bool over_share = ledger_held(newest->address) > all->ledger.limits.share;
-    if (!over_share && all->count <= all->ledger.limits.total) {
+    bool over_share = pool_held(newest->address) > all->pool.limits.share;
+    if (!over_share && all->count <= all->pool.limits.total) {
         return;
     }
     struct mpr_connection *victim = longest_idle(all);
@@ -85,7 +85,7 @@ static void enforce_limits(struct mpr_connections *all, const struct mpr_connect
             highest = rank;
         }
     }
-    (void)ledger_report(victim->address, over_share ? LEDGER_OVER_SHARE : LEDGER_OVER_TOTAL);
+    (void)pool_report(victim->address, over_share ? POOL_OVER_SHARE : POOL_OVER_TOTAL);
     cut(all, victim);
 }
 
@@ -133,11 +133,11 @@ void mpr_peer_format(const struct sockaddr *from, char out[MPR_PEER_SIZE])
 struct mpr_connection *mpr_connection_open(struct mpr_connections *all, int fd,
                                            const struct sockaddr *from)
 {
-    char peer[MPR_PEER_SIZE], owner[LEDGER_OWNER_SIZE];
+    char peer[MPR_PEER_SIZE], owner[CLIENT_NAME_SIZE];
     mpr_peer_format(from, peer);
-    ledger_owner_of(&(struct sti_request){.peer = peer}, owner);
+    client_name_of(&(struct sti_request){.peer = peer}, owner);
     struct mpr_connection *connection = calloc(1, sizeof *connection);
-    if (connection == NULL || (connection->address = ledger_open(&all->ledger, owner)) == NULL) {
+    if (connection == NULL || (connection->address = pool_open(&all->pool, owner)) == NULL) {
         free(connection);
         (void)shutdown(fd, SHUT_RDWR);
         return NULL;
@@ -146,7 +146,7 @@ struct mpr_connection *mpr_connection_open(struct mpr_connections *all, int fd,
     memcpy(connection->peer, peer, sizeof peer);
     connection->origin = origin_of(peer);
     pthread_mutex_lock(&all->mu);
-    connection->known = known_has_address(&all->known, connection->origin.address);
+    connection->known = trusted_has_address(&all->known, connection->origin.address);
     track(all, connection);
     enforce_limits(all, connection);
     if (!all->armed) {
@@ -198,10 +198,10 @@ void mpr_connection_progress(struct mpr_connections *all, struct mpr_connection 
 void mpr_connection_authenticated(struct mpr_connections *all, struct mpr_connection *connection,
                                   const char *principal)
 {
-    uint64_t user = known_user_of(principal);
+    uint64_t user = trusted_user_of(principal);
     pthread_mutex_lock(&all->mu);
     if (connection != NULL && !connection->cut) {
-        (void)known_add(&all->known, user, connection->origin.address);
+        (void)trusted_add(&all->known, user, connection->origin.address);
         all->known_count += !connection->known;
         connection->known = true;
     }
@@ -216,7 +216,7 @@ void mpr_connection_close(struct mpr_connections *all, struct mpr_connection *co
     }
     pthread_mutex_unlock(&all->mu);
     tls_session_free(mpr_connection_tls(connection));
-    ledger_close(connection == NULL ? NULL : connection->address);
+    pool_close(connection == NULL ? NULL : connection->address);
     free(connection);
 }
 
@@ -231,14 +231,14 @@ void mpr_connections_init(struct mpr_connections *all, const struct sti_host *ho
     all->cut = host->metric(
         host->ctx, STI_METRIC_COUNTER, "streamit_http_cut_total", NULL,
         "Connections closed because they sent no request in time, or to make room for others.");
-    ledger_init(&all->ledger,
-                &(struct ledger_limits){.resource = "http_connections",
-                                        .what = "HTTP connections",
-                                        .total_option = "metrics_prom.connections_max",
-                                        .share_option = "metrics_prom.connections_per_address_max",
-                                        .total = (uint64_t)conf->connections_max,
-                                        .share = (uint64_t)conf->connections_per_address_max});
-    ledger_publish(&all->ledger, host);
+    pool_init(&all->pool,
+              &(struct pool_limits){.resource = "http_connections",
+                                    .what = "HTTP connections",
+                                    .total_option = "metrics_prom.connections_max",
+                                    .share_option = "metrics_prom.connections_per_address_max",
+                                    .total = (uint64_t)conf->connections_max,
+                                    .share = (uint64_t)conf->connections_per_address_max});
+    pool_publish(&all->pool, host);
     pthread_mutex_init(&all->mu, NULL);
     pthread_cond_init(&all->idle, NULL);
 }
@@ -254,8 +254,8 @@ void mpr_connections_fini(struct mpr_connections *all)
         pthread_cond_wait(&all->idle, &all->mu);
     }
     pthread_mutex_unlock(&all->mu);
-    ledger_unpublish(&all->ledger);
-    ledger_fini(&all->ledger);
+    pool_unpublish(&all->pool);
+    pool_fini(&all->pool);
     pthread_cond_destroy(&all->idle);
     pthread_mutex_destroy(&all->mu);
 }

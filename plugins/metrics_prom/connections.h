@@ -19,9 +19,9 @@
 #include <stdint.h>
 #include <sys/socket.h>
 
-#include "lib/base/known.h"
-#include "lib/base/ledger.h"
 #include "lib/base/list.h"
+#include "lib/limits/resource_pool.h"
+#include "lib/limits/trusted_addresses.h"
 #include "server.h"
 
 enum { MPR_PEER_SIZE = 56, MPR_NETWORKS = 1024 };
@@ -37,8 +37,8 @@ struct mpr_connections {
     struct list list; /* the connection that has been idle longest comes first */
     uint32_t count, known_count;
     uint32_t networks[MPR_NETWORKS]; /* connections, by the hash of their network */
-    struct known known;
-    struct ledger ledger; /* by address */
+    struct trusted_addresses known;
+    struct resource_pool pool; /* by address */
     struct sti_timer timer;
     bool armed, stopping;
 };
@@ -59,7 +59,7 @@ struct mpr_connection *mpr_connection_open(struct mpr_connections *all, int fd,
 void mpr_connection_encrypt(struct mpr_connection *connection, struct tls *tls, void *gnutls);
 /* Its TLS session, valid while it is open; NULL if it is plain. `connection` may be NULL. */
 struct tls_session *mpr_connection_tls(const struct mpr_connection *connection);
-/* The client's address as the owner in a ledger. `connection` may be NULL. */
+/* The client's address as the owner in a pool. `connection` may be NULL. */
 const char *mpr_connection_address(const struct mpr_connection *connection);
 
 /* True if the connection was cut, or the client has closed its side. Any thread. */

@@ -140,9 +140,9 @@ const char *mpr_query_principal(const struct mpr_query *query)
                                                                                    : principal;
 }
 
-void mpr_query_owner(const struct mpr_query *query, char owner[LEDGER_OWNER_SIZE])
+void mpr_query_owner(const struct mpr_query *query, char owner[CLIENT_NAME_SIZE])
 {
-    ledger_owner_of(&query->console.request, owner);
+    client_name_of(&query->console.request, owner);
 }
 
 void mpr_query_refuse(struct mpr_query *query, const struct sti_err *err)

@@ -8,8 +8,8 @@
 
 #include <microhttpd.h>
 
-#include "lib/base/ledger.h"
 #include "lib/console/console.h"
+#include "lib/limits/resource_pool.h"
 
 struct mpr_query;
 
@@ -25,7 +25,7 @@ bool mpr_query_succeeded(const struct mpr_query *query);
 const char *mpr_query_principal(const struct mpr_query *query);
 /* The bytes of the result, and the client that they are charged to. The query has succeeded. */
 size_t mpr_query_size(const struct mpr_query *query);
-void mpr_query_owner(const struct mpr_query *query, char owner[LEDGER_OWNER_SIZE]);
+void mpr_query_owner(const struct mpr_query *query, char owner[CLIENT_NAME_SIZE]);
 /* Replace the result by an error. */
 void mpr_query_refuse(struct mpr_query *query, const struct sti_err *err);
 /* Turn the result into an HTTP response. @return NULL if memory has run out */

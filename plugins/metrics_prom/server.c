@@ -39,7 +39,7 @@ struct mpr_server {
     struct tls *tls; /* NULL: without TLS */
     struct mpr_connections all;
     struct mpr_renderer *renderer;
-    struct ledger answers; /* bytes that clients have not read yet */
+    struct resource_pool answers; /* bytes that clients have not read yet */
     struct sti_metric *requests, *errors;
     uint16_t port;
     _Atomic unsigned active;  /* requests that have not been answered completely */
@@ -52,7 +52,7 @@ struct mpr_server {
 struct request {
     struct mpr_query *query;  /* NULL unless it needs the broker */
     struct mpr_scrape scrape; /* all zero unless it gets /metrics */
-    struct ledger_account *account;
+    struct pool_account *account;
     uint64_t charged;
 };
 
@@ -132,9 +132,9 @@ static void on_completed(void *arg, struct MHD_Connection *connection, void **co
     mpr_connection_progress(&server->all, client_of(connection));
     if (request != NULL) {
         if (request->charged > 0) {
-            ledger_give(request->account, request->charged);
+            pool_give(request->account, request->charged);
         }
-        ledger_close(request->account);
+        pool_close(request->account);
         mpr_shared_page_unref(request->scrape.result);
         mpr_query_free(request->query);
         free(request);
@@ -206,21 +206,21 @@ static enum MHD_Result answer(struct mpr_server *server, struct MHD_Connection *
 static int charge(struct mpr_server *server, struct MHD_Connection *connection,
                   struct request *request, size_t len, struct sti_err *err)
 {
-    const struct ledger_limits *limits = &server->answers.limits;
-    char owner[LEDGER_OWNER_SIZE];
+    const struct pool_limits *limits = &server->answers.limits;
+    char owner[CLIENT_NAME_SIZE];
     if (request->query != NULL) {
         mpr_query_owner(request->query, owner);
     } else {
         (void)snprintf(owner, sizeof owner, "%s", mpr_connection_address(client_of(connection)));
     }
-    request->account = ledger_open(&server->answers, owner);
+    request->account = pool_open(&server->answers, owner);
     if (request->account == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
     uint64_t amount = MIN(len, MIN(limits->share, limits->total / 2));
-    enum ledger_verdict verdict = ledger_take(request->account, amount);
-    if (verdict != LEDGER_OK) {
-        return ledger_refusal(request->account, verdict, STI_E_THROTTLED, err);
+    enum pool_verdict verdict = pool_take(request->account, amount);
+    if (verdict != POOL_OK) {
+        return pool_refusal(request->account, verdict, STI_E_THROTTLED, err);
     }
     request->charged = amount;
     return STI_OK;
@@ -468,8 +468,8 @@ static void server_free(struct mpr_server *server)
     }
     mpr_renderer_free(server->renderer);
     mpr_connections_fini(&server->all);
-    ledger_unpublish(&server->answers);
-    ledger_fini(&server->answers);
+    pool_unpublish(&server->answers);
+    pool_fini(&server->answers);
     free(server);
 }
 
@@ -509,13 +509,13 @@ int mpr_server_start(struct mpr_server **out, const struct sti_host *host,
                                        .loopback = address_show(fd, address, &server->port)};
     (void)gethostname(server->names.machine, sizeof server->names.machine - 1);
     mpr_connections_init(&server->all, host, conf);
-    ledger_init_shared(&server->answers, host,
-                       &(struct ledger_limits){.resource = "http_answer_bytes",
-                                               .what = "bytes of unread HTTP responses",
-                                               .total_option = "metrics_prom.response_bytes_max",
-                                               .total = pool_total(host, POOL_HTTP_RESPONSES,
-                                                                   conf->response_bytes_max)});
-    ledger_publish(&server->answers, host);
+    pool_init_shared(&server->answers, host,
+                     &(struct pool_limits){
+                         .resource = "http_answer_bytes",
+                         .what = "bytes of unread HTTP responses",
+                         .total_option = "metrics_prom.response_bytes_max",
+                         .total = pool_total(host, POOL_HTTP_RESPONSES, conf->response_bytes_max)});
+    pool_publish(&server->answers, host);
     if (!threads_start(server, conf, fd)) {
         (void)close(fd);
         server_free(server);

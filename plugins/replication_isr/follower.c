@@ -18,7 +18,7 @@
 #include <string.h>
 
 #include "isr.h"
-#include "lib/base/owner_key.h"
+#include "lib/limits/client_key.h"
 
 enum {
     STREAMING_BYTES = 16 << 10, /* a response of this size is likely to be followed by another */
@@ -282,7 +282,7 @@ static bool position_fill(struct isr_partition *part, const struct isr_fetcher *
 
 static _Atomic uint64_t *backlog_of(struct isr_fetcher *fetcher, uint64_t owner)
 {
-    return &fetcher->owner_backlogs[owner_slot(fetcher->owners, ISR_QUEUES, owner)];
+    return &fetcher->owner_backlogs[client_key_slot(fetcher->owners, ISR_QUEUES, owner)];
 }
 
 /* True if an owner has filled its share of the backlog. */

@@ -183,7 +183,7 @@ struct isr_fetcher {
     struct sti_timer throttle_timer, retry_timer;
     bool throttle_armed, retry_armed;
     uint64_t retry_us, retried_us;
-    _Atomic uint64_t owners[ISR_QUEUES];         /* of owner_backlogs: see owner_slot */
+    _Atomic uint64_t owners[ISR_QUEUES];         /* of owner_backlogs: see client_key_slot */
     _Atomic uint64_t owner_backlogs[ISR_QUEUES]; /* the parts of `backlog` */
     _Atomic uint64_t full_owner;                 /* the last owner that has filled its share */
 };
@@ -215,7 +215,7 @@ struct isr_responder {
     struct isr_response *response;
     struct sti_task task;
     struct sti_timer timer;
-    _Atomic uint64_t owners[ISR_QUEUES]; /* of the queues: see owner_slot */
+    _Atomic uint64_t owners[ISR_QUEUES]; /* of the queues: see client_key_slot */
     struct isr_queue queues[ISR_QUEUES];
 };
 

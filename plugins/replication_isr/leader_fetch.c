@@ -21,7 +21,7 @@
 #include <string.h>
 
 #include "isr.h"
-#include "lib/base/owner_key.h"
+#include "lib/limits/client_key.h"
 
 enum {
     INLINE_ROWS_MAX = 16,
@@ -60,7 +60,7 @@ static void response_send(struct isr_response *resp);
 
 static struct isr_queue *queue_of(struct isr_responder *responder, const struct isr_replica *r)
 {
-    return &responder->queues[owner_slot(responder->owners, ISR_QUEUES, r->part->owner)];
+    return &responder->queues[client_key_slot(responder->owners, ISR_QUEUES, r->part->owner)];
 }
 
 /* Remove a replica from its list, if it is in one. @locks responder->mu held */
@@ -138,7 +138,8 @@ static void hold_owner(struct isr_responder *responder, uint64_t owner)
     STI_ASSERT_LOCKED(&responder->mu);
     struct isr_queue *previous = responder->held;
     responder->held =
-        owner != 0 ? &responder->queues[owner_slot(responder->owners, ISR_QUEUES, owner)] : NULL;
+        owner != 0 ? &responder->queues[client_key_slot(responder->owners, ISR_QUEUES, owner)]
+                   : NULL;
     if (previous != NULL && previous != responder->held && list_is_linked(&previous->turn)) {
         isr_move_to(&responder->updates, &previous->turn);
         schedule_response(responder);

@@ -5,7 +5,7 @@ streamit_plugin(storage_mmap ${storage_mmap_sources} LINK streamit_batch streami
 # The same sources for the tests, with fault points.
 add_library(storage_mmap_tested STATIC EXCLUDE_FROM_ALL ${storage_mmap_sources})
 target_compile_definitions(storage_mmap_tested PRIVATE STI_FAULT_TESTED=1)
-target_link_libraries(storage_mmap_tested PUBLIC streamit_flags lib_base streamit_batch streamit_engine_tested)
+target_link_libraries(storage_mmap_tested PUBLIC streamit_flags lib_limits streamit_batch streamit_engine_tested)
 target_include_directories(storage_mmap_tested PUBLIC "${CMAKE_CURRENT_SOURCE_DIR}")
 
 # What both storage engines' tests share.

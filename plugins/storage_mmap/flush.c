@@ -50,7 +50,7 @@ enum {
 /* Acknowledgements wait for the syncs of the policy `commit` and for sync requests, so these have
  * their own queue.
  * @locks part->mu held */
-static struct turns *sync_queue(const struct sti_storage_partition *part)
+static struct fair_queue *sync_queue(const struct sti_storage_partition *part)
 {
     return part->settings.flush_policy == STI_FLUSH_COMMIT || part->waiters != NULL
                ? &part->store->awaited

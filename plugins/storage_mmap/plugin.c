@@ -130,7 +130,7 @@ static uint32_t turns_max(void)
 {
     enum { LEAST = 8 };
     int32_t cores = cores_available();
-    return (uint32_t)MIN(MAX(cores, LEAST), TURNS_MAX);
+    return (uint32_t)MIN(MAX(cores, LEAST), FAIR_SLOTS_MAX);
 }
 
 static void destroy(void *self)
@@ -138,8 +138,8 @@ static void destroy(void *self)
     struct smm_store *store = self;
     smm_folder_release(store);
     sti_work_free(store->work);
-    turns_fini(&store->turns);
-    turns_fini(&store->awaited);
+    fair_queue_fini(&store->turns);
+    fair_queue_fini(&store->awaited);
     pthread_mutex_destroy(&store->files_mu);
     pthread_mutex_destroy(&store->table_mu);
     free(store);
@@ -160,8 +160,8 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     atomic_init(&store->free_bytes, UINT64_MAX);
     pthread_mutex_init(&store->table_mu, NULL);
     pthread_mutex_init(&store->files_mu, NULL);
-    turns_init(&store->turns, host, turns_max(), TURNS_MAX);
-    turns_init(&store->awaited, host, turns_max() / 2, TURNS_MAX);
+    fair_queue_init(&store->turns, host, turns_max(), FAIR_SLOTS_MAX);
+    fair_queue_init(&store->awaited, host, turns_max() / 2, FAIR_SLOTS_MAX);
     int rc = smm_folder_claim(store, err);
     if (rc != STI_OK) {
         destroy(store);

@@ -13,7 +13,7 @@
  * holes in unsynced data. The log is then truncated at the hole, which is logged and counted. With
  * the policy `commit`, this applies only within flush_group_bytes_max of the end, because no more
  * is ever unsynced. Data that is known to have been synced is never truncated. Batches that a client
- * has put into the records of the invalid one do not count (lib/base/unfinished.h).
+ * has put into the records of the invalid one do not count (lib/base/torn_write.h).
  *
  * Padding at the end of the last segment is truncated by the same rules, but it is not a loss.
  *
@@ -30,7 +30,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "lib/base/unfinished.h"
+#include "lib/base/torn_write.h"
 #include "storage_mmap.h"
 
 enum { SCAN_BUF = 256 * 1024 };

@@ -33,7 +33,7 @@
 
 #include "lib/base/assert.h"
 #include "lib/base/list.h"
-#include "lib/base/turns.h"
+#include "lib/limits/fair_queue.h"
 #include "streamit/engine.h"
 #include "streamit/fault.h"
 #include "streamit/log_files.h"
@@ -82,9 +82,9 @@ struct smm_metrics {
  * then frees itself instead of running. */
 enum smm_job_state { SMM_JOB_IDLE, SMM_JOB_POSTED, SMM_JOB_RUNNING, SMM_JOB_ABANDONED };
 struct smm_job {
-    struct sti_timer timer; /* runs an armed job */
-    struct turn turn;       /* runs a posted job */
-    struct turns *queue;    /* of `turn` */
+    struct sti_timer timer;   /* runs an armed job */
+    struct fair_task turn;    /* runs a posted job */
+    struct fair_queue *queue; /* of `turn` */
     _Atomic int state;
     struct smm_store *store;
     struct sti_storage_partition *part;
@@ -123,9 +123,9 @@ struct smm_store {
     struct smm_job *sweep;      /* the timer that closes idle files */
     bool stopping;
 
-    struct turns turns;    /* of background jobs, by topic, and of removals */
-    struct turns awaited;  /* of the syncs that acknowledgements wait for, by topic */
-    struct sti_work *work; /* counts posted tasks and open files */
+    struct fair_queue turns;   /* of background jobs, by topic, and of removals */
+    struct fair_queue awaited; /* of the syncs that acknowledgements wait for, by topic */
+    struct sti_work *work;     /* counts posted tasks and open files */
 };
 
 /* The open files of a segment, and its memory map. References are held by the segment, by each
@@ -377,7 +377,7 @@ void smm_store_post_removal(struct smm_store *store, const char *name);
 struct smm_job *smm_job_new(struct smm_store *store, struct sti_storage_partition *part,
                             void (*fn)(struct smm_job *job));
 /* Run a job of a partition in the turn of its topic. The job must be idle, or must be the caller. */
-void smm_job_post(struct smm_job *job, struct turns *queue);
+void smm_job_post(struct smm_job *job, struct fair_queue *queue);
 /* Run a job at the time `due_us`. The job must be idle, or must be the caller. */
 void smm_job_arm(struct smm_job *job, uint64_t due_us);
 /* Cancel the timer of a job. @return true if the job was armed; it is idle again */

@@ -46,10 +46,10 @@ static void job_on_turn(struct sti_task *task)
 {
     struct smm_job *job = STI_CONTAINER_OF(task, struct smm_job, turn.task);
     struct smm_store *store = job->store;
-    struct turns *queue = job->queue;
+    struct fair_queue *queue = job->queue;
     uint64_t owner = job->turn.owner;
     job_run(job);
-    turns_leave(queue, owner);
+    fair_queue_leave(queue, owner);
     sti_work_end(store->work);
 }
 
@@ -68,14 +68,14 @@ struct smm_job *smm_job_new(struct smm_store *store, struct sti_storage_partitio
     return job;
 }
 
-void smm_job_post(struct smm_job *job, struct turns *queue)
+void smm_job_post(struct smm_job *job, struct fair_queue *queue)
 {
     STI_ASSERT(job->state == SMM_JOB_IDLE || job->state == SMM_JOB_RUNNING);
     sti_work_begin(job->store->work);
     atomic_store(&job->state, SMM_JOB_POSTED);
     job->turn.owner = siphash_slot(0, job->part->topic_id, sizeof job->part->topic_id);
     job->queue = queue;
-    turns_enter(queue, &job->turn);
+    fair_queue_enter(queue, &job->turn);
 }
 
 void smm_job_arm(struct smm_job *job, uint64_t due_us)
@@ -101,7 +101,7 @@ bool smm_job_cancel(struct smm_job *job)
 enum { REMOVALS_OWNER = 0 }; /* all removals share one turn */
 
 struct removal {
-    struct turn turn;
+    struct fair_task turn;
     struct smm_store *store;
     char name[96];
 };
@@ -135,7 +135,7 @@ static void removal_run(struct sti_task *task)
     struct smm_store *store = job->store;
     remove_folder(store, job->name);
     free(job);
-    turns_leave(&store->turns, REMOVALS_OWNER);
+    fair_queue_leave(&store->turns, REMOVALS_OWNER);
     sti_work_end(store->work);
 }
 
@@ -185,11 +185,11 @@ void smm_store_post_removal(struct smm_store *store, const char *name)
     if (job == NULL) {
         return; /* the next startup removes the folder */
     }
-    job->turn = (struct turn){.task.run = removal_run, .owner = REMOVALS_OWNER};
+    job->turn = (struct fair_task){.task.run = removal_run, .owner = REMOVALS_OWNER};
     job->store = store;
     (void)snprintf(job->name, sizeof job->name, "%s", name);
     sti_work_begin(store->work);
-    turns_enter(&store->turns, &job->turn);
+    fair_queue_enter(&store->turns, &job->turn);
 }
 
 /* ---- the table of open partitions ---------------------------------------------------------- */

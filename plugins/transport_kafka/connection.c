@@ -177,7 +177,7 @@ static void on_funded(struct net_waiter *waiter)
  * @return NULL if memory has run out */
 static struct net_buffer *buffer_new(struct kfk_conn *conn, size_t len, unsigned ignore)
 {
-    struct ledger_account *account = conn->session.account;
+    struct pool_account *account = conn->session.account;
     uint64_t bytes = sizeof(struct net_buffer) + len;
     if (net_budget_take(&conn->base, account, bytes, ignore) != 0) {
         return net_buffer_new(&conn->base, account, len, 0);
@@ -226,7 +226,7 @@ static void frame_begin(struct kfk_conn *conn)
         return;
     }
     bool login = !session->authenticated && len <= SHORT_READ_BYTES;
-    if (!login && !session->authenticated && ledger_is_tight(session->account)) {
+    if (!login && !session->authenticated && pool_is_tight(session->account)) {
         /* An anonymous client that the node admits need not wait behind the others. */
         (void)kfk_session_check(session, "request", NULL);
     }
@@ -295,7 +295,7 @@ static int read_once(struct kfk_conn *conn, unsigned *frames_left)
 {
     struct net_buffer *frame = conn->frame;
     size_t missing = frame != NULL ? frame->len - conn->have : 0;
-    bool reads_ahead = conn->session.authenticated && !ledger_is_tight(conn->session.account) &&
+    bool reads_ahead = conn->session.authenticated && !pool_is_tight(conn->session.account) &&
                        (frame == NULL || frame->len <= KFK_READ_BYTES);
     uint8_t *area = conn->listener->read_areas + (size_t)conn->base.loop_index * KFK_READ_BYTES;
     struct iovec iov[2] = {{frame != NULL ? frame->data + conn->have : NULL, missing},

@@ -4,7 +4,7 @@
 
 #include <netinet/in.h>
 
-#include "lib/net/budget.h"
+#include "lib/net/buffer_pool.h"
 #include "request.h"
 
 enum {

@@ -3,10 +3,10 @@
 #define STREAMIT_TRANSPORT_KAFKA_LISTENER_H
 
 #include "codec/codec.h"
-#include "lib/base/turns.h"
+#include "lib/limits/fair_queue.h"
+#include "lib/net/inflight.h"
 #include "lib/net/listener.h"
 #include "lib/net/net.h"
-#include "lib/net/shares.h"
 #include "streamit/broker.h"
 #include "streamit/engine.h"
 #include "streamit/metrics.h"
@@ -72,14 +72,14 @@ struct kfk_listener {
     uint64_t connection_base; /* keeps sti_request.connection apart from other listeners */
     struct tls *tls;
     struct net *net;
-    uint8_t *read_areas;   /* KFK_READ_BYTES for each loop */
-    struct sti_work *work; /* the connections that are open or have requests left */
-    struct turns turns;    /* for kfk_offload */
-    _Atomic uint64_t orphan_owners[KFK_ORPHAN_SLOTS]; /* see owner_slot */
+    uint8_t *read_areas;     /* KFK_READ_BYTES for each loop */
+    struct sti_work *work;   /* the connections that are open or have requests left */
+    struct fair_queue turns; /* for kfk_offload */
+    _Atomic uint64_t orphan_owners[KFK_ORPHAN_SLOTS]; /* see client_key_slot */
     atomic_uint orphans[KFK_ORPHAN_SLOTS];            /* requests of closed connections */
     struct net_named_pool unread;
     struct net_memory memory;
-    struct ledger fetch_sessions;
+    struct resource_pool fetch_sessions;
     char fetch_session_option[NET_OPTION_NAME_SIZE];
     struct kfk_metrics metrics;
 };

@@ -86,8 +86,8 @@ void kfk_metrics_publish(struct kfk_listener *listener)
     listener->metrics.collector.collect = collect;
     host->collector_add(host->ctx, &listener->metrics.collector);
     net_memory_publish(&listener->memory, host);
-    ledger_publish(&listener->fetch_sessions, host);
-    ledger_publish(&listener->unread.ledger, host);
+    pool_publish(&listener->fetch_sessions, host);
+    pool_publish(&listener->unread.pool, host);
 }
 
 void kfk_metrics_unpublish(struct kfk_listener *listener)
@@ -100,6 +100,6 @@ void kfk_metrics_unpublish(struct kfk_listener *listener)
     host->collector_remove(host->ctx, &listener->metrics.collector);
     collect(&listener->metrics.collector, NULL, NULL); /* the metrics outlive the instance */
     net_memory_unpublish(&listener->memory);
-    ledger_unpublish(&listener->fetch_sessions);
-    ledger_unpublish(&listener->unread.ledger);
+    pool_unpublish(&listener->fetch_sessions);
+    pool_unpublish(&listener->unread.pool);
 }

@@ -18,9 +18,9 @@ static void destroy(void *self)
     net_free(listener->net);
     tls_free(listener->tls);
     net_memory_fini(&listener->memory);
-    ledger_fini(&listener->fetch_sessions);
-    ledger_fini(&listener->unread.ledger);
-    turns_fini(&listener->turns);
+    pool_fini(&listener->fetch_sessions);
+    pool_fini(&listener->unread.pool);
+    fair_queue_fini(&listener->turns);
     sti_work_free(listener->work);
     free(listener->read_areas);
     free(listener);
@@ -40,12 +40,12 @@ static void fetch_sessions_init(struct kfk_listener *listener)
     const struct sti_host *host = listener->host;
     (void)snprintf(listener->fetch_session_option, NET_OPTION_NAME_SIZE,
                    "plugins.%.100s.fetch_session_bytes_max", host->instance);
-    struct ledger_limits limits = {
+    struct pool_limits limits = {
         .resource = "fetch_session_bytes",
         .what = "bytes of fetch sessions",
         .total_option = listener->fetch_session_option,
         .total = pool_total(host, POOL_FETCH_SESSIONS, listener->conf->fetch_session_bytes_max)};
-    ledger_init_shared(&listener->fetch_sessions, host, &limits);
+    pool_init_shared(&listener->fetch_sessions, host, &limits);
 }
 
 static int create(const struct sti_host *host, const void *options, void **self,
@@ -65,7 +65,7 @@ static int create(const struct sti_host *host, const void *options, void **self,
     }
     listener->host = host;
     listener->conf = conf;
-    turns_init_cpu(&listener->turns, host);
+    fair_queue_init_cpu(&listener->turns, host);
     net_unread_init(&listener->unread, host, (uint64_t)conf->unread_bytes_per_client_max);
     net_memory_init(&listener->memory, host, conf->memory_bytes_max);
     fetch_sessions_init(listener);

@@ -11,7 +11,7 @@
 #include "connection.h"
 #include "lib/base/encoding.h"
 #include "lib/base/escape.h"
-#include "lib/base/owner_key.h"
+#include "lib/limits/client_key.h"
 
 enum {
     CLIENT_ID_MAX = 255,
@@ -75,8 +75,8 @@ static uint64_t arena_bytes_max(const struct kfk_request *request)
 static atomic_uint *orphans_of(const struct kfk_request *request)
 {
     struct kfk_listener *listener = request->listener;
-    uint64_t owner = ledger_owner_key(&request->context);
-    return &listener->orphans[owner_slot(listener->orphan_owners, KFK_ORPHAN_SLOTS, owner)];
+    uint64_t owner = client_key_of(&request->context);
+    return &listener->orphans[client_key_slot(listener->orphan_owners, KFK_ORPHAN_SLOTS, owner)];
 }
 
 static void release_frame(struct kfk_request *request)
@@ -100,7 +100,7 @@ static void destroy(struct kfk_request *request)
     }
     release_frame(request);
     net_arena_fini(&request->arena);
-    ledger_close(request->arena.account);
+    pool_close(request->arena.account);
     net_budget_wake(&conn->base);
     sti_metric_sub(request->listener->metrics.in_flight, 1);
     free(request);
@@ -258,7 +258,7 @@ static void on_turn(struct sti_task *task)
     if (began_us != 0) {
         charge_time(request, sti_now_us(request->listener->host) - began_us);
     }
-    turns_leave(&request->listener->turns, request->turn.owner);
+    fair_queue_leave(&request->listener->turns, request->turn.owner);
     if (offload_leave(request)) {
         post(request);
     }
@@ -272,8 +272,8 @@ static bool defer(struct kfk_request *request)
         request->offloads = false;
         atomic_store(&request->offload_refs, 2);
         request->turn =
-            (struct turn){.task.run = on_turn, .owner = ledger_owner_key(&request->context)};
-        turns_enter(&request->listener->turns, &request->turn);
+            (struct fair_task){.task.run = on_turn, .owner = client_key_of(&request->context)};
+        fair_queue_enter(&request->listener->turns, &request->turn);
         return true;
     }
     if (request->delay_ms == 0) {
@@ -726,7 +726,7 @@ static struct kfk_request *request_new(struct kfk_conn *conn, const struct kfk_h
     request->raw = session->raw_tokens;
     request->decode_bytes = DECODE_BYTES_MIN;
     request->step = decode;
-    net_arena_set_account(&request->arena, ledger_ref(session->account),
+    net_arena_set_account(&request->arena, pool_ref(session->account),
                           sizeof *request + client_id_size);
     return request;
 }

@@ -1,6 +1,6 @@
 /* request.h -- one Kafka request, and all that its handler needs.
  *
- * The handler of an API (api/table.c) is the first step of a request, and is called on the loop of
+ * The handler of an API (api/api_versions.c) is the first step of a request, and is called on the loop of
  * the connection. Each step leads to exactly one of these calls, at once or later, on any thread:
  *
  *     kfk_respond, kfk_respond_and_close, kfk_respond_nothing, kfk_disconnect    end the handler
@@ -20,7 +20,7 @@
 #ifndef STREAMIT_TRANSPORT_KAFKA_REQUEST_H
 #define STREAMIT_TRANSPORT_KAFKA_REQUEST_H
 
-#include "api/table.h"
+#include "api/api_versions.h"
 #include "errors.h"
 #include "lib/net/output.h"
 #include "session.h"
@@ -68,7 +68,7 @@ struct kfk_request {
     bool offloads;
     struct net_task task;
     struct sti_timer timer;
-    struct turn turn;
+    struct fair_task turn;
     atomic_uint offload_refs; /* see offload_leave */
     uint64_t starved_us;      /* when it first waited for a share; 0: never */
     uint64_t decode_bytes;    /* the memory that the next attempt to decode it may use */

@@ -70,8 +70,8 @@ void kfk_session_fini(struct kfk_session *session)
         session->fetch_free(session->fetch);
     }
     login_free(session->login, session->credentials.secret_len);
-    ledger_close(session->account);
-    ledger_close(session->unread);
+    pool_close(session->account);
+    pool_close(session->unread);
 }
 
 static int other_principal(const struct kfk_session *session, struct sti_err *err)
@@ -86,7 +86,7 @@ static int authenticate(struct kfk_session *session, const struct sti_credential
                         bool may_change, struct sti_err *err)
 {
     struct kfk_listener *listener = session->listener;
-    char principal[sizeof session->principal], owner[LEDGER_OWNER_SIZE];
+    char principal[sizeof session->principal], owner[CLIENT_NAME_SIZE];
     int rc =
         sti_broker_of(&listener->broker)
             ->authenticate(listener->broker.self, credentials, principal, sizeof principal, err);
@@ -96,18 +96,16 @@ static int authenticate(struct kfk_session *session, const struct sti_credential
     if (!may_change) {
         return other_principal(session, err);
     }
-    ledger_owner_of(&(struct sti_request){.principal = principal, .peer = credentials->peer},
-                    owner);
-    struct ledger_account *account = net_memory_open(&listener->memory, owner);
-    struct ledger_account *unread =
-        account != NULL ? ledger_open(&listener->unread.ledger, owner) : NULL;
+    client_name_of(&(struct sti_request){.principal = principal, .peer = credentials->peer}, owner);
+    struct pool_account *account = net_memory_open(&listener->memory, owner);
+    struct pool_account *unread = account != NULL ? pool_open(&listener->unread.pool, owner) : NULL;
     if (unread == NULL) {
-        ledger_close(account);
+        pool_close(account);
         return no_memory(err);
     }
-    ledger_close(session->unread);
+    pool_close(session->unread);
     session->unread = unread;
-    ledger_close(session->account);
+    pool_close(session->account);
     session->account = account;
     session->authenticated = true;
     memcpy(session->principal, principal, strlen(principal) + 1);

@@ -38,9 +38,9 @@ struct kfk_session {
     bool authenticated; /* a check of the credentials has succeeded */
     bool logged_in;     /* kfk_session_login has succeeded */
     char principal[STI_PRINCIPAL_MAX + 1];
-    struct ledger_account *account; /* unauthenticated clients have one in common */
-    struct ledger_account *unread;  /* in listener->unread; NULL until it has authenticated */
-    char *login;                    /* the memory of the identity and the secret */
+    struct pool_account *account; /* unauthenticated clients have one in common */
+    struct pool_account *unread;  /* in listener->unread; NULL until it has authenticated */
+    char *login;                  /* the memory of the identity and the secret */
 };
 
 /* Start the session of a connection that has just opened. @return false if memory has run out */

@@ -7,7 +7,7 @@ function(streamit_fuzzer name)
   cmake_parse_arguments(ARG "WORLD" "" "SOURCES;LINK;INCLUDE" ${ARGN})
   set(corpus "${CMAKE_CURRENT_SOURCE_DIR}/corpus/${name}")
   add_executable(fuzz_${name} fuzz_${name}.c folder.c plugin.c ${ARG_SOURCES})
-  target_link_libraries(fuzz_${name} PRIVATE streamit_flags ${ARG_LINK} lib_base)
+  target_link_libraries(fuzz_${name} PRIVATE streamit_flags ${ARG_LINK} lib_limits lib_base)
   target_include_directories(fuzz_${name} PRIVATE "${CMAKE_CURRENT_SOURCE_DIR}" ${ARG_INCLUDE})
   set_target_properties(fuzz_${name} PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}")
   add_dependencies(fuzzers fuzz_${name})
@@ -29,7 +29,7 @@ endfunction()
 streamit_fuzzer(batch LINK streamit_batch)
 streamit_fuzzer(files SOURCES "${PROJECT_SOURCE_DIR}/broker/partition/producer_state.c" LINK streamit_batch
   INCLUDE "${PROJECT_SOURCE_DIR}")
-streamit_fuzzer(groups SOURCES "${PROJECT_SOURCE_DIR}/broker/groups/charge.c" "${PROJECT_SOURCE_DIR}/broker/groups/pattern.c"
+streamit_fuzzer(groups SOURCES "${PROJECT_SOURCE_DIR}/broker/groups/memory.c" "${PROJECT_SOURCE_DIR}/broker/groups/pattern.c"
   "${PROJECT_SOURCE_DIR}/broker/groups/index.c" "${PROJECT_SOURCE_DIR}/broker/groups/topics.c"
   "${PROJECT_SOURCE_DIR}/broker/groups/group.c" "${PROJECT_SOURCE_DIR}/broker/groups/records.c"
   "${PROJECT_SOURCE_DIR}/broker/groups/classic.c" "${PROJECT_SOURCE_DIR}/broker/groups/classic_records.c"

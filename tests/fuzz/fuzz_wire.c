@@ -6,14 +6,14 @@
  */
 #include <string.h>
 
+#include "codec/produce_decode.h"
+#include "codec/protobuf_reader.h"
+#include "codec/records_encode.h"
 #include "fuzz.h"
 #include "grpc/health/v1/health.pb-c.h"
 #include "grpc/reflection/v1/reflection.pb-c.h"
-#include "produce_decode.h"
-#include "records.h"
 #include "streamit/record_batch.h"
 #include "streamit/v1/streamit.pb-c.h"
-#include "wire.h"
 
 enum { SPANS_MAX = 32, ROWS_MAX = 64, FIELDS_MAX = 65536, BATCH_BYTES_MAX = 65536 };
 

@@ -13,7 +13,7 @@
 
 enum { EPOCHS_MAX = 4096, READ_BYTES = 1 << 20 };
 
-struct known {
+struct trusted_addresses {
     uint64_t *values; /* indexed by offset; 0: not observed */
     int64_t room, end;
     struct {
@@ -23,7 +23,7 @@ struct known {
 };
 
 struct sim_history {
-    struct known partitions[SIM_PARTITIONS_MAX];
+    struct trusted_addresses partitions[SIM_PARTITIONS_MAX];
 };
 
 void sim_history_init(struct sim *sim)
@@ -34,7 +34,7 @@ void sim_history_init(struct sim *sim)
 void sim_history_record(struct sim *sim, int32_t partition, int64_t offset, uint64_t value,
                         const char *source)
 {
-    struct known *known = &sim->history->partitions[partition];
+    struct trusted_addresses *known = &sim->history->partitions[partition];
     if (offset < 0) {
         sim_fail(sim, "partition %d: a record has no offset by %s", (int)partition, source);
     }
@@ -59,7 +59,7 @@ void sim_history_record(struct sim *sim, int32_t partition, int64_t offset, uint
 
 void sim_history_leader(struct sim *sim, int32_t partition, int32_t epoch, int32_t node_id)
 {
-    struct known *known = &sim->history->partitions[partition];
+    struct trusted_addresses *known = &sim->history->partitions[partition];
     uint32_t i = 0;
     while (i < known->leader_count && known->leaders[i].epoch != epoch) {
         i++;

@@ -22,14 +22,14 @@ struct service {
     struct h2 *h2;
     struct h2_conf conf;
     int port;
-    atomic_int file;                        /* the descriptor for /t/file */
-    _Atomic(const uint8_t *) file_data;     /* its bytes, or NULL */
-    atomic_uint begun, closed, answered;    /* counts of calls; answered: closed with OK */
-    atomic_uint open_most;                  /* the most calls at one time, if there is one loop */
-    atomic_uint owners;                     /* slices that lib/http2 has not released */
-    struct ledger_account *_Atomic account; /* is charged for new calls, or NULL */
-    struct h2_call *_Atomic last_call;      /* the latest call; valid until it closes */
-    atomic_int last_code;                   /* the status code of the latest `closed` */
+    atomic_int file;                      /* the descriptor for /t/file */
+    _Atomic(const uint8_t *) file_data;   /* its bytes, or NULL */
+    atomic_uint begun, closed, answered;  /* counts of calls; answered: closed with OK */
+    atomic_uint open_most;                /* the most calls at one time, if there is one loop */
+    atomic_uint owners;                   /* slices that lib/http2 has not released */
+    struct pool_account *_Atomic account; /* is charged for new calls, or NULL */
+    struct h2_call *_Atomic last_call;    /* the latest call; valid until it closes */
+    atomic_int last_code;                 /* the status code of the latest `closed` */
 };
 
 void service_defaults(struct h2_conf *conf);

@@ -777,12 +777,12 @@ static void test_share_of_a_client(void **state)
     struct service s;
     struct h2_conf conf;
     struct raw_frame frame;
-    struct ledger ledger;
+    struct resource_pool pool;
     int fds[3];
     (void)state;
-    ledger_init(&ledger, &(struct ledger_limits){
-                             .what = "bytes", .share_option = "share", .share = 2500000});
-    struct ledger_account *a = ledger_open(&ledger, "a"), *b = ledger_open(&ledger, "b");
+    pool_init(&pool,
+              &(struct pool_limits){.what = "bytes", .share_option = "share", .share = 2500000});
+    struct pool_account *a = pool_open(&pool, "a"), *b = pool_open(&pool, "b");
     service_defaults(&conf);
     service_start(&s, &conf);
     atomic_store(&s.account, a);
@@ -795,16 +795,16 @@ static void test_share_of_a_client(void **state)
     }
     assert_true(reaches(&s.closed, 1)); /* the newest, or one that has stalled meanwhile */
     assert_int_equal(atomic_load(&s.last_code), H2_GRPC_RESOURCE_EXHAUSTED);
-    assert_in_range(ledger_held(a), 2000000, 2500000);
+    assert_in_range(pool_held(a), 2000000, 2500000);
     atomic_store(&s.account, b);
     assert_true(served(s.port));
     for (int i = 0; i < 3; i++) {
         (void)close(fds[i]);
     }
     end(&s);
-    ledger_close(a);
-    ledger_close(b);
-    ledger_fini(&ledger);
+    pool_close(a);
+    pool_close(b);
+    pool_fini(&pool);
 }
 
 /* A client that holds over half of its share gets no window for more than a little. */
@@ -814,13 +814,13 @@ static void test_tight_client_is_slowed_down(void **state)
     struct service s;
     struct h2_conf conf;
     struct raw_frame frame;
-    struct ledger ledger;
+    struct resource_pool pool;
     uint8_t *data = calloc(1, BYTES);
     (void)state;
     assert_non_null(data);
-    ledger_init(&ledger, &(struct ledger_limits){.share = 10 << 20});
-    struct ledger_account *account = ledger_open(&ledger, "a");
-    ledger_force(account, 6 << 20);
+    pool_init(&pool, &(struct pool_limits){.share = 10 << 20});
+    struct pool_account *account = pool_open(&pool, "a");
+    pool_force(account, 6 << 20);
     service_defaults(&conf);
     service_start(&s, &conf);
     atomic_store(&s.account, account);
@@ -833,9 +833,9 @@ static void test_tight_client_is_slowed_down(void **state)
     (void)close(fd);
     free(data);
     end(&s);
-    ledger_give(account, 6 << 20);
-    ledger_close(account);
-    ledger_fini(&ledger);
+    pool_give(account, 6 << 20);
+    pool_close(account);
+    pool_fini(&pool);
 }
 
 /* Messages without bytes take memory too: a client gets no leave for more until they are read. */

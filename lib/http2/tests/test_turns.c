@@ -261,11 +261,11 @@ static void test_a_reset_releases_slices_that_are_not_in_the_output(void **state
 static uint64_t cancel_response(size_t len, int socket_bytes)
 {
     static uint8_t bytes[1 << 20];
-    struct ledger ledger;
+    struct resource_pool pool;
     struct sti_slice slice = sti_slice_borrow(bytes, len);
-    ledger_init(&ledger,
-                &(struct ledger_limits){.what = "bytes", .share_option = "share", .share = 500000});
-    struct ledger_account *account = ledger_open(&ledger, "a");
+    pool_init(&pool,
+              &(struct pool_limits){.what = "bytes", .share_option = "share", .share = 500000});
+    struct pool_account *account = pool_open(&pool, "a");
     h2_call_set_account(last_call, account, 0);
     assert_int_equal(setsockopt(pair[0], SOL_SOCKET, SO_SNDBUF, &socket_bytes, sizeof(int)), 0);
     assert_int_equal(h2_call_send(last_call, &slice, 1), STI_OK);
@@ -273,11 +273,11 @@ static uint64_t cancel_response(size_t len, int socket_bytes)
     assert_true(raw_frame(pair[1], RAW_RST, 0, 1, "\0\0\0\10", 4));
     passes(2);
     assert_int_equal(closed, 1);
-    uint64_t held = conn->closed ? UINT64_MAX : ledger_held(account);
+    uint64_t held = conn->closed ? UINT64_MAX : pool_held(account);
     net_conn_close(conn);
     passes(1);
-    ledger_close(account);
-    ledger_fini(&ledger);
+    pool_close(account);
+    pool_fini(&pool);
     return held;
 }
 
@@ -300,7 +300,7 @@ static void test_a_cancelled_response_that_waits_for_the_window_is_freed(void **
 }
 
 /* Start a call of `account`, and send the beginning of a message. */
-static void start_message(uint32_t stream, struct ledger_account *account)
+static void start_message(uint32_t stream, struct pool_account *account)
 {
     assert_true(raw_call(pair[1], stream, "/t", false));
     passes(2);
@@ -312,31 +312,31 @@ static void start_message(uint32_t stream, struct ledger_account *account)
 static void test_a_large_client_evicts_no_message_of_another(void **state)
 {
     enum { TOTAL = 1 << 20 };
-    struct ledger ledger;
+    struct resource_pool pool;
     (void)state;
-    ledger_init(&ledger, &(struct ledger_limits){.what = "bytes",
-                                                 .total_option = "total",
-                                                 .share_option = "share",
-                                                 .total = TOTAL,
-                                                 .share = TOTAL / 2});
-    struct ledger_account *slow = ledger_open(&ledger, "slow");
-    struct ledger_account *large[] = {ledger_open(&ledger, "a"), ledger_open(&ledger, "b")};
+    pool_init(&pool, &(struct pool_limits){.what = "bytes",
+                                           .total_option = "total",
+                                           .share_option = "share",
+                                           .total = TOTAL,
+                                           .share = TOTAL / 2});
+    struct pool_account *slow = pool_open(&pool, "slow");
+    struct pool_account *large[] = {pool_open(&pool, "a"), pool_open(&pool, "b")};
     start_message(3, slow);
     now_us += 2000000;
     for (int i = 0; i < 2; i++) {
-        ledger_force(large[i], TOTAL * 7 / 16);
+        pool_force(large[i], TOTAL * 7 / 16);
     }
     start_message(5, large[0]);
-    uint64_t kept = ledger_held(slow);
+    uint64_t kept = pool_held(slow);
     unsigned refused = closed;
     net_conn_close(conn);
     passes(1);
     for (int i = 0; i < 2; i++) {
-        ledger_give(large[i], TOTAL * 7 / 16);
-        ledger_close(large[i]);
+        pool_give(large[i], TOTAL * 7 / 16);
+        pool_close(large[i]);
     }
-    ledger_close(slow);
-    ledger_fini(&ledger);
+    pool_close(slow);
+    pool_fini(&pool);
     assert_true(kept > 0);
     assert_int_equal(refused, 1);
 }

@@ -5,7 +5,7 @@
 #include <string.h>
 
 #include "lib/base/encoding.h"
-#include "lib/net/budget.h"
+#include "lib/net/buffer_pool.h"
 #include "lib/net/output.h"
 
 enum { HEADER = 4, READS_MAX = 4, FILE_SLICES = 300 };
@@ -131,12 +131,11 @@ static void on_funded(struct net_waiter *waiter)
 static struct net_buffer *buffer_new(struct net_conn *base, size_t len)
 {
     const struct frames *frames = base->ctx;
-    char owner[LEDGER_OWNER_SIZE];
-    ledger_owner_of(&(struct sti_request){.peer = base->peer}, owner);
-    struct ledger_account *account =
-        frames->ledger != NULL ? ledger_open(frames->ledger, owner) : NULL;
+    char owner[CLIENT_NAME_SIZE];
+    client_name_of(&(struct sti_request){.peer = base->peer}, owner);
+    struct pool_account *account = frames->pool != NULL ? pool_open(frames->pool, owner) : NULL;
     struct net_buffer *buffer = net_buffer_new(base, account, len, 0);
-    ledger_close(account);
+    pool_close(account);
     return buffer;
 }
 

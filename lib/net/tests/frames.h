@@ -15,7 +15,7 @@
 
 #include <semaphore.h>
 
-#include "lib/base/ledger.h"
+#include "lib/limits/resource_pool.h"
 #include "lib/net/net.h"
 
 enum { FRAMES_FILE_BYTES = 75 * (10 + 2000 + 3000 + 100000), FRAMES_REQUEST_MAX = 1 << 20 };
@@ -34,7 +34,7 @@ enum frames_event {
 struct frames {
     const uint8_t *pattern;
     int file;                    /* has the same bytes as `pattern` */
-    struct ledger *ledger;       /* charges requests to the address of their client, or NULL */
+    struct resource_pool *pool;  /* charges requests to the address of their client, or NULL */
     sem_t events[FRAMES_EVENTS]; /* posted once for each event */
     struct request *held;        /* the request of the latest FRAMES_HELD */
     struct net_conn *opened;     /* the connection of the latest FRAMES_OPENED */

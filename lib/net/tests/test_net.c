@@ -298,19 +298,19 @@ static void test_greedy_user_is_evicted_before_a_login(void **state)
     }
 }
 
-static void test_strangers_are_evicted_first_and_known_addresses_last(void **state)
+static void test_unauthenticated_are_evicted_first_and_known_addresses_last(void **state)
 {
     (void)state;
     serve((struct net_conf){.connections_max = 4, .authenticates = true});
     struct client *user = connect_from(1);
     assert_true(frames_release(hold(user, "hu", 2)));
     expect_text(user, "hu");
-    struct client *login = connect_from(1), *strangers[5];
+    struct client *login = connect_from(1), *unauthenticated[5];
     for (int i = 0; i < 5; i++) {
-        strangers[i] = connect_from((uint32_t)(2 + i));
-        expect_echo(strangers[i]);
+        unauthenticated[i] = connect_from((uint32_t)(2 + i));
+        expect_echo(unauthenticated[i]);
     }
-    expect_closed(strangers[2]);
+    expect_closed(unauthenticated[2]);
     expect_echo(user);
     expect_echo(login);
 }
@@ -361,7 +361,7 @@ static void test_many_unused_connections_are_not_spared(void **state)
         (void)connect_from(1);
         struct net_conn *conn = frames.opened;
         borrow(conn);
-        net_stranger_leave(conn, 0); /* as after a handshake with a client certificate */
+        net_unauthenticated_leave(conn, 0); /* as after a handshake with a client certificate */
         net_give_back(conn);
     }
     check_user_stays(user);
@@ -449,9 +449,9 @@ static void test_connection_limit_holds_back_only_its_connection(void **state)
 static void test_share_holds_back_only_its_client(void **state)
 {
     static const uint8_t large[12000] = {'h'};
-    struct ledger ledger;
-    ledger_init(&ledger, &(struct ledger_limits){.total = 100000, .share = 10000});
-    frames.ledger = &ledger;
+    struct resource_pool pool;
+    pool_init(&pool, &(struct pool_limits){.total = 100000, .share = 10000});
+    frames.pool = &pool;
     serve((struct net_conf){0});
     struct client *a = connect_from(1), *also_a = connect_from(1), *b = connect_from(2);
     struct request *held = hold(a, large, sizeof large); /* the first request always fits */
@@ -468,8 +468,8 @@ static void test_share_holds_back_only_its_client(void **state)
     expect_bytes(also_a, pattern, 8000);
     expect_bytes(third_a, pattern, 7000);
     (void)stop(state);
-    frames.ledger = NULL;
-    ledger_fini(&ledger);
+    frames.pool = NULL;
+    pool_fini(&pool);
 }
 
 /* ---- TLS ------------------------------------------------------------------------------------- */
@@ -584,17 +584,17 @@ static void test_refused_connections_get_few_bytes_and_little_time(void **state)
     tls_free(tls);
 }
 
-/* A session of lib/tls and a stranger, on a socket pair. One thread runs both. */
+/* A session of lib/tls and an unauthenticated connection, on a socket pair. One thread runs both. */
 struct duel {
     int fds[2];
     struct tls_session *session;
-    gnutls_session_t stranger;
+    gnutls_session_t unauthenticated;
     gnutls_certificate_credentials_t credentials;
 };
 
 static const char *const versions[] = {"NORMAL:-VERS-ALL:+VERS-TLS1.2",
                                        "NORMAL:-VERS-ALL:+VERS-TLS1.3"};
-static gnutls_pcert_st forged[9]; /* the chain that the stranger sends */
+static gnutls_pcert_st forged[9]; /* the chain that the unauthenticated connection sends */
 static unsigned forged_count;
 static gnutls_privkey_t forger; /* signs, but matches no certificate */
 
@@ -654,17 +654,17 @@ static enum tls_step duel_begin(struct duel *duel, struct tls *tls, const char *
     enum tls_step step = TLS_WANTS_READ;
     unsigned side = dialed ? GNUTLS_SERVER : GNUTLS_CLIENT;
     assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, duel->fds), 0);
-    duel->session = tls_session_new(tls, duel->fds[0], "stranger", dialed);
+    duel->session = tls_session_new(tls, duel->fds[0], "unauthenticated", dialed);
     assert_int_equal(gnutls_certificate_allocate_credentials(&duel->credentials), 0);
     gnutls_certificate_set_retrieve_function2(duel->credentials, forged_get);
-    assert_true(gnutls_init(&duel->stranger, side | GNUTLS_NONBLOCK) == 0 &&
-                gnutls_priority_set_direct(duel->stranger, priority, NULL) == 0 &&
-                gnutls_credentials_set(duel->stranger, GNUTLS_CRD_CERTIFICATE, duel->credentials) ==
-                    0);
-    gnutls_transport_set_int(duel->stranger, duel->fds[1]);
-    gnutls_handshake_set_timeout(duel->stranger, 0);
+    assert_true(gnutls_init(&duel->unauthenticated, side | GNUTLS_NONBLOCK) == 0 &&
+                gnutls_priority_set_direct(duel->unauthenticated, priority, NULL) == 0 &&
+                gnutls_credentials_set(duel->unauthenticated, GNUTLS_CRD_CERTIFICATE,
+                                       duel->credentials) == 0);
+    gnutls_transport_set_int(duel->unauthenticated, duel->fds[1]);
+    gnutls_handshake_set_timeout(duel->unauthenticated, 0);
     for (int i = 0, code = GNUTLS_E_AGAIN; i < 10; i++) {
-        code = code == GNUTLS_E_AGAIN ? gnutls_handshake(duel->stranger) : code;
+        code = code == GNUTLS_E_AGAIN ? gnutls_handshake(duel->unauthenticated) : code;
         step = step == TLS_WANTS_READ ? tls_handshake(duel->session) : step;
     }
     return step;
@@ -676,7 +676,7 @@ static void duel_end(struct duel *duel, const char *error)
         fail_msg("expected \"%s\", got \"%s\"", error, tls_error(duel->session));
     }
     tls_session_free(duel->session);
-    gnutls_deinit(duel->stranger);
+    gnutls_deinit(duel->unauthenticated);
     gnutls_certificate_free_credentials(duel->credentials);
     (void)close(duel->fds[0]);
     (void)close(duel->fds[1]);
@@ -695,7 +695,7 @@ static void expect_refusal(struct tls *tls, const char *error)
     }
 }
 
-/* The stranger's signature is wrong, so each reason shows that no key was used before it. */
+/* The unauthenticated connection's signature is wrong, so each reason shows that no key was used before it. */
 static void test_tls_refuses_expensive_certificates(void **state)
 {
     (void)state;
@@ -733,13 +733,13 @@ static void test_tls_refuses_repeated_key_exchanges(void **state)
     const struct iovec iov = {response, 1};
     struct tls *tls = tls_with_certificate();
     assert_int_equal(duel_begin(&duel, tls, versions[0], false), TLS_DONE);
-    assert_int_equal(gnutls_handshake(duel.stranger), GNUTLS_E_AGAIN);
+    assert_int_equal(gnutls_handshake(duel.unauthenticated), GNUTLS_E_AGAIN);
     assert_true(tls_read(duel.session, &iov, 1) < 0 && errno == EPROTO);
     duel_end(&duel, "Rehandshake");
 
     assert_int_equal(duel_begin(&duel, tls, versions[1], false), TLS_DONE);
     for (int i = 0; i < 100; i++) {
-        assert_int_equal(gnutls_session_key_update(duel.stranger, 0), 0);
+        assert_int_equal(gnutls_session_key_update(duel.unauthenticated, 0), 0);
     }
     for (int i = 0; i < 100; i++) {
         assert_int_equal(tls_read(duel.session, &iov, 1), -1);
@@ -934,7 +934,8 @@ int main(void)
         cmocka_unit_test_teardown(test_pieces_of_memory_and_files, stop),
         cmocka_unit_test_teardown(test_idle_connection_is_evicted, stop),
         cmocka_unit_test_teardown(test_busiest_address_is_evicted_first, stop),
-        cmocka_unit_test_teardown(test_strangers_are_evicted_first_and_known_addresses_last, stop),
+        cmocka_unit_test_teardown(test_unauthenticated_are_evicted_first_and_known_addresses_last,
+                                  stop),
         cmocka_unit_test_teardown(test_greedy_user_is_evicted_before_a_login, stop),
         cmocka_unit_test_teardown(test_many_unused_connections_are_not_spared, stop),
         cmocka_unit_test_teardown(test_the_fullest_loop_evicts, stop),

@@ -9,7 +9,7 @@
 #include <string.h>
 #include <sys/param.h>
 
-#include "lib/net/shares.h"
+#include "lib/net/inflight.h"
 #include "streamit/broker.h"
 
 enum { MIB = 1 << 20, CALLS = 301, PUBLIC_CALLS = 4, UNREAD = 128 * MIB, WANTED = 50 * MIB };
@@ -28,11 +28,11 @@ static int setup(void **state)
     memset(calls, 0, sizeof calls);
     net_shares_init(&shares);
     for (int i = 0; i < NET_SHARE_KINDS; i++) {
-        ledger_init(&shares.pools[i].ledger, &(struct ledger_limits){.what = "",
-                                                                     .total_option = "",
-                                                                     .share_option = "",
-                                                                     .total = totals[i],
-                                                                     .share = limits[i]});
+        pool_init(&shares.pools[i].pool, &(struct pool_limits){.what = "",
+                                                               .total_option = "",
+                                                               .share_option = "",
+                                                               .total = totals[i],
+                                                               .share = limits[i]});
     }
     return 0;
 }
@@ -90,13 +90,13 @@ static void test_a_search_passes_only_some_pinned_calls(void **state)
     }
     assert_int_equal(enter(CALLS, 1, false), STI_OK);
     assert_ptr_equal(displaced, &calls[CALLS - 1]);
-    assert_int_equal(shares.pools[NET_SHARE_CALLS].ledger.refusals, 2);
+    assert_int_equal(shares.pools[NET_SHARE_CALLS].pool.refusals, 2);
 }
 
 static void test_a_full_pool_refuses_all_but_public_calls(void **state)
 {
     (void)state;
-    shares.pools[NET_SHARE_CALLS].ledger.limits.total = 3;
+    shares.pools[NET_SHARE_CALLS].pool.limits.total = 3;
     for (int i = 0; i < 4; i++) {
         assert_int_equal(enter(i, i % 2, false), i < 3 ? STI_OK : STI_E_THROTTLED);
     }
@@ -105,12 +105,12 @@ static void test_a_full_pool_refuses_all_but_public_calls(void **state)
 
 static void test_responses_shrink_to_one_batch_before_the_limit(void **state)
 {
-    const struct ledger *pool = &shares.pools[NET_SHARE_UNREAD].ledger;
+    const struct resource_pool *pool = &shares.pools[NET_SHARE_UNREAD].pool;
     int served = 0;
     (void)state;
     for (;; served++) {
         struct net_unread *unread = response(served);
-        uint64_t max_bytes = ledger_grant(unread->account, WANTED);
+        uint64_t max_bytes = pool_grant(unread->account, WANTED);
         assert_in_range(max_bytes, served == 0 ? WANTED : 1, WANTED);
         assert_int_equal(pool->refusals > 0, served > 1);
         if (net_unread_charge(unread, MAX(max_bytes / MIB, 1) * MIB, max_bytes, NULL) != STI_OK) {

@@ -130,7 +130,7 @@ static void check_admitted(size_t max)
         (void)admit_from(1000 + i, fds[2 * i + 1]);
         LIST_FOR_EACH (open, &net->loops->conns, struct net_conn, loop_node) {
             if (open->refusal == NULL) {
-                net_stranger_leave(open, 0);
+                net_unauthenticated_leave(open, 0);
                 net_conn_set_busy(open);
                 admitted++;
             }
@@ -164,7 +164,7 @@ enum { CROWD = 300 }; /* one search can evict two of them */
 static int crowd[CROWD + 32][2];
 static size_t crowd_count;
 
-/* Open busy connections of a user, or strangers if `user` is 0. */
+/* Open busy connections of a user, or unauthenticated connections if `user` is 0. */
 static void crowd_add(size_t count, uint64_t user)
 {
     net->conf.authenticates = true;
@@ -252,7 +252,7 @@ static void check_room_is_made(uint64_t user)
 {
     enum { ELSEWHERE = 10 };
     share_limit(0);
-    net_stranger_leave(conn, 0);
+    net_unauthenticated_leave(conn, 0);
     crowd_add(CROWD - 1, user);
     sti_metric_add(net->conf.all_connections, ELSEWHERE);
     clock_us += 50000;
@@ -262,7 +262,7 @@ static void check_room_is_made(uint64_t user)
     crowd_close();
 }
 
-static void test_strangers_make_room_for_another_listener(void **state)
+static void test_unauthenticated_make_room_for_another_listener(void **state)
 {
     (void)state;
     check_room_is_made(0);
@@ -281,7 +281,7 @@ static void test_an_address_with_most_connections_evicts_none_on_other_loops(voi
     net->conf.connections_max = 4;
     for (int i = 0; i < 4; i++) {
         LIST_FOR_EACH (open, &net->loops->conns, struct net_conn, loop_node) {
-            net_stranger_leave(open, 0);
+            net_unauthenticated_leave(open, 0);
             net_conn_set_busy(open);
         }
         (void)admit(fds[i]);
@@ -300,10 +300,10 @@ static void test_waiting_buffers_cost_no_memory_and_little_time(void **state)
     static struct net_waiter waiters[MANY];
     const size_t page = (size_t)sysconf(_SC_PAGESIZE);
     struct net_buffer *buffers[MANY];
-    struct ledger ledger;
+    struct resource_pool counted;
     (void)state;
-    ledger_init(&ledger, &(struct ledger_limits){.share = LEN});
-    struct ledger_account *account = ledger_open(&ledger, "eve");
+    pool_init(&counted, &(struct pool_limits){.share = LEN});
+    struct pool_account *account = pool_open(&counted, "eve");
     struct net_buffer *used = net_buffer_new(conn, account, LEN, 0);
     memset(used->data, 1, LEN);
     net_buffer_free(used);
@@ -320,8 +320,8 @@ static void test_waiting_buffers_cost_no_memory_and_little_time(void **state)
         net_waiter_cancel(&waiters[i]);
         net_buffer_free(buffers[i]);
     }
-    ledger_close(account);
-    ledger_fini(&ledger);
+    pool_close(account);
+    pool_fini(&counted);
 }
 
 static void test_a_reset_closes_a_connection_that_is_no_longer_read(void **state)
@@ -498,7 +498,7 @@ int main(void)
         TEST(test_slow_searches_pause_the_listener),
         TEST(test_a_long_pass_is_no_debt_of_searches),
         TEST(test_a_small_listener_leaves_evictions_to_the_large_one),
-        TEST(test_strangers_make_room_for_another_listener),
+        TEST(test_unauthenticated_make_room_for_another_listener),
         TEST(test_a_greedy_user_makes_room_for_another_listener),
         cmocka_unit_test_prestate_setup_teardown(
             test_an_address_with_most_connections_evicts_none_on_other_loops, setup, teardown,

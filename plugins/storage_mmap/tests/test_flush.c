@@ -668,7 +668,7 @@ static void test_write_behind_syncs_nothing_but_can_fail(void **state)
 static void test_a_commit_does_not_wait_for_background_syncs(void **state)
 {
     (void)state;
-    struct turns *background = &part->store->turns;
+    struct fair_queue *background = &part->store->turns;
     pthread_mutex_lock(&background->mu);
     background->owners[background->running++] = 0; /* takes the only place */
     background->max = 1;
@@ -689,7 +689,7 @@ static void test_a_commit_does_not_wait_for_background_syncs(void **state)
     assert_false(waits);
     assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
     assert_int_equal(check_truth(), 3);
-    turns_leave(background, 0);
+    fair_queue_leave(background, 0);
 }
 
 static _Atomic int publications;

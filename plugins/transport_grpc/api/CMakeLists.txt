@@ -9,11 +9,11 @@ add_custom_command(OUTPUT "${descriptor_set}"
   DEPENDS ${proto_paths} VERBATIM)
 add_custom_target(grpc_services_descriptors DEPENDS "${descriptor_set}")
 
-add_library(grpc_services STATIC access.c batches.c calls.c clients.c cluster.c context.c descriptors.c fetch.c fetch_encode.c fetch_stream.c groups.c
-  health.c connection_order.c leader.c metrics.c stream_order.c park.c produce.c produce_decode.c produce_stream.c records.c reflection.c reload.c remote.c rpc.c services.c
-  status_map.c topics.c transactions.c wire.c
-  keys.c message.c job.c nested.c links.c subcall.c route_request.c route.c routed.c reader.c routed_fetch_stream.c consume_member.c consume.c)
-set_source_files_properties(descriptors.c PROPERTIES OBJECT_DEPENDS "${descriptor_set}"
+add_library(grpc_services STATIC handlers/access.c codec/records_decode.c calls.c client_limits.c handlers/cluster.c context.c handlers/descriptors.c handlers/fetch.c codec/fetch_encode.c handlers/fetch_stream.c handlers/groups.c
+  handlers/health.c handlers/connection_order.c handlers/leader.c metrics.c handlers/stream_order.c waiting_calls.c handlers/produce.c codec/produce_decode.c handlers/produce_stream.c codec/records_encode.c handlers/reflection.c handlers/reload.c handlers/remote.c rpc.c services.c
+  codec/status_map.c handlers/topics.c handlers/transactions.c codec/protobuf_reader.c
+  handlers/partitioner.c forward/message.c forward/async_call.c forward/local_call.c forward/peer_connections.c forward/internal_call.c forward/route_request.c forward/route.c forward/routed.c forward/multi_leader_fetch.c forward/routed_fetch_stream.c consume/consume_member.c consume/consume.c)
+set_source_files_properties(handlers/descriptors.c PROPERTIES OBJECT_DEPENDS "${descriptor_set}"
   COMPILE_DEFINITIONS "GSV_DESCRIPTOR_SET=\"${descriptor_set}\"")
 add_dependencies(grpc_services grpc_services_descriptors)
 target_include_directories(grpc_services PUBLIC "${CMAKE_CURRENT_SOURCE_DIR}")

@@ -312,7 +312,7 @@ static int payload_charge(struct gsv_rpc *rpc, struct sti_err *err)
         return STI_OK;
     }
     rpc->payload.account = rpc->arena.account;
-    ledger_force(rpc->payload.account, len);
+    pool_force(rpc->payload.account, len);
     return rpc->method->payload ? net_arena_check(&rpc->arena, 0, err) : STI_OK;
 }
 

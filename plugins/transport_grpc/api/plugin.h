@@ -7,7 +7,7 @@
 #define STREAMIT_TRANSPORT_GRPC_API_PLUGIN_H
 
 #include "lib/base/option_row.h"
-#include "lib/base/pool_sizes.h"
+#include "lib/limits/pool_sizes.h"
 #include "services.h"
 
 /* The interface "streamit.transport". The plugin's instance begins with `struct gsv *`. */

@@ -2,10 +2,10 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "lib/base/ledger.h"
+#include "codec/protobuf_reader.h"
+#include "codec/status_map.h"
+#include "lib/limits/resource_pool.h"
 #include "rpc.h"
-#include "status_map.h"
-#include "wire.h"
 
 enum {
     SMALL_REQUEST_BYTES_MAX = 1 << 20, /* of every message that is unpacked rather than streamed */
@@ -61,19 +61,19 @@ void gsv_rpc_unref(struct gsv_rpc *rpc)
     gsv_payload_release(&rpc->payload);
     gsv_answer_release(rpc);
     net_arena_fini(&rpc->arena);
-    ledger_close(rpc->arena.account);
+    pool_close(rpc->arena.account);
     pthread_mutex_destroy(&rpc->mu);
     rpc->wire->free(rpc);
     gsv_active_drop(gsv, method);
 }
 
-static void turn_run(struct gsv_rpc *rpc, struct turns *turns)
+static void turn_run(struct gsv_rpc *rpc, struct fair_queue *turns)
 {
     uint64_t owner = rpc->turn.owner;
     uint64_t began_us = gsv_work_begin(rpc);
     rpc->posted->run(rpc->posted);
     gsv_work_end(rpc, began_us);
-    turns_leave(turns, owner);
+    fair_queue_leave(turns, owner);
     gsv_rpc_unref(rpc);
 }
 
@@ -94,8 +94,8 @@ static void post(struct gsv_rpc *rpc, struct sti_task *task, bool large)
     gsv_rpc_ref(rpc);
     rpc->posted = task;
     rpc->turn.task.run = large ? on_large_turn : on_turn;
-    rpc->turn.owner = ledger_owner_key(&rpc->request);
-    turns_enter(large ? rpc->gsv->large : &rpc->gsv->turns, &rpc->turn);
+    rpc->turn.owner = client_key_of(&rpc->request);
+    fair_queue_enter(large ? rpc->gsv->large : &rpc->gsv->turns, &rpc->turn);
 }
 
 void gsv_rpc_post(struct gsv_rpc *rpc, struct sti_task *task)
@@ -127,7 +127,7 @@ void gsv_payload_release(struct gsv_payload *payload)
 {
     struct sti_slice *slices = payload->scattered == NULL ? &payload->whole : payload->scattered;
     if (payload->account != NULL) {
-        ledger_give(payload->account, gsv_payload_len(payload));
+        pool_give(payload->account, gsv_payload_len(payload));
     }
     for (size_t i = 0; i < payload->count; i++) {
         sti_slice_release(&slices[i]);
@@ -147,7 +147,7 @@ static void answer_charge(struct gsv_rpc *rpc, const struct sti_slice *slices, s
         bytes += slices[i].owner == NULL ? slices[i].len : 0;
     }
     if (bytes > TINY_REPLY_BYTES) {
-        ledger_force(rpc->arena.account, bytes);
+        pool_force(rpc->arena.account, bytes);
         (void)atomic_fetch_add(&rpc->answer_bytes, bytes);
     }
 }
@@ -156,7 +156,7 @@ void gsv_answer_release(struct gsv_rpc *rpc)
 {
     uint64_t bytes = atomic_exchange(&rpc->answer_bytes, 0);
     if (bytes > 0) {
-        ledger_give(rpc->arena.account, bytes);
+        pool_give(rpc->arena.account, bytes);
     }
 }
 

@@ -100,9 +100,9 @@ struct gsv_shard {
     pthread_mutex_t mu;
     struct list parked;   /* of struct gsv_rpc */
     struct list admitted; /* see gsv_watch_credentials */
-    struct list holders;  /* see connection_order.c */
+    struct list holders;  /* see handlers/connection_order.c */
     atomic_uint holder_count;
-    struct gsv_member *members; /* members between two polls, oldest first (groups.c) */
+    struct gsv_member *members; /* members between two polls, oldest first (handlers/groups.c) */
     uint32_t member_count;
 };
 
@@ -119,12 +119,12 @@ struct gsv {
 
     char trace_zero[33]; /* the generated trace id with the number 0; its first half is random */
     _Atomic uint64_t trace_number;
-    atomic_bool draining; /* answer broker calls with UNAVAILABLE */
-    atomic_bool ended;    /* end every stream */
-    atomic_uint active;   /* calls in progress */
-    atomic_uint streams;  /* health watches and reflection streams among them */
-    struct turns turns;   /* see gsv_rpc_post */
-    struct turns *large;  /* the broker's queue, or else `turns`. Constant from gsv_start on */
+    atomic_bool draining;     /* answer broker calls with UNAVAILABLE */
+    atomic_bool ended;        /* end every stream */
+    atomic_uint active;       /* calls in progress */
+    atomic_uint streams;      /* health watches and reflection streams among them */
+    struct fair_queue turns;  /* see gsv_rpc_post */
+    struct fair_queue *large; /* the broker's queue, or else `turns`. Constant from gsv_start on */
     pthread_mutex_t wait_mu;
     pthread_cond_t wait_cond; /* signalled when `active` falls */
     atomic_bool waiting;      /* a thread waits on wait_cond */
@@ -135,7 +135,7 @@ struct gsv {
 
     struct gsv_shard shards[GSV_SHARDS];
     struct net_shares shares;
-    struct net_memory memory; /* of calls; see clients.c */
+    struct net_memory memory; /* of calls; see client_limits.c */
     struct gsv_watch_list *watches;
     struct gsv_links *_Atomic links; /* NULL unless this node forwards calls */
     atomic_uint keyless_rows;        /* spreads the records without a key over the partitions */
@@ -240,7 +240,7 @@ int gsv_context_continues(struct gsv_rpc *rpc, struct sti_err *err);
 struct gsv_shard *gsv_shard_of(struct gsv_rpc *rpc);
 struct gsv_shard *gsv_shard_at(struct gsv *gsv, uint64_t connection);
 
-/* ---- clients.c: limits for each client */
+/* ---- client_limits.c: limits for each client */
 /* Initialize gsv->shares, after gsv->memory. */
 void gsv_clients_init(struct gsv *gsv);
 /* Start and end the reports of what clients hold. gsv_clients_unpublish may be called again. */
@@ -266,7 +266,7 @@ int gsv_client_charge(struct gsv_rpc *rpc, uint64_t bytes, uint64_t max_bytes, b
 /* Reduce the charge of the current response to `left` bytes. */
 void gsv_client_reduce_charge(struct gsv_rpc *rpc, uint64_t left);
 
-/* ---- connection_order.c: the order of the produce calls of one connection ---- */
+/* ---- handlers/connection_order.c: the order of the produce calls of one connection ---- */
 /* Check that a produce call is next on its connection. @return false if it was queued behind
  * another call and will be handled later */
 bool gsv_conn_order_enter(struct gsv_rpc *rpc);
@@ -276,7 +276,7 @@ void gsv_conn_order_suspend(struct gsv_rpc *rpc);
 /* Handle the calls that have waited. The caller holds a reference. Any thread. */
 void gsv_conn_order_resume(struct gsv_rpc *rpc);
 
-/* ---- park.c: the lists of calls, for drain, stop and expired credentials */
+/* ---- waiting_calls.c: the lists of calls, for drain, stop and expired credentials */
 void gsv_park(struct gsv_rpc *rpc);
 /* Remove a call from the list. Has no effect if it is not parked. */
 void gsv_unpark(struct gsv_rpc *rpc);
@@ -360,7 +360,7 @@ void gsv_produce_stream_closed(struct gsv_rpc *rpc);
  */
 void gsv_produce_stream_drain(struct gsv_rpc *rpc);
 
-/* Calls that are served by a job (job.h), and their events. */
+/* Calls that are served by a job (forward/async_call.h), and their events. */
 void gsv_routed_handle(struct gsv_rpc *rpc);
 void gsv_routed_produce_stream_handle(struct gsv_rpc *rpc);
 void gsv_routed_fetch_stream_handle(struct gsv_rpc *rpc);
@@ -380,7 +380,7 @@ void gsv_health_watch_handle(struct gsv_rpc *rpc);
 void gsv_health_watch_sent(struct gsv_rpc *rpc);
 void gsv_health_watch_closed(struct gsv_rpc *rpc);
 
-/* ---- leader.c ---- */
+/* ---- handlers/leader.c ---- */
 /* Get the address at which the client of a call can reach a node. @return false if it is unknown */
 bool gsv_node_address(const struct gsv_rpc *rpc, int32_t node_id, char host[GSV_HOST_SIZE],
                       int32_t *port);
@@ -391,7 +391,7 @@ int gsv_locate(const struct gsv *gsv, struct sti_location *location);
 /* Choose the advertised host of this listener. */
 void gsv_advertised_init(struct gsv *gsv);
 
-/* ---- links.c ---- */
+/* ---- forward/peer_connections.c ---- */
 /* Begin to forward calls, and to serve those of other nodes.
  * @return STI_OK, STI_E_NO_MEMORY, or an error of the peer plugin */
 int gsv_links_start(struct gsv *gsv, struct sti_err *err);
@@ -401,7 +401,7 @@ void gsv_links_dismiss_if_unready(struct gsv_rpc *rpc);
 void gsv_links_stop(struct gsv *gsv);
 void gsv_links_free(struct gsv *gsv);
 
-/* ---- health.c: watches ---- */
+/* ---- handlers/health.c: watches ---- */
 int gsv_watches_new(struct gsv *gsv, struct sti_err *err);
 /* Send the present state to all watchers. */
 void gsv_watches_notify(struct gsv *gsv);

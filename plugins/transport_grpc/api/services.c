@@ -33,7 +33,7 @@ int gsv_new(const struct sti_host *host, const struct gsv_conf *conf, const stru
     net_memory_init(&gsv->memory, host, conf->memory_bytes_max);
     gsv_clients_init(gsv);
     pthread_mutex_init(&gsv->wait_mu, NULL);
-    turns_init_cpu(&gsv->turns, host);
+    fair_queue_init_cpu(&gsv->turns, host);
     gsv->large = &gsv->turns;
     pthread_cond_init(&gsv->wait_cond, NULL);
     for (unsigned i = 0; i < GSV_SHARDS; i++) {
@@ -50,7 +50,7 @@ void gsv_free(struct gsv *gsv)
         pthread_mutex_destroy(&gsv->shards[i].mu);
     }
     pthread_cond_destroy(&gsv->wait_cond);
-    turns_fini(&gsv->turns);
+    fair_queue_fini(&gsv->turns);
     pthread_mutex_destroy(&gsv->wait_mu);
     gsv_watches_free(gsv);
     gsv_members_free(gsv);

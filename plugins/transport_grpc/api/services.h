@@ -21,11 +21,11 @@
 #include <stdatomic.h>
 
 #include "lib/base/list.h"
-#include "lib/base/turns.h"
 #include "lib/http2/http2.h"
+#include "lib/limits/fair_queue.h"
 #include "lib/net/arena.h"
+#include "lib/net/inflight.h"
 #include "lib/net/listener.h"
-#include "lib/net/shares.h"
 #include "lib/tls/tls.h"
 #include "streamit/auth.h"
 #include "streamit/request.h"
@@ -63,11 +63,11 @@ struct gsv_wire {
     /* Charge the messages of this call to an account, from their first byte on. NULL if the
      * transport cannot; the services then charge a message when it is complete.
      * @thread within gsv_begin */
-    void (*charge)(struct gsv_rpc *rpc, struct ledger_account *account, uint64_t key);
+    void (*charge)(struct gsv_rpc *rpc, struct pool_account *account, uint64_t key);
     /* The account that `charge` last got on the connection of this call, borrowed; NULL if it came
      * with another key. It saves a lookup. The function is NULL if the transport keeps none.
      * @thread within gsv_begin */
-    struct ledger_account *(*last_account)(struct gsv_rpc *rpc, uint64_t key);
+    struct pool_account *(*last_account)(struct gsv_rpc *rpc, uint64_t key);
     /* Free the call. Its last reference is gone. */
     void (*free)(struct gsv_rpc *rpc);
     size_t call_bytes;       /* about what the transport allocates for a call, with the gsv_rpc */
@@ -118,10 +118,10 @@ struct gsv_conf {
 
 /* A received message. The struct may be moved. Release it once. */
 struct gsv_payload {
-    struct sti_slice whole;         /* a message in one piece */
-    struct sti_slice *scattered;    /* or its pieces, in an allocated array */
-    size_t count;                   /* number of pieces; 0: no message */
-    struct ledger_account *account; /* borrowed; NULL unless the services have charged it */
+    struct sti_slice whole;       /* a message in one piece */
+    struct sti_slice *scattered;  /* or its pieces, in an allocated array */
+    size_t count;                 /* number of pieces; 0: no message */
+    struct pool_account *account; /* borrowed; NULL unless the services have charged it */
 };
 
 /* The state of one call. The transport may use `request` and `retry_after_ms`; the rest belongs to
@@ -131,9 +131,9 @@ struct gsv_rpc {
     const struct gsv_wire *wire;
     const struct gsv_method *method;
     const struct gsv_method *server; /* gets the events: `method`, or its routed form */
-    bool nested;                     /* see subcall.h */
+    bool nested;                     /* see forward/internal_call.h */
     atomic_uint refs;
-    struct turn turn; /* waits to run `posted`: see gsv_rpc_post */
+    struct fair_task turn; /* waits to run `posted`: see gsv_rpc_post */
     struct sti_task *posted;
     struct sti_request request;         /* strings are in the arena */
     struct sti_credentials credentials; /* strings are in the arena */
@@ -168,7 +168,7 @@ struct gsv_rpc {
     uint8_t revoked_sweeps;  /* @thread the sweep */
 
     uint64_t client_key;    /* net_share_key of an admitted call */
-    struct net_share share; /* see clients.c; guarded by mu */
+    struct net_share share; /* see client_limits.c; guarded by mu */
     bool made;              /* the unread bytes are also charged to the client's memory */
 };
 

@@ -15,7 +15,7 @@
 #include <unistd.h>
 
 #include "lib/base/address.h"
-#include "lib/base/pool_sizes.h"
+#include "lib/limits/pool_sizes.h"
 #include "thread_check.h"
 #include "transport.h"
 

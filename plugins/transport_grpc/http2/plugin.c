@@ -96,12 +96,12 @@ static bool wire_later(struct gsv_rpc *rpc)
     return h2_call_defer(h2_of(rpc), on_deferred);
 }
 
-static void wire_charge(struct gsv_rpc *rpc, struct ledger_account *account, uint64_t key)
+static void wire_charge(struct gsv_rpc *rpc, struct pool_account *account, uint64_t key)
 {
     h2_call_set_account(h2_of(rpc), account, key);
 }
 
-static struct ledger_account *wire_last_account(struct gsv_rpc *rpc, uint64_t key)
+static struct pool_account *wire_last_account(struct gsv_rpc *rpc, uint64_t key)
 {
     return h2_call_last_account(h2_of(rpc), key);
 }

@@ -7,7 +7,7 @@
 #include <string.h>
 #include <sys/param.h>
 
-#include "access.h"
+#include "access_call.h"
 
 #define CLUSTER_NAME "kafka-cluster"
 #define COUNT(array) ((int)(sizeof(array) / sizeof *(array)))

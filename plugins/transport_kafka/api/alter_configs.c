@@ -1,4 +1,4 @@
-/* alter_configs.c -- AlterConfigs and IncrementalAlterConfigs. change.h runs their resources.
+/* alter_configs.c -- AlterConfigs and IncrementalAlterConfigs. topic_admin.h runs their resources.
  *
  * The default broker (the name "") stands for the defaults of all topics. A single broker accepts
  * only the throttled rates, which the reassignment tool sets; they are also the cluster's.
@@ -8,7 +8,7 @@
  */
 #include <stdio.h>
 
-#include "change.h"
+#include "topic_admin.h"
 
 enum { OPERATION_SET, OPERATION_DELETE, OPERATION_APPEND, OPERATION_SUBTRACT };
 enum { ROW_BYTES = 512 };

@@ -6,7 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "access.h"
+#include "access_call.h"
 
 enum { SHA_256 = 1, SHA_512 = 2 }; /* Kafka's numbers of the mechanisms */
 

@@ -143,7 +143,7 @@ static void drop_records(struct sti_fetch_row *row)
  * @return false if the client has no memory for that now */
 static bool copy_small(struct kfk_request *request, const struct sti_fetch *call, uint64_t wanted)
 {
-    uint64_t room = ledger_grant(request->arena.account, MIN(wanted, kfk_room(request) / 2));
+    uint64_t room = pool_grant(request->arena.account, MIN(wanted, kfk_room(request) / 2));
     bool first = true;
     if (net_arena_reserve(&request->arena, room, NULL) != STI_OK) {
         return false;
@@ -169,7 +169,7 @@ static bool copy_aborted(struct kfk_request *request, const struct fetch *fetch,
 {
     /* The copy and its encoding need twice the room. */
     uint64_t room =
-        (ledger_grant(request->arena.account, MIN(2 * len, kfk_room(request) / 2)) + 1) / 2;
+        (pool_grant(request->arena.account, MIN(2 * len, kfk_room(request) / 2)) + 1) / 2;
     uint64_t used = 0;
     if (net_arena_reserve(&request->arena, 2 * room, NULL) != STI_OK) {
         return false;
@@ -324,7 +324,7 @@ static void release(struct kfk_request *request)
     struct fetch *fetch = request->state;
     sti_fetch_release(&fetch->call);
     (void)net_unread_release(&fetch->unread, 0);
-    ledger_close(fetch->unread.account);
+    pool_close(fetch->unread.account);
 }
 
 static void fetch_without_session(struct kfk_request *request);
@@ -332,7 +332,7 @@ static void fetch_without_session(struct kfk_request *request);
 static void submit(struct kfk_request *request)
 {
     struct fetch *fetch = request->state;
-    fetch->call.max_bytes = (uint32_t)ledger_grant(fetch->unread.account, fetch->call.max_bytes);
+    fetch->call.max_bytes = (uint32_t)pool_grant(fetch->unread.account, fetch->call.max_bytes);
     request->cancel = cancel;
     int rc = kfk_broker(request)->fetch(kfk_broker_self(request), &fetch->call, NULL);
     if (rc == STI_OK) {
@@ -407,7 +407,7 @@ static bool fetch_new(struct kfk_request *request, struct sti_watch *watch)
         .done = fetch_done,
         .user = request,
         .watch = watch};
-    fetch->unread.account = ledger_ref(request->session->unread);
+    fetch->unread.account = pool_ref(request->session->unread);
     request->state = fetch;
     request->release = release;
     return true;

@@ -27,7 +27,7 @@ struct fetch_session {
     int32_t id, epoch; /* the next request must have both */
     bool by_id;
     struct hash_table entries;
-    struct ledger_account *account;
+    struct pool_account *account;
     uint64_t bytes;   /* what the entries need now */
     uint64_t charged; /* the maximum of `bytes`, because the tables never shrink */
 };
@@ -58,7 +58,7 @@ static bool cover(struct fetch_session *session, uint64_t bytes)
     if (needed <= session->charged) {
         return true;
     }
-    if (ledger_take(session->account, needed - session->charged) != LEDGER_OK) {
+    if (pool_take(session->account, needed - session->charged) != POOL_OK) {
         return false;
     }
     session->charged = needed;
@@ -162,8 +162,8 @@ static void session_free(void *arg)
         free(entry);
     }
     if (session->account != NULL) {
-        ledger_give(session->account, session->charged);
-        ledger_close(session->account);
+        pool_give(session->account, session->charged);
+        pool_close(session->account);
     }
     hash_table_fini(&session->entries);
     free(session);
@@ -190,7 +190,7 @@ static struct fetch_session *session_begin(struct kfk_request *request, size_t c
     session->id = (int32_t)(random % INT32_MAX) + 1;
     session->broker = listener->broker;
     session->by_id = request->version >= KFK_FETCH_ID_VERSION;
-    session->account = ledger_open(&listener->fetch_sessions, request->session->account->owner);
+    session->account = pool_open(&listener->fetch_sessions, request->session->account->owner);
     if (session->account == NULL || !cover(session, count * entry_bytes("")) ||
         (session->watch = kfk_broker(request)->watch_open(kfk_broker_self(request))) == NULL) {
         session_free(session);

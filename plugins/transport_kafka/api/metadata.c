@@ -3,7 +3,7 @@
 #include <sys/param.h>
 
 #include "config_names.h"
-#include "snapshot.h"
+#include "metadata_view.h"
 
 enum {
     FIRST_VERSION_WITH_IDS = 12, /* versions 10 and 11 have the fields, but may not use them */

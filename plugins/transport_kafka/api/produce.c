@@ -11,7 +11,7 @@
 #include <string.h>
 
 #include "lib/base/encoding.h"
-#include "lib/net/budget.h"
+#include "lib/net/buffer_pool.h"
 #include "partitions.h"
 #include "streamit/record_batch.h"
 #include "transaction_call.h"

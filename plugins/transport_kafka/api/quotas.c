@@ -5,7 +5,7 @@
  */
 #include <string.h>
 
-#include "access.h"
+#include "access_call.h"
 
 #define USER        "user"
 #define CLIENT_ID   "client-id"

@@ -5,8 +5,8 @@
  */
 #include <sys/param.h>
 
+#include "metadata_view.h"
 #include "partitions.h"
-#include "snapshot.h"
 
 enum {
     ELECTION_PREFERRED = 0,

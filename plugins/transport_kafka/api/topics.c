@@ -1,8 +1,8 @@
-/* topics.c -- CreateTopics, DeleteTopics and CreatePartitions. change.h runs their items.
+/* topics.c -- CreateTopics, DeleteTopics and CreatePartitions. topic_admin.h runs their items.
  *
  * timeout_ms is not used: an item is answered when its change is committed and this node serves it.
  */
-#include "change.h"
+#include "topic_admin.h"
 
 #include "streamit/broker_topology.h"
 

@@ -218,7 +218,7 @@ static int setup(void **state)
                                      .read_areas = read_area,
                                      .work = sti_work_new()};
     net_memory_init(&listener.memory, &host, 0);
-    turns_init(&listener.turns, &host, 2, 1);
+    fair_queue_init(&listener.turns, &host, 2, 1);
     net_unread_init(&listener.unread, &host, (uint64_t)conf.unread_bytes_per_client_max);
     kfk_metrics_init(&listener);
     fetch_status = produce_status = STI_OK;
@@ -240,8 +240,8 @@ static int teardown(void **state)
     net_loop_pass(listener.net->loops);
     net_current_loop = NULL;
     net_free(listener.net);
-    turns_fini(&listener.turns);
-    ledger_fini(&listener.unread.ledger);
+    fair_queue_fini(&listener.turns);
+    pool_fini(&listener.unread.pool);
     net_memory_fini(&listener.memory);
     sti_work_free(listener.work);
     (void)close(pair[1]);
@@ -503,9 +503,9 @@ static void test_a_wide_produce_retries_less_often(void **state)
 
 static void test_fetches_beyond_the_unread_limit_wait(void **state)
 {
-    struct ledger_account *unread = STI_CONTAINER_OF(conn, struct kfk_conn, base)->session.unread;
+    struct pool_account *unread = STI_CONTAINER_OF(conn, struct kfk_conn, base)->session.unread;
     (void)state;
-    ledger_force(unread, 1 << 20);
+    pool_force(unread, 1 << 20);
     send_fetch(1);
     open_fetch->rows[0]->slices[0] = sti_slice_borrow("batch", 5);
     open_fetch->rows[0]->slice_count = 1;
@@ -514,7 +514,7 @@ static void test_fetches_beyond_the_unread_limit_wait(void **state)
     assert_int_equal(armed_us, NOW_US + 20000);
     fire_timer();
     await_response();
-    ledger_give(unread, 1 << 20);
+    pool_give(unread, 1 << 20);
 }
 
 int main(void)

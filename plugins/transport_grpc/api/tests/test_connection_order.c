@@ -233,7 +233,7 @@ static uint64_t slow_clock_us(void *ctx, int clock_id)
     static _Atomic uint64_t now_us;
     (void)ctx;
     (void)clock_id;
-    return atomic_fetch_add(&now_us, TURN_US);
+    return atomic_fetch_add(&now_us, FAIR_SLICE_US);
 }
 
 static void test_queued_calls_do_not_extend_a_turn(void **state)

@@ -14,11 +14,11 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "codec/protobuf_reader.h"
 #include "copies.h"
 #include "grpc_client.h"
 #include "served.h"
 #include "streamit/record_batch.h"
-#include "wire.h"
 
 #define API "/streamit.v1.StreamIt/"
 

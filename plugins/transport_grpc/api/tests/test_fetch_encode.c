@@ -9,7 +9,7 @@
 #include <cmocka.h>
 #include <string.h>
 
-#include "fetch.h"
+#include "handlers/fetch.h"
 
 enum { ROWS = 4, BYTES = 300000 };
 

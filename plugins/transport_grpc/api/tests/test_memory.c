@@ -12,11 +12,11 @@
 #include <cmocka.h>
 #include <string.h>
 
+#include "codec/status_map.h"
 #include "fake_broker.h"
-#include "fetch.h"
+#include "handlers/fetch.h"
+#include "handlers/produce.h"
 #include "lib/base/encoding.h"
-#include "produce.h"
-#include "status_map.h"
 #include "test_host.h"
 
 enum { SHARE = 4 << 20, CALLS_MAX = 200, ROWS = 1000, BYTES_MAX = 1 << 20 };
@@ -105,7 +105,7 @@ static int setup(void **state)
     fake_broker_topic(fb, "t", 1);
     test_host_provide(th, "broker", fake_broker_iface(), fb);
     assert_int_equal(gsv_new(test_host_for(th, "grpc"), &conf, &wire, &gsv, NULL), STI_OK);
-    gsv->shares.pools[NET_SHARE_WAITING].ledger.limits.share = 0; /* every call may wait */
+    gsv->shares.pools[NET_SHARE_WAITING].pool.limits.share = 0; /* every call may wait */
     assert_int_equal(gsv_start(gsv, NULL), STI_OK);
     return 0;
 }
@@ -309,37 +309,37 @@ static void test_calls_without_credentials_take_no_memory_of_clients(void **stat
     uint64_t total = (uint64_t)conf.memory_bytes_max;
     (void)state;
     gsv->auth = true;
-    struct ledger_account *unauthenticated = watch("10.0.0.1:1", 1)->rpc.arena.account;
+    struct pool_account *unauthenticated = watch("10.0.0.1:1", 1)->rpc.arena.account;
     gsv->auth = false; /* the next call needs no credentials */
-    ledger_force(unauthenticated, total);
+    pool_force(unauthenticated, total);
     ADD("\x7a\x09\x0a\x04hold\x7a\x01x", 5 * (size_t)ROWS);
     assert_int_equal(atomic_load(&start("10.0.0.2:1", "Produce")->code), -1);
-    ledger_give(unauthenticated, total);
+    pool_give(unauthenticated, total);
 }
 
 static void test_a_client_far_beyond_its_share_leaves_the_reserve(void **state)
 {
     uint64_t total = (uint64_t)conf.memory_bytes_max;
     (void)state;
-    struct ledger_account *large = net_memory_open(&gsv->memory, "10.0.0.1");
-    ledger_force(large, total);
+    struct pool_account *large = net_memory_open(&gsv->memory, "10.0.0.1");
+    pool_force(large, total);
     ADD(ACKS_LEADER "\x7a\x06\x0a\x01u\x7a\x01x", 1);
     assert_int_equal(atomic_load(&start("10.0.0.2:1", "Produce")->code), GSV_GRPC_OK);
-    ledger_give(large, total);
-    ledger_close(large);
+    pool_give(large, total);
+    pool_close(large);
 }
 
-static struct ledger_account *last_account; /* borrowed from a call */
+static struct pool_account *last_account; /* borrowed from a call */
 static uint64_t last_key;
 
-static void wire_charge(struct gsv_rpc *rpc, struct ledger_account *account, uint64_t key)
+static void wire_charge(struct gsv_rpc *rpc, struct pool_account *account, uint64_t key)
 {
     (void)rpc;
     last_account = account;
     last_key = key;
 }
 
-static struct ledger_account *wire_last_account(struct gsv_rpc *rpc, uint64_t key)
+static struct pool_account *wire_last_account(struct gsv_rpc *rpc, uint64_t key)
 {
     (void)rpc;
     return key == last_key ? last_account : NULL;
@@ -389,7 +389,7 @@ static void produce_large(void)
     request_len = 0;
 }
 
-static void wait_for_running(struct turns *turns, uint32_t count)
+static void wait_for_running(struct fair_queue *turns, uint32_t count)
 {
     for (bool reached = false; !reached; (void)sched_yield()) {
         pthread_mutex_lock(&turns->mu);
@@ -400,9 +400,9 @@ static void wait_for_running(struct turns *turns, uint32_t count)
 
 static void test_a_fetch_of_a_large_batch_waits_in_another_queue(void **state)
 {
-    static struct turns large;
+    static struct fair_queue large;
     (void)state;
-    turns_init(&large, gsv->host, 1, 1);
+    fair_queue_init(&large, gsv->host, 1, 1);
     gsv->large = &large;
     produce_large();
     ADD("\x30\x01\x2a\x03\x0a\x01t", 1); /* decode */
@@ -415,7 +415,7 @@ static void test_a_fetch_of_a_large_batch_waits_in_another_queue(void **state)
             pthread_mutex_unlock(&large.mu);
         }
         wait_for_running(&gsv->turns, 0);
-        turns_leave(&large, 0);
+        fair_queue_leave(&large, 0);
         wait_for_running(&large, 0);
         assert_true(call->answer_bytes > STI_BATCH_SMALL_MAX / 256);
     }
@@ -435,12 +435,12 @@ static void test_errors_of_a_stream_must_fit_into_the_share(void **state)
     (void)state;
     ADD("\x2a\x03\x0a\x01t", ROWS);
     struct call *call = start("10.0.0.1:1", "FetchStream");
-    ledger_force(call->rpc.arena.account, SHARE);
+    pool_force(call->rpc.arena.account, SHARE);
     for (int i = 0; i < ROWS; i++) {
         ((struct gsv_fetch *)call->rpc.state)->rows[i].offset = 1; /* out of range */
     }
     gsv_fetch_drain(&call->rpc); /* ends the wait */
-    ledger_give(call->rpc.arena.account, SHARE);
+    pool_give(call->rpc.arena.account, SHARE);
     assert_int_equal(call->answer_bytes, 0);
     assert_int_equal(atomic_load(&call->code), GSV_GRPC_RESOURCE_EXHAUSTED);
 }
@@ -491,7 +491,7 @@ static void test_stream_is_slowed_down(void **state)
     atomic_store(&reads, 0);
     struct call *call = start("10.0.0.1:1", "ProduceStream");
     for (request[1] = 2; atomic_load(&reads) == request[1]; request[1]++) {
-        if (ledger_is_tight(call->rpc.arena.account)) {
+        if (pool_is_tight(call->rpc.arena.account)) {
             request_len = 13; /* the read was requested before; fill it with one row */
         }
         deliver(call);
@@ -506,12 +506,12 @@ static void test_stream_waits_for_memory(void **state)
     (void)state;
     ADD("\x08\x01", 1); /* the id */
     ADD("\x7a\x09\x0a\x04hold\x7a\x01x", ROWS);
-    struct ledger_account *account = net_memory_open(&gsv->memory, "10.0.0.1");
-    ledger_force(account, SHARE - SHARE / 16);
+    struct pool_account *account = net_memory_open(&gsv->memory, "10.0.0.1");
+    pool_force(account, SHARE - SHARE / 16);
     struct call *call = start("10.0.0.1:1", "ProduceStream");
     int held = (int)fake_broker_facts(fb).held;
-    ledger_give(account, SHARE - SHARE / 16);
-    ledger_close(account);
+    pool_give(account, SHARE - SHARE / 16);
+    pool_close(account);
     assert_int_equal(held, 0);
     while (fake_broker_facts(fb).held == 0 && atomic_load(&call->code) == -1) {
         (void)sched_yield();
@@ -533,16 +533,16 @@ static bool a_turn_waits(void)
 }
 
 /* Take or give back all turns that the client 10.0.0.1 can have. */
-static void occupy(struct turns *turns, bool take)
+static void occupy(struct fair_queue *turns, bool take)
 {
-    static struct turn held[TURNS_MAX];
-    uint64_t owner = ledger_owner_key(&(struct sti_request){.principal = "", .peer = "10.0.0.1:1"});
+    static struct fair_task held[FAIR_SLOTS_MAX];
+    uint64_t owner = client_key_of(&(struct sti_request){.principal = "", .peer = "10.0.0.1:1"});
     for (uint32_t i = 0; i < MIN(turns->per_owner_max, turns->max - 1); i++) {
         if (take) {
-            held[i] = (struct turn){.task.run = do_nothing, .owner = owner};
-            turns_enter(turns, &held[i]);
+            held[i] = (struct fair_task){.task.run = do_nothing, .owner = owner};
+            fair_queue_enter(turns, &held[i]);
         } else {
-            turns_leave(turns, owner);
+            fair_queue_leave(turns, owner);
         }
     }
 }
@@ -552,8 +552,8 @@ static void test_cancelled_fetch_keeps_no_rows_while_it_waits(void **state)
     (void)state;
     produce_large();
     ADD("\x30\x01\x2a\x03\x0a\x01t", 1); /* decode */
-    static struct turns large;
-    turns_init(&large, gsv->host, 2, 1);
+    static struct fair_queue large;
+    fair_queue_init(&large, gsv->host, 2, 1);
     gsv->large = &large;
     occupy(&large, true);
     for (int streamed = 0; streamed < 2; streamed++) {
@@ -589,7 +589,7 @@ static void test_files_of_a_waiting_fetch_are_charged(void **state)
     struct sti_fetch_row row = {.slices = {file}, .slice_count = 1}, *rows = &row;
     struct sti_err err;
     (void)state;
-    gsv->shares.pools[NET_SHARE_UNREAD].ledger.limits.share = 4 << 16;
+    gsv->shares.pools[NET_SHARE_UNREAD].pool.limits.share = 4 << 16;
     ADD("\x08\xe0\xa7\x12\x2a\x03\x0a\x01t", 1); /* wait for 300 s */
     for (int i = 0; i < 5; i++) {
         struct gsv_fetch fetch = {.rpc = &start("10.0.0.1:1", "Fetch")->rpc,
@@ -709,28 +709,28 @@ static void test_rows_of_records_keep_no_builders(void **state)
 
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
-static bool is_shared(struct ledger_limits limits, size_t batch_len, size_t message_len)
+static bool is_shared(struct pool_limits limits, size_t batch_len, size_t message_len)
 {
     struct sti_slice_owner owner = {.ref = NULL};
     struct sti_slice batch = {.len = batch_len}, message = {.len = message_len, .owner = &owner};
-    struct ledger ledger;
-    ledger_init(&ledger, &limits);
-    struct net_arena arena = {.account = ledger_open(&ledger, "client")};
+    struct resource_pool pool;
+    pool_init(&pool, &limits);
+    struct net_arena arena = {.account = pool_open(&pool, "client")};
     net_arena_share(&arena, &batch, &message);
-    ledger_close(arena.account);
-    ledger_fini(&ledger);
+    pool_close(arena.account);
+    pool_fini(&pool);
     return batch.owner != NULL;
 }
 
 static void test_followers_can_keep_only_a_small_part_of_a_share(void **state)
 {
-    const struct ledger_limits usual = {.total = 1 << 30, .share = 512 << 20};
+    const struct pool_limits usual = {.total = 1 << 30, .share = 512 << 20};
     (void)state;
     assert_true(is_shared(usual, BYTES_MAX - 100, BYTES_MAX));
     assert_false(is_shared(usual, BYTES_MAX / 2, BYTES_MAX));
     assert_false(is_shared(usual, 50 << 20, 50 << 20));
-    assert_false(is_shared((struct ledger_limits){.share = SHARE}, BYTES_MAX, BYTES_MAX));
-    assert_false(is_shared((struct ledger_limits){.total = SHARE}, BYTES_MAX, BYTES_MAX));
+    assert_false(is_shared((struct pool_limits){.share = SHARE}, BYTES_MAX, BYTES_MAX));
+    assert_false(is_shared((struct pool_limits){.total = SHARE}, BYTES_MAX, BYTES_MAX));
 }
 
 static void test_followers_keep_no_message_that_loses_its_charge(void **state)
@@ -741,15 +741,15 @@ static void test_followers_keep_no_message_that_loses_its_charge(void **state)
     struct sti_slice_owner owner = {.ref = NULL};
     struct gsv_payload payload = {.whole = {.data = request, .owner = &owner}, .count = 1};
     struct gsv_produce *produce;
-    struct ledger ledger;
+    struct resource_pool pool;
     (void)state;
     row.topic = (char[]){"t"};
     row.batch = (ProtobufCBinaryData){sizeof batch, batch};
     message.n_partitions = 1;
     message.partitions = &rows;
     payload.whole.len = streamit__v1__produce_request__pack(&message, request);
-    ledger_init(&ledger, &(struct ledger_limits){.total = 0});
-    struct ledger_account *account = ledger_open(&ledger, "client");
+    pool_init(&pool, &(struct pool_limits){.total = 0});
+    struct pool_account *account = pool_open(&pool, "client");
     for (int by_services = 0; by_services < 2; by_services++) {
         struct net_arena arena = {.account = account};
         payload.account = by_services ? account : NULL;
@@ -759,8 +759,8 @@ static void test_followers_keep_no_message_that_loses_its_charge(void **state)
         assert_ptr_equal(produce->rows[0].row.slices[0].owner, by_services ? NULL : &owner);
         net_arena_fini(&arena);
     }
-    ledger_close(account);
-    ledger_fini(&ledger);
+    pool_close(account);
+    pool_fini(&pool);
 }
 
 int main(void)

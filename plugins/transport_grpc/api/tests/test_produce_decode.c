@@ -8,7 +8,7 @@
 #include <cmocka.h>
 #include <string.h>
 
-#include "produce_decode.h"
+#include "codec/produce_decode.h"
 #include "streamit/v1/streamit.pb-c.h"
 
 enum { BYTES_MAX = 1024 };

@@ -9,8 +9,8 @@
 #include <cmocka.h>
 #include <string.h>
 
-#include "batches.h"
-#include "records.h"
+#include "codec/records_decode.h"
+#include "codec/records_encode.h"
 #include "streamit/v1/streamit.pb-c.h"
 
 enum { RECORDS = 40, BYTES_MAX = 65536 };

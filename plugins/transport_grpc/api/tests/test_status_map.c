@@ -8,9 +8,9 @@
 #include <limits.h>
 #include <string.h>
 
-#include "descriptors.h"
+#include "codec/status_map.h"
+#include "handlers/descriptors.h"
 #include "rpc.h"
-#include "status_map.h"
 
 #define ROW(name, number, traits, text)                                                            \
     {STI_E_##name, #name, STREAMIT__V1__ERROR_CODE__##name, (traits)},

@@ -9,7 +9,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "stream_order.h"
+#include "handlers/stream_order.h"
 
 enum { ROWS = 3 };
 

@@ -8,9 +8,9 @@
 #include <cmocka.h>
 #include <string.h>
 
+#include "codec/protobuf_reader.h"
 #include "lib/net/arena.h"
 #include "streamit/v1/streamit.pb-c.h"
-#include "wire.h"
 
 static bool varint(const uint8_t *bytes, size_t len, uint64_t *out)
 {

@@ -1,0 +1,86 @@
+/* topic_limits.c -- checks the totals and shares of topics and partitions against an image.
+ *
+ * The state machine makes this check, so nodes that propose at the same moment cannot exceed a limit
+ * together. The rule is that of a pool (lib/limits/resource_pool.h). It is repeated here because a verdict
+ * must stay the same in later releases.
+ */
+#include <string.h>
+
+#include "broker/catalog/catalog.h"
+
+enum { RESERVE_PART = 8, SMALL_PART = 16 };
+
+/* Topics or partitions, as they would be after the change. */
+struct room {
+    const char *what;
+    uint64_t total, share; /* 0: no limit */
+    uint64_t used, held;   /* by all, and by the owner */
+};
+
+static bool is_in_reserve(const struct room *room)
+{
+    return room->share != 0 && room->share < room->total &&
+           room->used > room->total - room->total / RESERVE_PART;
+}
+
+/* False if the verdict is the same whatever the owner holds. */
+static bool depends_on_owner(const struct room *room)
+{
+    return (room->share != 0 && room->used > room->share) || is_in_reserve(room);
+}
+
+/* @param owner  how a refusal refers to the owner; "" if there is none */
+static int room_check(const struct room *room, const char *name, const char *owner,
+                      struct sti_err *err)
+{
+    bool owned = owner[0] != '\0';
+    if (owned && room->share != 0 && room->held > room->share) {
+        return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
+                           "%.80s would exceed its share of %s (broker.%s_per_client_max = %llu)",
+                           owner, room->what, room->what, (unsigned long long)room->share);
+    }
+    if (room->total != 0 && room->used > room->total) {
+        return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
+                           "topic %s would exceed broker.%s_max = %llu", name, room->what,
+                           (unsigned long long)room->total);
+    }
+    if (is_in_reserve(room) && (!owned || room->held > room->share / SMALL_PART)) {
+        return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
+                           "topic %s: the last eighth of broker.%s_max = %llu is reserved for "
+                           "clients that have few",
+                           name, room->what, (unsigned long long)room->total);
+    }
+    return STI_OK;
+}
+
+int cat_check_limits(const struct cat_image *image, const struct cat_limits *limits,
+                     const char *name, const char *owner, uint32_t topics, uint32_t partitions,
+                     struct sti_err *err)
+{
+    struct room of_topics = {.what = "topics",
+                             .total = limits->topics,
+                             .share = limits->topics_share,
+                             .used = (uint64_t)image->topic_count + topics,
+                             .held = topics};
+    struct room of_partitions = {.what = "partitions",
+                                 .total = limits->partitions,
+                                 .share = limits->partitions_share,
+                                 .used = (uint64_t)image->partition_count + partitions,
+                                 .held = partitions};
+    struct cat_cursor at = {0};
+    const struct cat_topic *topic;
+    bool counts =
+        owner[0] != '\0' && (depends_on_owner(&of_topics) || depends_on_owner(&of_partitions));
+    while (counts && (topic = cat_next(image, &at)) != NULL) {
+        if (strcmp(topic->owner, owner) == 0) {
+            of_topics.held++;
+            of_partitions.held += (uint64_t)topic->partition_count;
+        }
+    }
+    if (topics == 0 && owner[0] != '\0') { /* another client may have sent the change */
+        owner = "the owner of the topic";
+    }
+    /* A limit that was lowered does not refuse a change that adds nothing to it. */
+    int rc = topics == 0 ? STI_OK : room_check(&of_topics, name, owner, err);
+    return rc != STI_OK || partitions == 0 ? rc : room_check(&of_partitions, name, owner, err);
+}

@@ -1,0 +1,561 @@
+/* admission.c -- decides whether a client may add state, start a query, or write to the offsets topic.
+ *
+ * State is charged to groups->state (memory.h), and the working memory of calls to groups->queries.
+ *
+ * Writes count against the produce quota. A join or a changed subscription pays for its own record
+ * at once, and for the records of the following rebalance as they are written. Heartbeats, leaving
+ * and the first deletion of stored state are never refused, so a client over its quota can keep or
+ * free what it has.
+ *
+ * But the assignment that follows a departure or a change of topics waits while nobody can pay for
+ * it. So do start offsets, the removal of a deleted topic from a group with members, and the release
+ * of a part of the revoked partitions. The tombstones of deleted topics and expired offsets are
+ * free: each replaces a record that was paid for.
+ */
+#include "broker/groups/shard.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "broker/topics/topics.h"
+
+enum {
+    OFFSET_RECORD_BYTES = 64,
+    RETRY_MS = 50,
+    SCAN_STEPS = 256, /* to visit a group, and a topic of it */
+    TOPIC_STEPS = 4,
+    LARGE_STEPS = 1 << 18 /* an assignment of this size can take a millisecond */
+};
+
+/* ---- the produce quota ---------------------------------------------------------------------- */
+
+static bool has_quota(const struct broker *broker, const struct sti_request *request)
+{
+    return request != &brk_internal_request &&
+           quota_active(&broker->limits->quota, QUOTA_PRODUCE_BYTES);
+}
+
+int grp_quota_check(struct grp_shard *shard, const struct sti_request *request,
+                    uint32_t *retry_after_ms, struct sti_err *err)
+{
+    struct broker *broker = shard->broker;
+    struct quota_refusal refusal;
+    if (brk_backlog_admit(&shard->backlog, request, retry_after_ms, err) != STI_OK) {
+        return STI_E_THROTTLED;
+    }
+    if (!has_quota(broker, request) ||
+        quota_take(&broker->limits->quota, request, QUOTA_PRODUCE_BYTES, 0,
+                   sti_now_us(broker->host), &refusal)) {
+        return brk_reserve_check(broker, request, retry_after_ms, err);
+    }
+    *retry_after_ms = refusal.retry_after_ms;
+    return brk_quota_refused(request, &refusal, err);
+}
+
+void grp_quota_charge(struct broker *broker, const struct sti_request *request, size_t bytes)
+{
+    brk_reserve_charge(broker, request, bytes);
+    if (has_quota(broker, request)) {
+        quota_charge(&broker->limits->quota, request, QUOTA_PRODUCE_BYTES, bytes,
+                     sti_now_us(broker->host));
+    }
+}
+
+void grp_set_cause(struct grp_group *group, const struct sti_request *request)
+{
+    free(group->cause);
+    group->cause = NULL;
+    if (request != NULL && request != &brk_internal_request) {
+        size_t principal = strlen(request->principal) + 1;
+        size_t client_id = strnlen(request->client_id, GRP_NAME_MAX);
+        size_t peer = strnlen(request->peer, GRP_NAME_MAX);
+        group->cause = calloc(1, principal + client_id + peer + 2);
+        if (group->cause != NULL) {
+            memcpy(group->cause, request->principal, principal);
+            memcpy(group->cause + principal, request->client_id, client_id);
+            memcpy(group->cause + principal + client_id + 1, request->peer, peer);
+        }
+    }
+}
+
+struct sti_request grp_cause_request(const char *cause)
+{
+    struct sti_request request = brk_internal_request;
+    request.principal = cause;
+    request.client_id = request.principal + strlen(request.principal) + 1;
+    request.peer = request.client_id + strlen(request.client_id) + 1;
+    return request;
+}
+
+static struct sti_request owner_request(const char *owner)
+{
+    struct sti_request request = brk_internal_request;
+    request.principal = owner;
+    return request;
+}
+
+/* The client that pays for the work of a group: its cause, or else a member, or else its owner. */
+static struct sti_request payer_request(const struct grp_group *group)
+{
+    return group->cause != NULL      ? grp_cause_request(group->cause)
+           : group->member_count > 0 ? grp_member_request(group->members[0])
+                                     : owner_request(grp_owner(&group->charge));
+}
+
+void grp_charge_change(struct broker *broker, const struct grp_group *group, size_t bytes)
+{
+    const struct sti_request request = payer_request(group);
+    grp_quota_charge(broker, &request, bytes);
+}
+
+/* True if the client cannot pay for a rebalance. An empty bucket is not enough for that, because
+ * the client's producers keep it empty. */
+static bool is_over_quota(struct broker *broker, const struct sti_request *request,
+                          struct quota_refusal *refusal)
+{
+    return has_quota(broker, request) &&
+           quota_is_overdrawn(&broker->limits->quota, request, QUOTA_PRODUCE_BYTES,
+                              sti_now_us(broker->host), refusal);
+}
+
+int grp_overdraft_check(struct broker *broker, const struct sti_request *request,
+                        uint32_t *retry_after_ms, struct sti_err *err)
+{
+    struct quota_refusal refusal;
+    if (!is_over_quota(broker, request, &refusal)) {
+        return brk_reserve_check(broker, request, retry_after_ms, err);
+    }
+    *retry_after_ms = refusal.retry_after_ms - QUOTA_GRACE_MS;
+    return brk_quota_refused(request, &refusal, err);
+}
+
+/* Check that somebody can pay for storing a new assignment: the cause of the rebalance, or else the
+ * client of `member`. So a client over its quota does not stop the group of others by leaving it.
+ * @return STI_OK, STI_E_THROTTLED */
+static int check_rebalance(struct broker *broker, struct grp_group *group,
+                           const struct sti_request *member, uint32_t *retry_after_ms,
+                           struct sti_err *err)
+{
+    if (group->cause != NULL) {
+        const struct sti_request cause = grp_cause_request(group->cause);
+        uint32_t unused;
+        if (!is_over_quota(broker, &cause, &(struct quota_refusal){0}) &&
+            brk_reserve_check(broker, &cause, &unused, NULL) == STI_OK) {
+            return STI_OK;
+        }
+    }
+    int rc = grp_overdraft_check(broker, member, retry_after_ms, err);
+    if (rc == STI_OK) {
+        grp_set_cause(group, member);
+    }
+    return rc;
+}
+
+size_t grp_offset_len(const char *group, const char *topic)
+{
+    return OFFSET_RECORD_BYTES + strlen(group) + strlen(topic);
+}
+
+struct sti_request grp_member_request(const struct grp_member *member)
+{
+    char address[CLIENT_NAME_SIZE];
+    struct sti_request request = brk_internal_request;
+    request.principal = STI_PRINCIPAL_ANONYMOUS;
+    request.client_id = member->client_id;
+    request.peer = member->host;
+    client_name_of(&request, address);
+    if (strcmp(address, grp_owner(&member->charge)) != 0) {
+        request.principal = grp_owner(&member->charge);
+    }
+    return request;
+}
+
+/* ---- state ---------------------------------------------------------------------------------- */
+
+static int account_open(struct resource_pool *pool, const struct sti_request *request,
+                        struct pool_account **account, struct sti_err *err)
+{
+    char owner[CLIENT_NAME_SIZE];
+    client_name_of(request, owner);
+    *account = pool_open(pool, owner);
+    return *account != NULL ? STI_OK : sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
+}
+
+int grp_payer_open(struct broker *broker, const struct sti_request *request,
+                   struct pool_account **payer, struct sti_err *err)
+{
+    return account_open(&broker->groups->state, request, payer, err);
+}
+
+/* How many groups or members a client may have although others have reached the limit `max`. */
+static int64_t guaranteed(int64_t max)
+{
+    return (max + POOL_SMALL_PART - 1) / POOL_SMALL_PART;
+}
+
+static bool may_add_group(const struct grp_table *table, const struct pool_account *payer,
+                          int64_t max)
+{
+    int64_t left = guaranteed(max);
+    GRP_FOR_EACH (group, table) {
+        if (table->by_name.count < max || left == 0) {
+            break;
+        }
+        left -= group->charge.account == payer;
+    }
+    return left > 0;
+}
+
+/* Check that `payer` may add a member. An id that a classic member has not used yet counts too. */
+static int check_member_count(const struct broker *broker, const struct grp_group *group,
+                              const struct pool_account *payer, struct sti_err *err)
+{
+    const struct grp_classic *classic = group->classic;
+    int64_t max = broker->groups->conf->members_max, left = guaranteed(max);
+    if (group->member_count + (classic == NULL ? 0 : classic->pending_count) < max) {
+        return STI_OK;
+    }
+    for (uint32_t i = 0; left > 0 && i < group->member_count; i++) {
+        left -= group->members[i]->charge.account == payer;
+    }
+    for (const struct grp_pending *p = classic == NULL ? NULL : classic->pending;
+         left > 0 && p != NULL; p = p->next) {
+        left -= p->charge.account == payer;
+    }
+    return left > 0 ? STI_OK
+                    : sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
+                                  "another member of %.80s in group %.80s would exceed "
+                                  "broker.group_members_max = %lld",
+                                  payer->owner, group->name, (long long)max);
+}
+
+int grp_admit_group(struct grp_shard *shard, const char *name, struct pool_account *payer,
+                    struct grp_group **group, struct sti_err *err)
+{
+    int64_t max = shard->broker->groups->conf->groups_max;
+    *group = grp_find(&shard->groups, name);
+    if (*group != NULL) {
+        return STI_OK;
+    }
+    int rc = grp_check_room(NULL, payer, GRP_GROUP_BYTES + strlen(name), err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    if (!may_add_group(&shard->groups, payer, max)) {
+        return sti_err_set(
+            err, STI_E_RESOURCE_EXHAUSTED,
+            "group %.80s of %.80s would exceed broker.groups_per_partition_max = %lld", name,
+            payer->owner, (long long)max);
+    }
+    *group = grp_get(&shard->groups, name, payer);
+    /* The timer frees the group if the call fails. */
+    grp_shard_schedule(shard, sti_now_us(shard->broker->host) + GRP_TICK_US);
+    return *group != NULL ? STI_OK : sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
+}
+
+int grp_admit_commit(struct grp_shard *shard, struct sti_group_call *call, struct sti_err *err)
+{
+    struct pool_account *account;
+    int rc = account_open(&shard->queued, call->request, &account, err);
+    if (rc == STI_OK && pool_held(account) > GRP_WRITE_MAX) {
+        call->retry_after_ms = GRP_RETRY_US / 1000;
+        rc = sti_err_set(err, STI_E_THROTTLED,
+                         "over 8 MiB of commits of %.80s wait to be stored; try again",
+                         account->owner);
+    }
+    pool_close(account);
+    return rc;
+}
+
+bool grp_may_split(struct broker *broker)
+{
+    const struct cat_image *image = cat_get(broker->catalog);
+    bool may = cat_level_finalized(image, CAT_LEVEL_SPLIT_GROUPS);
+    cat_unref(image);
+    return may;
+}
+
+int grp_admit_member_write(const struct grp_group *group, size_t len, uint32_t *retry_after_ms,
+                           struct sti_err *err)
+{
+    size_t waiting = grp_unstored_len(group);
+    for (uint32_t i = 0; i < group->member_count; i++) {
+        waiting += group->members[i]->join_epoch > group->stored_epoch ? GRP_MEMBER_BYTES : 0;
+    }
+    for (const struct grp_member *m = group->removed; m != NULL; m = m->next_removed) {
+        waiting += GRP_MEMBER_BYTES;
+    }
+    if (waiting == 0 || waiting + len <= GRP_WRITE_MAX) {
+        return STI_OK;
+    }
+    *retry_after_ms = RETRY_MS;
+    return sti_err_set(err, STI_E_THROTTLED,
+                       "group %s is storing the changes of other members; try again", group->name);
+}
+
+/* Check that the next write of the group stays small enough with a subscription of `len` bytes. */
+static int check_write_len(struct broker *broker, const struct grp_group *group,
+                           const struct grp_member *member, size_t len, struct sti_group_poll *call,
+                           struct sti_err *err)
+{
+    size_t all = len;
+    for (uint32_t i = 0; !group->split && i < group->member_count; i++) {
+        all += group->members[i] == member ? 0 : group->members[i]->subscription->len;
+    }
+    if (all > GRP_WRITE_MAX && (member == NULL || len > member->subscription->len) &&
+        (len > GRP_WRITE_MAX || !grp_may_split(broker))) {
+        return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
+                           "the members of group %s subscribe to too many topics by name: use a "
+                           "pattern",
+                           group->name);
+    }
+    return grp_admit_member_write(group, len, &call->retry_after_ms, err);
+}
+
+/* What a member will cost with the subscription of a poll, whose names take `len` bytes. Its
+ * matches are known only if another member has the same subscription. */
+static size_t poll_cost(const struct grp_group *group, const struct grp_member *member,
+                        const struct sti_group_poll *call, size_t len)
+{
+    const struct grp_subscription *s =
+        grp_find_subscription(group, call->topics, call->topic_count);
+    const struct grp_subscription *old = member == NULL ? NULL : member->subscription;
+    if (member != NULL && old == s) {
+        return member->charge.bytes;
+    }
+    bool stays = old != NULL && old->members == 1 && old->len <= GRP_PAST_LEN_MAX;
+    return (s != NULL ? grp_member_cost(s)
+                      : GRP_MEMBER_BYTES + grp_subscription_cost(len, call->topic_count)) +
+           (stays ? grp_subscription_cost(old->len, old->topic_count) : 0);
+}
+
+int grp_admit_poll(struct grp_shard *shard, struct grp_group *group, struct sti_group_poll *call,
+                   bool rewrites, struct pool_account *payer, struct sti_err *err)
+{
+    struct broker *broker = shard->broker;
+    bool joins = call->member_id[0] == '\0';
+    const struct grp_member *member = grp_find_caller(group, call);
+    if (group->classic != NULL && group->member_count > 0) {
+        return sti_err_set(
+            err, STI_E_PRECONDITION,
+            "group %.80s has members of Kafka's classic protocol: stop them first, or "
+            "use another group",
+            group->name);
+    }
+    if (!joins && (member == NULL || call->member_epoch > member->notified_epoch)) {
+        return STI_OK; /* grp_poll rejects the unknown member */
+    }
+    bool same =
+        member != NULL && grp_has_topics(member->subscription, call->topics, call->topic_count);
+    /* A member from a record without an owner gets one with its next heartbeat. */
+    if (!joins && same && !rewrites &&
+        (member->charge.account == payer || grp_owner(&member->charge)[0] == '\0')) {
+        return STI_OK;
+    }
+    size_t len = grp_topics_len(call->topics, call->topic_count);
+    int rc = member == NULL ? check_member_count(broker, group, payer, err) : STI_OK;
+    if (rc == STI_OK) {
+        rc = check_write_len(broker, group, member, len, call, err);
+    }
+    if (rc == STI_OK) {
+        rc = grp_check_room(member == NULL ? NULL : &member->charge, payer,
+                            poll_cost(group, member, call, len), err);
+    }
+    if (rc == STI_OK) {
+        rc = grp_quota_check(shard, call->request, &call->retry_after_ms, err);
+    }
+    if (rc == STI_OK) {
+        grp_quota_charge(broker, call->request, len);
+        group->prepaid = true;
+        grp_set_cause(group, call->request);
+    }
+    return rc;
+}
+
+int grp_run_poll(struct broker *broker, struct grp_group *group, const struct sti_group_poll *call,
+                 const struct grp_times *times, const char *new_id, struct pool_account *payer,
+                 struct grp_member **out, struct sti_err *err)
+{
+    struct grp_member *member = grp_find_caller(group, call);
+    uint32_t revoking = member == NULL ? 0 : member->revoking;
+    struct quota_refusal refusal;
+    if (revoking > 0) {
+        member->over_quota = is_over_quota(broker, call->request, &refusal);
+    }
+    int rc = grp_poll(group, call, times, new_id, payer, out, err);
+    if (rc == STI_OK && (*out)->revoking > 0 && (*out)->revoking < revoking) {
+        grp_set_cause(group, call->request);
+    }
+    /* The first refresh can come after the response. A topic created in between is still new. */
+    if (rc == STI_OK && (*out)->subscription->since_index == 0) {
+        const struct cat_image *image = cat_get(broker->catalog);
+        (*out)->subscription->since_index = image->index;
+        cat_unref(image);
+    }
+    return rc;
+}
+
+/* ---- classic groups ------------------------------------------------------------------------- */
+
+/* Check that the members of a classic group and `len` more bytes take at most `max` in its record. */
+static int check_record_len(const struct grp_group *group, size_t len, size_t max,
+                            struct sti_err *err)
+{
+    return grp_classic_len(group) + len <= max
+               ? STI_OK
+               : sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
+                             "the members of group %.80s would take over %zu MiB: split the group, "
+                             "or use group.protocol=consumer",
+                             group->name, max >> 20);
+}
+
+int grp_admit_join(struct grp_shard *shard, struct grp_group *group,
+                   const struct grp_member *member, struct sti_group_classic *call,
+                   struct pool_account *payer, struct sti_err *err)
+{
+    struct grp_pending **pending = grp_pending_find(group, call->member_id);
+    const struct grp_charge *paid = member != NULL    ? &member->charge
+                                    : pending != NULL ? &(*pending)->charge
+                                                      : NULL;
+    size_t len = grp_entries_len(call->entries, call->entry_count);
+    size_t stored = grp_metadata_len_max(call->entries, call->entry_count);
+    size_t old = member == NULL ? 0 : member->classic->metadata_len;
+    size_t assigned = group->classic == NULL ? 0 : group->classic->charge.bytes;
+    int rc = paid == NULL ? check_member_count(shard->broker, group, payer, err) : STI_OK;
+    if (rc == STI_OK && member == NULL) {
+        rc = check_record_len(group, stored, GRP_WRITE_MAX, err);
+    }
+    if (rc == STI_OK && (member == NULL || stored > old)) {
+        rc = check_record_len(group, assigned + stored - old, GRP_CLASSIC_RECORD_MAX, err);
+    }
+    if (rc == STI_OK) {
+        rc = grp_check_room(paid, payer, GRP_MEMBER_BYTES + len, err);
+    }
+    /* A member that follows a rebalance has not caused it. */
+    bool follows = member != NULL && call->member_id[0] != '\0' && group->classic != NULL &&
+                   group->classic->phase == GRP_JOINING;
+    if (rc == STI_OK && !follows) {
+        rc = grp_quota_check(shard, call->request, &call->retry_after_ms, err);
+        if (rc == STI_OK) {
+            grp_set_cause(group, call->request);
+        }
+    }
+    return rc;
+}
+
+int grp_admit_assignments(struct broker *broker, struct grp_group *group,
+                          struct sti_group_classic *call, struct pool_account *payer,
+                          struct sti_err *err)
+{
+    size_t len = 0;
+    for (uint32_t i = 0; i < call->entry_count; i++) {
+        len += call->entries[i]->len;
+    }
+    int rc = check_record_len(group, len, GRP_CLASSIC_RECORD_MAX, err);
+    if (rc == STI_OK) {
+        rc = grp_check_room(&group->classic->charge, payer, len, err);
+    }
+    return rc == STI_OK ? check_rebalance(broker, group, call->request, &call->retry_after_ms, err)
+                        : rc;
+}
+
+/* ---- the time to match and to assign -------------------------------------------------------- */
+
+uint32_t grp_names_max(const struct broker *broker)
+{
+    return (uint32_t)MAX(broker->topics->conf->topics_max, (int64_t)GRP_NAMES_MAX);
+}
+
+const char *grp_second_account(const char *owner, char name[CLIENT_NAME_SIZE])
+{
+    static const char suffix[] = " (topic changes)";
+    (void)snprintf(name, CLIENT_NAME_SIZE, "%.*s%s", (int)(CLIENT_NAME_SIZE - sizeof suffix), owner,
+                   suffix);
+    return name;
+}
+
+void grp_spend(struct grp_shard *shard, const struct grp_charge *payer, uint64_t steps)
+{
+    shard->steps += steps;
+    (void)snprintf(shard->spender, sizeof shard->spender, "%s", grp_owner(payer));
+}
+
+bool grp_is_large(const struct grp_group *group)
+{
+    uint64_t partitions = 0;
+    if (group->classic != NULL || group->member_count == 0) {
+        return false;
+    }
+    for (uint32_t t = 0; t < group->topic_count; t++) {
+        partitions += (uint64_t)group->topics[t]->count;
+    }
+    /* Each partition may move, and each move may search the members and their subscriptions. */
+    uint64_t members = group->member_count, topics = group->topic_count;
+    return partitions * (members + topics + members * topics / 16) > LARGE_STEPS;
+}
+
+uint32_t grp_rewrite_wait_ms(struct broker *broker, struct grp_group *group)
+{
+    uint32_t shortest_ms = 0;
+    for (uint32_t i = 0; i < group->member_count; i++) {
+        if (i > 0 && group->members[i]->charge.account == group->members[i - 1]->charge.account &&
+            strcmp(group->members[i]->client_id, group->members[i - 1]->client_id) == 0) {
+            continue;
+        }
+        const struct sti_request member = grp_member_request(group->members[i]);
+        struct sti_err err;
+        uint32_t wait_ms = 0;
+        if (check_rebalance(broker, group, &member, &wait_ms, &err) == STI_OK) {
+            return 0;
+        }
+        shortest_ms = i == 0 ? wait_ms : MIN(shortest_ms, wait_ms);
+    }
+    return shortest_ms;
+}
+
+bool grp_may_assign(struct grp_shard *shard, struct grp_group *group)
+{
+    struct broker *broker = shard->broker;
+    uint32_t wait_ms = group->prepaid ? 0 : grp_rewrite_wait_ms(broker, group);
+    if (wait_ms > 0) {
+        grp_shard_schedule(shard, sti_now_us(broker->host) + wait_ms * UINT64_C(1000));
+    }
+    return wait_ms == 0;
+}
+
+uint64_t grp_scan_steps(const struct grp_group *group)
+{
+    uint64_t steps = SCAN_STEPS;
+    for (uint32_t t = 0; t < group->topic_count; t++) {
+        steps += TOPIC_STEPS + (uint64_t)group->topics[t]->count;
+    }
+    return steps;
+}
+
+/* ---- queries -------------------------------------------------------------------------------- */
+
+int grp_admit_query(struct broker *broker, const struct sti_request *request, size_t bytes,
+                    struct grp_charge *charge, uint32_t *retry_after_ms, struct sti_err *err)
+{
+    struct resource_pool *pool = &broker->groups->queries;
+    *charge = (struct grp_charge){.account = NULL};
+    int rc = account_open(pool, request, &charge->account, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    /* A query of any size is possible, and leaves room for smaller ones. */
+    uint64_t amount = bytes;
+    amount = pool->limits.share == 0 ? amount : MIN(amount, pool->limits.share / 2 + 1);
+    amount = pool->limits.total == 0 ? amount : MIN(amount, pool->limits.total / 2 + 1);
+    enum pool_verdict verdict = pool_take(charge->account, amount);
+    if (verdict != POOL_OK) {
+        *retry_after_ms = RETRY_MS;
+        rc = pool_refusal(charge->account, verdict, STI_E_THROTTLED, err);
+        grp_charge_end(charge);
+        return rc;
+    }
+    charge->bytes = (size_t)amount;
+    return STI_OK;
+}

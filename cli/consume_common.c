@@ -1,0 +1,121 @@
+/* consume_common.c -- what `consume` and `copy` share: the end offsets of --until-end, and warnings. */
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#include "cli.h"
+
+int cli_list_offset(const struct cli *cli, const struct cli_source *source, int32_t partition,
+                    int64_t at, int64_t *offset, struct sti_err *err)
+{
+    return (source->uncommitted ? sti_admin_list_offset : sti_admin_list_stable_offset)(
+        cli->client, source->topic, partition, at, offset, err);
+}
+
+/* --until-end stops before an open transaction. Without a warning, the result would look complete.
+ * @param partition  the only one to read; -1: all */
+static void warn_of_open_transaction(const char *topic, const struct sti_admin_description *d,
+                                     int64_t partition)
+{
+    for (size_t i = 0; i < d->partition_count; i++) {
+        const struct sti_admin_partition *p = &d->partitions[i];
+        if ((partition < 0 || partition == p->partition) && p->last_stable >= 0 &&
+            p->last_stable < p->high_watermark) {
+            cli_line(stderr,
+                     "warning: %s-%d: --until-end stops before an open transaction; see "
+                     "`streamit list-transactions --topic %s`",
+                     topic, p->partition, topic);
+            return;
+        }
+    }
+}
+
+int cli_source_look_up(const struct cli *cli, struct cli_source *source, int64_t partition,
+                       struct sti_err *err)
+{
+    struct sti_admin_description *d = NULL;
+    int rc = sti_admin_describe_topic(cli->client, source->topic, &d, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    source->partition_count = (int32_t)d->partition_count;
+    if (source->until_end && !source->uncommitted) {
+        warn_of_open_transaction(source->topic, d, partition);
+    }
+    sti_admin_description_free(d);
+    if (partition >= source->partition_count) {
+        return sti_err_set(err, STI_E_UNKNOWN_PARTITION,
+                           "topic %s has %d partitions; there is no partition %d", source->topic,
+                           source->partition_count, (int)partition);
+    }
+    source->ends = calloc((size_t)source->partition_count, sizeof *source->ends);
+    if (source->ends == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+    for (int32_t i = 0; source->until_end && rc == STI_OK && i < source->partition_count; i++) {
+        if (partition < 0 || partition == i) {
+            rc = cli_list_offset(cli, source, i, STI_START_END, &source->ends[i], err);
+        }
+    }
+    return rc;
+}
+
+size_t cli_source_before_end(const struct cli_source *source, const struct sti_records *records)
+{
+    size_t count = records->count;
+    if (source->until_end) {
+        int64_t end =
+            records->partition < source->partition_count ? source->ends[records->partition] : 0;
+        while (count > 0 && records->records[count - 1].offset >= end) {
+            count--;
+        }
+    }
+    return count;
+}
+
+int cli_source_caught_up(const struct cli *cli, const struct cli_source *source, bool *caught_up,
+                         struct sti_err *err)
+{
+    struct sti_admin_group_description *group;
+    int32_t left = 0;
+    *caught_up = false;
+    int rc = sti_admin_describe_group(cli->client, source->group, &group, err);
+    if (rc != STI_OK) {
+        return rc == STI_E_NOT_FOUND ? STI_OK : rc; /* NOT_FOUND: no member has joined yet */
+    }
+    for (int32_t p = 0; p < source->partition_count; p++) {
+        left += source->ends[p] > 0;
+    }
+    for (size_t i = 0; i < group->offset_count; i++) {
+        const struct sti_admin_group_offset *row = &group->offsets[i];
+        left -= strcmp(row->topic, source->topic) == 0 &&
+                row->partition < source->partition_count && source->ends[row->partition] > 0 &&
+                row->committed >= source->ends[row->partition];
+    }
+    sti_admin_group_description_free(group);
+    *caught_up = left == 0;
+    return STI_OK;
+}
+
+int cli_rewind(struct sti_consumer *consumer, const struct sti_records *records, size_t count,
+               struct sti_err *err)
+{
+    struct sti_assigned to = {.topic = records->topic,
+                              .partition = records->partition,
+                              .epoch = records->epoch,
+                              .offset = records->records[count].offset,
+                              .timestamp_ms = -1};
+    int rc = sti_consumer_pause(consumer, to.topic, to.partition, err);
+    return rc == STI_OK ? sti_consumer_seek(consumer, &to, err) : rc;
+}
+
+void cli_warn_lost(const struct sti_records *records)
+{
+    bool skipped = (records->flags & STI_RECORDS_SKIPPED) != 0;
+    fprintf(stderr, "%swarning: %s-%d: %s %lld to %lld%s\n",
+            isatty(STDERR_FILENO) ? "\r\033[K" : "", records->topic, records->partition,
+            skipped ? "the group has not read records" : "the server has lost records",
+            (long long)records->lost_from, (long long)records->lost_end - 1,
+            skipped ? ", which were deleted meanwhile"
+                    : " after they were read; new records with these offsets follow");
+}

@@ -1,0 +1,80 @@
+/* adaptive_batching.h -- adaptive batching: decides when a producer without linger_ms holds partial batches.
+ *
+ * A request costs a node far more than a record, and a node that responds faster only gets more
+ * requests. So a steady stream of records is sent once per PACE_US (decision 0082).
+ *
+ * The first record after the interval releases the held ones, so no exact timer is needed. If no
+ * such record comes, holding was a mistake: the stream has ended, or the application waits for its
+ * reports. The producer then stops holding, and needs a longer stream before it tries again.
+ * A sending thread that loses its CPU looks the same. So a long stream earns credit for short pauses.
+ *
+ * These functions only compute. The caller provides the time and the lock.
+ */
+#ifndef STREAMIT_CLIENT_ADAPTIVE_BATCHING_H
+#define STREAMIT_CLIENT_ADAPTIVE_BATCHING_H
+
+#include <stdbool.h>
+#include <stdint.h>
+
+enum {
+    PACE_US = 500,
+    PACE_BYTES = 128 << 10, /* a request of this size is sent without a delay */
+    PACE_STREAK_MIN = 16,
+    PACE_STREAK_MAX = 4096,
+    PACE_CREDIT = 16, /* the intervals that pay for a pause, or for holding in vain */
+    PACE_CREDIT_MAX = 128,
+    PACE_STALL_US = 20000,    /* a longer pause always ends the stream */
+    PACE_QUICK_SYNC_US = 750, /* the longest round trip that starts pace_overlaps */
+    PACE_SLOW_SYNCS = 8,      /* this many longer ones in a row end it */
+    PACE_PROMPT_US = 400,     /* the longest round trip of a prompt response */
+    PACE_PROMPT_MIN = 64,     /* see pace_promptness */
+    PACE_SPIN_US = 350,
+    PACE_MISSED_US = 2000 /* a pause starts when failed spins add up to this time */
+};
+
+/* All zero at the start. */
+struct pace {
+    uint64_t since_us; /* when records were last released */
+    uint64_t bytes;    /* held since then */
+    uint32_t streak;   /* batches without a pause that began while a request was in flight */
+    uint32_t penalty;  /* the stream is steady at a streak of PACE_STREAK_MIN plus this */
+    uint32_t credit;   /* intervals of the steady stream that ended in time */
+};
+
+/* Count a record that begins a batch, or that arrives while others are held.
+ * @param in_flight  a request has no response yet, so the application did not wait for it
+ * @return true: hold the record; false: send it, and all held records */
+bool pace_holds(struct pace *pace, uint64_t now_us, uint64_t bytes, bool in_flight);
+/* Return the time at which the stream counts as paused. Held records must then be sent. */
+uint64_t pace_pause_us(const struct pace *pace);
+/* End the steady stream, because batches become full without being held. */
+void pace_reset(struct pace *pace);
+/* Records were held in vain. Without credit, that ends the steady stream. */
+void pace_missed(struct pace *pace);
+/* Return the new value of a partition's `overlaps` after a response. While it is not 0, the
+ * partition holds nothing, and has two partial batches in flight. The second one then travels while
+ * the node syncs the first. With a slow disk that would add latency, because each batch waits for
+ * two syncs. */
+uint32_t pace_overlaps(uint32_t overlaps, int32_t replicas_synced, uint64_t round_trip_us);
+/* Return the new value of a partition's `promptness` after a response. From PACE_PROMPT_MIN on, more
+ * than two thirds of its responses come within PACE_PROMPT_US and without a sync. A later response
+ * then means that a thread has lost its CPU, and the next batch does not wait for it. Behind a slow
+ * server or network, that would only add requests. */
+uint32_t pace_promptness(uint32_t promptness, int32_t replicas_synced, uint64_t round_trip_us);
+
+/* Whether the poll thread spins for a partition (decision 0095). If the node is near and syncs
+ * very quickly, waking threads takes longer than the sync. The partition then has only one partial
+ * batch in flight, and the poll thread spins for up to PACE_SPIN_US instead of sleeping.
+ * All zero at the start. */
+struct pace_spin {
+    uint64_t missed_us;     /* recent round trips that were too long for a spin */
+    uint64_t not_before_us; /* the end of the pause that they have caused */
+    bool active;
+};
+
+/* Update `active` after a response. A spin fails if the round trip exceeds PACE_SPIN_US. Failed spins
+ * cause a pause of ten times their round trips, so a slower node or a busy CPU costs little.
+ * @param wanted  the partition overlaps, and has records that leave now */
+void pace_spin_update(struct pace_spin *spin, uint64_t now_us, uint64_t round_trip_us, bool wanted);
+
+#endif /* STREAMIT_CLIENT_ADAPTIVE_BATCHING_H */

@@ -1,0 +1,63 @@
+/* pool_sizes.c -- the table of the memory pools. */
+#include "lib/limits/pool_sizes.h"
+
+#include <sys/param.h>
+
+#include "streamit/metrics.h"
+#include "streamit/transport.h"
+
+enum { SHARE_PERCENT_DEFAULT = 50 };
+
+/* Requests in flight are also in POOL_REQUESTS. The other rows add up to less than three quarters.
+ * The rest is for the allocator, for cached buffers, and for what may exceed a total: reserves, and
+ * the first request of a client. */
+const struct pool_size pool_sizes[MEMORY_POOLS] = {
+    [POOL_REQUESTS] = {"plugins.*.memory_bytes_max", "requests and responses", 32, 1024,
+                       STI_TRANSPORT_ID},
+    [POOL_INFLIGHT] = {"broker.inflight_bytes_max",
+                       "produce requests in flight, which also count as requests", 16, 64, NULL},
+    [POOL_FORWARDED] = {"plugins.transport_grpc.forwarded_bytes_max",
+                        "requests that are forwarded to other nodes", 4, 128, STI_TRANSPORT_ID},
+    [POOL_FETCH_SESSIONS] = {"plugins.transport_kafka.fetch_session_bytes_max", "fetch sessions", 4,
+                             256, STI_TRANSPORT_ID},
+    [POOL_FETCH_COPIES] = {"broker.fetch_copy_bytes_max", "batches that fetches have copied", 10,
+                           1024, NULL},
+    [POOL_GROUPS] = {"broker.group_bytes_max", "consumer groups and their offsets", 4, 128, NULL},
+    [POOL_GROUP_QUERIES] = {"broker.group_query_bytes_max", "queries about groups", 2, 32, NULL},
+    [POOL_PRODUCERS] = {"broker.producer_state_bytes_max", "idempotent producers", 4, 512, NULL},
+    [POOL_TRANSACTIONS] = {"broker.transaction_bytes_max", "transactional ids", 2, 512, NULL},
+    [POOL_COMPACTION] = {"broker.compaction_memory_bytes", "keys during compaction", 4, 48, NULL},
+    [POOL_REMOTE_CACHE] = {"broker.remote_cache_bytes", "records from the object store", 6, 64,
+                           NULL},
+    [POOL_HTTP_RESPONSES] = {"plugins.metrics_prom.response_bytes_max", "unread HTTP responses", 2,
+                             64, STI_METRICS_ID},
+};
+
+/* The facts of the node; all zero if the host has none of ABI 1.1. */
+static const struct sti_node *node_of(const struct sti_host *host)
+{
+    static const struct sti_node none;
+    return host != NULL && host->abi_minor >= 1 && host->node != NULL ? host->node : &none;
+}
+
+uint64_t pool_total(const struct sti_host *host, enum memory_pool pool, int64_t configured)
+{
+    const struct pool_size *size = &pool_sizes[pool];
+    if (configured >= 0) {
+        return (uint64_t)configured;
+    }
+    uint64_t most = (uint64_t)size->mib_max << 20;
+    uint64_t bytes = node_of(host)->memory_bytes_max * size->percent / 100;
+    if (bytes != 0 && size->divided_by != NULL && STI_HAS(host, provider_count)) {
+        uint32_t count = host->provider_count(host->ctx, size->divided_by);
+        bytes /= MAX(count, 1);
+    }
+    return bytes != 0 ? MIN(bytes, most) : most;
+}
+
+uint64_t pool_client_limit(const struct sti_host *host, uint64_t total)
+{
+    uint64_t percent = node_of(host)->client_share_percent;
+    percent = percent != 0 ? percent : SHARE_PERCENT_DEFAULT;
+    return total / 100 * percent + (total % 100 * percent + 99) / 100; /* cannot overflow */
+}

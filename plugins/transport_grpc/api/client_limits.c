@@ -1,0 +1,229 @@
+/* client_limits.c -- applies the limits per client (lib/net/inflight.h) to gRPC calls.
+ *
+ * A fetch of a client with many unread bytes gets a smaller response. Beyond that limit, or the one
+ * on waiting fetches, it fails with THROTTLED. A call beyond the limit on calls cancels the longest
+ * idle call of the same client, so that a program that never finishes its calls does not block other
+ * programs at the same address.
+ *
+ * Memory. The call, its messages, its arena and its responses are charged to the client's account
+ * in gsv->memory. Each step whose size the client controls is checked first (lib/net/arena.h). All
+ * calls that need no credentials have one account. On a node with authentication, it is outside of
+ * memory_bytes_max.
+ *
+ * On a node with authentication, all calls that need no credentials have one small share in
+ * common. Unauthenticated clients then cannot starve users, from any number of addresses. When it is
+ * full, the address that holds most loses a call.
+ * Their number also bounds their memory, so no login or health check is refused for lack of it.
+ */
+#include <stdio.h>
+
+#include "rpc.h"
+
+uint64_t gsv_memory_bytes(const struct gsv *gsv)
+{
+    return atomic_load(&gsv->memory.clients.used) + atomic_load(&gsv->memory.unauthenticated.used);
+}
+
+/* The limit on the calls without credentials, on a node with authentication. */
+static int64_t public_calls_max(const struct gsv *gsv)
+{
+    int64_t calls = gsv->conf->calls_in_flight_max / GSV_PUBLIC_CALLS_PART;
+    int64_t fit = (int64_t)gsv->memory.unauthenticated.limits.share / GSV_PUBLIC_CALL_BYTES;
+    return (fit > 0 ? MIN(calls, fit) : calls) + 1;
+}
+
+void gsv_clients_init(struct gsv *gsv)
+{
+    const struct sti_host *host = gsv->host;
+    struct net_named_pool *pools = gsv->shares.pools, *calls = &pools[NET_SHARE_CALLS];
+    struct net_named_pool *waiting = &pools[NET_SHARE_WAITING], *public = &pools[NET_SHARE_PUBLIC];
+    net_shares_init(&gsv->shares);
+    net_unread_init(&pools[NET_SHARE_UNREAD], host,
+                    (uint64_t)gsv->conf->unread_bytes_per_client_max);
+    (void)snprintf(calls->option, sizeof calls->option, "plugins.%.100s.calls_in_flight_max",
+                   host->instance);
+    (void)snprintf(waiting->option, sizeof waiting->option, "half of %.140s", calls->option);
+    (void)snprintf(public->option, sizeof public->option, "a part of %.140s", calls->option);
+    uint64_t total = (uint64_t)gsv->conf->calls_in_flight_max;
+    pool_init_shared(&calls->pool, host,
+                     &(struct pool_limits){.resource = "calls",
+                                           .what = "calls in flight",
+                                           .total_option = calls->option,
+                                           .total = total});
+    pool_init_shared(&waiting->pool, host,
+                     &(struct pool_limits){.resource = "waiting_fetches",
+                                           .what = "waiting fetches",
+                                           .total_option = waiting->option,
+                                           .share = (calls->pool.limits.share + 1) / 2});
+    pool_init(&public->pool, &(struct pool_limits){.resource = "unauthenticated_calls",
+                                                   .what = "calls without credentials",
+                                                   .total_option = public->option,
+                                                   .total = (uint64_t)public_calls_max(gsv)});
+}
+
+void gsv_clients_publish(struct gsv *gsv)
+{
+    net_memory_publish(&gsv->memory, gsv->host);
+    for (int i = 0; i < NET_SHARE_KINDS; i++) {
+        pool_publish(&gsv->shares.pools[i].pool, gsv->host);
+    }
+}
+
+void gsv_clients_unpublish(struct gsv *gsv)
+{
+    net_memory_unpublish(&gsv->memory);
+    for (int i = 0; i < NET_SHARE_KINDS; i++) {
+        pool_unpublish(&gsv->shares.pools[i].pool);
+    }
+}
+
+/* This is not inlined, so that the other calls need no buffer for the name. */
+__attribute__((noinline)) static struct pool_account *account_by_name(struct gsv_rpc *rpc)
+{
+    char owner[CLIENT_NAME_SIZE];
+    client_name_of(&rpc->request, owner);
+    const char *common = rpc->gsv->auth ? NULL : "unauthenticated";
+    return net_memory_open(&rpc->gsv->memory, gsv_is_public(rpc) ? common : owner);
+}
+
+/* Take a reference to the account of a call's client. The calls of a connection rarely differ in
+ * their client, so most need no name and no lookup. @return NULL if memory has run out */
+static struct pool_account *account_of(struct gsv_rpc *rpc, uint64_t key)
+{
+    struct pool_account *last =
+        rpc->wire->last_account != NULL ? rpc->wire->last_account(rpc, key) : NULL;
+    return last != NULL ? pool_ref(last) : account_by_name(rpc);
+}
+
+/* Charge a new call to its client. @return STI_OK, STI_E_THROTTLED, STI_E_NO_MEMORY */
+static int open_account(struct gsv_rpc *rpc, struct sti_err *err)
+{
+    struct gsv *gsv = rpc->gsv;
+    uint64_t key = gsv_is_public(rpc) ? ~rpc->client_key : rpc->client_key; /* two accounts */
+    struct pool_account *account = account_of(rpc, key);
+    if (account == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a call");
+    }
+    rpc->arena.account = account;
+    rpc->arena.unchecked = gsv->auth && gsv_is_public(rpc);
+    int rc = net_arena_check(&rpc->arena, rpc->arena.spent + rpc->wire->call_bytes, err);
+    if (rc != STI_OK) {
+        rpc->arena.account = NULL;
+        pool_close(account);
+        return rc;
+    }
+    net_arena_set_account(&rpc->arena, account, rpc->wire->call_bytes);
+    rpc->admitted = net_arena_mark(&rpc->arena);
+    if (rpc->wire->charge != NULL) {
+        rpc->wire->charge(rpc, account, key);
+    }
+    return STI_OK;
+}
+
+static void ref_displaced(struct net_share *share)
+{
+    gsv_rpc_ref(STI_CONTAINER_OF(share, struct gsv_rpc, share));
+}
+
+int gsv_client_enter(struct gsv_rpc *rpc, uint64_t address, struct sti_err *err)
+{
+    struct gsv *gsv = rpc->gsv;
+    rpc->client_key = gsv->auth ? net_share_key(rpc->request.principal, address) : address;
+    int rc = open_account(rpc, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    struct net_arrival arrival = {.request = &rpc->request,
+                                  .key = rpc->client_key,
+                                  .is_public = gsv->auth && gsv_is_public(rpc),
+                                  .ref = ref_displaced};
+    rc = net_share_enter(&gsv->shares, &rpc->share, &arrival, err);
+    if (arrival.displaced != NULL) {
+        struct gsv_rpc *victim = STI_CONTAINER_OF(arrival.displaced, struct gsv_rpc, share);
+        gsv_rpc_cut(victim, STI_E_THROTTLED, err);
+        gsv_rpc_unref(victim);
+    }
+    return rc;
+}
+
+/* Undo the other charges for `bytes` of a response that have left the share. @locks rpc->mu held */
+static void uncharge(struct gsv_rpc *rpc, uint64_t bytes)
+{
+    if (bytes > 0) {
+        sti_metric_sub(rpc->gsv->unread_bytes, bytes);
+        if (rpc->made) {
+            pool_give(rpc->arena.account, bytes);
+        }
+    }
+}
+
+void gsv_client_close(struct gsv_rpc *rpc)
+{
+    if (rpc->share.client == NULL) {
+        return;
+    }
+    uncharge(rpc, rpc->share.unread.bytes);
+    if (rpc->method->kind == GSV_UNARY && atomic_load(&rpc->refs) == 1) {
+        net_share_leave(&rpc->share); /* nothing works on the call any more */
+    } else {
+        net_share_close(&rpc->share);
+    }
+}
+
+/* Lock rpc->mu, unless the call is closed: a closed call cannot be charged.
+ * @return STI_OK; STI_E_CANCELLED, with nothing locked */
+static int lock_if_open(struct gsv_rpc *rpc, struct sti_err *err)
+{
+    pthread_mutex_lock(&rpc->mu);
+    if (!rpc->closed) {
+        return STI_OK;
+    }
+    pthread_mutex_unlock(&rpc->mu);
+    (void)sti_err_set(err, STI_E_CANCELLED, "the call has ended");
+    return STI_E_CANCELLED;
+}
+
+int gsv_client_wait(struct gsv_rpc *rpc, struct sti_err *err)
+{
+    if (lock_if_open(rpc, err) != STI_OK) {
+        return STI_E_CANCELLED;
+    }
+    int rc = net_share_wait(&rpc->share, err);
+    pthread_mutex_unlock(&rpc->mu);
+    return rc;
+}
+
+int gsv_client_charge(struct gsv_rpc *rpc, uint64_t bytes, uint64_t max_bytes, bool made,
+                      struct sti_err *err)
+{
+    if (lock_if_open(rpc, err) != STI_OK) {
+        return STI_E_CANCELLED;
+    }
+    uint64_t before = rpc->share.unread.bytes;
+    STI_ASSERT(before == 0 || rpc->made == made);
+    int rc = STI_OK;
+    if (made && bytes > before) {
+        struct net_arena with_response = rpc->arena;
+        with_response.message_bytes += before;
+        rc = net_arena_check(&with_response, bytes, err);
+    }
+    if (rc == STI_OK) {
+        rc = net_unread_charge(&rpc->share.unread, bytes, max_bytes, err);
+    }
+    if (rc == STI_OK && bytes > before) {
+        sti_metric_add(rpc->gsv->unread_bytes, bytes - before);
+        rpc->made = made;
+        if (made) {
+            pool_force(rpc->arena.account, bytes - before);
+        }
+    }
+    pthread_mutex_unlock(&rpc->mu);
+    return rc;
+}
+
+void gsv_client_reduce_charge(struct gsv_rpc *rpc, uint64_t left)
+{
+    pthread_mutex_lock(&rpc->mu);
+    uncharge(rpc, net_unread_release(&rpc->share.unread, left));
+    pthread_mutex_unlock(&rpc->mu);
+}

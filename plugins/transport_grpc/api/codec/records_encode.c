@@ -1,0 +1,316 @@
+/* records_encode.c -- parses plain records, and appends them to batch builders.
+ *
+ *     Record { 1 key | 2 value | 3 timestamp_ms | 4 repeated Header { 1 key | 2 value } }
+ *
+ * A record that lies in one span of the receive buffer is read in place. One that straddles spans
+ * is first copied to a scratch buffer. The batch builder then copies keys and values once.
+ *
+ * A builder has at least 4 KiB, and a compressor far more. So a small or compressed batch is moved
+ * to the arena, and its builder is freed before the next one is created.
+ */
+#include "records_encode.h"
+
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "streamit/record_batch.h"
+
+enum {
+    PARTITION_RECORDS = 14,
+    HEADERS_FIRST = 8,
+    HEADERS_MAX = 65536,     /* of a record; two bytes of a request become a struct of 24 */
+    RECORD_EXTRA_BYTES = 20, /* the most that a record grows by in a batch */
+    SMALL_BATCH_BYTES = 4096,
+    REQUEST_TIMES = 2 /* all batches of a request may have this many times bytes_max */
+};
+
+/* What the records of a request share. */
+struct encoder {
+    struct sti_batch_builder *builder;
+    uint8_t *scratch;
+    size_t scratch_capacity;
+    struct sti_record_header *headers;
+    size_t headers_capacity;
+    uint64_t bytes_max, copied;
+    uint64_t bytes; /* of the finished batches, before compression */
+    int64_t now_ms;
+    const struct sti_transaction *transaction; /* NULL: none */
+};
+
+struct record {
+    struct sti_slice key, value; /* data NULL: a null key or value */
+    int64_t timestamp_ms;
+    size_t header_count;
+};
+
+static int cut(struct sti_err *err, const char *field)
+{
+    return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s: it is truncated or malformed", field);
+}
+
+/* Grow an array to `wanted` elements at least. */
+static bool reserve(void **array, size_t *capacity, size_t wanted, size_t size)
+{
+    if (wanted <= *capacity) {
+        return true;
+    }
+    size_t larger = wanted > SIZE_MAX / 2 / size ? wanted : wanted * 2;
+    void *grown = larger > SIZE_MAX / size ? NULL : realloc(*array, larger * size);
+    if (grown == NULL) {
+        return false;
+    }
+    *array = grown;
+    *capacity = larger;
+    return true;
+}
+
+/* Get the bytes of a record in one piece. They are copied only if they straddle spans. */
+static int gather(struct encoder *enc, struct cursor *record, struct sti_slice *out,
+                  struct sti_err *err)
+{
+    size_t len = (size_t)record->left;
+    if (cursor_count_slices(record, len) <= 1) {
+        *out = sti_slice_borrow(cursor_get_bytes(record, len), len);
+        return STI_OK;
+    }
+    if (!reserve((void **)&enc->scratch, &enc->scratch_capacity, len, 1)) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a record of %zu bytes", len);
+    }
+    (void)cursor_copy(record, enc->scratch, len);
+    enc->copied += len;
+    *out = sti_slice_borrow(enc->scratch, len);
+    return STI_OK;
+}
+
+/* Read a length-delimited value from a message that is in one piece. */
+static bool read_value(struct cursor *cur, uint32_t type, struct sti_slice *out)
+{
+    return type == GSV_WIRE_BYTES && gsv_read_bytes(cur, out);
+}
+
+static int read_header(const struct sti_slice *message, struct sti_record_header *out,
+                       struct sti_err *err)
+{
+    struct sti_slice name = sti_slice_borrow("", 0), value = sti_slice_borrow(NULL, 0);
+    struct cursor cur = cursor_of_slices(message, 1);
+    while (cur.left > 0) {
+        uint32_t number, type;
+        if (!gsv_read_key(&cur, &number, &type)) {
+            return cut(err, "Header");
+        }
+        if (number == 1 && !read_value(&cur, type, &name)) {
+            return cut(err, "Header.key");
+        }
+        if (number == 2 && !read_value(&cur, type, &value)) {
+            return cut(err, "Header.value");
+        }
+        if (number > 2 && !gsv_skip_field(&cur, type)) {
+            return cut(err, "Header");
+        }
+    }
+    if (!gsv_text_valid(name.data, (size_t)name.len)) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "Header.key: it is not UTF-8 or holds a zero byte");
+    }
+    *out = (struct sti_record_header){.name = (const char *)name.data,
+                                      .value = value.data,
+                                      .name_len = (uint32_t)name.len,
+                                      .value_len = (uint32_t)value.len};
+    return STI_OK;
+}
+
+static int add_header(struct encoder *enc, struct cursor *cur, uint32_t type, struct record *record,
+                      struct sti_err *err)
+{
+    struct sti_slice header;
+    if (!read_value(cur, type, &header)) {
+        return cut(err, "Record.headers");
+    }
+    if (record->header_count == HEADERS_MAX) {
+        return sti_err_set(err, STI_E_MESSAGE_TOO_LARGE, "Record.headers: at most %d in one record",
+                           HEADERS_MAX);
+    }
+    if (!reserve((void **)&enc->headers, &enc->headers_capacity,
+                 record->header_count + HEADERS_FIRST, sizeof *enc->headers)) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "no memory for %zu headers of a record",
+                           record->header_count);
+    }
+    return read_header(&header, &enc->headers[record->header_count++], err);
+}
+
+static int read_record(struct encoder *enc, const struct sti_slice *message, struct record *record,
+                       struct sti_err *err)
+{
+    int rc = STI_OK;
+    *record = (struct record){.timestamp_ms = 0};
+    struct cursor cur = cursor_of_slices(message, 1);
+    while (rc == STI_OK && cur.left > 0) {
+        uint32_t number, type;
+        uint64_t value = 0;
+        if (!gsv_read_key(&cur, &number, &type)) {
+            return cut(err, "Record");
+        }
+        if (number == 1) {
+            rc = read_value(&cur, type, &record->key) ? STI_OK : cut(err, "Record.key");
+        } else if (number == 2) {
+            rc = read_value(&cur, type, &record->value) ? STI_OK : cut(err, "Record.value");
+        } else if (number == 3) {
+            bool ok = type == GSV_WIRE_VARINT && gsv_read_varint(&cur, &value);
+            rc = ok ? STI_OK : cut(err, "Record.timestamp_ms");
+            record->timestamp_ms = (int64_t)value;
+        } else if (number == 4) {
+            rc = add_header(enc, &cur, type, record, err);
+        } else {
+            rc = gsv_skip_field(&cur, type) ? STI_OK : cut(err, "Record");
+        }
+    }
+    return rc;
+}
+
+static int encode_record(struct encoder *enc, struct cursor *cur, struct sti_err *err)
+{
+    struct sti_slice message = sti_slice_borrow("", 0);
+    struct record record = {.timestamp_ms = 0};
+    struct cursor bytes;
+    if (!gsv_read_nested(cur, &bytes)) {
+        return cut(err, "ProducePartition.records");
+    }
+    int rc = gather(enc, &bytes, &message, err);
+    if (rc == STI_OK) {
+        rc = read_record(enc, &message, &record, err);
+    }
+    if (rc != STI_OK) {
+        return rc;
+    }
+    rc = sti_batch_builder_append(enc->builder,
+                                  record.timestamp_ms == 0 ? enc->now_ms : record.timestamp_ms,
+                                  record.key.data, (size_t)record.key.len, record.value.data,
+                                  (size_t)record.value.len, enc->headers, record.header_count, err);
+    enc->copied += message.len;
+    size_t batch_len = sti_batch_builder_len(enc->builder);
+    if (rc == STI_OK && batch_len > enc->bytes_max) {
+        rc = sti_err_set(err, STI_E_MESSAGE_TOO_LARGE,
+                         "ProducePartition.records: a batch of the first %u has %zu bytes, at most "
+                         "%llu before compression",
+                         sti_batch_builder_count(enc->builder), batch_len,
+                         (unsigned long long)enc->bytes_max);
+    }
+    if (rc == STI_OK && enc->bytes + batch_len > REQUEST_TIMES * enc->bytes_max) {
+        rc = sti_err_set(err, STI_E_MESSAGE_TOO_LARGE,
+                         "ProducePartition.records: the batches of one request may have at most "
+                         "%llu bytes before compression",
+                         (unsigned long long)enc->bytes_max * REQUEST_TIMES);
+    }
+    return rc;
+}
+
+static int encode_row(struct encoder *enc, struct gsv_produce_row *row, struct sti_slice *out,
+                      struct sti_err *err)
+{
+    const struct sti_transaction *t = enc->transaction;
+    struct cursor cur = row->body;
+    const uint8_t *data;
+    size_t len;
+    int rc = STI_OK;
+    while (rc == STI_OK && cur.left > 0) {
+        uint32_t number, type;
+        bool ok = gsv_read_key(&cur, &number, &type);
+        if (ok && number == PARTITION_RECORDS) {
+            rc = encode_record(enc, &cur, err);
+        } else if (!ok || !gsv_skip_field(&cur, type)) {
+            return cut(err, "ProducePartition");
+        }
+    }
+    if (t != NULL) {
+        sti_batch_builder_producer(enc->builder, t->producer_id, t->epoch, row->sequence);
+    } else if (row->has_producer) {
+        sti_batch_builder_producer(enc->builder, row->producer_id, row->producer_epoch,
+                                   row->sequence);
+    }
+    if (rc == STI_OK) {
+        rc = sti_batch_builder_finish(enc->builder, &data, &len, err);
+    }
+    if (rc == STI_OK && t != NULL) { /* the builder is ours, and is not used again */
+        sti_batch_set_transactional((uint8_t *)(uintptr_t)data + STI_BATCH_PATCH_LEN, len, true);
+    }
+    if (rc == STI_OK) {
+        *out = sti_slice_borrow(data, len);
+        row->row.slices = out;
+        row->row.slice_count = 1;
+        enc->bytes += sti_batch_builder_len(enc->builder);
+    }
+    return rc;
+}
+
+/* Move the batch of the last builder to the arena, and free the builder. */
+static int move_batch(struct net_arena *arena, struct gsv_batches *batches, struct sti_slice *batch,
+                      struct sti_err *err)
+{
+    uint8_t *copy = net_arena_alloc_raw(arena, (size_t)batch->len);
+    if (copy == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a batch");
+    }
+    batch->data = memcpy(copy, batch->data, (size_t)batch->len);
+    sti_batch_builder_free(batches->builders[--batches->count]);
+    return STI_OK;
+}
+
+/* Charge the batches of a request, in addition to what is reserved for its rows. */
+static int reserve_batches(struct net_arena *arena, const struct gsv_produce *produce,
+                           uint64_t bytes_max, struct sti_err *err)
+{
+    uint64_t bytes = produce->record_bytes;
+    for (uint32_t i = 0; i < produce->call.row_count; i++) {
+        bytes += (uint64_t)produce->rows[i].record_count * RECORD_EXTRA_BYTES;
+    }
+    uint64_t rows_bytes = (uint64_t)produce->call.row_count * STI_PRODUCE_ROW_COST;
+    return net_arena_reserve(arena, MIN(bytes, REQUEST_TIMES * bytes_max) + rows_bytes, err);
+}
+
+int gsv_records_encode(struct net_arena *arena, struct gsv_produce *produce, uint64_t bytes_max,
+                       int64_t now_ms, struct gsv_batches *batches, uint64_t *copied,
+                       struct sti_err *err)
+{
+    struct encoder enc = {
+        .bytes_max = bytes_max, .now_ms = now_ms, .transaction = produce->call.transaction};
+    uint32_t rows = produce->call.row_count;
+    *batches = (struct gsv_batches){.builders = NULL};
+    *copied = 0;
+    int rc = reserve_batches(arena, produce, bytes_max, err);
+    if (rc != STI_OK) { /* nothing has changed, so the caller may try again */
+        return rc;
+    }
+    batches->builders = (struct sti_batch_builder **)net_arena_alloc(arena, rows, sizeof(void *));
+    struct sti_slice *slices = net_arena_alloc(arena, rows, sizeof *slices);
+    if (batches->builders == NULL || slices == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "no memory for the records of %u partitions",
+                           rows);
+    }
+    for (uint32_t i = 0; rc == STI_OK && i < rows; i++) {
+        struct gsv_produce_row *row = &produce->rows[i];
+        if (row->record_count == 0) {
+            continue;
+        }
+        rc = sti_batch_builder_new(&enc.builder, row->codec, 0, err);
+        if (rc == STI_OK) {
+            batches->builders[batches->count++] = enc.builder;
+            rc = encode_row(&enc, row, &slices[i], err);
+        }
+        if (rc == STI_OK && (row->codec != STI_CODEC_NONE || slices[i].len < SMALL_BATCH_BYTES)) {
+            rc = move_batch(arena, batches, &slices[i], err);
+        }
+    }
+    free(enc.scratch);
+    free(enc.headers);
+    *copied = enc.copied;
+    return rc;
+}
+
+void gsv_batches_free(struct gsv_batches *batches)
+{
+    for (size_t i = 0; i < batches->count; i++) {
+        sti_batch_builder_free(batches->builders[i]);
+    }
+    batches->count = 0;
+}

@@ -1,0 +1,347 @@
+/* consume.c -- Consume: sends the records of a member's partitions, and takes the confirmations.
+ *
+ * A *delivery* is the result of one fetch for one partition. It is held until the client confirms
+ * it. One without a message only moves the offset, for example past an aborted transaction.
+ *
+ * Flow control. A fetch asks for what the client has lately processed in half a second, and no fetch
+ * begins while twice that is held. So a slow client can hand a partition over quickly, and repeats
+ * little after a crash.
+ */
+#include "consume.h"
+
+#include <stdlib.h>
+
+#include "codec/status_map.h"
+#include "handlers/fetch.h"
+
+enum {
+    POLL_INTERVAL_MS_DEFAULT = 300000,
+    FETCH_BYTES_MIN = 1 << 10,
+    FETCH_GROWTH_MAX = 4, /* for each confirmation */
+    FETCH_WORTH_US = 500000,
+    FETCH_RECORDS_MAX = 2000, /* about; a client that becomes slow must finish a response in time */
+    RECORD_BYTES_MIN = 32,    /* the offsets of a compacted log overstate the number of records */
+    DELIVERY_BYTES = 512,     /* what a delivery counts as, besides its records */
+    MISSING_TOPIC_US = 1000000
+};
+
+struct delivery {
+    struct list_node node;
+    struct gsv_owned *owned;
+    struct gsv_mark end;
+    struct gsv_message *fields; /* of the response, without its id; NULL: none, or it was sent */
+    uint64_t id;                /* it is processed when this response is */
+    uint64_t bytes;
+};
+
+static uint32_t bytes_max(const struct gsv_consume *consume)
+{
+    return consume->request->max_bytes == 0 ? GSV_STREAM_BYTES : consume->request->max_bytes;
+}
+
+static void delivery_free(struct gsv_consume *consume, struct delivery *delivery)
+{
+    list_remove(&delivery->node);
+    delivery->owned->deliveries--;
+    consume->held_bytes -= delivery->bytes;
+    pool_give(consume->job.rpc->arena.account, sizeof *delivery);
+    gsv_message_unref(delivery->fields);
+    free(delivery);
+}
+
+/* ---- results of fetches ---- */
+
+/* Queue a delivery that ends at the partition's position. @param gap  NULL, or what to report */
+static void deliver(struct gsv_consume *consume, struct gsv_owned *owned,
+                    const struct gsv_reading *reading, const struct sti_err *gap)
+{
+    const Streamit__V1__FetchPartition *row = &owned->position.request;
+    Streamit__V1__ConsumeResponse response = STREAMIT__V1__CONSUME_RESPONSE__INIT;
+    struct pool_account *account = consume->job.rpc->arena.account;
+    struct gsv_builder builder = {.slices = NULL};
+    struct gsv_message *fields = NULL;
+    bool has_message = gap != NULL || reading->records.left > 0;
+    if (has_message) {
+        response.topic = owned->topic;
+        response.partition = row->partition;
+        response.high_watermark = reading->fields->high_watermark;
+        response.gap = gap == NULL ? NULL : gsv_error_new(&builder.arena, gap->code, gap);
+        builder.failed = gap != NULL && response.gap == NULL;
+        gsv_put_fields(&builder, &response.base);
+        gsv_put_raw(&builder, reading->records);
+        fields = gsv_builder_finish(&builder, account);
+    }
+    struct delivery *delivery = has_message && fields == NULL ? NULL : malloc(sizeof *delivery);
+    if (delivery == NULL) {
+        struct sti_err err;
+        (void)sti_err_set(&err, STI_E_NO_MEMORY, "no memory for a response");
+        gsv_message_unref(fields);
+        gsv_consume_end(consume, &err);
+        return;
+    }
+    *delivery = (struct delivery){.owned = owned,
+                                  .end = {row->offset, row->last_epoch},
+                                  .fields = fields,
+                                  .bytes = DELIVERY_BYTES + reading->records.left};
+    pool_force(account, sizeof *delivery);
+    owned->deliveries++;
+    consume->held_bytes += delivery->bytes;
+    list_push_back(&consume->unsent, &delivery->node);
+}
+
+static void on_result(struct gsv_reader *reader, struct gsv_position *position,
+                      const struct gsv_reading *reading)
+{
+    struct gsv_consume *consume = STI_CONTAINER_OF(reader, struct gsv_consume, reader);
+    struct gsv_owned *owned = (struct gsv_owned *)(void *)position;
+    const Streamit__V1__FetchResult *result = reading->fields;
+    const struct sti_err *err = &reading->row->err;
+    struct sti_err gap;
+    if (err->code == STI_OK && result->known_diverging_epoch_case != 0) {
+        (void)sti_err_set(&gap, STI_E_DATA_LOSS,
+                          "%.150s-%d: the records from offset %lld on were lost, and are replaced",
+                          owned->topic, (int)result->partition, (long long)result->next_offset);
+        deliver(consume, owned, reading, &gap);
+    } else if (err->code == STI_OK && reading->advanced) {
+        if (reading->records.left > 0) {
+            consume->record_bytes = reading->records.left /
+                                    (uint64_t)MAX(result->next_offset - reading->row->offset, 1);
+        }
+        deliver(consume, owned, reading, NULL);
+    } else if (err->code == STI_E_OFFSET_OUT_OF_RANGE && result != NULL) {
+        int64_t nearest = position->request.offset < result->log_start ? result->log_start
+                                                                       : result->high_watermark;
+        if (nearest >= 0) {
+            gsv_owned_seek(owned, (struct gsv_mark){nearest, -1});
+            deliver(consume, owned, reading, err);
+        }
+    } else if (err->code == STI_E_UNKNOWN_TOPIC || err->code == STI_E_UNKNOWN_PARTITION) {
+        /* The topic is new or was deleted. In that case the coordinator revokes the partition. */
+        position->not_before_us = gsv_job_now_us(&consume->job) + MISSING_TOPIC_US;
+    } else if (err->code != STI_OK && (err->traits & STI_TRAIT_RETRIABLE) == 0) {
+        gsv_consume_end(consume, err);
+    }
+}
+
+/* ---- the client ---- */
+
+/* Adapt the size of fetches to a client that has processed `bytes` in `took_us`. */
+static void adapt(struct gsv_consume *consume, uint64_t bytes, uint64_t took_us)
+{
+    uint32_t *limit = &consume->reader.request.max_bytes;
+    uint64_t wanted =
+        MIN(bytes * FETCH_WORTH_US / (took_us + 1), (uint64_t)*limit * FETCH_GROWTH_MAX);
+    wanted =
+        MIN(wanted, MAX(consume->record_bytes, (uint64_t)RECORD_BYTES_MIN) * FETCH_RECORDS_MAX);
+    *limit = (uint32_t)MIN(MAX(wanted, (uint64_t)FETCH_BYTES_MIN), bytes_max(consume));
+}
+
+/* Finish the deliveries up to the response `processed`. @return their bytes */
+static uint64_t confirm(struct gsv_consume *consume, uint64_t processed)
+{
+    uint64_t bytes = 0;
+    LIST_FOR_EACH_SAFE (delivery, &consume->sent, struct delivery, node) {
+        if (delivery->id > processed) {
+            break;
+        }
+        bytes += delivery->bytes;
+        delivery->owned->confirmed = delivery->end;
+        consume->dirty = true;
+        delivery_free(consume, delivery);
+    }
+    return bytes;
+}
+
+static int on_confirmation(struct gsv_consume *consume, struct sti_err *err)
+{
+    struct gsv_rpc *rpc = consume->job.rpc;
+    struct net_arena arena = {.account = rpc->arena.account, .unchecked = true};
+    if (gsv_payload_len(&rpc->payload) > GSV_PUBLIC_BYTES_MAX) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "ConsumeRequest: after the first message, send only `processed`");
+    }
+    const Streamit__V1__ConsumeRequest *request =
+        gsv_unpack(rpc, &arena, &streamit__v1__consume_request__descriptor, err);
+    int rc = request == NULL ? err->code : STI_OK;
+    if (request != NULL && request->processed > consume->last_id) {
+        rc = sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                         "ConsumeRequest.processed: %llu, but the last response was %llu",
+                         (unsigned long long)request->processed,
+                         (unsigned long long)consume->last_id);
+    } else if (request != NULL) {
+        uint64_t bytes = confirm(consume, request->processed),
+                 now_us = gsv_job_now_us(&consume->job);
+        if (bytes > 0) {
+            adapt(consume, bytes, now_us - consume->waiting_since_us);
+            consume->waiting_since_us = now_us;
+        }
+    }
+    net_arena_fini(&arena);
+    return rc;
+}
+
+static int on_subscription(struct gsv_consume *consume, struct sti_err *err)
+{
+    struct gsv_rpc *rpc = consume->job.rpc;
+    Streamit__V1__ConsumeRequest *request =
+        gsv_unpack(rpc, &rpc->arena, &streamit__v1__consume_request__descriptor, err);
+    if (request == NULL) {
+        return err->code;
+    }
+    if (request->group[0] == '\0' || request->n_topics == 0) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "ConsumeRequest: the first message needs `group` and `topics`");
+    }
+    if (request->max_poll_interval_ms == 0) {
+        request->max_poll_interval_ms = POLL_INTERVAL_MS_DEFAULT;
+    }
+    consume->request = request;
+    Streamit__V1__FetchRequest *fetch = &consume->reader.request;
+    streamit__v1__fetch_request__init(fetch);
+    fetch->max_wait_ms = GSV_STREAM_WAIT_MS;
+    fetch->max_bytes = MIN(bytes_max(consume), (uint32_t)FETCH_BYTES_MIN);
+    fetch->read_committed = request->read_committed;
+    fetch->decode = true;
+    return gsv_client_wait(rpc, err);
+}
+
+static void receive(struct gsv_consume *consume)
+{
+    struct sti_err err;
+    if (!gsv_job_receive(&consume->job)) {
+        return;
+    }
+    if (consume->job.rpc->payload.count == 0) {
+        gsv_consume_end(consume, NULL);
+    } else if ((consume->request == NULL ? on_subscription : on_confirmation)(consume, &err) !=
+               STI_OK) {
+        gsv_consume_end(consume, &err);
+    } else {
+        gsv_job_read(&consume->job);
+    }
+}
+
+/* Send the next delivery, unless one is being sent. */
+static void send_next(struct gsv_consume *consume)
+{
+    enum { ID = 1 }; /* the number of that field */
+    struct sti_err err;
+    LIST_FOR_EACH_SAFE (delivery, &consume->unsent, struct delivery, node) {
+        bool first = list_is_empty(&consume->sent);
+        if (delivery->fields != NULL && gsv_job_is_writing(&consume->job)) {
+            return;
+        }
+        list_remove(&delivery->node);
+        list_push_back(&consume->sent, &delivery->node);
+        delivery->id = consume->last_id += delivery->fields != NULL;
+        if (delivery->fields == NULL) {
+            (void)confirm(consume, first ? consume->last_id : 0);
+            continue;
+        }
+        struct gsv_builder builder = {.slices = NULL};
+        gsv_put_varint(&builder, ID, delivery->id);
+        gsv_put_raw(&builder, gsv_message_cursor(delivery->fields));
+        int rc = gsv_job_send(&consume->job, &builder, &err);
+        gsv_message_unref(delivery->fields);
+        delivery->fields = NULL;
+        consume->waiting_since_us =
+            first ? gsv_job_now_us(&consume->job) : consume->waiting_since_us;
+        if (rc != STI_OK) {
+            gsv_consume_end(consume, &err);
+            return;
+        }
+    }
+}
+
+static void check_progress(struct gsv_consume *consume)
+{
+    uint32_t interval_ms = consume->request->max_poll_interval_ms;
+    uint64_t due_us = consume->waiting_since_us + interval_ms * UINT64_C(1000);
+    struct sti_err err;
+    if (list_is_empty(&consume->sent)) {
+        return;
+    }
+    if (gsv_job_now_us(&consume->job) < due_us) {
+        gsv_job_wake_at(&consume->job, due_us);
+        return;
+    }
+    (void)sti_err_set(
+        &err, STI_E_TIMED_OUT,
+        "the client has confirmed nothing for max_poll_interval_ms = %u, and has lost "
+        "its partitions",
+        interval_ms);
+    gsv_consume_end(consume, &err);
+}
+
+/* ---- steps ---- */
+
+/* Drop the unsent deliveries of the partitions that are no longer read. */
+static void drop_unsent(struct gsv_consume *consume)
+{
+    LIST_FOR_EACH_SAFE (delivery, &consume->unsent, struct delivery, node) {
+        if (!delivery->owned->position.wanted) {
+            delivery_free(consume, delivery);
+        }
+    }
+}
+
+static void serve(struct gsv_consume *consume)
+{
+    while (gsv_reader_collect(&consume->reader)) {
+    }
+    if (consume->revoking) {
+        drop_unsent(consume);
+    }
+    if (!consume->ending) {
+        send_next(consume);
+        gsv_member_step(consume);
+        check_progress(consume);
+    }
+    if (!consume->ending &&
+        consume->held_bytes < 2 * (uint64_t)consume->reader.request.max_bytes + DELIVERY_BYTES) {
+        gsv_reader_fetch(&consume->reader);
+    }
+}
+
+static void wind_up(struct gsv_consume *consume)
+{
+    bool stopped = gsv_reader_stop(&consume->reader);
+    drop_unsent(consume);
+    if ((consume->request != NULL && !gsv_member_leave(consume)) || !stopped ||
+        gsv_job_is_writing(&consume->job)) {
+        return;
+    }
+    LIST_FOR_EACH_SAFE (delivery, &consume->sent, struct delivery, node) {
+        delivery_free(consume, delivery);
+    }
+    gsv_member_free(consume);
+    gsv_job_end(&consume->job, consume->end.code, &consume->end);
+}
+
+static void step(struct gsv_job *job)
+{
+    struct gsv_consume *consume = (struct gsv_consume *)(void *)job;
+    struct sti_err err;
+    if (!consume->ending) {
+        receive(consume);
+    }
+    if (!consume->ending && gsv_job_check(job, &err) != STI_OK) {
+        gsv_consume_end(consume, &err);
+    }
+    if (!consume->ending && consume->request != NULL) {
+        serve(consume);
+    }
+    if (consume->ending) {
+        wind_up(consume);
+    }
+}
+
+void gsv_consume_handle(struct gsv_rpc *rpc)
+{
+    struct gsv_consume *consume = gsv_job_new(rpc, sizeof *consume, step);
+    if (consume != NULL) {
+        consume->reader = (struct gsv_reader){.job = &consume->job, .on_result = on_result};
+        rpc->wire->open(rpc);
+        gsv_job_begin(&consume->job, true);
+    }
+}

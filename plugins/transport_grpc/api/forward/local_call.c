@@ -1,0 +1,197 @@
+/* local_call.c -- the wire of nested calls, which have one request and one outcome; see internal_call.h. */
+#include <stdlib.h>
+#include <string.h>
+
+#include "internal_call.h"
+
+static struct gsv_nested *nested_of(struct gsv_rpc *rpc)
+{
+    return (struct gsv_nested *)(void *)rpc;
+}
+
+/* ---- outcomes ---- */
+
+void gsv_error_read(struct cursor bytes, struct sti_err *err, uint32_t *retry_after_ms)
+{
+    struct net_arena arena = {.blocks = NULL};
+    const Streamit__V1__Error *error =
+        gsv_cursor_unpack(&arena, &streamit__v1__error__descriptor, bytes);
+    if (error == NULL || (int)error->code <= 0) {
+        (void)sti_err_set(err, STI_E_INTERNAL, "the error of a forwarded call cannot be read");
+    } else {
+        (void)sti_err_set(err, -(int)error->code, "%s", error->message);
+        err->traits = (error->retriable ? STI_TRAIT_RETRIABLE : 0u) |
+                      (error->over_quota ? STI_TRAIT_OVER_QUOTA : 0u) |
+                      (error->refresh ? STI_TRAIT_REFRESH : 0u) |
+                      (error->outcome_unknown ? STI_TRAIT_INDEFINITE : 0u);
+        *retry_after_ms = error->retry_after_ms;
+    }
+    net_arena_fini(&arena);
+}
+
+void gsv_outcome_adopt(struct gsv_outcome *outcome, struct pool_account *account,
+                       const struct gsv_method *method, struct cursor bytes)
+{
+    enum pool_verdict verdict = method->changes || bytes.left <= GSV_PUBLIC_BYTES_MAX
+                                    ? POOL_OK
+                                    : pool_check(account, bytes.left, 0);
+    if (verdict != POOL_OK) {
+        (void)pool_refusal(account, verdict, STI_E_THROTTLED, &outcome->err);
+    } else if ((outcome->response = gsv_message_adopt(account, bytes)) == NULL) {
+        (void)sti_err_set(&outcome->err, method->changes ? STI_E_INTERNAL : STI_E_NO_MEMORY,
+                          "no memory for a response");
+    }
+}
+
+void gsv_subcall_complete(struct gsv_subcall *sub)
+{
+    struct gsv_job *job = sub->job;
+    struct gsv_rpc *rpc = job->rpc;
+    const struct gsv_message *response = sub->outcome.response;
+    bool here = sub->quick && response != NULL && response->len <= GSV_INLINE_BYTES;
+    atomic_store(&sub->done, true);
+    gsv_job_wake(job, here);
+    gsv_rpc_unref(rpc);
+}
+
+/* ---- the end of a call ---- */
+
+static void hold_drop(struct gsv_nested *nested)
+{
+    if (atomic_fetch_sub(&nested->holds, 1) == 1) {
+        gsv_closed(&nested->rpc);
+    }
+}
+
+static void on_close(struct sti_task *task)
+{
+    struct gsv_nested *nested = STI_CONTAINER_OF(task, struct gsv_nested, close);
+    struct gsv_rpc *rpc = &nested->rpc;
+    gsv_rpc_ref(rpc);
+    hold_drop(nested); /* first, so that the client's next call has its shares back */
+    nested->closed(nested);
+    gsv_message_unref(nested->outcome.response);
+    gsv_rpc_unref(rpc);
+}
+
+/* Report the outcome. A wire must not close its call on the caller's thread. @locks rpc.mu held */
+static void end(struct gsv_nested *nested)
+{
+    const struct sti_host *host = nested->rpc.gsv->host;
+    nested->has_ended = true;
+    if (nested->ended != NULL) {
+        nested->ended(nested);
+    }
+    nested->close.run = on_close;
+    host->post(host->ctx, &nested->close);
+}
+
+static void end_with(struct gsv_nested *nested, int code, const char *reason)
+{
+    pthread_mutex_lock(&nested->rpc.mu);
+    if (!nested->has_ended) {
+        (void)sti_err_set(&nested->outcome.err, code, "%s", reason);
+        end(nested);
+    }
+    pthread_mutex_unlock(&nested->rpc.mu);
+}
+
+void gsv_nested_cancel(struct gsv_nested *nested)
+{
+    if (!nested->rpc.method->changes) {
+        end_with(nested, STI_E_CANCELLED, "the call was cancelled");
+    }
+}
+
+/* ---- the wire; the services hold rpc->mu for `finish` and `cut` ---- */
+
+static void wire_cut(struct gsv_rpc *rpc, const struct h2_status *status)
+{
+    struct gsv_nested *nested = nested_of(rpc);
+    struct cursor error = cursor_of_bytes(NULL, 0);
+    if (nested->has_ended) {
+        return;
+    }
+    for (size_t i = 0; i < status->trailer_count; i++) {
+        if (strcmp(status->trailers[i].name, GSV_ERROR_TRAILER) == 0) {
+            error = cursor_of_bytes(status->trailers[i].value, status->trailers[i].value_len);
+        }
+    }
+    gsv_error_read(error, &nested->outcome.err, &nested->outcome.retry_after_ms);
+    end(nested);
+}
+
+static int wire_finish(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count,
+                       const struct h2_status *status)
+{
+    struct gsv_nested *nested = nested_of(rpc);
+    if (status->code != 0) {
+        wire_cut(rpc, status);
+    } else if (!nested->has_ended) {
+        gsv_client_reduce_charge(rpc, 0); /* the message is charged instead */
+        gsv_outcome_adopt(&nested->outcome, rpc->arena.account, rpc->method,
+                          cursor_of_slices(slices, count));
+        end(nested);
+    }
+    for (size_t i = 0; i < count; i++) {
+        sti_slice_release(&slices[i]);
+    }
+    return STI_OK;
+}
+
+/* The request is a struct gsv_message, which is already charged. */
+static void wire_charge(struct gsv_rpc *rpc, struct pool_account *account, uint64_t key)
+{
+    (void)rpc;
+    (void)account;
+    (void)key;
+}
+
+static void wire_free(struct gsv_rpc *rpc)
+{
+    free(nested_of(rpc));
+}
+
+static const struct gsv_wire wire = {.finish = wire_finish,
+                                     .cut = wire_cut,
+                                     .charge = wire_charge,
+                                     .free = wire_free,
+                                     .call_bytes = sizeof(struct gsv_nested)};
+
+/* ---- the beginning ---- */
+
+void gsv_nested_begin(struct gsv *gsv, struct gsv_nested *nested, const struct gsv_method *method,
+                      const struct sti_request *client, uint64_t address, bool own)
+{
+    atomic_init(&nested->holds, 2);
+    nested->rpc.wire = &wire;
+    gsv_begin_nested(gsv, &nested->rpc, method, client, address, own && method->changes);
+}
+
+static void on_deliver(struct sti_task *task)
+{
+    struct gsv_nested *nested = STI_CONTAINER_OF(task, struct gsv_nested, deliver);
+    struct gsv_message *request = nested->request;
+    if (request == NULL) {
+        end_with(nested, STI_E_NO_MEMORY, "no memory for a request");
+    }
+    pthread_mutex_lock(&nested->rpc.mu);
+    bool wanted = !nested->has_ended;
+    pthread_mutex_unlock(&nested->rpc.mu);
+    if (wanted && request != NULL) {
+        gsv_received(&nested->rpc, gsv_message_lend(request), request->count);
+    }
+    gsv_message_unref(request);
+    hold_drop(nested);
+}
+
+void gsv_nested_deliver(struct gsv_nested *nested, struct gsv_message *request, bool here)
+{
+    nested->request = request;
+    nested->deliver.run = on_deliver;
+    if (here || request == NULL) {
+        on_deliver(&nested->deliver);
+    } else {
+        gsv_rpc_post(&nested->rpc, &nested->deliver);
+    }
+}

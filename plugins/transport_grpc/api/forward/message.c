@@ -1,0 +1,204 @@
+/* message.c -- builds shared messages; see message.h.
+ *
+ *     struct gsv_message | its slices | the owners that it holds | the copied bytes
+ */
+#include "message.h"
+
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+/* A smaller part is copied, because it could keep a file open or a large buffer in memory. */
+enum { REFERENCED_BYTES_MIN = 64 << 10, FIELD_HEAD_MAX = 20 };
+
+static void message_last(struct sti_shared *shared)
+{
+    struct gsv_message *message = (struct gsv_message *)(void *)shared;
+    for (size_t i = 0; i < message->held_count; i++) {
+        message->held[i]->unref(message->held[i]);
+    }
+    pool_give(message->account, message->charged);
+    pool_close(message->account);
+    free(message);
+}
+
+void gsv_message_unref(struct gsv_message *message)
+{
+    if (message != NULL) {
+        sti_shared_unref(&message->shared);
+    }
+}
+
+struct sti_slice *gsv_message_lend(struct gsv_message *message)
+{
+    for (size_t i = 0; i < message->count; i++) {
+        sti_shared_ref(&message->shared);
+    }
+    return message->slices;
+}
+
+/* ---- parts ---- */
+
+/* Make room for `count` more slices. @return false if memory has run out */
+static bool make_room(struct gsv_builder *builder, size_t count)
+{
+    if (!builder->failed && builder->count + count > builder->capacity) {
+        size_t capacity = 2 * (builder->count + count) + 8;
+        struct sti_slice *grown = realloc(builder->slices, capacity * sizeof *grown);
+        builder->failed = grown == NULL;
+        builder->slices = grown != NULL ? grown : builder->slices;
+        builder->capacity = grown != NULL ? capacity : builder->capacity;
+    }
+    return !builder->failed;
+}
+
+void gsv_put_raw(struct gsv_builder *builder, struct cursor bytes)
+{
+    uint64_t len = bytes.left;
+    size_t count = cursor_count_slices(&bytes, len);
+    if (count > 0 && make_room(builder, count)) {
+        builder->count +=
+            cursor_get_slices(&bytes, len, true, builder->slices + builder->count, count);
+        builder->len += len;
+    }
+}
+
+static void put_head(struct gsv_builder *builder, uint32_t number, uint32_t type, uint64_t value)
+{
+    uint8_t *bytes = net_arena_alloc_raw(&builder->arena, FIELD_HEAD_MAX);
+    if (bytes == NULL) {
+        builder->failed = true;
+        return;
+    }
+    size_t len = store_uvarint(bytes, (uint64_t)number << 3 | type);
+    gsv_put_raw(builder, cursor_of_bytes(bytes, len + store_uvarint(bytes + len, value)));
+}
+
+void gsv_put_fields(struct gsv_builder *builder, const ProtobufCMessage *message)
+{
+    uint8_t *bytes =
+        net_arena_alloc_raw(&builder->arena, protobuf_c_message_get_packed_size(message) + 1);
+    if (bytes == NULL) {
+        builder->failed = true;
+        return;
+    }
+    gsv_put_raw(builder, cursor_of_bytes(bytes, protobuf_c_message_pack(message, bytes)));
+}
+
+void gsv_put_varint(struct gsv_builder *builder, uint32_t number, uint64_t value)
+{
+    put_head(builder, number, GSV_WIRE_VARINT, value);
+}
+
+void gsv_put_bytes(struct gsv_builder *builder, uint32_t number, struct cursor bytes)
+{
+    put_head(builder, number, GSV_WIRE_BYTES, bytes.left);
+    gsv_put_raw(builder, bytes);
+}
+
+void gsv_put_message(struct gsv_builder *builder, uint32_t number, const ProtobufCMessage *message)
+{
+    put_head(builder, number, GSV_WIRE_BYTES, protobuf_c_message_get_packed_size(message));
+    gsv_put_fields(builder, message);
+}
+
+void gsv_builder_clear(struct gsv_builder *builder)
+{
+    for (size_t i = 0; i < builder->count; i++) {
+        sti_slice_release(&builder->slices[i]);
+    }
+    free(builder->slices);
+    net_arena_fini(&builder->arena);
+    *builder = (struct gsv_builder){.slices = NULL};
+}
+
+/* ---- the message ---- */
+
+static bool is_referenced(const struct gsv_builder *builder, const struct sti_slice *part)
+{
+    return part->owner != NULL && part->len >= REFERENCED_BYTES_MIN &&
+           part->len > builder->len / (GSV_MESSAGE_SLICES_MAX / 2);
+}
+
+static void message_add(struct gsv_message *message, const uint8_t *data, uint64_t len)
+{
+    struct sti_slice *slice = &message->slices[message->count++];
+    *slice = sti_slice_borrow(data, (size_t)len);
+    slice->owner = &message->shared.owner;
+}
+
+/* Move the references of the large parts to the message, and copy the other parts to `copies`. */
+static void message_fill(struct gsv_message *message, struct gsv_builder *builder, uint8_t *copies)
+{
+    uint8_t *run = copies; /* the copies that have no slice yet begin here */
+    for (size_t i = 0; i < builder->count; i++) {
+        struct sti_slice *part = &builder->slices[i];
+        if (!is_referenced(builder, part)) {
+            memcpy(copies, part->data, (size_t)part->len);
+            copies += part->len;
+            continue;
+        }
+        if (copies > run) {
+            message_add(message, run, (uint64_t)(copies - run));
+            run = copies;
+        }
+        message_add(message, part->data, part->len);
+        message->held[message->held_count++] = part->owner;
+        part->owner = NULL;
+    }
+    if (copies > run || message->count == 0) {
+        message_add(message, run, (uint64_t)(copies - run));
+    }
+}
+
+static struct gsv_message *finish(struct gsv_builder *builder, struct pool_account *account,
+                                  bool charges_references)
+{
+    size_t held = 0;
+    uint64_t copied = builder->len;
+    for (size_t i = 0; i < builder->count; i++) {
+        if (is_referenced(builder, &builder->slices[i])) {
+            held++;
+            copied -= builder->slices[i].len;
+        }
+    }
+    size_t slices = 2 * held + 1;
+    size_t size = sizeof(struct gsv_message) + slices * sizeof(struct sti_slice) +
+                  held * sizeof(void *) + (size_t)copied;
+    struct gsv_message *message = builder->failed ? NULL : malloc(size);
+    if (message != NULL) {
+        *message = (struct gsv_message){
+            .account = pool_ref(account),
+            .len = builder->len,
+            .charged = size + (charges_references ? builder->len - copied : 0),
+            .held = (struct sti_slice_owner **)(void *)(message->slices + slices)};
+        sti_shared_init(&message->shared, message_last);
+        pool_force(account, message->charged);
+        message_fill(message, builder, (uint8_t *)(message->held + held));
+    }
+    gsv_builder_clear(builder);
+    return message;
+}
+
+struct gsv_message *gsv_builder_finish(struct gsv_builder *builder, struct pool_account *account)
+{
+    return finish(builder, account, false);
+}
+
+struct gsv_message *gsv_message_adopt(struct pool_account *account, struct cursor bytes)
+{
+    struct gsv_builder builder = {.slices = NULL};
+    gsv_put_raw(&builder, bytes);
+    return finish(&builder, account, true);
+}
+
+void *gsv_cursor_unpack(struct net_arena *arena, const ProtobufCMessageDescriptor *type,
+                        struct cursor bytes)
+{
+    ProtobufCAllocator allocator = gsv_arena_allocator(arena);
+    size_t len = (size_t)bytes.left;
+    uint8_t *data = net_arena_alloc_raw(arena, len + 1);
+    return data != NULL && cursor_copy(&bytes, data, len)
+               ? protobuf_c_message_unpack(type, &allocator, len, data)
+               : NULL;
+}

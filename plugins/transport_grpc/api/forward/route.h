@@ -1,0 +1,112 @@
+/* route.h -- takes a request to the nodes that serve it, and waits through a failover.
+ *
+ * A request is a list of *rows*: its partitions, or the nodes that must answer, or else the request
+ * as a whole. The rows of one node form a *part*, which is one subcall. A row that meets the wrong
+ * node, or none, is sent again after a pause. The results are joined in the order of the rows.
+ */
+#ifndef STREAMIT_GRPC_FORWARD_ROUTE_H
+#define STREAMIT_GRPC_FORWARD_ROUTE_H
+
+#include "codec/produce_decode.h"
+#include "internal_call.h"
+
+enum {
+    GSV_PATIENCE_MS = 30000,
+    GSV_NEW_TOPIC_US = 250000 /* the wait for a topic that another node may just have created */
+};
+
+struct gsv_route_row {
+    const char *name; /* of the topic, group or transactional id; borrowed */
+    uint8_t topic_id[16];
+    int32_t index;         /* the partition, or the node */
+    uint64_t key;          /* a hash of the partition */
+    int64_t offset;        /* of a fetch */
+    struct cursor request; /* the fields of the partition */
+    bool repeatable;       /* it may be sent again if its outcome is unknown */
+    /* The outcome, once the route is done. */
+    bool answered;        /* `result` has the fields of its result, which may have an error */
+    struct cursor result; /* borrowed until the route is freed */
+    struct sti_err err;
+    uint32_t retry_after_ms;
+    bool appended; /* of a produce request: the records are in the log */
+    /* The rest belongs to the route. */
+    enum { GSV_ROW_WAITING, GSV_ROW_HELD, GSV_ROW_SENT, GSV_ROW_DONE } state;
+    bool in_doubt;               /* an attempt may have had an effect */
+    bool call_failed;            /* `err` is the error of its whole part */
+    struct gsv_route_row *next;  /* in its part */
+    struct gsv_route_row *held;  /* in a stream, the partition's next row waits for this one */
+    struct gsv_route_row *first; /* of the rows of the same partition; it has the next fields */
+    struct gsv_route_row *last_appended;
+    uint32_t pass;   /* in which it was last located */
+    int located;     /* the result of that */
+    int32_t node_id; /* the node that it found */
+};
+
+struct gsv_route {
+    struct net_arena arena; /* contains the route itself; its user may allocate from it too */
+    struct gsv_job *job;
+    const struct gsv_method *method;
+    /* The user may change these before the first step. */
+    uint64_t deadline_us; /* of the subcalls; UINT64_MAX: none */
+    uint32_t patience_ms; /* how long to try again after the first failure */
+    bool quick;           /* see struct gsv_subcall */
+    struct gsv_route_row *rows;
+    uint32_t row_count;
+    struct gsv_produce *produce; /* the decoded request, if it is a produce request */
+    /* The rest belongs to the route. */
+    enum gsv_target target;
+    struct gsv_payload payload;
+    struct gsv_message *head; /* the fields of the request other than its rows */
+    uint32_t row_field;
+    uint32_t fetch_bytes, fetch_wait_ms;
+    struct list flying, ended; /* the parts; those without a response come first in `ended` */
+    uint32_t waiting, pass, parts_max;
+    uint64_t failed_us, retry_us;
+    bool hurried;          /* a fetch has a result, so its other rows must not wait */
+    struct sti_err reason; /* why it was cancelled, or STI_OK */
+};
+
+/* Only the steps of the route's job may call these functions. */
+
+/* ---- route_request.c ---- */
+
+/* Create a route without a request. @return NULL if memory has run out */
+struct gsv_route *gsv_route_new(struct gsv_job *job, const struct gsv_method *method);
+/* Give the route a decoded request, whose strings it borrows.
+ * @return STI_OK, STI_E_THROTTLED, STI_E_NO_MEMORY, STI_E_UNAVAILABLE (`x-node` names no node) */
+int gsv_route_request(struct gsv_route *route, ProtobufCMessage *request, struct sti_err *err);
+/* Give a route of Produce the message that the job has received.
+ * @return as gsv_produce_read */
+int gsv_route_produce(struct gsv_route *route, enum gsv_produce_kind kind, struct sti_err *err);
+/* Hash a partition of a row's topic, as for `key`. */
+uint64_t gsv_route_key(const struct gsv_route_row *row, int32_t partition);
+/* Decode the result of a row of Fetch, without its records.
+ * @param records  out: the fields `records` or `batches` @return NULL if memory has run out */
+Streamit__V1__FetchResult *gsv_route_fetched(const struct gsv_route_row *row,
+                                             struct net_arena *arena, struct cursor *records);
+/* Append the result of a partition as the field `number`. */
+void gsv_route_put_result(const struct gsv_route *route, const struct gsv_route_row *row,
+                          struct gsv_builder *builder, uint32_t number);
+/* Append the response of a route that is done and has not failed. */
+void gsv_route_put_response(const struct gsv_route *route, struct gsv_builder *builder);
+/* Return the row whose error is that of the whole call, or NULL. The route must be done. */
+const struct gsv_route_row *gsv_route_failure(const struct gsv_route *route);
+/* The number of the field that has the results of the partitions. */
+uint32_t gsv_route_result_field(const struct gsv_route *route);
+
+/* ---- route.c ---- */
+
+/* Take the results that have arrived, and send the rows that are due. The job is woken when there
+ * is more to do. @return true if the route is done */
+bool gsv_route_step(struct gsv_route *route);
+/* Give a row of a stream the error for records behind a failure. */
+void gsv_route_row_behind(struct gsv_route_row *row);
+/* End a waiting row with its `err`, before the first step. */
+void gsv_route_refuse(struct gsv_route *route, struct gsv_route_row *row);
+/* Send nothing more, and cancel the subcalls that change nothing. Rows without another error get
+ * `reason`. The route still needs steps until it is done. */
+void gsv_route_cancel(struct gsv_route *route, const struct sti_err *reason);
+/* Free a route that is done or has had no step. NULL is ignored. */
+void gsv_route_free(struct gsv_route *route);
+
+#endif /* STREAMIT_GRPC_FORWARD_ROUTE_H */

@@ -1,0 +1,400 @@
+/* route_request.c -- divides a request into rows, and joins their results; see route.h. */
+#include <stdlib.h>
+#include <string.h>
+
+#include "codec/status_map.h"
+#include "handlers/produce.h"
+#include "lib/base/address.h"
+#include "lib/base/siphash.h"
+#include "route.h"
+
+enum {
+    ROW_EXTRA_BYTES = 1024, /* for the copies of a row in its part, and in the response */
+    QUICK_ROWS_MAX = 64,
+    FETCH_BYTES_DEFAULT = 2 << 20,
+    PRODUCE_PARTITIONS = 15, /* the numbers of fields */
+    FETCH_RESULTS = 15,
+    FIRST_RECORDS_FIELD = 14,
+    NEXT_NODE = 2,
+    PRODUCER_ID_POS = 43 /* in the header of a batch */
+};
+
+struct gsv_route *gsv_route_new(struct gsv_job *job, const struct gsv_method *method)
+{
+    struct net_arena arena = {.account = job->rpc->arena.account};
+    struct gsv_route *route = net_arena_alloc(&arena, 1, sizeof *route);
+    if (route != NULL) {
+        *route = (struct gsv_route){.arena = arena,
+                                    .job = job,
+                                    .method = method,
+                                    .deadline_us = UINT64_MAX,
+                                    .patience_ms = GSV_PATIENCE_MS,
+                                    .target = method->target};
+    }
+    return route;
+}
+
+/* ---- rows ---- */
+
+static int no_memory(struct sti_err *err)
+{
+    return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a request");
+}
+
+/* Allocate the rows, and encode the other fields of the request. */
+static int rows_new(struct gsv_route *route, size_t count, const ProtobufCMessage *head,
+                    struct sti_err *err)
+{
+    struct gsv_builder builder = {.slices = NULL};
+    int rc = net_arena_reserve(&route->arena, count * (sizeof *route->rows + ROW_EXTRA_BYTES), err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    gsv_put_fields(&builder, head);
+    route->head = gsv_builder_finish(&builder, route->arena.account);
+    route->rows = net_arena_alloc(&route->arena, count, sizeof *route->rows);
+    if (route->head == NULL || route->rows == NULL) {
+        return no_memory(err);
+    }
+    route->waiting = route->row_count = (uint32_t)count;
+    route->quick = route->quick && count <= QUICK_ROWS_MAX;
+    for (struct gsv_route_row *row = route->rows; row < route->rows + count; row++) {
+        row->name = "";
+        row->first = row;
+        row->repeatable = !route->method->changes || route->method->repeatable;
+    }
+    return STI_OK;
+}
+
+static int by_key_and_place(const void *a, const void *b)
+{
+    const struct gsv_route_row *x = *(struct gsv_route_row *const *)a;
+    const struct gsv_route_row *y = *(struct gsv_route_row *const *)b;
+    return x->key != y->key ? (x->key > y->key) - (x->key < y->key) : (x > y) - (x < y);
+}
+
+uint64_t gsv_route_key(const struct gsv_route_row *row, int32_t partition)
+{
+    uint64_t topic = siphash_slot(0, row->topic_id, sizeof row->topic_id);
+    return siphash_slot(topic + (uint32_t)partition, row->name, strlen(row->name));
+}
+
+/* Let the rows of one partition point to the first of them. @param hold  each waits for the one before */
+static int rows_link(struct gsv_route *route, bool hold, struct sti_err *err)
+{
+    struct gsv_route_row **sorted =
+        (struct gsv_route_row **)net_arena_alloc(&route->arena, route->row_count, sizeof(void *));
+    if (sorted == NULL) {
+        return no_memory(err);
+    }
+    for (uint32_t i = 0; i < route->row_count; i++) {
+        struct gsv_route_row *row = sorted[i] = &route->rows[i];
+        row->key = gsv_route_key(row, row->index);
+    }
+    qsort((void *)sorted, route->row_count, sizeof(void *), by_key_and_place);
+    for (uint32_t i = 1; i < route->row_count; i++) {
+        sorted[i]->first = sorted[i]->key == sorted[i - 1]->key ? sorted[i - 1]->first : sorted[i];
+        if (hold && sorted[i]->first != sorted[i]) {
+            sorted[i - 1]->held = sorted[i];
+            sorted[i]->state = GSV_ROW_HELD;
+            route->waiting--;
+        }
+    }
+    return STI_OK;
+}
+
+/* ---- Produce ---- */
+
+static bool has_producer_id(const struct gsv_produce_row *row)
+{
+    struct cursor batch = cursor_of_slices(row->row.slices, row->row.slice_count);
+    return row->has_producer ||
+           (cursor_copy(&batch, NULL, PRODUCER_ID_POS) && cursor_get8(&batch) < 0x80);
+}
+
+int gsv_route_produce(struct gsv_route *route, enum gsv_produce_kind kind, struct sti_err *err)
+{
+    static const Streamit__V1__Acks acks[] = {[STI_ACKS_NONE] = STREAMIT__V1__ACKS__ACKS_NONE,
+                                              [STI_ACKS_LEADER] = STREAMIT__V1__ACKS__ACKS_LEADER,
+                                              [STI_ACKS_QUORUM] = STREAMIT__V1__ACKS__ACKS_QUORUM};
+    Streamit__V1__ProduceRequest head = STREAMIT__V1__PRODUCE_REQUEST__INIT;
+    Streamit__V1__Transaction transaction = STREAMIT__V1__TRANSACTION__INIT;
+    struct gsv_rpc *rpc = route->job->rpc;
+    route->payload = rpc->payload;
+    rpc->payload = (struct gsv_payload){.count = 0};
+    route->arena.message_bytes = gsv_payload_len(&route->payload);
+    int rc = gsv_produce_read(rpc, &route->arena, kind, &route->payload, &route->produce, err);
+    if (rc != STI_OK) {
+        gsv_metrics_refused(rpc->gsv, rc);
+        return rc;
+    }
+    const struct sti_produce *call = &route->produce->call;
+    head.acks = acks[call->acks];
+    head.timeout_ms = call->timeout_ms;
+    head.replicas_min = call->replicas_min;
+    head.replicas_synced_min = call->replicas_synced_min;
+    if (call->transaction != NULL) {
+        transaction.id = (char *)call->transaction->id;
+        transaction.producer_id = call->transaction->producer_id;
+        transaction.epoch = call->transaction->epoch;
+        head.transaction = &transaction;
+    }
+    route->row_field = PRODUCE_PARTITIONS;
+    route->patience_ms = call->timeout_ms == 0 ? route->patience_ms : call->timeout_ms;
+    if ((rc = rows_new(route, call->row_count, &head.base, err)) != STI_OK) {
+        return rc;
+    }
+    for (uint32_t i = 0; i < call->row_count; i++) {
+        const struct gsv_produce_row *from = &route->produce->rows[i];
+        struct gsv_route_row *row = &route->rows[i];
+        row->name = from->topic;
+        memcpy(row->topic_id, from->row.topic_id, sizeof row->topic_id);
+        row->index = from->row.partition;
+        row->request = from->body;
+        row->repeatable = call->transaction != NULL || has_producer_id(from);
+    }
+    return rows_link(route, kind == GSV_PRODUCE_STREAMED, err);
+}
+
+/* ---- other requests: their fields have the same names in all messages ---- */
+
+/* @return NULL if the message has no such field */
+static void *field_of(ProtobufCMessage *message, const char *name)
+{
+    const ProtobufCFieldDescriptor *field =
+        protobuf_c_message_descriptor_get_field_by_name(message->descriptor, name);
+    return field == NULL ? NULL : (char *)message + field->offset;
+}
+
+static void partition_read(ProtobufCMessage *message, struct gsv_route_row *row)
+{
+    const ProtobufCBinaryData *id = field_of(message, "topic_id");
+    const int64_t *offset = field_of(message, "offset");
+    char *const *topic = (char *const *)field_of(message, "topic");
+    const int32_t *partition = field_of(message, "partition");
+    STI_ASSERT(topic != NULL && partition != NULL);
+    row->name = *topic;
+    row->index = *partition;
+    row->offset = offset == NULL ? -1 : *offset;
+    if (id != NULL && id->len == sizeof row->topic_id) {
+        memcpy(row->topic_id, id->data, sizeof row->topic_id);
+    }
+}
+
+static int partitions_read(struct gsv_route *route, ProtobufCMessage *request, struct sti_err *err)
+{
+    const ProtobufCFieldDescriptor *field =
+        protobuf_c_message_descriptor_get_field_by_name(request->descriptor, "partitions");
+    ProtobufCMessage **from = *(ProtobufCMessage ***)(void *)((char *)request + field->offset);
+    size_t *count_field = (size_t *)(void *)((char *)request + field->quantifier_offset);
+    size_t count = *count_field;
+    if (count == 0 || count > (size_t)route->job->rpc->gsv->conf->partitions_per_call_max) {
+        route->target = GSV_HERE; /* the handler has the answer to that */
+        return rows_new(route, 1, request, err);
+    }
+    *count_field = 0;
+    int rc = rows_new(route, count, request, err);
+    *count_field = count;
+    for (size_t i = 0; rc == STI_OK && i < count; i++) {
+        struct sti_slice packed;
+        if (!gsv_pack(&route->arena, from[i], &packed)) {
+            return no_memory(err);
+        }
+        partition_read(from[i], &route->rows[i]);
+        route->rows[i].request = cursor_of_bytes(packed.data, (size_t)packed.len);
+    }
+    route->row_field = field->id;
+    if (request->descriptor == &streamit__v1__fetch_request__descriptor) {
+        const Streamit__V1__FetchRequest *fetch =
+            (const Streamit__V1__FetchRequest *)(void *)request;
+        route->fetch_bytes = fetch->max_bytes == 0 ? FETCH_BYTES_DEFAULT : fetch->max_bytes;
+        route->fetch_wait_ms = fetch->max_wait_ms;
+    }
+    return rc == STI_OK ? rows_link(route, false, err) : rc;
+}
+
+/* Return the group or the transactional id that a request is about. */
+static const char *subject_of(ProtobufCMessage *request)
+{
+    static const char *const names[] = {"group", "transactional_id", "id"};
+    for (size_t i = 0; i < sizeof names / sizeof *names; i++) {
+        char *const *subject = (char *const *)field_of(request, names[i]);
+        if (subject != NULL) {
+            return *subject;
+        }
+    }
+    Streamit__V1__Transaction *const *transaction =
+        (Streamit__V1__Transaction *const *)field_of(request, "transaction");
+    return transaction == NULL || *transaction == NULL ? "" : (*transaction)->id;
+}
+
+/* Return the id of the next node that is up, or -1. @param after  -1 for the first one */
+static int32_t next_node(const struct gsv *gsv, int32_t after)
+{
+    struct sti_location at = {.kind = STI_LOCATE_NODE, .index = after + (after < INT32_MAX)};
+    return after < INT32_MAX && gsv_locate(gsv, &at) == STI_OK ? at.node_id : -1;
+}
+
+static bool has_address(const struct gsv_rpc *rpc, int32_t node_id, const char *wanted)
+{
+    const struct gsv *gsv = rpc->gsv;
+    struct sti_node_info node = {.struct_size = sizeof node};
+    char host[GSV_HOST_SIZE], address[GSV_HOST_SIZE + 16];
+    if (gsv_broker(gsv)->find_node(gsv->broker.self, &rpc->request, node_id, host, &node) !=
+        STI_OK) {
+        return false;
+    }
+    address_format(address, sizeof address, host, node.port);
+    return strcmp(address, wanted) == 0;
+}
+
+/* Make a row for the node that `x-node` names, or else for each node. */
+static int nodes_read(struct gsv_route *route, ProtobufCMessage *request, struct sti_err *err)
+{
+    const struct gsv_rpc *rpc = route->job->rpc;
+    struct gsv_list ids = {.arena = &route->arena};
+    for (int32_t id = next_node(rpc->gsv, -1); id >= 0; id = next_node(rpc->gsv, id)) {
+        bool wanted = rpc->node == NULL || (ids.count == 0 && has_address(rpc, id, rpc->node));
+        int32_t *kept = wanted ? gsv_list_add(&ids, sizeof id) : NULL;
+        if (kept != NULL) {
+            *kept = id;
+        }
+    }
+    if (ids.no_memory) {
+        return no_memory(err);
+    }
+    if (ids.count == 0) {
+        return sti_err_set(err, STI_E_UNAVAILABLE, "no node is up%s%.150s",
+                           rpc->node == NULL ? "" : " at ", rpc->node == NULL ? "" : rpc->node);
+    }
+    if (rpc->node != NULL) { /* that client tries again by itself */
+        route->target = GSV_TO_NAMED;
+        route->patience_ms = 0;
+    }
+    int rc = rows_new(route, ids.count, request, err);
+    for (size_t i = 0; rc == STI_OK && i < ids.count; i++) {
+        route->rows[i].index = *(const int32_t *)ids.rows[i];
+    }
+    return rc;
+}
+
+int gsv_route_request(struct gsv_route *route, ProtobufCMessage *request, struct sti_err *err)
+{
+    if (route->target == GSV_TO_LEADERS) {
+        return partitions_read(route, request, err);
+    }
+    if (route->target == GSV_TO_ALL || route->target == GSV_TO_NAMED) {
+        return nodes_read(route, request, err);
+    }
+    int rc = rows_new(route, 1, request, err);
+    if (rc == STI_OK && route->target == GSV_TO_LEADER) {
+        partition_read(request, route->rows);
+    } else if (rc == STI_OK) {
+        route->rows->name = subject_of(request);
+        route->target = route->rows->name[0] == '\0' ? GSV_HERE : route->target;
+    }
+    return rc;
+}
+
+/* ---- results ---- */
+
+uint32_t gsv_route_result_field(const struct gsv_route *route)
+{
+    return route->method->handle == gsv_fetch_handle ? FETCH_RESULTS : 1;
+}
+
+void gsv_route_put_result(const struct gsv_route *route, const struct gsv_route_row *row,
+                          struct gsv_builder *builder, uint32_t number)
+{
+    Streamit__V1__ProduceResult produced = STREAMIT__V1__PRODUCE_RESULT__INIT;
+    Streamit__V1__FetchResult fetched = STREAMIT__V1__FETCH_RESULT__INIT;
+    Streamit__V1__ListOffsetsResult listed = STREAMIT__V1__LIST_OFFSETS_RESULT__INIT;
+    if (row->answered) {
+        gsv_put_bytes(builder, number, row->result);
+        return;
+    }
+    Streamit__V1__Error *error = gsv_error_new(&builder->arena, row->err.code, &row->err);
+    builder->failed = builder->failed || error == NULL;
+    gsv_error_retry(error, row->retry_after_ms);
+    produced.topic = fetched.topic = listed.topic = (char *)row->name;
+    produced.partition = fetched.partition = listed.partition = row->index;
+    produced.error = fetched.error = listed.error = error;
+    produced.leader_epoch = fetched.leader_epoch = listed.leader_epoch = -1;
+    produced.base_offset = produced.log_start = produced.append_time_ms = -1;
+    fetched.high_watermark = fetched.last_stable = fetched.log_start = -1;
+    fetched.next_offset = row->offset;
+    listed.offset = listed.found_ms = -1;
+    gsv_put_message(builder, number,
+                    route->method->handle == gsv_produce_handle ? &produced.base
+                    : route->method->handle == gsv_fetch_handle ? &fetched.base
+                                                                : &listed.base);
+}
+
+Streamit__V1__FetchResult *gsv_route_fetched(const struct gsv_route_row *row,
+                                             struct net_arena *arena, struct cursor *records)
+{
+    struct cursor cur = *records = row->result, head = cur;
+    uint32_t number, type;
+    while (gsv_read_key(&cur, &number, &type) && number < FIRST_RECORDS_FIELD &&
+           gsv_skip_field(&cur, type)) {
+        *records = cur;
+    }
+    return gsv_cursor_unpack(arena, &streamit__v1__fetch_result__descriptor,
+                             cursor_split(&head, head.left - records->left));
+}
+
+/* Each node returns its first batch even if that exceeds its part of max_bytes. A client can only
+ * take one such excess, so later partitions that do not fit are answered without records. */
+static void put_fetched(const struct gsv_route *route, struct gsv_builder *builder)
+{
+    uint64_t taken = 0, limit = route->fetch_bytes + route->fetch_bytes / UINT64_C(8);
+    for (const struct gsv_route_row *row = route->rows; row < route->rows + route->row_count;
+         row++) {
+        struct cursor records = {.left = 0};
+        Streamit__V1__FetchResult *result =
+            row->answered ? gsv_route_fetched(row, &builder->arena, &records) : NULL;
+        if (result == NULL || records.left == 0 || taken == 0 || taken + records.left <= limit) {
+            taken += records.left;
+            gsv_route_put_result(route, row, builder, FETCH_RESULTS);
+        } else {
+            result->next_offset = row->offset;
+            result->leader_epoch = -1;
+            gsv_put_message(builder, FETCH_RESULTS, &result->base);
+        }
+    }
+}
+
+void gsv_route_put_response(const struct gsv_route *route, struct gsv_builder *builder)
+{
+    if (route->fetch_bytes > 0 && route->parts_max > 1) {
+        put_fetched(route, builder);
+        return;
+    }
+    for (const struct gsv_route_row *row = route->rows; row < route->rows + route->row_count;
+         row++) {
+        if (route->target == GSV_TO_LEADERS) {
+            gsv_route_put_result(route, row, builder, gsv_route_result_field(route));
+        } else { /* protobuf joins the lists of consecutive messages */
+            gsv_put_raw(builder, row->result);
+        }
+    }
+    if (route->target == GSV_TO_ALL) { /* the last value of a field counts */
+        gsv_put_bytes(builder, NEXT_NODE, cursor_of_bytes(NULL, 0));
+    }
+}
+
+const struct gsv_route_row *gsv_route_failure(const struct gsv_route *route)
+{
+    const struct gsv_route_row *end = route->rows + route->row_count, *row = route->rows;
+    if (route->target != GSV_TO_LEADERS) {
+        while (row < end && row->answered) {
+            row++;
+        }
+        return row < end ? row : NULL;
+    }
+    while (row < end && row->call_failed && row->err.code == route->rows->err.code &&
+           row->err.traits == route->rows->err.traits) {
+        row++;
+    }
+    return row == end ? route->rows : NULL;
+}

@@ -1,0 +1,606 @@
+/* fetch.c -- Fetch: a long poll that ends with data, a timeout, a closed call, or a drain.
+ *
+ * A fetch that may wait is parked in its shard. It may be cancelled at the broker only after fetch
+ * has returned and before `done` runs. rpc->mu ensures that: `done` takes it first, and
+ * fetch_cancel is called under it. The lock is recursive, because the broker may run `done` inside
+ * fetch_cancel.
+ *
+ * Large results are decoded on the executor, not on the thread that runs `done`.
+ */
+#include "fetch.h"
+
+#include <string.h>
+
+#include "codec/records_decode.h"
+#include "codec/status_map.h"
+
+enum {
+    RESPONSE_BYTES_DEFAULT = 3 << 20, /* for a whole message; standard clients accept 4 MiB */
+    RESPONSE_BYTES_MIN = 64 << 10,
+    ROW_BYTES = 96,        /* encoded size of a row, without its topic name */
+    ROW_EXTRA_BYTES = 256, /* memory for the broker's row and for the result */
+    DECODED_TIMES = 4      /* the most that small records grow by when they are decoded */
+};
+
+/* ---- the request ---- */
+
+static int row_fill(const Streamit__V1__FetchPartition *from, uint32_t max_bytes,
+                    struct sti_fetch_row *row, struct sti_err *err)
+{
+    *row = (struct sti_fetch_row){.struct_size = sizeof *row,
+                                  .partition = from->partition,
+                                  .topic = from->topic,
+                                  .offset = from->offset,
+                                  .max_bytes = max_bytes,
+                                  .leader_epoch = -1,
+                                  .last_epoch = -1,
+                                  .leader_hint = -1,
+                                  .high_watermark = -1,
+                                  .diverging_offset = -1};
+    /* A stream would keep the name twice, and the copy in its response cannot be refused. */
+    if (strlen(from->topic) > STI_TOPIC_NAME_MAX) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "FetchPartition.topic: %zu bytes, at most %u", strlen(from->topic),
+                           STI_TOPIC_NAME_MAX);
+    }
+    if (from->max_bytes != 0 && from->max_bytes < max_bytes) {
+        row->max_bytes = from->max_bytes;
+    }
+    if (from->known_leader_epoch_case ==
+        STREAMIT__V1__FETCH_PARTITION__KNOWN_LEADER_EPOCH_LEADER_EPOCH) {
+        row->leader_epoch = from->leader_epoch;
+    }
+    if (from->known_last_epoch_case == STREAMIT__V1__FETCH_PARTITION__KNOWN_LAST_EPOCH_LAST_EPOCH) {
+        row->last_epoch = from->last_epoch;
+    }
+    if (from->topic_id.len != 0 && from->topic_id.len != sizeof row->topic_id) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "FetchPartition.topic_id: %zu bytes, expected 16", from->topic_id.len);
+    }
+    if (from->topic_id.len != 0) {
+        memcpy(row->topic_id, from->topic_id.data, sizeof row->topic_id);
+    }
+    return STI_OK;
+}
+
+/* How many bytes of batches or records the message may hold. */
+static uint32_t bytes_max(const struct gsv *gsv, const Streamit__V1__FetchRequest *request,
+                          uint32_t bytes_default)
+{
+    uint64_t bytes = request->max_bytes;
+    if (bytes == 0) { /* the default limits the whole message */
+        uint64_t rows = 0;
+        for (size_t i = 0; i < request->n_partitions; i++) {
+            rows += ROW_BYTES + strlen(request->partitions[i]->topic);
+        }
+        bytes =
+            bytes_default > rows + RESPONSE_BYTES_MIN ? bytes_default - rows : RESPONSE_BYTES_MIN;
+    }
+    uint64_t most = (uint64_t)gsv->conf->fetch_response_bytes_max;
+    return (uint32_t)(bytes < most ? bytes : most);
+}
+
+static struct gsv_fetch *fetch_make(struct gsv_rpc *rpc, const Streamit__V1__FetchRequest *request,
+                                    uint32_t max_bytes, struct sti_err *err)
+{
+    size_t count = request->n_partitions;
+    if (net_arena_reserve(&rpc->arena, count * (sizeof(struct sti_fetch_row) + ROW_EXTRA_BYTES),
+                          err) != STI_OK) {
+        return NULL;
+    }
+    struct gsv_fetch *fetch = net_arena_alloc(&rpc->arena, 1, sizeof *fetch);
+    struct sti_fetch_row *rows = net_arena_alloc(&rpc->arena, count, sizeof *rows);
+    struct sti_fetch_row **pointers =
+        (struct sti_fetch_row **)net_arena_alloc(&rpc->arena, count, sizeof(void *));
+    if (fetch == NULL || rows == NULL || pointers == NULL) {
+        (void)sti_err_set(err, STI_E_NO_MEMORY, "no memory for a request of %zu partitions", count);
+        return NULL;
+    }
+    for (size_t i = 0; i < count; i++) {
+        if (row_fill(request->partitions[i], max_bytes, &rows[i], err) != STI_OK) {
+            return NULL;
+        }
+        pointers[i] = &rows[i];
+        fetch->epochs_wanted =
+            fetch->epochs_wanted ||
+            (request->partitions[i]->known_last_epoch_case != 0 && rows[i].last_epoch < 0);
+    }
+    fetch->rpc = rpc;
+    fetch->rows = rows;
+    fetch->max_bytes = max_bytes;
+    fetch->decode = request->decode != 0;
+    bool files = rpc->wire->files && !fetch->decode;
+    fetch->call = (struct sti_fetch){.struct_size = sizeof fetch->call,
+                                     .flags = files ? 0 : STI_FETCH_MEMORY,
+                                     .request = &rpc->request,
+                                     .rows = pointers,
+                                     .row_count = (uint32_t)count,
+                                     .max_bytes = max_bytes,
+                                     .min_bytes = request->min_bytes == 0 ? 1 : request->min_bytes,
+                                     .max_wait_ms = request->max_wait_ms,
+                                     .isolation = request->read_committed ? STI_READ_COMMITTED
+                                                                          : STI_READ_UNCOMMITTED,
+                                     .user = fetch};
+    return fetch;
+}
+
+int gsv_fetch_check_count(const struct gsv_rpc *rpc, const Streamit__V1__FetchRequest *request,
+                          struct sti_err *err)
+{
+    long long max = rpc->gsv->conf->partitions_per_call_max;
+    if (request->n_partitions == 0) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "FetchRequest.partitions: no partitions given");
+    }
+    if (request->n_partitions > (size_t)max) {
+        return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
+                           "FetchRequest.partitions: %zu partitions, at most %lld in one call",
+                           request->n_partitions, max);
+    }
+    return STI_OK;
+}
+
+struct gsv_fetch *gsv_fetch_new(struct gsv_rpc *rpc, uint32_t bytes_default,
+                                void (*done)(struct sti_fetch *call))
+{
+    struct gsv_fetch *fetch = NULL;
+    struct sti_err err;
+    Streamit__V1__FetchRequest *request =
+        gsv_rpc_unpack(rpc, &streamit__v1__fetch_request__descriptor);
+    if (request == NULL) {
+        return NULL;
+    }
+    sti_err_clear(&err);
+    if (gsv_fetch_check_count(rpc, request, &err) == STI_OK) {
+        fetch = fetch_make(rpc, request, bytes_max(rpc->gsv, request, bytes_default), &err);
+    }
+    if (fetch == NULL) {
+        gsv_rpc_finish(rpc, err.code, &err);
+        return NULL;
+    }
+    fetch->call.done = done;
+    rpc->state = fetch;
+    return fetch;
+}
+
+void gsv_fetch_limit(struct gsv_fetch *fetch)
+{
+    const struct gsv_rpc *rpc = fetch->rpc;
+    uint64_t bytes = pool_grant(rpc->share.unread.account, fetch->max_bytes);
+    /* The first two are charged to the client's memory. Any response may need some for copies. */
+    if (fetch->decode || rpc->nested || pool_is_tight(rpc->arena.account)) {
+        bytes = pool_grant(rpc->arena.account, bytes);
+    }
+    fetch->call.max_bytes = (uint32_t)bytes;
+}
+
+/* ---- rows out ---- */
+
+static bool in_memory(const struct sti_fetch_row *row)
+{
+    bool all = true;
+    for (uint32_t s = 0; s < row->slice_count; s++) {
+        all = all && (row->slices[s].data != NULL || row->slices[s].len == 0);
+    }
+    return all;
+}
+
+/* True if a row has a compressed batch, or if its bytes are not in memory. */
+static bool is_compressed(const struct sti_fetch_row *row)
+{
+    return !in_memory(row) || gsv_batches_compressed(row->slices, row->slice_count);
+}
+
+bool gsv_fetch_needs_executor(const struct gsv_fetch *fetch)
+{
+    const struct sti_fetch *call = &fetch->call;
+    uint64_t bytes = 0;
+    bool work = false;
+    for (uint32_t r = 0; fetch->decode && !work && r < call->row_count; r++) {
+        const struct sti_fetch_row *row = call->rows[r];
+        bytes += sti_slices_len(row->slices, row->slice_count);
+        work = bytes > GSV_INLINE_BYTES || is_compressed(row);
+    }
+    return work;
+}
+
+/* @return STI_OK; STI_E_THROTTLED if the client has no memory for `bytes` of copies now */
+static int copy_small(struct gsv_fetch *fetch, uint64_t bytes, struct net_arena *arena,
+                      struct sti_err *err)
+{
+    const struct sti_fetch *call = &fetch->call;
+    int rc = net_arena_check(&fetch->rpc->arena, bytes, err);
+    for (uint32_t r = 0; rc == STI_OK && r < call->row_count; r++) {
+        net_share_copy_small(call->rows[r]->slices, call->rows[r]->slice_count, arena);
+    }
+    return rc;
+}
+
+int gsv_fetch_charge_files(struct gsv_fetch *fetch, struct net_arena *arena, struct sti_err *err)
+{
+    struct net_fetched size = net_unread_measure(fetch->rpc->share.unread.account, &fetch->call);
+    int rc = gsv_client_charge(fetch->rpc, size.file_bytes, fetch->call.max_bytes, true, err);
+    return rc == STI_OK && size.copy_bytes > 0 ? copy_small(fetch, size.copy_bytes, arena, err)
+                                               : rc;
+}
+
+/* The most that `bytes` of batches need when they are decoded. Other responses may have been charged
+ * since the fetch began, so this sets its limit again. */
+static uint64_t decoded_max(struct gsv_fetch *fetch, uint64_t bytes)
+{
+    const struct sti_fetch *call = &fetch->call;
+    gsv_fetch_limit(fetch);
+    for (uint32_t r = 0; r < call->row_count; r++) {
+        if (is_compressed(call->rows[r])) {
+            return call->max_bytes;
+        }
+    }
+    return MIN(bytes * DECODED_TIMES, call->max_bytes);
+}
+
+int gsv_fetch_charge(struct gsv_fetch *fetch, struct net_arena *arena, struct sti_err *err)
+{
+    struct net_fetched size = net_unread_measure(fetch->rpc->share.unread.account, &fetch->call);
+    uint64_t bytes = size.bytes + size.aborted_bytes;
+    bytes = fetch->decode ? decoded_max(fetch, bytes) : MAX(bytes, size.file_bytes);
+    int rc = bytes == 0
+                 ? STI_OK
+                 : gsv_client_charge(fetch->rpc, bytes, fetch->call.max_bytes, fetch->decode, err);
+    return rc == STI_OK && !fetch->decode && size.copy_bytes > 0
+               ? copy_small(fetch, size.copy_bytes, arena, err)
+               : rc;
+}
+
+static void row_release(struct sti_fetch_row *row)
+{
+    for (uint32_t s = 0; s < row->slice_count; s++) {
+        sti_slice_release(&row->slices[s]);
+    }
+    row->slice_count = 0;
+    sti_fetch_release_aborted(row);
+}
+
+/* Fail a row whose slices the transport cannot send. */
+static void row_check(const struct gsv_fetch *fetch, struct sti_fetch_row *row)
+{
+    uint64_t copied = 0;
+    for (uint32_t s = 0; row->status == STI_OK && s < row->slice_count; s++) {
+        const struct sti_slice *slice = &row->slices[s];
+        copied += slice->owner == NULL ? slice->len : 0; /* see codec/fetch_encode.c */
+    }
+    if (row->status == STI_OK && (fetch->call.flags & STI_FETCH_MEMORY) != 0 && !in_memory(row)) {
+        row->status = sti_err_set(&row->err, STI_E_INTERNAL,
+                                  "topic %s, partition %d: bytes that are not in memory",
+                                  row->topic, (int)row->partition);
+    }
+    sti_metric_add(fetch->rpc->gsv->copied_bytes, copied);
+}
+
+/* Charge the first record of a message, which has decompressed to more than max_bytes. One request
+ * may exceed the client's share, so the record must fit into what the pool then has free. */
+static int admit_record(void *arg, uint64_t bytes, struct sti_err *err)
+{
+    struct gsv_rpc *rpc = arg;
+    const struct gsv_conf *conf = rpc->gsv->conf;
+    int64_t total = (int64_t)rpc->gsv->memory.clients.limits.total;
+    int64_t max = MAX(total / 4, 2 * conf->max_message_bytes);
+    if (total > 0 && bytes > (uint64_t)max) {
+        return sti_err_set(err, STI_E_MESSAGE_TOO_LARGE,
+                           "a record decompresses to %llu bytes, the limit is %lld: fetch without "
+                           "decode, or raise memory_bytes_max",
+                           (unsigned long long)bytes, (long long)max);
+    }
+    return gsv_client_charge(rpc, bytes, 0, true, err);
+}
+
+/* A row decompresses a batch even if none of its records fit. So after STI_BATCH_INFLATED_MAX bytes
+ * the remaining rows stay empty, as if the message were full. This sets or clears message.large. */
+static void row_decode(struct gsv_fetch *fetch, struct sti_fetch_row *row,
+                       struct gsv_fetch_out *out)
+{
+    struct gsv_fetch_message *message = &fetch->message;
+    uint64_t used = MIN(message->bytes, fetch->call.max_bytes), left = fetch->call.max_bytes - used;
+    if (message->inflated >= STI_BATCH_INFLATED_MAX) {
+        row_release(row);
+        return;
+    }
+    struct gsv_decoding d = {.slices = row->slices,
+                             .slice_count = row->slice_count,
+                             .offset = row->offset,
+                             .bytes_max = row->max_bytes < left ? row->max_bytes : left,
+                             .allow_oversized = message->bytes == 0,
+                             .small_only = !message->large,
+                             .admit = admit_record,
+                             .arg = fetch->rpc};
+    d.aborted = sti_fetch_aborted(row, &d.aborted_count);
+    int rc = gsv_batches_decode(&d, &row->err);
+    message->large = rc == GSV_FOUND_LARGE;
+    if (message->large) {
+        return;
+    }
+    bool refused = rc == STI_E_THROTTLED || rc == STI_E_CANCELLED;
+    if (rc != STI_OK && !refused) {
+        row->status =
+            sti_err_wrap(&row->err, rc, "topic %s, partition %d", row->topic, (int)row->partition);
+    }
+    message->inflated += d.inflated;
+    sti_metric_add(fetch->rpc->gsv->copied_bytes, d.copied);
+    row_release(row);
+    /* The records can exceed what was charged in advance. The first one can exceed max_bytes. */
+    uint64_t bytes = used + d.records.len;
+    if (refused || (d.records.len > 0 &&
+                    (rc = gsv_client_charge(fetch->rpc, bytes, 0, true, &row->err)) != STI_OK)) {
+        sti_slice_release(&d.records);
+        row->status = fetch->streamed ? STI_OK : rc; /* a stream tries again by itself */
+        fetch->pause_ms = MAX(fetch->pause_ms, GSV_RETRY_AFTER_MS);
+        return;
+    }
+    out->records = d.records;
+    out->result.next_offset = d.next_offset;
+    out->last_epoch = d.last_epoch;
+}
+
+/* Set the offset of the next fetch. The batches are not parsed, because they may not be in memory.
+ */
+static void row_end(const struct gsv_fetch *fetch, struct sti_fetch_row *row,
+                    struct gsv_fetch_out *out)
+{
+    if (row->slice_count == 0) {
+        return;
+    }
+    out->result.next_offset = row->next_offset;
+    out->last_epoch = row->next_last_epoch;
+    /* A stream would send the same batches again and again. */
+    if ((fetch->streamed || fetch->rpc->nested) && row->next_offset <= row->offset) {
+        row->status = sti_err_set(&row->err, STI_E_DATA_LOSS,
+                                  "topic %s, partition %d: corrupted batches at offset %lld",
+                                  row->topic, (int)row->partition, (long long)row->offset);
+        out->result.next_offset = row->offset;
+    }
+}
+
+static int error_fill(struct gsv_rpc *rpc, struct net_arena *arena, struct sti_fetch_row *row,
+                      Streamit__V1__FetchResult *result, struct sti_err *err)
+{
+    row_release(row);
+    if (row->status != STI_E_OFFSET_OUT_OF_RANGE) {
+        result->high_watermark = -1;
+    }
+    result->error = gsv_error_new(arena, row->status, &row->err);
+    if (result->error == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a response");
+    }
+    gsv_error_retry(result->error, row->retry_after_ms);
+    if (row->status == STI_E_NOT_LEADER) {
+        char *hint = gsv_leader_hint(rpc, arena, row->leader_hint);
+        if (hint != NULL) {
+            result->error->leader_hint = hint;
+        }
+    }
+    return STI_OK;
+}
+
+int gsv_fetch_out(struct gsv_fetch *fetch, struct net_arena *arena, struct sti_err *err)
+{
+    struct gsv_rpc *rpc = fetch->rpc;
+    struct gsv_fetch_message *message = &fetch->message;
+    struct sti_fetch_row *row = fetch->call.rows[message->count];
+    struct gsv_fetch_out *out = &message->outs[message->count];
+    Streamit__V1__FetchResult *result = &out->result;
+    *out = (struct gsv_fetch_out){.row = row,
+                                  .decoded = fetch->decode,
+                                  .records = sti_slice_borrow(NULL, 0),
+                                  .last_epoch = -1};
+    streamit__v1__fetch_result__init(result);
+    result->topic = (char *)row->topic;
+    result->partition = row->partition;
+    result->high_watermark = row->high_watermark;
+    result->last_stable = row->last_stable;
+    result->log_start = row->log_start;
+    result->leader_epoch = row->current_leader_epoch;
+    result->next_offset = row->offset;
+    row_check(fetch, row);
+    if (row->status == STI_OK && row->diverging_offset >= 0) {
+        result->next_offset = row->diverging_offset;
+        result->known_diverging_epoch_case =
+            STREAMIT__V1__FETCH_RESULT__KNOWN_DIVERGING_EPOCH_DIVERGING_EPOCH;
+        result->diverging_epoch = row->diverging_epoch;
+    } else if (row->status == STI_OK && fetch->decode && row->slice_count > 0) {
+        row_decode(fetch, row, out);
+    } else if (row->status == STI_OK) {
+        row_end(fetch, row, out);
+    }
+    if (message->large) {
+        return GSV_FOUND_LARGE;
+    }
+    message->count++;
+    message->bytes += out->records.len;
+    return row->status == STI_OK ? STI_OK : error_fill(rpc, arena, row, result, err);
+}
+
+void gsv_fetch_out_free(struct gsv_fetch_out *outs, size_t count)
+{
+    for (size_t i = 0; i < count; i++) {
+        sti_slice_release(&outs[i].records);
+    }
+}
+
+/* ---- waiting for a turn ---- */
+
+/* @locks rpc->mu held */
+static void drop_if_closed(struct gsv_fetch *fetch)
+{
+    if (fetch->queued && fetch->rpc->closed) {
+        gsv_fetch_out_free(fetch->message.outs, fetch->message.count);
+        sti_fetch_release(&fetch->call);
+        net_arena_fini(&fetch->message.arena);
+        fetch->message = (struct gsv_fetch_message){.outs = NULL};
+    }
+}
+
+void gsv_fetch_post(struct gsv_fetch *fetch)
+{
+    struct gsv_rpc *rpc = fetch->rpc;
+    bool large = fetch->message.large;
+    pthread_mutex_lock(&rpc->mu);
+    fetch->queued = true;
+    drop_if_closed(fetch);
+    pthread_mutex_unlock(&rpc->mu);
+    (large ? gsv_rpc_post_large : gsv_rpc_post)(rpc, &fetch->task);
+}
+
+bool gsv_fetch_resume(struct gsv_fetch *fetch)
+{
+    struct gsv_rpc *rpc = fetch->rpc;
+    pthread_mutex_lock(&rpc->mu);
+    fetch->queued = false;
+    bool open = !rpc->closed;
+    pthread_mutex_unlock(&rpc->mu);
+    return open;
+}
+
+/* ---- Fetch ---- */
+
+void gsv_fetch_cancel(struct gsv_rpc *rpc)
+{
+    struct gsv_fetch *fetch = rpc->state;
+    if (fetch != NULL) {
+        drop_if_closed(fetch);
+    }
+    if (fetch != NULL && rpc->with_broker && !fetch->answered) {
+        gsv_broker(rpc->gsv)->fetch_cancel(rpc->gsv->broker.self, &fetch->call);
+    }
+}
+
+void gsv_fetch_drain(struct gsv_rpc *rpc)
+{
+    pthread_mutex_lock(&rpc->mu);
+    gsv_fetch_cancel(rpc);
+    pthread_mutex_unlock(&rpc->mu);
+}
+
+/* Encode and send the response. @return STI_OK, GSV_FOUND_LARGE, or the error with which the caller
+ * finishes the call */
+static int answer(struct gsv_rpc *rpc, struct gsv_fetch *fetch, struct sti_err *err)
+{
+    size_t slice_count = 0;
+    struct sti_fetch *call = &fetch->call;
+    struct gsv_fetch_message *message = &fetch->message;
+    int rc = STI_OK;
+    if (message->outs == NULL) {
+        message->outs = net_arena_alloc(&rpc->arena, call->row_count, sizeof *message->outs);
+        if (message->outs == NULL) {
+            return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a response");
+        }
+        rc = gsv_fetch_charge(fetch, &rpc->arena, err);
+    }
+    while (rc == STI_OK && message->count < call->row_count) {
+        bool cancelled = call->rows[message->count]->status == STI_E_CANCELLED;
+        rc = cancelled && atomic_load(&rpc->gsv->draining) ? gsv_shutting_down(rpc->gsv, err)
+                                                           : gsv_fetch_out(fetch, &rpc->arena, err);
+    }
+    struct sti_slice *slices =
+        rc == STI_OK ? gsv_fetch_encode(&rpc->arena, message->outs, message->count, &slice_count)
+                     : NULL;
+    if (slices != NULL) {
+        if (fetch->decode) {
+            gsv_client_reduce_charge(rpc, net_share_weight(slices, slice_count));
+        }
+        gsv_rpc_answer(rpc, slices, slice_count);
+        return STI_OK;
+    }
+    return rc != STI_OK ? rc : sti_err_set(err, STI_E_NO_MEMORY, "no memory for a response");
+}
+
+/* Finish the call after the broker has completed the fetch. */
+static void finish(struct gsv_fetch *fetch)
+{
+    struct gsv_rpc *rpc = fetch->rpc;
+    struct sti_err err;
+    sti_err_clear(&err);
+    if (!gsv_fetch_resume(fetch)) { /* the client is gone */
+        gsv_metrics_count(rpc, STI_E_CANCELLED, 0);
+    } else {
+        int rc = gsv_context_recheck(rpc, &err);
+        if (rc == STI_OK) {
+            rc = answer(rpc, fetch, &err);
+        }
+        if (rc == GSV_FOUND_LARGE) {
+            gsv_fetch_post(fetch); /* on_task again */
+            return;
+        }
+        if (rc != STI_OK) {
+            gsv_rpc_finish(rpc, rc, &err);
+        }
+    }
+    gsv_fetch_out_free(fetch->message.outs, fetch->message.count);
+    sti_fetch_release(&fetch->call);
+    gsv_rpc_unref(rpc);
+}
+
+static void on_task(struct sti_task *task)
+{
+    finish((struct gsv_fetch *)(void *)task);
+}
+
+static void on_fetched(struct sti_fetch *call)
+{
+    struct gsv_fetch *fetch = call->user;
+    struct gsv_rpc *rpc = fetch->rpc;
+    pthread_mutex_lock(&rpc->mu);
+    fetch->answered = true;
+    pthread_mutex_unlock(&rpc->mu);
+    gsv_unpark(rpc);
+    struct sti_err err;
+    if (!gsv_fetch_needs_executor(fetch)) {
+        finish(fetch);
+    } else if (gsv_fetch_charge_files(fetch, &rpc->arena, &err) == STI_OK) {
+        fetch->task.run = on_task;
+        gsv_fetch_post(fetch);
+    } else {
+        sti_fetch_release(call);
+        gsv_rpc_finish(rpc, err.code, &err);
+        gsv_rpc_unref(rpc);
+    }
+}
+
+/* Give the call to the broker. Takes over one reference. */
+static void fetch_begin(struct gsv_rpc *rpc, struct gsv_fetch *fetch)
+{
+    struct gsv *gsv = rpc->gsv;
+    struct sti_err err;
+    sti_err_clear(&err);
+    int rc = STI_OK;
+    if (fetch->call.max_wait_ms > 0) {
+        gsv_park(rpc);
+        rc = gsv_client_wait(rpc, &err);
+    }
+    gsv_rpc_ref(rpc); /* for the broker */
+    if (rc == STI_OK) {
+        gsv_fetch_limit(fetch);
+        rc = gsv_broker(gsv)->fetch(gsv->broker.self, &fetch->call, &err);
+    }
+    if (rc != STI_OK) {
+        gsv_unpark(rpc);
+        gsv_rpc_finish(rpc, rc, &err);
+        gsv_rpc_unref(rpc);
+    } else {
+        pthread_mutex_lock(&rpc->mu);
+        rpc->with_broker = true;
+        if (rpc->closed || atomic_load(&gsv->draining)) {
+            gsv_fetch_cancel(rpc);
+        }
+        pthread_mutex_unlock(&rpc->mu);
+    }
+    gsv_rpc_unref(rpc);
+}
+
+void gsv_fetch_handle(struct gsv_rpc *rpc)
+{
+    struct gsv_fetch *fetch = gsv_fetch_new(rpc, RESPONSE_BYTES_DEFAULT, on_fetched);
+    if (fetch == NULL) {
+        gsv_rpc_unref(rpc);
+        return;
+    }
+    fetch_begin(rpc, fetch);
+}

@@ -1,0 +1,832 @@
+/* groups.c -- consumer groups: PollAssignment, which waits, and the calls about offsets and groups.
+ *
+ * A waiting poll is parked like a fetch. If its call is closed, group_poll_cancel notifies the
+ * broker, and the member has a moment to poll again. A draining node fails all polls with
+ * UNAVAILABLE, so that the members find the next coordinator. If only the listener ends, they get
+ * `unchanged`, and their next poll reaches its successor.
+ *
+ * A member polls again right after each response. In between it has no call that a closed
+ * connection could end. So those members are kept in a list, and the broker is notified when their
+ * connection closes.
+ */
+#include <stdlib.h>
+#include <string.h>
+
+#include "codec/protobuf_reader.h"
+#include "codec/status_map.h"
+#include "rpc.h"
+
+enum {
+    INLINE_ROWS_MAX = 128, /* a response with more offsets is encoded on the executor */
+    ROW_EXTRA_BYTES = 384, /* memory for the broker's copy of a row, and for its result */
+    SURVEY_BYTES = 2 << 20 /* the broker's rows for all groups, or for all partitions of a group */
+};
+
+/* Finish a call with an error, and with the address of the group's coordinator if it is known. */
+static void fail(struct gsv_rpc *rpc, int status, const struct sti_err *err, int32_t leader_hint,
+                 uint32_t retry_after_ms)
+{
+    if (status == STI_E_COORDINATOR_MOVED) {
+        rpc->leader_hint = gsv_leader_hint(rpc, &rpc->arena, leader_hint);
+    }
+    if (retry_after_ms > 0) {
+        rpc->retry_after_ms = retry_after_ms;
+    }
+    gsv_rpc_finish(rpc, status, err);
+}
+
+/* ---- partitions ---- */
+
+static const uint8_t no_id[16];
+
+static int row_in(const Streamit__V1__GroupPartition *from, struct sti_group_row *row,
+                  struct sti_err *err)
+{
+    if (from->topic_id.len != 0 && from->topic_id.len != sizeof row->topic_id) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "GroupPartition.topic_id: %zu bytes, expected 16", from->topic_id.len);
+    }
+    *row = (struct sti_group_row){.struct_size = sizeof *row,
+                                  .partition = from->partition,
+                                  .topic = from->topic,
+                                  .offset = from->known_offset_case == 0 ? -1 : from->offset,
+                                  .last_epoch =
+                                      from->known_last_epoch_case == 0 ? -1 : from->last_epoch,
+                                  .metadata = from->metadata[0] == '\0' ? NULL : from->metadata,
+                                  .end = -1,
+                                  .lag_ms = -1};
+    if (from->topic_id.len != 0) {
+        memcpy(row->topic_id, from->topic_id.data, sizeof row->topic_id);
+    }
+    return STI_OK;
+}
+
+/* Convert the partitions of a request. Only the size of the message limits their number, because a
+ * member must be able to list all of its partitions. @return NULL after an error; see `err` */
+static struct sti_group_row **rows_in(struct gsv_rpc *rpc, size_t count,
+                                      Streamit__V1__GroupPartition *const *from,
+                                      struct sti_err *err)
+{
+    if (net_arena_reserve(&rpc->arena, count * (sizeof(struct sti_group_row) + ROW_EXTRA_BYTES),
+                          err) != STI_OK) {
+        return NULL;
+    }
+    struct sti_group_row *rows = net_arena_alloc(&rpc->arena, count + 1, sizeof *rows);
+    struct sti_group_row **pointers =
+        (struct sti_group_row **)net_arena_alloc(&rpc->arena, count + 1, sizeof(void *));
+    if (rows == NULL || pointers == NULL) {
+        (void)sti_err_set(err, STI_E_NO_MEMORY, "no memory for a request of %zu partitions", count);
+        return NULL;
+    }
+    for (size_t i = 0; i < count; i++) {
+        pointers[i] = &rows[i];
+        if (row_in(from[i], &rows[i], err) != STI_OK) {
+            return NULL;
+        }
+    }
+    return pointers;
+}
+
+static bool is_utf8(const char *text)
+{
+    return gsv_text_valid((const uint8_t *)text, strlen(text));
+}
+
+/* Copy the offset of a row, and what is stored with it. */
+static void offset_out(const struct sti_group_row *row, Streamit__V1__GroupPartition *out)
+{
+    if (memcmp(row->topic_id, no_id, sizeof no_id) != 0) {
+        out->topic_id.len = sizeof row->topic_id;
+        out->topic_id.data = (uint8_t *)(uintptr_t)row->topic_id;
+    }
+    if (row->offset >= 0) {
+        out->known_offset_case = STREAMIT__V1__GROUP_PARTITION__KNOWN_OFFSET_OFFSET;
+        out->offset = row->offset;
+    }
+    if (row->last_epoch >= 0) {
+        out->known_last_epoch_case = STREAMIT__V1__GROUP_PARTITION__KNOWN_LAST_EPOCH_LAST_EPOCH;
+        out->last_epoch = row->last_epoch;
+    }
+    if (row->metadata != NULL && is_utf8(row->metadata)) { /* Kafka clients commit any bytes */
+        out->metadata = (char *)row->metadata;
+    }
+}
+
+/* Convert a row to a message. @return false if memory has run out */
+static bool row_out(struct gsv_rpc *rpc, const struct sti_group_row *row,
+                    Streamit__V1__GroupPartition *out)
+{
+    streamit__v1__group_partition__init(out);
+    out->topic = (char *)row->topic;
+    out->partition = row->partition;
+    if (row->status != STI_OK) {
+        struct sti_err err;
+        const char *why = row->message != NULL ? row->message : sti_status_text(row->status);
+        (void)sti_err_set(&err, row->status, "%s", why);
+        out->error = gsv_error_new(&rpc->arena, row->status, &err);
+        return out->error != NULL;
+    }
+    offset_out(row, out);
+    return true;
+}
+
+/* Convert rows to messages. @return NULL if memory has run out */
+static Streamit__V1__GroupPartition **rows_out(struct gsv_rpc *rpc, uint32_t count,
+                                               const struct sti_group_row *const *rows)
+{
+    Streamit__V1__GroupPartition *out = net_arena_alloc(&rpc->arena, count + 1u, sizeof *out);
+    Streamit__V1__GroupPartition **pointers =
+        (Streamit__V1__GroupPartition **)net_arena_alloc(&rpc->arena, count + 1u, sizeof(void *));
+    bool complete = out != NULL && pointers != NULL;
+    for (uint32_t i = 0; complete && i < count; i++) {
+        complete = row_out(rpc, rows[i], &out[i]);
+        pointers[i] = &out[i];
+    }
+    return complete ? pointers : NULL;
+}
+
+/* ---- members between two calls ---- */
+
+enum { MEMBERS_MAX = 256 }; /* of a shard, whose polls all search them; the oldest is forgotten */
+
+struct gsv_member {
+    struct gsv_member *next;
+    struct gsv *gsv;
+    struct pool_account *account; /* is charged `bytes`; holds a reference */
+    size_t bytes;
+    struct sti_request request;
+    struct sti_group_call call;
+    char texts[]; /* group, member id, principal, peer */
+};
+
+static void member_free(struct gsv_member *member)
+{
+    if (member != NULL) {
+        pool_give(member->account, member->bytes);
+        pool_close(member->account);
+        free(member);
+    }
+}
+
+/* Copy a string to `at`. @return the position after it */
+static char *text_put(char *at, const char *text, const char **out)
+{
+    size_t len = strlen(text) + 1;
+    *out = memcpy(at, text, len);
+    return at + len;
+}
+
+/* Remove the first member of a connection from the list. If `id` is not NULL, it must match.
+ * @locks shard->mu held */
+static struct gsv_member *member_take(struct gsv_shard *shard, uint64_t connection,
+                                      const char *group, const char *id)
+{
+    struct gsv_member **at = &shard->members;
+    while (*at != NULL && ((*at)->request.connection != connection ||
+                           (id != NULL && (strcmp((*at)->call.member_id, id) != 0 ||
+                                           strcmp((*at)->call.group, group) != 0)))) {
+        at = &(*at)->next;
+    }
+    struct gsv_member *member = *at;
+    if (member != NULL) {
+        *at = member->next;
+        shard->member_count--;
+    }
+    return member;
+}
+
+/* Forget a member that polls again or leaves the group. */
+static void member_returns(struct gsv_rpc *rpc, const char *group, const char *id)
+{
+    struct gsv_shard *shard = gsv_shard_of(rpc);
+    pthread_mutex_lock(&shard->mu);
+    struct gsv_member *member =
+        shard->members == NULL ? NULL : member_take(shard, rpc->request.connection, group, id);
+    pthread_mutex_unlock(&shard->mu);
+    member_free(member);
+}
+
+/* Remember a member that is about to get its response. If memory or the client's share of it runs
+ * out, only its session timeout detects that it is gone. */
+static void member_answered(struct gsv_rpc *rpc, const struct sti_group_poll *call)
+{
+    const struct sti_request *request = &rpc->request;
+    struct gsv_shard *shard = gsv_shard_of(rpc);
+    struct gsv_member *oldest = NULL, **end = &shard->members;
+    struct pool_account *account = rpc->arena.account;
+    size_t bytes = sizeof(struct gsv_member) + strlen(call->group) + strlen(call->member) +
+                   strlen(request->principal) + strlen(request->peer) + 4;
+    if (!rpc->wire->reports_disconnect || pool_take(account, bytes) != POOL_OK) {
+        return;
+    }
+    struct gsv_member *member = malloc(bytes);
+    if (member == NULL) {
+        pool_give(account, bytes);
+        return;
+    }
+    *member = (struct gsv_member){
+        .gsv = rpc->gsv, .account = pool_ref(account), .bytes = bytes, .request = *request};
+    member->request.client_id = member->request.trace_id = "";
+    member->request.deadline_us = 0;
+    member->request.retry_after_ms = NULL;
+    member->call.operation = STI_GROUP_GONE;
+    char *at = text_put(member->texts, call->group, &member->call.group);
+    at = text_put(at, call->member, &member->call.member_id);
+    at = text_put(at, request->principal, &member->request.principal);
+    (void)text_put(at, request->peer, &member->request.peer);
+    pthread_mutex_lock(&shard->mu);
+    if (shard->member_count == MEMBERS_MAX) {
+        oldest = shard->members;
+        shard->members = oldest->next;
+        shard->member_count--;
+    }
+    while (*end != NULL) {
+        end = &(*end)->next;
+    }
+    *end = member;
+    shard->member_count++;
+    pthread_mutex_unlock(&shard->mu);
+    member_free(oldest);
+}
+
+static void on_gone(struct sti_group_call *call)
+{
+    struct gsv_member *member = call->user;
+    struct gsv *gsv = member->gsv;
+    member_free(member);
+    (void)atomic_fetch_sub(&gsv->active, 1);
+}
+
+/* Notify the broker that a member's connection has closed. */
+static void member_gone(struct gsv_member *member)
+{
+    struct gsv *gsv = member->gsv;
+    member->call.struct_size = sizeof member->call;
+    member->call.request = &member->request;
+    member->call.done = on_gone;
+    member->call.user = member;
+    (void)atomic_fetch_add(&gsv->active, 1);
+    if (atomic_load(&gsv->draining) ||
+        gsv_broker(gsv)->group_call(gsv->broker.self, &member->call, NULL) != STI_OK) {
+        on_gone(&member->call);
+    }
+}
+
+/* Remove a member from the list and notify the broker. @return false if there is none */
+static bool member_lost(struct gsv *gsv, uint64_t connection, const char *group, const char *id)
+{
+    struct gsv_shard *shard = gsv_shard_at(gsv, connection);
+    pthread_mutex_lock(&shard->mu);
+    struct gsv_member *member = member_take(shard, connection, group, id);
+    pthread_mutex_unlock(&shard->mu);
+    if (member != NULL) {
+        member_gone(member);
+    }
+    return member != NULL;
+}
+
+void gsv_connection_closed(struct gsv *gsv, uint64_t connection)
+{
+    while (member_lost(gsv, connection, NULL, NULL)) {
+    }
+}
+
+void gsv_members_free(struct gsv *gsv)
+{
+    for (unsigned i = 0; i < GSV_SHARDS; i++) {
+        while (gsv->shards[i].members != NULL) {
+            struct gsv_member *member = gsv->shards[i].members;
+            gsv->shards[i].members = member->next;
+            member_free(member);
+        }
+    }
+}
+
+/* ---- PollAssignment ---- */
+
+struct waiting_member {
+    struct sti_group_poll call;
+    bool answered; /* @locks rpc->mu */
+};
+
+static void poll_reply(struct gsv_rpc *rpc, const struct sti_group_poll *call)
+{
+    Streamit__V1__PollAssignmentResponse response = STREAMIT__V1__POLL_ASSIGNMENT_RESPONSE__INIT;
+    struct sti_slice packed;
+    struct sti_err err;
+    response.member_id = (char *)call->member;
+    response.member_epoch = call->epoch;
+    response.unchanged = call->unchanged;
+    response.n_assigned = call->assigned_count;
+    response.assigned = rows_out(rpc, call->assigned_count, call->assigned);
+    if (response.assigned != NULL && gsv_rpc_charge(rpc, &response.base, &err) != STI_OK) {
+        /* Act as if the response had been lost, so the next poll gets it. The member still needs
+         * its id, or it would join a second time. */
+        response.member_epoch = call->member_epoch;
+        response.unchanged = true;
+        response.n_assigned = 0;
+    }
+    if (response.assigned != NULL && gsv_pack(&rpc->arena, &response.base, &packed)) {
+        gsv_rpc_answer(rpc, &packed, 1);
+    } else {
+        gsv_rpc_no_memory(rpc);
+    }
+}
+
+/* Answer a poll that a drain has cancelled. */
+static void poll_drained(struct gsv_rpc *rpc, const struct sti_group_poll *call)
+{
+    const struct sti_host *host = rpc->gsv->host;
+    struct sti_err err;
+    if (host->node_state(host->ctx) == STI_NODE_READY && call->member_id[0] != '\0') {
+        poll_reply(rpc, &(struct sti_group_poll){.member = call->member_id,
+                                                 .member_epoch = call->member_epoch,
+                                                 .epoch = call->member_epoch,
+                                                 .unchanged = true});
+    } else {
+        fail(rpc, gsv_shutting_down(rpc->gsv, &err), &err, -1, 0);
+    }
+}
+
+static void on_polled(struct sti_group_poll *call)
+{
+    struct gsv_rpc *rpc = call->user;
+    struct waiting_member *member = rpc->state;
+    if (call->status == STI_OK) { /* before the check of `closed`, so no close is missed */
+        member_answered(rpc, call);
+    }
+    pthread_mutex_lock(&rpc->mu);
+    member->answered = true;
+    bool closed = rpc->closed;
+    pthread_mutex_unlock(&rpc->mu);
+    gsv_unpark(rpc);
+    if (closed) { /* the client is gone */
+        gsv_metrics_count(rpc, STI_E_CANCELLED, 0);
+        if (call->status == STI_OK) {
+            (void)member_lost(rpc->gsv, rpc->request.connection, call->group, call->member);
+        }
+    } else if (call->status == STI_E_CANCELLED && atomic_load(&rpc->gsv->draining)) {
+        poll_drained(rpc, call);
+    } else if (call->status != STI_OK) {
+        fail(rpc, call->status, &call->err, call->leader_hint, call->retry_after_ms);
+    } else {
+        poll_reply(rpc, call);
+    }
+    gsv_rpc_unref(rpc);
+}
+
+/* @locks rpc->mu held */
+static void poll_cancel(struct gsv_rpc *rpc)
+{
+    struct waiting_member *member = rpc->state;
+    if (rpc->with_broker && !member->answered) {
+        bool client_gone = rpc->closed || !atomic_load(&rpc->gsv->draining);
+        gsv_broker(rpc->gsv)->group_poll_cancel(rpc->gsv->broker.self, &member->call, client_gone);
+    }
+}
+
+void gsv_poll_assignment_drain(struct gsv_rpc *rpc)
+{
+    pthread_mutex_lock(&rpc->mu);
+    poll_cancel(rpc);
+    pthread_mutex_unlock(&rpc->mu);
+}
+
+static struct waiting_member *member_new(struct gsv_rpc *rpc,
+                                         const Streamit__V1__PollAssignmentRequest *request,
+                                         struct sti_err *err)
+{
+    struct sti_group_row **owned = rows_in(rpc, request->n_owned, request->owned, err);
+    struct waiting_member *member = net_arena_alloc(&rpc->arena, 1, sizeof *member);
+    if (owned == NULL || member == NULL) {
+        return NULL;
+    }
+    for (size_t i = 0; i < request->n_owned; i++) {
+        const Streamit__V1__Error *error = request->owned[i]->error;
+        owned[i]->status = error != NULL && (int)error->code > 0 ? -(int)error->code : STI_OK;
+    }
+    member->call = (struct sti_group_poll){
+        .struct_size = sizeof member->call,
+        .member_epoch = request->member_epoch,
+        .request = &rpc->request,
+        .group = request->group,
+        .member_id = request->member_id,
+        .instance_id = request->instance_id,
+        .topics = (const char *const *)request->topics,
+        .owned = (const struct sti_group_row *const *)owned,
+        .topic_count = (uint32_t)request->n_topics,
+        .owned_count = (uint32_t)request->n_owned,
+        .session_timeout_ms = request->session_timeout_ms,
+        .rebalance_timeout_ms = request->rebalance_timeout_ms,
+        .start = {.timestamp_ms = request->start_timestamp_ms,
+                  .offset = request->known_start_offset_case == 0 ? -1 : request->start_offset},
+        .leader_hint = -1,
+        .done = on_polled,
+        .user = rpc};
+    rpc->state = member;
+    return member;
+}
+
+void gsv_poll_assignment_handle(struct gsv_rpc *rpc)
+{
+    struct gsv *gsv = rpc->gsv;
+    const struct sti_broker *broker = gsv_broker(gsv);
+    struct sti_err err;
+    Streamit__V1__PollAssignmentRequest *request =
+        gsv_rpc_unpack(rpc, &streamit__v1__poll_assignment_request__descriptor);
+    if (request == NULL) {
+        gsv_rpc_unref(rpc);
+        return;
+    }
+    (void)sti_err_set(&err, STI_E_NO_MEMORY, "no memory for a request");
+    struct waiting_member *member = member_new(rpc, request, &err);
+    member_returns(rpc, request->group, request->member_id);
+    int rc = member == NULL ? err.code : STI_OK;
+    gsv_park(rpc);
+    if (rc == STI_OK) {
+        rc = gsv_client_wait(rpc, &err);
+    }
+    gsv_rpc_ref(rpc); /* for the broker */
+    if (rc == STI_OK) {
+        rc = broker->group_poll(gsv->broker.self, &member->call, &err);
+    }
+    if (rc != STI_OK) {
+        gsv_unpark(rpc);
+        gsv_rpc_finish(rpc, rc, &err);
+        gsv_rpc_unref(rpc);
+    } else {
+        pthread_mutex_lock(&rpc->mu);
+        rpc->with_broker = true;
+        if (rpc->closed || atomic_load(&gsv->draining)) {
+            poll_cancel(rpc);
+        }
+        pthread_mutex_unlock(&rpc->mu);
+    }
+    gsv_rpc_unref(rpc);
+}
+
+/* ---- answers of the other calls ---- */
+
+/* CommitOffsetsResponse, FetchOffsetsResponse and ResetOffsetsResponse have the same one field. */
+static void reply_rows(struct gsv_rpc *rpc, uint32_t count, const struct sti_group_row *const *rows)
+{
+    Streamit__V1__CommitOffsetsResponse response = STREAMIT__V1__COMMIT_OFFSETS_RESPONSE__INIT;
+    response.n_partitions = count;
+    response.partitions = rows_out(rpc, count, rows);
+    if (response.partitions != NULL) {
+        gsv_rpc_reply(rpc, &response.base);
+    } else {
+        gsv_rpc_no_memory(rpc);
+    }
+}
+
+/* Return a name for a string field, which must be UTF-8. Kafka clients choose any bytes. */
+static char *text(struct gsv_rpc *rpc, const char *from)
+{
+    if (from == NULL || is_utf8(from)) {
+        return (char *)(from == NULL ? "" : from);
+    }
+    size_t len = strlen(from);
+    char *copy = net_arena_strndup(&rpc->arena, from, len);
+    if (copy == NULL) {
+        return (char *)"?";
+    }
+    gsv_text_repair((uint8_t *)copy, len);
+    return copy;
+}
+
+static void reply_list(struct gsv_rpc *rpc, const struct sti_group_call *call)
+{
+    Streamit__V1__ListGroupsResponse response = STREAMIT__V1__LIST_GROUPS_RESPONSE__INIT;
+    Streamit__V1__GroupSummary *groups =
+        net_arena_alloc(&rpc->arena, call->group_count + 1u, sizeof *groups);
+    response.groups = (Streamit__V1__GroupSummary **)net_arena_alloc(
+        &rpc->arena, call->group_count + 1u, sizeof(void *));
+    if (groups == NULL || response.groups == NULL) {
+        gsv_rpc_no_memory(rpc);
+        return;
+    }
+    response.next_node = gsv_leader_hint(rpc, &rpc->arena, call->leader_hint);
+    if (response.next_node == NULL) {
+        struct sti_err err;
+        (void)sti_err_set(
+            &err, STI_E_UNAVAILABLE,
+            "this node does not know which nodes own groups: connect to another node");
+        fail(rpc, err.code, &err, -1, 0);
+        return;
+    }
+    for (uint32_t i = 0; i < call->group_count; i++) {
+        const struct sti_group_info *from = call->groups[i];
+        streamit__v1__group_summary__init(&groups[i]);
+        groups[i].group = text(rpc, from->name);
+        groups[i].state = (Streamit__V1__GroupState)from->state;
+        groups[i].members = (int32_t)from->member_count;
+        response.groups[i] = &groups[i];
+    }
+    response.n_groups = call->group_count;
+    gsv_rpc_reply(rpc, &response.base);
+}
+
+static bool members_out(struct gsv_rpc *rpc, const struct sti_group_info *from,
+                        Streamit__V1__DescribeGroupResponse *response)
+{
+    Streamit__V1__MemberDescription *members =
+        net_arena_alloc(&rpc->arena, from->member_count + 1u, sizeof *members);
+    response->members = (Streamit__V1__MemberDescription **)net_arena_alloc(
+        &rpc->arena, from->member_count + 1u, sizeof(void *));
+    if (members == NULL || response->members == NULL) {
+        return false;
+    }
+    for (uint32_t i = 0; i < from->member_count; i++) {
+        streamit__v1__member_description__init(&members[i]);
+        members[i].member_id = text(rpc, from->members[i]->id);
+        members[i].instance_id = text(rpc, from->members[i]->instance_id);
+        members[i].client_id = text(rpc, from->members[i]->client_id);
+        members[i].host = text(rpc, from->members[i]->host);
+        response->members[i] = &members[i];
+    }
+    response->n_members = from->member_count;
+    return true;
+}
+
+static bool offsets_out(struct gsv_rpc *rpc, const struct sti_group_info *from,
+                        Streamit__V1__DescribeGroupResponse *response)
+{
+    Streamit__V1__GroupPartition **committed = rows_out(rpc, from->row_count, from->rows);
+    Streamit__V1__GroupOffset *offsets =
+        net_arena_alloc(&rpc->arena, from->row_count + 1u, sizeof *offsets);
+    response->partitions = (Streamit__V1__GroupOffset **)net_arena_alloc(
+        &rpc->arena, from->row_count + 1u, sizeof(void *));
+    if (committed == NULL || offsets == NULL || response->partitions == NULL) {
+        return false;
+    }
+    for (uint32_t i = 0; i < from->row_count; i++) {
+        streamit__v1__group_offset__init(&offsets[i]);
+        offset_out(from->rows[i], committed[i]); /* an error only concerns the end and the lag */
+        offsets[i].committed = committed[i];
+        offsets[i].end = from->rows[i]->end;
+        offsets[i].log_start = from->rows[i]->start;
+        offsets[i].read_error = (Streamit__V1__ErrorCode)-from->rows[i]->read_status;
+        offsets[i].lag_ms = from->rows[i]->lag_ms;
+        offsets[i].member_id = text(rpc, from->rows[i]->member_id);
+        response->partitions[i] = &offsets[i];
+    }
+    response->n_partitions = from->row_count;
+    return true;
+}
+
+_Static_assert((int)STREAMIT__V1__GROUP_WAIT_KIND__WAIT_OFFSETS == (int)STI_WAIT_OFFSETS,
+               "the kinds of waits have the same numbers");
+
+static bool waits_out(struct gsv_rpc *rpc, const struct sti_group_info *from,
+                      Streamit__V1__DescribeGroupResponse *response)
+{
+    struct gsv_list list = {.arena = &rpc->arena};
+    for (uint32_t i = 0; STI_HAS(from, waits) && i < from->wait_count; i++) {
+        const struct sti_group_wait *wait = from->waits[i];
+        Streamit__V1__GroupWait *row = gsv_list_add(&list, sizeof *row);
+        if (row == NULL) {
+            return false;
+        }
+        streamit__v1__group_wait__init(row);
+        row->kind = (Streamit__V1__GroupWaitKind)wait->kind;
+        row->producer_id = wait->producer_id;
+        row->age_ms = wait->age_ms;
+        row->topic = text(rpc, wait->topic);
+        row->partition = wait->partition;
+        row->offset = wait->offset;
+        row->partitions = wait->partition_count;
+    }
+    response->waits = (Streamit__V1__GroupWait **)list.rows;
+    response->n_waits = list.count;
+    return true;
+}
+
+static void reply_description(struct gsv_rpc *rpc, const struct sti_group_info *from)
+{
+    Streamit__V1__DescribeGroupResponse response = STREAMIT__V1__DESCRIBE_GROUP_RESPONSE__INIT;
+    response.group = (char *)from->name;
+    response.state = (Streamit__V1__GroupState)from->state;
+    response.epoch = from->epoch;
+    response.member_waits =
+        from->struct_size > offsetof(struct sti_group_info, member_waits) && from->member_waits;
+    Streamit__V1__GroupRebalances rebalances = STREAMIT__V1__GROUP_REBALANCES__INIT;
+    if (STI_HAS(from, rebalances)) {
+        rebalances.count = from->rebalances->count;
+        rebalances.first_ms = from->rebalances->first_ms;
+        rebalances.last_ms = from->rebalances->last_ms;
+        rebalances.departure = text(rpc, from->rebalances->departure);
+        response.rebalances = &rebalances;
+    }
+    if (members_out(rpc, from, &response) && offsets_out(rpc, from, &response) &&
+        waits_out(rpc, from, &response)) {
+        gsv_rpc_reply(rpc, &response.base);
+    } else {
+        gsv_rpc_no_memory(rpc);
+    }
+}
+
+struct operation {
+    struct sti_group_call call; /* first */
+    struct sti_task reply;
+};
+
+static void on_reply_turn(struct sti_task *task)
+{
+    const struct sti_group_call *call = &STI_CONTAINER_OF(task, struct operation, reply)->call;
+    struct gsv_rpc *rpc = call->user;
+    reply_rows(rpc, call->row_count, (const struct sti_group_row *const *)call->rows);
+    gsv_rpc_unref(rpc);
+}
+
+/* Replace a borrowed string, which may be NULL, with a copy. @return false without memory */
+static bool keep_text(struct gsv_rpc *rpc, const char **borrowed)
+{
+    size_t len = *borrowed == NULL ? 0 : strlen(*borrowed);
+    const char *copy = len > 0 && net_arena_check(&rpc->arena, len, NULL) == STI_OK
+                           ? net_arena_strndup(&rpc->arena, *borrowed, len)
+                           : NULL;
+    if (len > 0 && copy == NULL) {
+        return false;
+    }
+    *borrowed = copy;
+    return true;
+}
+
+/* Copy the strings of the rows that are valid only during `done`: the error messages, and the
+ * metadata of a read. Consecutive errors with one message share a copy.
+ * @return false without memory */
+static bool keep_rows(struct gsv_rpc *rpc, const struct sti_group_call *call)
+{
+    const char *message = NULL, *copy = NULL;
+    for (uint32_t i = 0; i < call->row_count; i++) {
+        struct sti_group_row *row = call->rows[i];
+        if (row->status != STI_OK && row->message != message) {
+            message = copy = row->message;
+            if (!keep_text(rpc, &copy)) {
+                return false;
+            }
+        }
+        if (row->status != STI_OK) {
+            row->message = copy;
+        } else if (call->operation == STI_GROUP_OFFSETS && !keep_text(rpc, &row->metadata)) {
+            return false;
+        }
+    }
+    return true;
+}
+
+static void on_called(struct sti_group_call *call)
+{
+    struct gsv_rpc *rpc = call->user;
+    /* The responses to LeaveGroup, DeleteGroup and DeleteOffsets have no fields. */
+    Streamit__V1__LeaveGroupResponse empty = STREAMIT__V1__LEAVE_GROUP_RESPONSE__INIT;
+    if (call->status != STI_OK) {
+        fail(rpc, call->status, &call->err, call->leader_hint, call->retry_after_ms);
+    } else if (call->operation == STI_GROUP_COMMIT || call->operation == STI_GROUP_OFFSETS) {
+        if (call->row_count > INLINE_ROWS_MAX && keep_rows(rpc, call)) {
+            struct operation *op = STI_CONTAINER_OF(call, struct operation, call);
+            op->reply.run = on_reply_turn;
+            gsv_rpc_post(rpc, &op->reply);
+            return;
+        }
+        reply_rows(rpc, call->row_count, (const struct sti_group_row *const *)call->rows);
+    } else if (call->operation == STI_GROUP_RESET) {
+        reply_rows(rpc, call->groups[0]->row_count, call->groups[0]->rows);
+    } else if (call->operation == STI_GROUP_LIST) {
+        reply_list(rpc, call);
+    } else if (call->operation == STI_GROUP_DESCRIBE) {
+        reply_description(rpc, call->groups[0]);
+    } else {
+        gsv_rpc_reply(rpc, &empty.base);
+    }
+    gsv_rpc_unref(rpc);
+}
+
+/* ---- requests of the other calls ---- */
+
+/* Start a group call like `given`, with these partitions. */
+static void call_begin(struct gsv_rpc *rpc, const struct sti_group_call *given, size_t count,
+                       Streamit__V1__GroupPartition *const *partitions)
+{
+    const struct sti_broker *broker = gsv_broker(rpc->gsv);
+    struct sti_err err;
+    (void)sti_err_set(&err, STI_E_NO_MEMORY, "no memory for a request");
+    struct sti_group_call *call = net_arena_alloc(&rpc->arena, 1, sizeof(struct operation));
+    struct sti_group_row **rows = call == NULL ? NULL : rows_in(rpc, count, partitions, &err);
+    bool surveys = given->operation == STI_GROUP_LIST || given->operation == STI_GROUP_DESCRIBE ||
+                   given->operation == STI_GROUP_RESET;
+    if (rows != NULL && surveys && net_arena_reserve(&rpc->arena, SURVEY_BYTES, &err) != STI_OK) {
+        rows = NULL;
+    }
+    int rc = err.code;
+    if (rows != NULL) {
+        *call = *given;
+        call->struct_size = sizeof *call;
+        call->request = &rpc->request;
+        call->rows = rows;
+        call->row_count = (uint32_t)count;
+        call->leader_hint = -1;
+        call->done = on_called;
+        call->user = rpc;
+        sti_err_clear(&err);
+        rc = broker->group_call(rpc->gsv->broker.self, call, &err);
+    }
+    if (rc != STI_OK) {
+        gsv_rpc_finish(rpc, rc, &err);
+        gsv_rpc_unref(rpc);
+    }
+}
+
+void gsv_commit_offsets_handle(struct gsv_rpc *rpc)
+{
+    GSV_REQUEST(CommitOffsetsRequest, commit_offsets_request)
+    struct sti_transaction *transaction = NULL;
+    if (request->transaction != NULL) {
+        if ((transaction = net_arena_alloc(&rpc->arena, 1, sizeof *transaction)) == NULL) {
+            gsv_rpc_no_memory(rpc);
+            gsv_rpc_unref(rpc);
+            return;
+        }
+        *transaction = gsv_transaction_of(request->transaction);
+    }
+    call_begin(rpc,
+               &(struct sti_group_call){.operation = STI_GROUP_COMMIT,
+                                        .group = request->group,
+                                        .member_id = request->member_id,
+                                        .member_epoch = request->member_epoch,
+                                        .transaction = transaction},
+               request->n_partitions, request->partitions);
+}
+
+void gsv_fetch_offsets_handle(struct gsv_rpc *rpc)
+{
+    GSV_REQUEST(FetchOffsetsRequest, fetch_offsets_request)
+    call_begin(rpc,
+               &(struct sti_group_call){.operation = STI_GROUP_OFFSETS,
+                                        .flags = STI_GROUP_AWAIT_STABLE,
+                                        .group = request->group},
+               request->n_partitions, request->partitions);
+}
+
+void gsv_leave_group_handle(struct gsv_rpc *rpc)
+{
+    GSV_REQUEST(LeaveGroupRequest, leave_group_request)
+    member_returns(rpc, request->group, request->member_id);
+    call_begin(rpc,
+               &(struct sti_group_call){.operation = STI_GROUP_LEAVE,
+                                        .group = request->group,
+                                        .member_id = request->member_id},
+               0, NULL);
+}
+
+void gsv_list_groups_handle(struct gsv_rpc *rpc)
+{
+    GSV_REQUEST(ListGroupsRequest, list_groups_request)
+    call_begin(rpc, &(struct sti_group_call){.operation = STI_GROUP_LIST}, 0, NULL);
+}
+
+void gsv_describe_group_handle(struct gsv_rpc *rpc)
+{
+    GSV_REQUEST(DescribeGroupRequest, describe_group_request)
+    call_begin(rpc,
+               &(struct sti_group_call){.operation = STI_GROUP_DESCRIBE, .group = request->group},
+               0, NULL);
+}
+
+void gsv_reset_offsets_handle(struct gsv_rpc *rpc)
+{
+    GSV_REQUEST(ResetOffsetsRequest, reset_offsets_request)
+    Streamit__V1__GroupPartition part = STREAMIT__V1__GROUP_PARTITION__INIT;
+    Streamit__V1__GroupPartition *parts[] = {&part};
+    part.topic = request->topic;
+    part.partition = request->known_partition_case == 0 ? -1 : request->partition;
+    call_begin(rpc,
+               &(struct sti_group_call){
+                   .operation = STI_GROUP_RESET,
+                   .group = request->group,
+                   .flags = request->validate_only ? STI_GROUP_VALIDATE_ONLY : 0,
+                   .start = {.timestamp_ms = request->timestamp_ms,
+                             .offset = request->known_offset_case == 0 ? -1 : request->offset}},
+               1, parts);
+}
+
+void gsv_delete_offsets_handle(struct gsv_rpc *rpc)
+{
+    GSV_REQUEST(DeleteOffsetsRequest, delete_offsets_request)
+    Streamit__V1__GroupPartition part = STREAMIT__V1__GROUP_PARTITION__INIT;
+    Streamit__V1__GroupPartition *parts[] = {&part};
+    part.topic = request->topic;
+    call_begin(
+        rpc,
+        &(struct sti_group_call){.operation = STI_GROUP_DELETE_OFFSETS, .group = request->group}, 1,
+        parts);
+}
+
+void gsv_delete_group_handle(struct gsv_rpc *rpc)
+{
+    GSV_REQUEST(DeleteGroupRequest, delete_group_request)
+    call_begin(rpc,
+               &(struct sti_group_call){.operation = STI_GROUP_DELETE, .group = request->group}, 0,
+               NULL);
+}

@@ -1,0 +1,290 @@
+/* produce.c -- Produce: the batches stay in the receive buffer from the socket to the broker.
+ *
+ * Plain records are first encoded as batches, on the executor if there are many or if they are to
+ * be compressed. A message with very many fields is decoded there too. Meanwhile later calls of the
+ * same connection wait (connection_order.c).
+ */
+#include "produce.h"
+
+#include "codec/status_map.h"
+#include "streamit/record_batch.h"
+
+enum { INLINE_ERRORS_MAX = 8 };
+
+static _Thread_local const struct sti_produce *submitting; /* in gsv_produce_submit */
+
+struct unary {
+    struct sti_task task; /* first */
+    struct gsv_rpc *rpc;
+    struct gsv_produce *produce;
+    struct gsv_batches batches;
+};
+
+/* ---- shared with produce_stream.c ---- */
+
+int gsv_produce_read(struct gsv_rpc *rpc, struct net_arena *arena, enum gsv_produce_kind kind,
+                     struct gsv_payload *payload, struct gsv_produce **out, struct sti_err *err)
+{
+    struct gsv *gsv = rpc->gsv;
+    const struct sti_slice *spans = gsv_payload_slices(payload);
+    size_t count = payload->count;
+    *out = NULL;
+    if (count == 0) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "the call carries no request message");
+    }
+    uint64_t len = sti_slices_len(spans, count);
+    uint64_t max = (uint64_t)gsv->conf->max_message_bytes + GSV_MESSAGE_SLACK_BYTES;
+    if (len > max) {
+        return sti_err_set(
+            err, STI_E_MESSAGE_TOO_LARGE,
+            "a request of %llu bytes exceeds the limit of %llu (max_message_bytes and 64 KiB)",
+            (unsigned long long)len, (unsigned long long)max);
+    }
+    /* A message may outlive its call only if it stays charged, which only a transport can do. */
+    bool may_share = count == 1 && payload->account == NULL;
+    int rc = gsv_produce_decode(arena, kind, spans, count,
+                                (size_t)gsv->conf->partitions_per_call_max, out, err);
+    if (rc == STI_OK && (*out)->by_key &&
+        (rc = gsv_produce_split(rpc, arena, *out, err)) != STI_OK) {
+        *out = NULL;
+    }
+    for (uint32_t i = 0; rc == STI_OK && i < (*out)->call.row_count; i++) {
+        const struct gsv_produce_row *row = &(*out)->rows[i];
+        (*out)->slow = (*out)->slow || (*out)->record_bytes > GSV_INLINE_BYTES ||
+                       (row->record_count > 0 && row->codec != STI_CODEC_NONE);
+        if (may_share && row->row.slice_count == 1) {
+            net_arena_share(arena, (struct sti_slice *)(uintptr_t)row->row.slices, spans);
+        }
+    }
+    return rc;
+}
+
+int gsv_produce_check_ids(const struct gsv_produce *produce, uint64_t last_id, uint64_t through,
+                          uint64_t last_answered, struct sti_err *err)
+{
+    unsigned long long id = produce->id, answered = produce->answered;
+    if (id <= last_id) {
+        return sti_err_set(
+            err, STI_E_INVALID_ARGUMENT,
+            "ProduceStreamRequest.id: %llu after %llu; ids must increase, and cannot be 0", id,
+            (unsigned long long)last_id);
+    }
+    if (answered > through) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "ProduceStreamRequest.answered: %llu, but the last response was %llu",
+                           answered, (unsigned long long)through);
+    }
+    if (answered < last_answered) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "ProduceStreamRequest.answered: %llu after %llu; it cannot decrease",
+                           answered, (unsigned long long)last_answered);
+    }
+    return STI_OK;
+}
+
+int gsv_produce_encode(struct gsv_rpc *rpc, struct net_arena *arena, struct gsv_produce *produce,
+                       struct gsv_batches *batches, struct sti_err *err)
+{
+    struct gsv *gsv = rpc->gsv;
+    uint64_t copied = 0;
+    if (produce->record_bytes == 0) {
+        return STI_OK;
+    }
+    int rc = gsv_records_encode(arena, produce, (uint64_t)gsv->conf->max_message_bytes,
+                                sti_now_ms(gsv->host), batches, &copied, err);
+    sti_metric_add(gsv->copied_bytes, copied);
+    return rc;
+}
+
+static void on_answer_turn(struct sti_task *task)
+{
+    struct gsv_produce *produce = STI_CONTAINER_OF(task, struct gsv_produce, turn.task);
+    struct gsv_rpc *rpc = produce->rpc;
+    uint64_t owner = produce->turn.owner, began_us = gsv_work_begin(rpc);
+    produce->answer(&produce->call); /* it may free `produce` */
+    gsv_work_end(rpc, began_us);
+    fair_queue_leave(&rpc->gsv->turns, owner);
+    gsv_rpc_unref(rpc);
+}
+
+/* This can run on the thread that replicates for all clients. A client can cause many errors
+ * cheaply, and they take long to encode. So such a response waits for a turn of the client. */
+static void on_done(struct sti_produce *call)
+{
+    struct gsv_produce *produce = STI_CONTAINER_OF(call, struct gsv_produce, call);
+    uint32_t errors = 0;
+    for (uint32_t i = 0; i < call->row_count && errors <= INLINE_ERRORS_MAX; i++) {
+        errors += call->rows[i]->status != STI_OK;
+    }
+    if (errors <= INLINE_ERRORS_MAX || call == submitting) {
+        produce->answer(call);
+        return;
+    }
+    gsv_rpc_ref(produce->rpc);
+    produce->turn =
+        (struct fair_task){.task.run = on_answer_turn, .owner = client_key_of(call->request)};
+    fair_queue_enter(&produce->rpc->gsv->turns, &produce->turn);
+}
+
+void gsv_produce_bind(struct gsv_rpc *rpc, struct gsv_produce *produce,
+                      const struct sti_request *request, void (*answer)(struct sti_produce *call),
+                      void *user)
+{
+    produce->rpc = rpc;
+    produce->answer = answer;
+    produce->call.request = request;
+    produce->call.done = on_done;
+    produce->call.user = user;
+}
+
+int gsv_produce_submit(struct gsv_produce *produce, struct sti_err *err)
+{
+    struct gsv *gsv = produce->rpc->gsv;
+    submitting = &produce->call;
+    int rc = gsv_broker(gsv)->produce(gsv->broker.self, &produce->call, err);
+    submitting = NULL;
+    return rc;
+}
+
+static bool result_fill(struct gsv_rpc *rpc, struct net_arena *arena,
+                        const struct sti_produce_row *row, Streamit__V1__ProduceResult *out)
+{
+    streamit__v1__produce_result__init(out);
+    out->topic = (char *)row->topic;
+    out->partition = row->partition;
+    out->base_offset = row->base_offset;
+    out->leader_epoch = row->leader_epoch;
+    out->replicas = row->replicas;
+    out->replicas_synced = row->replicas_synced;
+    out->log_start = row->log_start;
+    out->append_time_ms = row->append_time_ms;
+    bool plain = STI_CONTAINER_OF(row, const struct gsv_produce_row, row)->has_producer;
+    if (row->status == STI_OK || (row->status == STI_E_IDEMPOTENT_REPLAY && plain)) {
+        return true;
+    }
+    out->error = gsv_error_new(arena, row->status, &row->err);
+    if (out->error == NULL) {
+        return false;
+    }
+    gsv_error_retry(out->error, row->retry_after_ms);
+    out->error->bytes_needed = row->bytes_needed;
+    if (row->status == STI_E_NOT_LEADER) {
+        char *hint = gsv_leader_hint(rpc, arena, row->leader_hint);
+        if (hint != NULL) {
+            out->error->leader_hint = hint;
+        }
+    }
+    return true;
+}
+
+Streamit__V1__ProduceResult **gsv_produce_results(struct gsv_rpc *rpc, struct net_arena *arena,
+                                                  const struct sti_produce *call)
+{
+    Streamit__V1__ProduceResult *results = net_arena_alloc(arena, call->row_count, sizeof *results);
+    Streamit__V1__ProduceResult **pointers =
+        (Streamit__V1__ProduceResult **)net_arena_alloc(arena, call->row_count, sizeof(void *));
+    if (results == NULL || pointers == NULL) {
+        return NULL;
+    }
+    for (uint32_t i = 0; i < call->row_count; i++) {
+        pointers[i] = &results[i];
+        if (!result_fill(rpc, arena, call->rows[i], &results[i])) {
+            return NULL;
+        }
+    }
+    return pointers;
+}
+
+/* ---- Produce ---- */
+
+static void fail(struct gsv_rpc *rpc, struct unary *unary, int rc, const struct sti_err *err)
+{
+    gsv_batches_free(&unary->batches);
+    gsv_rpc_finish(rpc, rc, err);
+    gsv_rpc_unref(rpc);
+}
+
+static void on_produced(struct sti_produce *call)
+{
+    struct unary *unary = call->user;
+    struct gsv_rpc *rpc = unary->rpc;
+    Streamit__V1__ProduceResponse response = STREAMIT__V1__PRODUCE_RESPONSE__INIT;
+    /* The broker no longer needs the batches, so free the receive buffer before the client reads
+     * the response. */
+    gsv_payload_release(&rpc->payload);
+    gsv_batches_free(&unary->batches);
+    response.n_partitions = call->row_count;
+    response.partitions = gsv_produce_results(rpc, &rpc->arena, call);
+    if (response.partitions == NULL) { /* the batches may be stored, so report an unknown outcome */
+        gsv_rpc_finish(rpc, STI_E_INTERNAL, NULL);
+    } else {
+        gsv_rpc_reply(rpc, &response.base);
+    }
+    gsv_rpc_unref(rpc);
+}
+
+/* Encode the plain records, if there are any, and call the broker. */
+static void submit(struct gsv_rpc *rpc, struct unary *unary)
+{
+    struct gsv *gsv = rpc->gsv;
+    struct sti_err err;
+    sti_err_clear(&err);
+    int rc = gsv_produce_encode(rpc, &rpc->arena, unary->produce, &unary->batches, &err);
+    if (rc != STI_OK) {
+        gsv_metrics_refused(gsv, rc);
+        fail(rpc, unary, rc, &err);
+        return;
+    }
+    rc = gsv_produce_submit(unary->produce, &err);
+    if (rc != STI_OK) {
+        fail(rpc, unary, rc, &err);
+    }
+}
+
+/* @return false if the call has failed */
+static bool decode(struct gsv_rpc *rpc, struct unary *unary)
+{
+    struct sti_err err;
+    sti_err_clear(&err);
+    int rc =
+        gsv_produce_read(rpc, &rpc->arena, GSV_PRODUCE_UNARY, &rpc->payload, &unary->produce, &err);
+    if (rc != STI_OK || unary->produce == NULL) {
+        gsv_metrics_refused(rpc->gsv, rc);
+        fail(rpc, unary, rc, &err);
+        return false;
+    }
+    gsv_produce_bind(rpc, unary->produce, &rpc->request, on_produced, unary);
+    return true;
+}
+
+static void on_task(struct sti_task *task)
+{
+    struct unary *unary = (struct unary *)(void *)task;
+    struct gsv_rpc *rpc = unary->rpc;
+    if (unary->produce != NULL || decode(rpc, unary)) {
+        submit(rpc, unary);
+    }
+    gsv_conn_order_resume(rpc);
+}
+
+void gsv_produce_handle(struct gsv_rpc *rpc)
+{
+    struct unary *unary = net_arena_alloc(&rpc->arena, 1, sizeof *unary);
+    if (unary == NULL) {
+        gsv_rpc_no_memory(rpc);
+        gsv_rpc_unref(rpc);
+        return;
+    }
+    unary->rpc = rpc;
+    bool is_long = gsv_produce_is_long(gsv_payload_slices(&rpc->payload), rpc->payload.count);
+    if (!is_long && !decode(rpc, unary)) {
+        return;
+    }
+    if (is_long || unary->produce->slow) {
+        unary->task.run = on_task;
+        gsv_conn_order_suspend(rpc);
+        gsv_rpc_post(rpc, &unary->task);
+    } else {
+        submit(rpc, unary);
+    }
+}

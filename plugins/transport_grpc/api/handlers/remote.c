@@ -1,0 +1,188 @@
+/* remote.c -- ListRemote, VerifyRemote and RestoreTopic: the calls that work on the object store.
+ *
+ * They can take minutes. The broker ends them when their request is cancelled. That happens when the
+ * client leaves, and they are parked so that it also happens when the node drains.
+ */
+#include <string.h>
+
+#include "codec/status_map.h"
+#include "rpc.h"
+
+struct operation {
+    struct sti_remote_call call;
+    struct gsv_list topics, partitions;
+    size_t len;         /* of the rows, when they are packed */
+    struct sti_err err; /* why the lists are incomplete */
+};
+
+void gsv_remote_drain(struct gsv_rpc *rpc)
+{
+    __atomic_store_n(&rpc->request.cancelled, 1, __ATOMIC_RELAXED);
+}
+
+/* Count a new row. If the response is too long, the rest of the work is useless. The response to a
+ * restore is always sent; the limit on the partitions of a topic bounds it. */
+static void count_row(struct operation *op, const struct gsv_list *list,
+                      const ProtobufCMessage *row)
+{
+    struct gsv_rpc *rpc = op->call.user;
+    if (list->no_memory) {
+        (void)sti_err_set(&op->err, STI_E_NO_MEMORY, "no memory for a response");
+    } else if (!rpc->method->changes) {
+        op->len += protobuf_c_message_get_packed_size(row);
+        (void)gsv_rpc_check_reply(rpc, op->len, &op->err);
+    }
+    if (op->err.code != STI_OK && rpc->method->changes) {
+        op->err.traits = STI_TRAIT_INDEFINITE;
+    } else if (op->err.code != STI_OK) {
+        gsv_remote_drain(rpc);
+    }
+}
+
+static void visit_topic(struct sti_remote_call *call, const struct sti_remote_topic *info)
+{
+    struct operation *op = STI_CONTAINER_OF(call, struct operation, call);
+    if (op->err.code != STI_OK) {
+        return;
+    }
+    struct {
+        Streamit__V1__RemoteTopic topic; /* first */
+        uint8_t id[16];
+        char *settings[];
+    } *row = gsv_list_add(&op->topics, sizeof *row + info->setting_count * sizeof(char *));
+    if (row != NULL) {
+        streamit__v1__remote_topic__init(&row->topic);
+        memcpy(row->id, info->id, sizeof row->id);
+        row->topic.name = gsv_list_text(&op->topics, info->name);
+        row->topic.log_id = (ProtobufCBinaryData){.len = sizeof row->id, .data = row->id};
+        row->topic.partition_count = info->partition_count;
+        row->topic.bytes = info->bytes;
+        row->topic.uploaded_ms = info->uploaded_ms;
+        row->topic.use = (Streamit__V1__RemoteUse)info->use;
+        row->topic.n_settings = info->setting_count;
+        row->topic.settings = row->settings;
+        for (uint32_t i = 0; i < info->setting_count; i++) {
+            row->settings[i] = gsv_list_text(&op->topics, info->settings[i]);
+        }
+    }
+    count_row(op, &op->topics, (const ProtobufCMessage *)row);
+}
+
+static void visit_partition(struct sti_remote_call *call, const struct sti_remote_partition *info)
+{
+    struct operation *op = STI_CONTAINER_OF(call, struct operation, call);
+    if (op->err.code != STI_OK) {
+        return;
+    }
+    Streamit__V1__RemotePartition *row = gsv_list_add(&op->partitions, sizeof *row);
+    if (row != NULL) {
+        streamit__v1__remote_partition__init(row);
+        row->partition = info->partition;
+        row->log_start = info->start;
+        row->remote_end = info->end;
+        row->objects = info->objects;
+        row->bytes = info->bytes;
+        if (info->err.code != STI_OK) {
+            row->error = gsv_error_new(op->partitions.arena, info->err.code, &info->err);
+            op->partitions.no_memory |= row->error == NULL;
+        }
+    }
+    count_row(op, &op->partitions, (const ProtobufCMessage *)row);
+}
+
+static void on_done(struct sti_remote_call *call)
+{
+    struct operation *op = STI_CONTAINER_OF(call, struct operation, call);
+    struct gsv_rpc *rpc = call->user;
+    Streamit__V1__RemoteResponse response = STREAMIT__V1__REMOTE_RESPONSE__INIT;
+    gsv_unpark(rpc);
+    /* Name the cause, so that the client continues elsewhere. A restore may have had an effect. */
+    if (op->err.code == STI_OK && call->status == STI_E_CANCELLED && !rpc->method->changes) {
+        (void)gsv_context_continues(rpc, &op->err);
+    }
+    if (op->err.code != STI_OK) {
+        gsv_rpc_finish(rpc, op->err.code, &op->err);
+    } else if (call->status != STI_OK) {
+        gsv_rpc_finish(rpc, call->status, &call->err);
+    } else {
+        response.topics = (Streamit__V1__RemoteTopic **)op->topics.rows;
+        response.n_topics = op->topics.count;
+        response.partitions = (Streamit__V1__RemotePartition **)op->partitions.rows;
+        response.n_partitions = op->partitions.count;
+        if (call->operation == STI_REMOTE_RESTORE && (call->flags & STI_REMOTE_DRY_RUN) == 0) {
+            response.topic_id = (ProtobufCBinaryData){sizeof call->topic_id, call->topic_id};
+        }
+        gsv_rpc_reply(rpc, &response.base);
+    }
+    gsv_rpc_unref(rpc);
+}
+
+/* Start an operation like `given`. @param id  selects the remote log; NULL: none */
+static void begin(struct gsv_rpc *rpc, const struct sti_remote_call *given,
+                  const ProtobufCBinaryData *id)
+{
+    const struct sti_broker *broker = gsv_broker(rpc->gsv);
+    struct operation *op = net_arena_alloc(&rpc->arena, 1, sizeof *op);
+    size_t id_len = id == NULL ? 0 : id->len;
+    struct sti_err err;
+    sti_err_clear(&err);
+    int rc = STI_E_NO_MEMORY;
+    if (id_len != 0 && id_len != sizeof given->id) {
+        rc = sti_err_set(&err, STI_E_INVALID_ARGUMENT, "%s: log_id has %zu bytes, expected 16",
+                         rpc->method->label, id_len);
+    } else if (op != NULL) {
+        op->topics.arena = op->partitions.arena = &rpc->arena;
+        op->call = *given;
+        op->call.struct_size = sizeof op->call;
+        op->call.request = &rpc->request;
+        op->call.visit_topic = visit_topic;
+        op->call.visit_partition = visit_partition;
+        op->call.done = on_done;
+        op->call.user = rpc;
+        if (id_len != 0) {
+            memcpy(op->call.id, id->data, id_len);
+        }
+        gsv_park(rpc); /* first, so that a drain either finds the call or is seen here */
+        rc = atomic_load(&rpc->gsv->draining)
+                 ? gsv_shutting_down(rpc->gsv, &err)
+                 : broker->remote(rpc->gsv->broker.self, &op->call, &err);
+    }
+    if (rc != STI_OK) {
+        gsv_unpark(rpc);
+        gsv_rpc_finish(rpc, rc, &err);
+        gsv_rpc_unref(rpc);
+    }
+}
+
+void gsv_list_remote_handle(struct gsv_rpc *rpc)
+{
+    GSV_REQUEST(ListRemoteRequest, list_remote_request)
+    struct sti_remote_call call = {
+        .operation = STI_REMOTE_LIST, .topic = request->topic, .new_name = ""};
+    begin(rpc, &call, NULL);
+}
+
+void gsv_verify_remote_handle(struct gsv_rpc *rpc)
+{
+    GSV_REQUEST(VerifyRemoteRequest, verify_remote_request)
+    struct sti_remote_call call = {.operation = STI_REMOTE_VERIFY,
+                                   .topic = request->topic,
+                                   .new_name = "",
+                                   .partition =
+                                       request->known_partition_case == 0 ? -1 : request->partition,
+                                   .flags = request->records ? STI_REMOTE_RECORDS : 0};
+    begin(rpc, &call, NULL);
+}
+
+void gsv_restore_topic_handle(struct gsv_rpc *rpc)
+{
+    GSV_REQUEST(RestoreTopicRequest, restore_topic_request)
+    struct sti_remote_call call = {.operation = STI_REMOTE_RESTORE,
+                                   .topic = request->name,
+                                   .new_name = request->new_name,
+                                   .replication =
+                                       request->replication == 0 ? -1 : request->replication,
+                                   .flags = (request->take_over ? STI_REMOTE_TAKE_OVER : 0) |
+                                            (request->dry_run ? STI_REMOTE_DRY_RUN : 0)};
+    begin(rpc, &call, &request->log_id);
+}

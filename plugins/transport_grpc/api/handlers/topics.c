@@ -1,0 +1,682 @@
+/* topics.c -- ListOffsets, DeleteRecords, UploadRecords and everything about topics: requests that
+ * are small and rare. */
+#include <string.h>
+
+#include "codec/status_map.h"
+#include "rpc.h"
+
+enum { RESULT_BYTES = 512 }; /* memory for the result of a row, with an error */
+
+/* ---- list offsets, delete and upload records ---- */
+
+static void on_offsets(struct sti_list_offsets *call)
+{
+    struct gsv_rpc *rpc = call->user;
+    Streamit__V1__ListOffsetsResponse response = STREAMIT__V1__LIST_OFFSETS_RESPONSE__INIT;
+    Streamit__V1__ListOffsetsResult *results =
+        net_arena_alloc(&rpc->arena, call->row_count, sizeof *results);
+    response.partitions = (Streamit__V1__ListOffsetsResult **)net_arena_alloc(
+        &rpc->arena, call->row_count, sizeof(void *));
+    bool complete = results != NULL && response.partitions != NULL;
+    for (uint32_t i = 0; complete && i < call->row_count; i++) {
+        const struct sti_list_offsets_row *row = call->rows[i];
+        streamit__v1__list_offsets_result__init(&results[i]);
+        results[i].topic = (char *)row->topic;
+        results[i].partition = row->partition;
+        results[i].offset = row->offset;
+        results[i].found_ms = row->found_ms;
+        results[i].leader_epoch = row->leader_epoch;
+        if (row->status != STI_OK) {
+            results[i].error = gsv_error_new(&rpc->arena, row->status, &row->err);
+            complete = results[i].error != NULL;
+            gsv_error_retry(results[i].error, row->retry_after_ms);
+        }
+        response.partitions[i] = &results[i];
+    }
+    response.n_partitions = call->row_count;
+    if (complete) {
+        gsv_rpc_reply(rpc, &response.base);
+    } else {
+        gsv_rpc_no_memory(rpc);
+    }
+    gsv_rpc_unref(rpc);
+}
+
+/* Allocate a call with `count` rows, which row_set fills. */
+static int offsets_new(struct gsv_rpc *rpc, size_t count, struct sti_list_offsets **out,
+                       struct sti_err *err)
+{
+    if (count == 0) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s: the request names no partition",
+                           rpc->method->label);
+    }
+    if (count > (size_t)rpc->gsv->conf->partitions_per_call_max) {
+        return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
+                           "%s: %zu partitions, at most %lld in one call", rpc->method->label,
+                           count, (long long)rpc->gsv->conf->partitions_per_call_max);
+    }
+    if (net_arena_reserve(&rpc->arena, count * (sizeof(struct sti_list_offsets_row) + RESULT_BYTES),
+                          err) != STI_OK) {
+        return STI_E_THROTTLED;
+    }
+    struct sti_list_offsets *call = net_arena_alloc(&rpc->arena, 1, sizeof *call);
+    struct sti_list_offsets_row *rows = net_arena_alloc(&rpc->arena, count, sizeof *rows);
+    struct sti_list_offsets_row **pointers =
+        (struct sti_list_offsets_row **)net_arena_alloc(&rpc->arena, count, sizeof(void *));
+    if (call == NULL || rows == NULL || pointers == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a request of %zu partitions",
+                           count);
+    }
+    for (size_t i = 0; i < count; i++) {
+        pointers[i] = &rows[i];
+    }
+    *call = (struct sti_list_offsets){.struct_size = sizeof *call,
+                                      .row_count = (uint32_t)count,
+                                      .request = &rpc->request,
+                                      .rows = pointers,
+                                      .done = on_offsets,
+                                      .user = rpc};
+    *out = call;
+    return STI_OK;
+}
+
+static int row_set(struct gsv_rpc *rpc, struct sti_list_offsets_row *row, const char *topic,
+                   int32_t partition, const ProtobufCBinaryData *topic_id, struct sti_err *err)
+{
+    *row = (struct sti_list_offsets_row){.struct_size = sizeof *row,
+                                         .partition = partition,
+                                         .topic = topic,
+                                         .offset = -1,
+                                         .found_ms = -1};
+    if (topic_id->len != 0 && topic_id->len != sizeof row->topic_id) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s: topic_id has %zu bytes, expected 16",
+                           rpc->method->label, topic_id->len);
+    }
+    if (topic_id->len != 0) {
+        memcpy(row->topic_id, topic_id->data, sizeof row->topic_id);
+    }
+    return STI_OK;
+}
+
+/* Finish a call that the broker has refused; its `done` never runs. */
+static void offsets_refused(struct gsv_rpc *rpc, int status, const struct sti_err *err)
+{
+    gsv_rpc_finish(rpc, status, err);
+    gsv_rpc_unref(rpc);
+}
+
+void gsv_list_offsets_handle(struct gsv_rpc *rpc)
+{
+    struct sti_list_offsets *call = NULL;
+    struct sti_err err;
+    Streamit__V1__ListOffsetsRequest *request =
+        gsv_rpc_unpack(rpc, &streamit__v1__list_offsets_request__descriptor);
+    if (request == NULL) {
+        gsv_rpc_unref(rpc);
+        return;
+    }
+    sti_err_clear(&err);
+    int rc = offsets_new(rpc, request->n_partitions, &call, &err);
+    for (size_t i = 0; rc == STI_OK && i < request->n_partitions; i++) {
+        const Streamit__V1__ListOffsetsPartition *from = request->partitions[i];
+        rc = row_set(rpc, call->rows[i], from->topic, from->partition, &from->topic_id, &err);
+        call->rows[i]->timestamp_ms = from->timestamp_ms;
+        call->rows[i]->flags = request->read_committed ? STI_OFFSETS_COMMITTED : 0;
+    }
+    if (rc == STI_OK) {
+        rc = gsv_broker(rpc->gsv)->list_offsets(rpc->gsv->broker.self, call, &err);
+    }
+    if (rc != STI_OK) {
+        offsets_refused(rpc, rc, &err);
+    }
+}
+
+void gsv_delete_records_handle(struct gsv_rpc *rpc)
+{
+    const struct sti_broker *broker = gsv_broker(rpc->gsv);
+    struct sti_list_offsets *call = NULL;
+    struct sti_err err;
+    Streamit__V1__DeleteRecordsRequest *request =
+        gsv_rpc_unpack(rpc, &streamit__v1__delete_records_request__descriptor);
+    if (request == NULL) {
+        gsv_rpc_unref(rpc);
+        return;
+    }
+    sti_err_clear(&err);
+    int rc = offsets_new(rpc, request->n_partitions, &call, &err);
+    for (size_t i = 0; call != NULL && rc == STI_OK && i < request->n_partitions; i++) {
+        const Streamit__V1__DeleteRecordsPartition *from = request->partitions[i];
+        rc = row_set(rpc, call->rows[i], from->topic, from->partition, &from->topic_id, &err);
+        call->rows[i]->offset = from->before_offset;
+    }
+    if (rc == STI_OK) {
+        rc = broker->delete_records(rpc->gsv->broker.self, call, &err);
+    }
+    if (rc != STI_OK) {
+        offsets_refused(rpc, rc, &err);
+    }
+}
+
+void gsv_upload_records_handle(struct gsv_rpc *rpc)
+{
+    GSV_REQUEST(UploadRecordsRequest, upload_records_request)
+    const struct sti_broker *broker = gsv_broker(rpc->gsv);
+    struct sti_list_offsets *call = NULL;
+    struct sti_err err;
+    sti_err_clear(&err);
+    int rc = offsets_new(rpc, request->n_partitions, &call, &err);
+    for (size_t i = 0; call != NULL && rc == STI_OK && i < request->n_partitions; i++) {
+        const Streamit__V1__UploadRecordsPartition *from = request->partitions[i];
+        rc = row_set(rpc, call->rows[i], from->topic, from->partition, &from->topic_id, &err);
+        call->rows[i]->offset = STI_OFFSET_LATEST;
+    }
+    if (rc == STI_OK) {
+        rc = broker->upload_records(rpc->gsv->broker.self, call, &err);
+    }
+    if (rc != STI_OK) {
+        offsets_refused(rpc, rc, &err);
+    }
+}
+
+/* ---- create, alter, delete ---- */
+
+typedef int (*change_fn)(void *self, struct sti_topic_change *call, struct sti_err *err);
+
+static struct sti_topic_change *change_new(struct gsv_rpc *rpc, const char *name,
+                                           uint32_t timeout_ms, bool validate_only,
+                                           void (*done)(struct sti_topic_change *call))
+{
+    struct sti_topic_change *change = net_arena_alloc(&rpc->arena, 1, sizeof *change);
+    if (change != NULL) {
+        *change = (struct sti_topic_change){.struct_size = sizeof *change,
+                                            .partitions = -1,
+                                            .replication = -1,
+                                            .flags = validate_only ? STI_TOPIC_VALIDATE_ONLY : 0,
+                                            .request = &rpc->request,
+                                            .name = name,
+                                            .timeout_ms = timeout_ms,
+                                            .done = done,
+                                            .user = rpc};
+    }
+    return change;
+}
+
+static bool config_fill(struct gsv_rpc *rpc, struct sti_topic_change *change, size_t count,
+                        Streamit__V1__ConfigEntry *const *entries)
+{
+    struct sti_config_entry *config = net_arena_alloc(&rpc->arena, count, sizeof *config);
+    const struct sti_config_entry **pointers =
+        (const struct sti_config_entry **)net_arena_alloc(&rpc->arena, count, sizeof(void *));
+    if (config == NULL || pointers == NULL) {
+        return false;
+    }
+    for (size_t i = 0; i < count; i++) {
+        config[i].key = entries[i]->key;
+        config[i].value = entries[i]->reset ? NULL : entries[i]->value;
+        pointers[i] = &config[i];
+    }
+    change->config = pointers;
+    change->config_count = (uint32_t)count;
+    return true;
+}
+
+static void change_begin(struct gsv_rpc *rpc, struct sti_topic_change *change, change_fn fn)
+{
+    struct sti_err err;
+    sti_err_clear(&err);
+    int rc = fn(rpc->gsv->broker.self, change, &err);
+    if (rc != STI_OK) {
+        gsv_rpc_finish(rpc, rc, &err);
+        gsv_rpc_unref(rpc);
+    }
+}
+
+/* Finish the call if the change has failed. @return true if it has */
+static bool change_failed(struct gsv_rpc *rpc, const struct sti_topic_change *change)
+{
+    if (change->status == STI_OK) {
+        return false;
+    }
+    rpc->retry_after_ms = change->retry_after_ms;
+    gsv_rpc_finish(rpc, change->status, &change->err);
+    return true;
+}
+
+static void on_created(struct sti_topic_change *change)
+{
+    struct gsv_rpc *rpc = change->user;
+    if (!change_failed(rpc, change)) {
+        Streamit__V1__CreateTopicResponse response = STREAMIT__V1__CREATE_TOPIC_RESPONSE__INIT;
+        response.topic_id.data = change->topic_id;
+        response.topic_id.len = sizeof change->topic_id;
+        response.partitions = change->partition_count;
+        response.replication = change->replication_factor;
+        gsv_rpc_reply(rpc, &response.base);
+    }
+    gsv_rpc_unref(rpc);
+}
+
+void gsv_create_topic_handle(struct gsv_rpc *rpc)
+{
+    Streamit__V1__CreateTopicRequest *request =
+        gsv_rpc_unpack(rpc, &streamit__v1__create_topic_request__descriptor);
+    if (request == NULL) {
+        gsv_rpc_unref(rpc);
+        return;
+    }
+    struct sti_topic_change *change =
+        change_new(rpc, request->name, request->timeout_ms, request->validate_only, on_created);
+    if (change == NULL || !config_fill(rpc, change, request->n_config, request->config)) {
+        gsv_rpc_no_memory(rpc);
+        gsv_rpc_unref(rpc);
+        return;
+    }
+    change->partitions = request->partitions == 0 ? -1 : request->partitions;
+    change->replication = request->replication == 0 ? -1 : request->replication;
+    if (request->topic_id.len == sizeof change->topic_id) {
+        memcpy(change->topic_id, request->topic_id.data, sizeof change->topic_id);
+    }
+    change_begin(rpc, change, gsv_broker(rpc->gsv)->create_topic);
+}
+
+static void on_altered(struct sti_topic_change *change)
+{
+    struct gsv_rpc *rpc = change->user;
+    if (!change_failed(rpc, change)) {
+        Streamit__V1__AlterTopicResponse response = STREAMIT__V1__ALTER_TOPIC_RESPONSE__INIT;
+        gsv_rpc_reply(rpc, &response.base);
+    }
+    gsv_rpc_unref(rpc);
+}
+
+void gsv_alter_topic_handle(struct gsv_rpc *rpc)
+{
+    Streamit__V1__AlterTopicRequest *request =
+        gsv_rpc_unpack(rpc, &streamit__v1__alter_topic_request__descriptor);
+    if (request == NULL) {
+        gsv_rpc_unref(rpc);
+        return;
+    }
+    struct sti_topic_change *change =
+        change_new(rpc, request->name, request->timeout_ms, request->validate_only, on_altered);
+    if (change == NULL || !config_fill(rpc, change, request->n_config, request->config)) {
+        gsv_rpc_no_memory(rpc);
+        gsv_rpc_unref(rpc);
+        return;
+    }
+    change->partitions = request->partitions == 0 ? -1 : request->partitions;
+    change->flags |= request->defaults ? STI_TOPIC_DEFAULTS : 0;
+    change->flags |= request->allow_data_loss ? STI_TOPIC_ALLOW_DATA_LOSS : 0;
+    change_begin(rpc, change, gsv_broker(rpc->gsv)->alter_topic);
+}
+
+static void on_deleted(struct sti_topic_change *change)
+{
+    struct gsv_rpc *rpc = change->user;
+    if (!change_failed(rpc, change)) {
+        Streamit__V1__DeleteTopicResponse response = STREAMIT__V1__DELETE_TOPIC_RESPONSE__INIT;
+        gsv_rpc_reply(rpc, &response.base);
+    }
+    gsv_rpc_unref(rpc);
+}
+
+void gsv_delete_topic_handle(struct gsv_rpc *rpc)
+{
+    Streamit__V1__DeleteTopicRequest *request =
+        gsv_rpc_unpack(rpc, &streamit__v1__delete_topic_request__descriptor);
+    if (request == NULL) {
+        gsv_rpc_unref(rpc);
+        return;
+    }
+    struct sti_topic_change *change =
+        change_new(rpc, request->name, request->timeout_ms, false, on_deleted);
+    if (change == NULL) {
+        gsv_rpc_no_memory(rpc);
+        gsv_rpc_unref(rpc);
+        return;
+    }
+    change_begin(rpc, change, gsv_broker(rpc->gsv)->delete_topic);
+}
+
+/* ---- list, describe ---- */
+
+/* The response that the visits of one call build. */
+struct gather {
+    struct gsv_rpc *rpc;
+    bool failed; /* memory ran out */
+    Streamit__V1__TopicSummary **topics;
+    size_t count, capacity;
+    Streamit__V1__TopicDescription *description;
+    Streamit__V1__NodeAddress **nodes;
+    size_t node_count;
+};
+
+static char *keep(struct gather *g, const char *text)
+{
+    char *out = net_arena_strndup(&g->rpc->arena, text == NULL ? "" : text,
+                                  text == NULL ? 0 : strlen(text));
+    g->failed = g->failed || out == NULL;
+    return out;
+}
+
+static void *gather_alloc(struct gather *g, size_t count, size_t size)
+{
+    void *out = net_arena_alloc(&g->rpc->arena, count, size);
+    g->failed = g->failed || out == NULL;
+    return out;
+}
+
+static ProtobufCBinaryData keep_id(struct gather *g, const uint8_t id[16])
+{
+    ProtobufCBinaryData out = {.len = 16, .data = gather_alloc(g, 16, 1)};
+    if (out.data != NULL) {
+        memcpy(out.data, id, 16);
+    } else {
+        out.len = 0;
+    }
+    return out;
+}
+
+static void gather_summary(void *arg, const struct sti_topic_info *topic)
+{
+    struct gather *g = arg;
+    if (g->failed) {
+        return;
+    }
+    if (g->count == g->capacity) {
+        size_t capacity = g->capacity == 0 ? 64 : g->capacity * 2;
+        Streamit__V1__TopicSummary **larger =
+            (Streamit__V1__TopicSummary **)gather_alloc(g, capacity, sizeof(void *));
+        if (larger == NULL) {
+            return;
+        }
+        if (g->count > 0) {
+            memcpy((void *)larger, (const void *)g->topics, g->count * sizeof(void *));
+        }
+        g->topics = larger;
+        g->capacity = capacity;
+    }
+    Streamit__V1__TopicSummary *summary = gather_alloc(g, 1, sizeof *summary);
+    if (summary == NULL) {
+        return;
+    }
+    streamit__v1__topic_summary__init(summary);
+    summary->name = keep(g, topic->name);
+    summary->topic_id = keep_id(g, topic->topic_id);
+    summary->partitions = (int32_t)topic->partition_count;
+    summary->replication = topic->replication;
+    g->topics[g->count++] = summary;
+}
+
+/* A call whose few bytes can ask for thousands of topics or partitions. One read of a connection can
+ * bring many of them, so they run in the turns of their client. */
+struct query {
+    struct sti_task task;
+    void (*step)(struct query *query); /* runs in the next turn */
+    struct gsv_rpc *rpc;
+    const void *request;
+    struct sti_await await; /* DescribeTopic waits for the partitions of its topic */
+};
+
+/* A client can leave thousands of queries behind. Those without a caller are dropped. */
+static void query_on_turn(struct sti_task *task)
+{
+    struct query *query = STI_CONTAINER_OF(task, struct query, task);
+    struct gsv_rpc *rpc = query->rpc;
+    if (__atomic_load_n(&rpc->request.cancelled, __ATOMIC_RELAXED) == 0) {
+        query->step(query);
+        return;
+    }
+    gsv_rpc_finish(rpc, STI_E_CANCELLED, NULL);
+    gsv_rpc_unref(rpc);
+}
+
+/* Decode the request, and post `step`, which takes over the handler's reference. */
+static void query_post(struct gsv_rpc *rpc, const ProtobufCMessageDescriptor *descriptor,
+                       void (*step)(struct query *query))
+{
+    const void *request = gsv_rpc_unpack(rpc, descriptor);
+    if (request == NULL) {
+        gsv_rpc_unref(rpc);
+        return;
+    }
+    struct query *query = net_arena_alloc(&rpc->arena, 1, sizeof *query);
+    if (query == NULL) {
+        gsv_rpc_no_memory(rpc);
+        gsv_rpc_unref(rpc);
+        return;
+    }
+    *query =
+        (struct query){.task.run = query_on_turn, .step = step, .rpc = rpc, .request = request};
+    gsv_rpc_post(rpc, &query->task);
+}
+
+static void list_topics(struct query *query)
+{
+    struct gsv_rpc *rpc = query->rpc;
+    struct gsv *gsv = rpc->gsv;
+    struct gather g = {.rpc = rpc};
+    struct sti_err err;
+    sti_err_clear(&err);
+    int rc =
+        gsv_broker(gsv)->list_topics(gsv->broker.self, &rpc->request, gather_summary, &g, &err);
+    if (rc != STI_OK) {
+        gsv_rpc_finish(rpc, rc, &err);
+    } else if (g.failed) {
+        gsv_rpc_no_memory(rpc);
+    } else {
+        Streamit__V1__ListTopicsResponse response = STREAMIT__V1__LIST_TOPICS_RESPONSE__INIT;
+        response.n_topics = g.count;
+        response.topics = g.topics;
+        gsv_rpc_reply(rpc, &response.base);
+    }
+    gsv_rpc_unref(rpc);
+}
+
+void gsv_list_topics_handle(struct gsv_rpc *rpc)
+{
+    query_post(rpc, &streamit__v1__list_topics_request__descriptor, list_topics);
+}
+
+static int32_t *keep_nodes(struct gather *g, const int32_t *nodes, size_t count)
+{
+    int32_t *out = gather_alloc(g, count, sizeof *out);
+    if (out != NULL && count > 0) {
+        memcpy(out, nodes, count * sizeof *out);
+    }
+    return out;
+}
+
+/* Add a node's address to the response, once. It is left out if it is unknown. */
+static void gather_node(struct gather *g, int32_t node_id)
+{
+    char host[GSV_HOST_SIZE];
+    int32_t port;
+    size_t i = 0;
+    while (i < g->node_count && g->nodes[i]->node_id != node_id) {
+        i++;
+    }
+    if (i < g->node_count || node_id < 0 || !gsv_node_address(g->rpc, node_id, host, &port)) {
+        return;
+    }
+    if ((g->node_count & (g->node_count - 1)) == 0) { /* the array is full at each power of two */
+        Streamit__V1__NodeAddress **larger =
+            (Streamit__V1__NodeAddress **)gather_alloc(g, 2 * g->node_count + 1, sizeof(void *));
+        if (larger != NULL && g->node_count > 0) {
+            memcpy((void *)larger, (const void *)g->nodes, g->node_count * sizeof(void *));
+        }
+        g->nodes = larger;
+    }
+    Streamit__V1__NodeAddress *node = gather_alloc(g, 1, sizeof *node);
+    if (!g->failed) {
+        streamit__v1__node_address__init(node);
+        node->node_id = node_id;
+        node->host = keep(g, host);
+        node->port = port;
+        g->nodes[g->node_count++] = node;
+    }
+}
+
+static Streamit__V1__PartitionDescription *describe_partition(struct gather *g, const char *topic,
+                                                              const struct sti_partition_info *info)
+{
+    Streamit__V1__PartitionDescription *out = gather_alloc(g, 1, sizeof *out);
+    if (out == NULL) {
+        return NULL;
+    }
+    streamit__v1__partition_description__init(out);
+    out->partition = info->partition;
+    out->leader = info->leader;
+    out->leader_epoch = info->leader_epoch;
+    out->n_replicas = info->replica_count;
+    out->replicas = keep_nodes(g, info->replicas, info->replica_count);
+    out->n_isr = info->isr_count;
+    out->isr = keep_nodes(g, info->isr, info->isr_count);
+    out->n_target = info->target_count;
+    out->target = out->replicas; /* the target replicas are the first ones */
+    out->log_start = info->log_start;
+    out->high_watermark = info->high_watermark;
+    out->log_end = info->log_end;
+    out->bytes = info->bytes;
+    if (info->last_stable >= 0) {
+        out->known_last_stable_case =
+            STREAMIT__V1__PARTITION_DESCRIPTION__KNOWN_LAST_STABLE_LAST_STABLE;
+        out->last_stable = info->last_stable;
+    }
+    if (info->local_start >= 0) {
+        out->known_local_start_case =
+            STREAMIT__V1__PARTITION_DESCRIPTION__KNOWN_LOCAL_START_LOCAL_START;
+        out->local_start = info->local_start;
+    }
+    if (info->remote_end >= 0) {
+        out->known_remote_end_case =
+            STREAMIT__V1__PARTITION_DESCRIPTION__KNOWN_REMOTE_END_REMOTE_END;
+        out->remote_end = info->remote_end;
+        out->remote_bytes = info->remote_bytes;
+    }
+    if (info->storage != NULL) {
+        out->storage = keep(g, info->storage);
+        out->bytes_to_move = info->bytes_to_move;
+    }
+    if (info->status != STI_OK) {
+        struct sti_err err;
+        (void)sti_err_set(&err, info->status, "topic %s, partition %d: %s", topic,
+                          (int)info->partition,
+                          info->leader < 0 ? "it has no leader" : sti_status_text(info->status));
+        out->error = gsv_error_new(&g->rpc->arena, info->status, &err);
+        g->failed = g->failed || out->error == NULL;
+    }
+    return out;
+}
+
+static void gather_description(void *arg, const struct sti_topic_info *topic)
+{
+    struct gather *g = arg;
+    Streamit__V1__TopicDescription *out = gather_alloc(g, 1, sizeof *out);
+    if (out == NULL) {
+        return;
+    }
+    streamit__v1__topic_description__init(out);
+    out->name = keep(g, topic->name);
+    out->topic_id = keep_id(g, topic->topic_id);
+    out->replication = topic->replication;
+    size_t partitions = topic->partitions == NULL ? 0 : topic->partition_count;
+    size_t settings = topic->config == NULL ? 0 : topic->config_count;
+    out->partitions =
+        (Streamit__V1__PartitionDescription **)gather_alloc(g, partitions, sizeof(void *));
+    out->config = (Streamit__V1__TopicConfig **)gather_alloc(g, settings, sizeof(void *));
+    for (size_t i = 0; !g->failed && i < partitions; i++) {
+        const struct sti_partition_info *info = topic->partitions[i];
+        out->partitions[i] = describe_partition(g, topic->name, info);
+        gather_node(g, info->leader);
+        for (uint32_t r = 0; r < info->replica_count; r++) {
+            gather_node(g, info->replicas[r]);
+        }
+    }
+    for (size_t i = 0; !g->failed && i < settings; i++) {
+        Streamit__V1__TopicConfig *config = gather_alloc(g, 1, sizeof *config);
+        if (config != NULL) {
+            streamit__v1__topic_config__init(config);
+            config->key = keep(g, topic->config[i]->key);
+            config->value = keep(g, topic->config[i]->value);
+            config->help = keep(g, topic->config[i]->help);
+            config->source = (Streamit__V1__ConfigSource)topic->config[i]->source;
+        }
+        out->config[i] = config;
+    }
+    out->n_partitions = partitions;
+    out->n_config = settings;
+    g->description = out;
+}
+
+/* True if the topic has the id that the client knows. That proves that this is the client's
+ * cluster, even if `streamit cluster recover` has given it a new cluster id. */
+static bool is_known_topic(const struct gather *g, const ProtobufCBinaryData *known)
+{
+    const ProtobufCBinaryData *id = g->description == NULL ? NULL : &g->description->topic_id;
+    return !g->failed && id != NULL && known->len > 0 && known->len == id->len &&
+           memcmp(known->data, id->data, id->len) == 0;
+}
+
+static void describe_topic(struct query *query)
+{
+    const Streamit__V1__DescribeTopicRequest *request = query->request;
+    struct gsv_rpc *rpc = query->rpc;
+    char cluster_id[STI_CLUSTER_ID_LEN + 1];
+    struct gsv *gsv = rpc->gsv;
+    struct gather g = {.rpc = rpc};
+    struct sti_err err;
+    sti_err_clear(&err);
+    int rc = gsv_broker(gsv)->describe_topic(gsv->broker.self, &rpc->request, request->name,
+                                             gather_description, &g, &err);
+    if (rpc->other_cluster && (rc != STI_OK || !is_known_topic(&g, &request->known_topic_id))) {
+        rc = gsv_other_cluster(rpc, &err);
+    }
+    if (rc != STI_OK) {
+        gsv_rpc_finish(rpc, rc, &err);
+    } else if (g.failed) {
+        gsv_rpc_no_memory(rpc);
+    } else {
+        Streamit__V1__DescribeTopicResponse response = STREAMIT__V1__DESCRIBE_TOPIC_RESPONSE__INIT;
+        response.topic = g.description;
+        response.n_nodes = g.node_count;
+        response.nodes = g.nodes;
+        response.node_id = gsv->host->node->node_id;
+        gsv->host->cluster_id(gsv->host->ctx, cluster_id);
+        response.cluster_id = cluster_id;
+        gsv_rpc_reply(rpc, &response.base);
+    }
+    gsv_rpc_unref(rpc);
+}
+
+/* Take another turn: the waits of thousands of calls can end at once, on any thread. */
+static void on_awaited(struct sti_await *await)
+{
+    struct query *query = STI_CONTAINER_OF(await, struct query, await);
+    query->step = describe_topic;
+    gsv_rpc_post(query->rpc, &query->task);
+}
+
+/* Wait for the topic's partitions first. Their offsets are unknown until they are open. */
+static void await_topic(struct query *query)
+{
+    const Streamit__V1__DescribeTopicRequest *request = query->request;
+    struct gsv_rpc *rpc = query->rpc;
+    struct gsv *gsv = rpc->gsv;
+    const struct sti_broker *broker = gsv_broker(gsv);
+    struct sti_await *await = &query->await;
+    struct sti_err err;
+    *await = (struct sti_await){.struct_size = sizeof *await,
+                                .request = &rpc->request,
+                                .topic = request->name,
+                                .done = on_awaited};
+    sti_err_clear(&err);
+    if (broker->await_topic(gsv->broker.self, await, &err) != STI_OK) {
+        describe_topic(query); /* reports the error, if there is one */
+    }
+}
+
+void gsv_describe_topic_handle(struct gsv_rpc *rpc)
+{
+    query_post(rpc, &streamit__v1__describe_topic_request__descriptor, await_topic);
+}

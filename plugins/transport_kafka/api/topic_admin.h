@@ -1,0 +1,71 @@
+/* topic_admin.h -- runs the items of a request that changes topics or settings, one after the other.
+ *
+ *     begin -> kfk_change_submit -> the broker -> end -> begin of the next item ... -> response
+ *           -> kfk_change_refuse ----------------^
+ *
+ * A change that the broker throttles is submitted again after the delay, unless the client
+ * expects THROTTLING_QUOTA_EXCEEDED.
+ */
+#ifndef STREAMIT_KAFKA_TOPIC_ADMIN_H
+#define STREAMIT_KAFKA_TOPIC_ADMIN_H
+
+#include "../request.h"
+#include "config_names.h"
+
+/* What an item is about: a name, or an id if `name` is NULL. */
+struct kfk_change_key {
+    const char *name;
+    const uint8_t *id;
+    int8_t type;
+};
+
+/* Whether other items of the request have the same key. */
+enum kfk_change_repeat { KFK_CHANGE_UNIQUE, KFK_CHANGE_FIRST, KFK_CHANGE_LATER };
+
+struct kfk_change;
+
+struct kfk_change_kind {
+    size_t size;          /* of the handler's struct, which begins with struct kfk_change */
+    size_t item_bytes;    /* the memory for the answer to one item, apart from its message */
+    bool answers_repeats; /* false: a repeated key gets only one row */
+    struct kfk_change_key (*key)(const struct kfk_request *request, uint32_t i);
+    /* Allocate the rows of the response. @return false if out of memory */
+    bool (*allocate)(struct kfk_request *request, uint32_t count);
+    /* Fill in `call` for item `at`, and submit or refuse it. @thread loop */
+    void (*begin)(struct kfk_change *change);
+    /* Append the row for item `at` to the response. Any thread. */
+    void (*end)(struct kfk_change *change, int16_t error_code, const char *message);
+};
+
+struct kfk_change {
+    struct kfk_request *request;
+    const struct kfk_change_kind *kind;
+    uint32_t at, count;
+    bool out_of_memory; /* set by the handler: the connection closes after this item */
+    struct sti_topic_change call;
+    int (*submit)(void *self, struct sti_topic_change *call, struct sti_err *err);
+    uint8_t *repeats; /* enum kfk_change_repeat of each item */
+    struct sti_config_entry entries[2 * KFK_CONFIGS_MAX];
+    const struct sti_config_entry *config[2 * KFK_CONFIGS_MAX];
+    uint8_t operations[2 * KFK_CONFIGS_MAX];
+};
+
+/* The whole handler of such a request. It may run again, after a wait for memory. */
+void kfk_change_start(struct kfk_request *request, const struct kfk_change_kind *kind,
+                      uint32_t count);
+/* Add a setting to the call. A request may give KFK_CONFIGS_MAX, and a handler add as many. */
+void kfk_change_add(struct kfk_change *change, const char *key, const char *value,
+                    enum sti_config_operation operation);
+
+/* Each of these ends the step of an item. Any thread. */
+
+/* Give `call` to a function of the broker. */
+void kfk_change_submit(struct kfk_change *change,
+                       int (*submit)(void *self, struct sti_topic_change *call,
+                                     struct sti_err *err));
+/* Answer the item with an error. `message` is copied. */
+void kfk_change_refuse(struct kfk_change *change, int16_t error_code, const char *message);
+/* Run `begin` again, after the broker has throttled another call of the item. */
+void kfk_change_retry(struct kfk_change *change);
+
+#endif /* STREAMIT_KAFKA_TOPIC_ADMIN_H */
