@@ -1,7 +1,7 @@
 /* cmd_doctor.c -- `streamit doctor`: finds problems and risks in a cluster.
  *
  * Each node reports its own conditions, including limits and risks. This file checks what the API
- * shows of the cluster and its topics. The table `advice` has a row for each kind of finding, the
+ * shows of the cluster and its topics. advice.c has a row for each kind of finding, the
  * worst first, with its consequence and its remedy.
  *
  * Clocks. Each response contains the node's time, which was read between the request and the
@@ -18,6 +18,7 @@
 #include <sys/param.h>
 #include <unistd.h>
 
+#include "advice.h"
 #include "cli.h"
 #include "kernel/node.h"
 #include "lib/base/escape.h"
@@ -37,235 +38,9 @@ enum {
     OLD_TRANSACTION_MS = 60000
 };
 
-struct advice {
-    const char *name;
-    bool problem; /* it fails now or will fail under load; false: a risk */
-    const char *why;
-    const char *remedy; /* " T " stands for a topic */
-};
-
-static const char free_disk[] =
-    "Enlarge the disk, or lower retention.ms or retention.bytes of large topics. Tiered topics "
-    "free their space as soon as they can upload. If nothing is freed, end old transactions with "
-    "`streamit abort-transaction`, and set min.insync.replicas=1 on topics that are below it, "
-    "until their replicas are in sync. `streamit delete-topic` always frees space.";
-
-static const char fix_address[] =
-    "Set advertised_host and advertised_port of this listener to an address that clients can "
-    "reach, and open or publish that port. Run this command where the clients run.";
-
-/* The rows "condition" and "risk" cover node conditions that have no row of their own. */
-static const struct advice advice[] = {
-    {"no_controller", true, "Topics, leaders and replicas cannot change.",
-     "Start the voters that are down: more than half of them must work."},
-    {"data_folder", true, "The node cannot start, or cannot store anything.",
-     "Give the folder to the user that runs the node (chown), and run this command as that user."},
-    {"storage_folder", true, "The node does not start without the partitions in this folder.",
-     "Mount the disk that the option `folder` of the storage instance names."},
-    {"no_leader", true, "These partitions can be neither written nor read.",
-     "Start the nodes that have their replicas. `streamit describe-topic` names them. If they are "
-     "lost permanently, replace or remove them, and give up the missing records with "
-     "`streamit elect-leaders --topic T --allow-data-loss`."},
-    {"no_complete_replica", true,
-     "These partitions can be neither written nor read. No replica is known to have all records, "
-     "for example after a node was restored or replaced.",
-     "If this lasts, accept the loss of the missing records with "
-     "`streamit elect-leaders --topic T --allow-data-loss`."},
-    {"cluster", true, "The node does not serve clients.",
-     "Start the other nodes, and check the network between the nodes (plugins.peer_grpc.port)."},
-    {"disk_hangs", true, "Partitions without another replica in sync take no records.",
-     "Check the disk or volume of node.data_dir, and the kernel log. The node joins again by "
-     "itself when the disk responds."},
-    {"metadata_behind", true, "The node does not learn of new leaders and topics.",
-     "Check its load, and the disk or volume of node.data_dir."},
-    {"followers_lost", true, "Other nodes lead its partitions, and its replicas may fall behind.",
-     "Check that all nodes reach its plugins.peer_grpc.port. It leads again by itself when they "
-     "do."},
-    {"node_down", true, "Its replicas fall behind, and another failure can stop partitions.",
-     "Look at its log. Start it again, or repair its disk or its network."},
-    {"node_unreachable", true, "Clients cannot use the partitions that it leads.",
-     "Read the error and the node's log. Check the network, and advertised_host and "
-     "advertised_port of its transport."},
-    {"wrong_address", true, "Clients talk to the wrong node.",
-     "Give each node an advertised_host and advertised_port of its own."},
-    {"advertised_address", true,
-     "Kafka clients on this machine are sent to this address, so they cannot produce or consume.",
-     fix_address},
-    {"listeners_differ", true,
-     "Clients of this listener get no address of that node, and may fail with NOT_LEADER.",
-     "Give each transport instance the same name on all nodes. To swap its plugin, change only "
-     "`file`. See docs/guides/swapping-plugins.md."},
-    {"reload_failed", true, "The node uses its old options, and may not start again.",
-     "Correct the configuration, and run `streamit reload`, which shows the error."},
-    {"plugin_not_stopped", true, "The old instance keeps its memory, threads and files.",
-     "Restart the node when that suits you, and tell the author of the plugin."},
-    {"restart_needed", true, "The node does not run as its configuration says.",
-     "Restart the node, or undo the changes and run `streamit reload`."},
-    {"disk_full", true, "The node refuses records.", free_disk},
-    {"below_min_insync", true, "These partitions refuse records that are sent with acks=quorum.",
-     "First repair partitions without a leader, if any. Start the nodes that are down, or wait "
-     "until their replicas have caught up."},
-    {"users_ignored", true, "Everybody who can connect to this node bypasses the rules.",
-     "Set broker.auth and its plugin as on the other nodes, and restart the node."},
-    {"tls", true, "New TLS connections fail once the certificate in use has expired.",
-     "Replace the files tls_certificate, tls_key or tls_ca of this listener; no restart is needed. "
-     "See \"Renew a certificate\" in docs/guides/tls.md."},
-    {"tls_crl", true, "A revoked certificate may still be accepted, or this node is refused.",
-     "Replace the file tls_crl, or the revoked certificate; no restart is needed. "
-     "See \"Revoke a certificate\" in docs/guides/tls.md."},
-    {"audit_log", true, "Lines that wait in memory are lost when the node stops.",
-     "Make node.audit_log writable for the node, or free space on its disk. The log event "
-     "audit_log_failed has the reason."},
-    {"no_superuser", true, "Without a superuser, nobody can create the first users and rules.",
-     "Check superusers and superuser_password_file of plugins.auth_acl, and that the cluster has "
-     "a controller. The node keeps trying."},
-    {"data_in_memory", true, "All records are lost when the machine restarts.",
-     "Set node.data_dir to a folder on a disk."},
-    {"open_files", true,
-     "A connection needs one file and an open segment two. Without files the node refuses clients.",
-     "Raise the limit: LimitNOFILE in the systemd unit, --ulimit nofile of a container, or "
-     "`ulimit -n`."},
-    {"address_space", true, "Segments are mapped into memory. Without room, reads and writes fail.",
-     "Remove the limit: `ulimit -v unlimited`, or LimitAS in the systemd unit."},
-    {"file_size", true, "Appends fail when a segment reaches the limit.",
-     "Remove the limit: `ulimit -f unlimited`, or LimitFSIZE in the systemd unit."},
-    {"clock", true, "Times of records, retention by time and reads from a time are wrong.",
-     "Synchronise the clocks of all nodes, for example with chrony."},
-    {"move_blocked", true, "These replicas work, but stay in their old storage.",
-     "Add the storage instance to the node, or free space in it. The node keeps trying. To give "
-     "up, set the old name again: `streamit alter-topic TOPIC --config storage=OLD`."},
-    {"disk_low", true, "The node slows down producers, and will refuse records soon.", free_disk},
-    {"under_replicated", true, "Fewer copies exist than the topic asks for.",
-     "First repair partitions without a leader, if any. "
-     "Start the nodes that are down. If none is, look at the disk and the network of the slowest. "
-     "Its limits must be above the rate of new records: `streamit reassign --rate` during a "
-     "move, and plugins.replication_isr.catch_up_bytes_per_s."},
-    {"object_store", true,
-     "Records that are only in the store cannot be read. Nothing is uploaded, so the disks fill.",
-     "Check the store, and the address, bucket, prefix or folder and credentials of the plugin "
-     "that broker.objects names. All nodes must use the same store. See "
-     "docs/guides/tiered-storage.md."},
-    {"remote_upload", true, "Records that are not uploaded stay on the disks, which can fill.",
-     "Check the store, and that the node may write to it. The node keeps trying; "
-     "`streamit upload --topic T` shows the error. See docs/guides/tiered-storage.md."},
-    {"remote_data", true, "Consumers of the topic cannot read these records.",
-     "`streamit verify-remote --topic T --records` names the offsets. Put the objects back from a "
-     "backup, or give the records up with `streamit delete-records`. This is shown for an hour. "
-     "See docs/guides/tiered-storage.md."},
-    {"remote_set_aside", true,
-     "The topic works, but the store may have records that its consumers do not get.",
-     "Delete nothing. `streamit list-remote --topic T` shows these records under another id. Read "
-     "them with `streamit restore-topic --name T --as T2 --id ID`, before the retention of T "
-     "deletes the older ones. This is shown for an hour. See \"An old cluster state\" in "
-     "docs/guides/tiered-storage.md."},
-    {"condition", true, "The node reports that this needs attention.",
-     "`streamit doctor --json` shows the name of the finding. Search for it in "
-     "docs/reference/OPERATIONS.md."},
-
-    {"kafka_unreachable", false, "Kafka clients on this machine cannot use this listener.",
-     fix_address},
-    {"open_transaction", false,
-     "Consumers of committed records wait until the transaction ends. More members do not help.",
-     "Make its producer commit more often. If the producer will not return, use `streamit "
-     "abort-transaction`. See StreamItTransactionOpenTooLong in docs/reference/OPERATIONS.md."},
-    {"member_waits", false, "That consumer reads nothing.",
-     "Finish the deployment, or take it back. The log event group_member_waits names the "
-     "consumer."},
-    {"repeated_rebalances", false, "Members pause at each rebalance, and may read records twice.",
-     "Unless a deployment is running, look for a member that crashes, or exceeds "
-     "max.poll.interval.ms. See StreamItLagGrowing in docs/reference/OPERATIONS.md."},
-    {"old_transaction", false,
-     "In its partitions, consumers of committed records wait, and so do retention and compaction.",
-     "`streamit describe-transaction` shows its partitions. If its producer will not return, end "
-     "it with `streamit abort-transaction`. See StreamItTransactionOpenTooLong in "
-     "docs/reference/OPERATIONS.md."},
-    {"limit_reached", false,
-     "In the last five minutes, this client got less, waited, or was refused.",
-     "Find out whether it needs so much. Raise the option, or give each application its own user."},
-    {"limit_nearly_used", false, "Beyond the limit, clients wait or are refused.",
-     "Find out whether this client needs so much. Raise the option if the node has room, or lower "
-     "the share of each client. See docs/guides/limits.md."},
-    {"share_nearly_used", false, "Beyond its share, this client waits or is refused.",
-     "Find out whether it needs so much. Raise the option, or give each application its own user."},
-    {"unclean_elections", false,
-     "A replica that lacks acknowledged records may become leader. These records are then lost.",
-     "streamit alter-topic T --config unclean.leader.election.enable=false"},
-    {"one_replica", false, "If its node fails, the data is unavailable. If its disk fails, lost.",
-     "streamit reassign T --replication 3, or 2 if the cluster has two brokers."},
-    {"one_in_sync", false,
-     "With acks=quorum a record may be on the leader only, and is lost if that fails.",
-     "streamit alter-topic T --config min.insync.replicas=2"},
-    {"no_spare_replica", false,
-     "min.insync.replicas is the number of replicas: one failed node stops producers.",
-     "Add a replica, or lower min.insync.replicas."},
-    {"not_synced", false, "A power failure can lose the newest acknowledged records.",
-     "streamit alter-topic T --config flush.policy=commit, or use a cluster with 3 replicas."},
-    {"topic_in_memory", false, "A partition loses all its records when all its replicas restart.",
-     "To keep the records, move the topic: `streamit alter-topic T --config "
-     "storage=storage_mmap`."},
-    {"setting_without_effect", false, "The topic does not behave as this setting asks.",
-     "streamit describe-topic T names the settings and the reasons."},
-    {"node_drained", false, "It takes no leaders, so the other nodes do its work.",
-     "Unless it is being removed, run `streamit undrain` with its id after the maintenance."},
-    {"offsets_in_memory", false, "Groups lose their offsets when all its replicas restart.",
-     "The storage of this topic cannot be changed. Note the offsets before a restart and set them "
-     "with `streamit reset-offsets`, or copy the topics to a new cluster."},
-    {"transactions_in_memory", false,
-     "Transactions can lose their outcome when all replicas of __transaction_state restart.",
-     "The storage of this topic cannot be changed. Stop the producers of transactions before a "
-     "restart, or copy the topics to a new cluster."},
-    {"data_in_container", false, "All records are lost when the container is removed.",
-     "Mount a volume at node.data_dir."},
-    {"data_on_network", false, "The node waits for the network at each write, and may hang.",
-     "Use a local disk. Replication protects against its loss."},
-    {"voters", false, "An even number of voters survives no more failures than one voter less.",
-     "Use 3 or 5 voters: nodes of the cluster, and plugins.metadata_raft.voters_max."},
-    {"voters_in_one_rack", false, "If this rack fails, topics and leaders cannot change.",
-     "Put the nodes of node.cluster into different racks."},
-    {"versions", false, "New features are off, and mixed versions are tested for upgrades only.",
-     "Upgrade the other nodes, then run `streamit cluster finalize-upgrade`."},
-    {"not_finalized", false,
-     "New features are off. Below level 3, a node that starts from a snapshot of its disk can make "
-     "the others delete acknowledged records.",
-     "Run `streamit cluster finalize-upgrade` when you no longer want to go back to the old "
-     "version."},
-    {"no_authentication", false, "Everybody who can connect may read, write and delete topics.",
-     "Set broker.auth for clients and plugins.peer_grpc.tls = \"require\" for peers, or allow the "
-     "ports only for trusted machines (firewall)."},
-    {"unlimited_listener", false, "One client can exhaust the memory of the node.",
-     "Unless you trust all clients, set `file` of that listener to transport_grpc.so, and "
-     "restart."},
-    {"anonymous_allowed", false, "A client can bypass the rules by not logging in.",
-     "Give all clients credentials, then set plugins.auth_acl.anonymous = \"refuse\" and send "
-     "SIGHUP."},
-    {"no_quotas", false, "One user can slow down all others, and fill the disk quickly.",
-     "Unless you trust all users, copy the default quotas of the example etc/quotas.cfg, or use "
-     "`streamit quota set --principal '*'`."},
-    {"tls_expires", false, "New TLS connections will fail after that.",
-     "Replace the certificate: see \"Renew a certificate\" in docs/guides/tls.md."},
-    {"tls_crl_missing", false, "This listener does not check whether certificates are revoked.",
-     "Set tls_crl for it too, and send SIGHUP. If it loads transport_grpc_core.so, replace that "
-     "with "
-     "transport_grpc.so first."},
-    {"tls_key_readable", false, "Everybody who has the key can act as this node.",
-     "Give the file to the user that runs the node (chown), and run `chmod 600` on it."},
-    {"memory", false, "The page cache is small, so consumers read from the disk.",
-     "Give the node at least 1 GB."},
-    {"swapped", false, "Requests wait until this memory was read from the disk again.",
-     "Turn swap off, set vm.swappiness=1, or give the machine more memory."},
-    {"memory_maps", false, "Each open segment needs one.", "sysctl -w vm.max_map_count=262144"},
-    {"disk_small", false,
-     "Retention deletes whole segments, of 128 MiB by default. The disk may be full before.",
-     "Use a larger disk, or smaller segments (segment.bytes)."},
-    {"risk", false, "The node reports this as a risk.",
-     "`streamit doctor --json` shows the name of the finding. Search for it in "
-     "docs/reference/OPERATIONS.md."},
-};
-enum { ADVICE_COUNT = sizeof advice / sizeof *advice };
-
 struct doctor {
     struct cli *cli;
-    json_t *found[ADVICE_COUNT]; /* findings by their row; NULL: none */
+    json_t *found[ADVICE_MAX]; /* findings by their row; NULL: none */
     json_t *clocks;
     json_t *kafka;   /* the results of cli_probe_kafka for all nodes */
     json_t *holders; /* the client that holds most of each resource, for each node */
@@ -277,11 +52,11 @@ struct doctor {
 
 /* ---- findings ---- */
 
-/* Return the row of a condition, or ADVICE_COUNT. A suffix such as ":storage_mmap" is ignored. */
+/* Return the row of a condition, or advice_count. A suffix such as ":storage_mmap" is ignored. */
 static size_t row_of(const char *name)
 {
     size_t row = 0, len = strcspn(name, ":");
-    while (row < ADVICE_COUNT &&
+    while (row < advice_count &&
            (strncmp(advice[row].name, name, len) != 0 || advice[row].name[len] != '\0')) {
         row++;
     }
@@ -324,7 +99,7 @@ static void on_condition(void *arg, const char *instance, const char *name, int 
 {
     size_t row = row_of(name);
     (void)instance;
-    (void)add_row(arg, row < ADVICE_COUNT ? row : row_of(level > 0 ? "condition" : "risk"), name,
+    (void)add_row(arg, row < advice_count ? row : row_of(level > 0 ? "condition" : "risk"), name,
                   detail);
 }
 
@@ -398,7 +173,7 @@ static void add_conditions(struct doctor *d, const struct sti_admin_cluster *ans
 static void check_impairment(struct doctor *d, const char *name)
 {
     size_t row = row_of(name);
-    if (row == ADVICE_COUNT) {
+    if (row == advice_count) {
         return;
     }
     const json_t *last = json_array_get(d->found[row], json_array_size(d->found[row]) - 1);
@@ -748,7 +523,7 @@ static void check_group(struct doctor *d, const struct sti_admin_group_descripti
     json_array_foreach(causes, i, cause)
     {
         size_t row = row_of(text_of(cause, "cause"));
-        if (row < ADVICE_COUNT) {
+        if (row < advice_count) {
             json_t *finding = add_row(d, row, advice[row].name, text_of(cause, "what"));
             json_object_set_new(finding, "group", cli_json_name(group->name));
         }
@@ -928,7 +703,7 @@ static void print_kafka(const json_t *rows)
 static void print_all(const struct doctor *d)
 {
     json_t *all = json_array();
-    for (size_t i = 0; i < ADVICE_COUNT; i++) {
+    for (size_t i = 0; i < advice_count; i++) {
         if (d->found[i] != NULL && !d->cli->json) {
             print_findings(d->found[i], &advice[i]);
         } else if (d->found[i] != NULL) {
@@ -975,7 +750,7 @@ static int run_doctor(struct cli *cli, int argc, char **argv)
         print_all(&d);
         status = d.problems > 0 ? CLI_FAILED : CLI_OK;
     }
-    for (size_t i = 0; i < ADVICE_COUNT; i++) {
+    for (size_t i = 0; i < advice_count; i++) {
         json_decref(d.found[i]);
     }
     json_decref(d.clocks);
