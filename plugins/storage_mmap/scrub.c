@@ -105,7 +105,7 @@ static int read_keeping_cache(int fd, uint8_t *buf, size_t len, uint64_t pos, si
     unsigned char present[PAGES_MAX];
     bool known = false;
     if (pages <= sizeof present) {
-        void *map = mmap(NULL, span, PROT_NONE, MAP_SHARED, fd, (off_t)from);
+        void *map = mmap(NULL, span, PROT_READ, MAP_SHARED, fd, (off_t)from);
         if (map != MAP_FAILED) {
             known = mincore(map, span, present) == 0;
             (void)munmap(map, span);

@@ -339,7 +339,7 @@ static size_t resident(const char *path)
     int fd = open(path, O_RDONLY);
     assert_int_equal(fstat(fd, &st), 0);
     size_t page = (size_t)sysconf(_SC_PAGESIZE), count = 0;
-    void *map = mmap(NULL, (size_t)st.st_size, PROT_NONE, MAP_SHARED, fd, 0);
+    void *map = mmap(NULL, (size_t)st.st_size, PROT_READ, MAP_SHARED, fd, 0);
     assert_true(map != MAP_FAILED);
     assert_int_equal(mincore(map, (size_t)st.st_size, vec), 0);
     for (size_t i = 0; i < ((size_t)st.st_size + page - 1) / page; i++) {
