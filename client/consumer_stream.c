@@ -161,14 +161,20 @@ static void reader_recovered(struct reader *r)
     r->fetching = (struct outage){.since_us = 0};
 }
 
-/* Return the delay before the next fetch. A wait that the server asks for is limited to
- * backoff_max_ms, because its cause may be removed earlier.
+/* A wait that the server asks for is limited to backoff_max_ms, because its cause may be removed
+ * earlier. That of a quota is not, because early retries count against request_percentage. */
+static bool wait_is_honoured(const struct sti_client *client, const struct cl_failure *failure)
+{
+    return failure->over_quota || failure->retry_after_ms <= client->config.backoff_max_ms;
+}
+
+/* Return the delay before the next fetch.
  * @param failures  at least 1 */
 static uint64_t retry_wait_us(const struct sti_client *client, const struct cl_failure *failure,
                               uint32_t failures)
 {
     uint32_t asked_ms = failure->retry_after_ms;
-    if (!cl_may_retry(failure->err.traits, true) || asked_ms > client->config.backoff_max_ms) {
+    if (!cl_may_retry(failure->err.traits, true) || !wait_is_honoured(client, failure)) {
         return cl_backoff_us(client, CL_BACKOFF_STEPS_ALL, 0);
     }
     if (failure->err.code == STI_E_THROTTLED && asked_ms >= client->config.backoff_min_ms) {
@@ -185,8 +191,7 @@ static uint64_t retry_due_us(const struct reader *r, const struct cl_failure *fa
 {
     struct sti_consumer *c = r->consumer;
     uint64_t now = cl_now_us(), wait_us = retry_wait_us(c->client, failure, r->failures);
-    bool honoured = failure->retry_after_ms <= c->client->config.backoff_max_ms;
-    if (honoured && failure->err.code == STI_E_THROTTLED) {
+    if (wait_is_honoured(c->client, failure) && failure->err.code == STI_E_THROTTLED) {
         return now + wait_us;
     }
     if (c->retry_due_us < now + wait_us / 3 || c->retry_due_us > now + wait_us * 3) {

@@ -197,12 +197,11 @@ static uint64_t on_failure(struct member *m, const struct cl_failure *failure, u
         return now;
     }
     struct sti_consumer *c = m->consumer;
-    /* The cause of a long wait may be removed earlier. */
-    uint32_t asked_ms = MIN(failure->retry_after_ms, c->client->config.backoff_max_ms);
     if (failure->over_quota) {
         m->failures = 0; /* so the timeout starts with the next failure */
         cl_notify_throttled(c->client, failure);
-        return now + cl_backoff_us(c->client, 0, asked_ms);
+        uint64_t wait_us = cl_backoff_us(c->client, 0, failure->retry_after_ms);
+        return now + MIN(wait_us, heartbeat_us(m)); /* a refused call renews the session too */
     }
     bool removed = failure->err.code == STI_E_UNKNOWN_MEMBER;
     bool final = (failure->err.traits & (STI_TRAIT_RETRIABLE | STI_TRAIT_INDEFINITE)) == 0;
@@ -232,6 +231,8 @@ static uint64_t on_failure(struct member *m, const struct cl_failure *failure, u
         m->failing_since_us = now;
         notify_poll(m);
     }
+    /* The cause of a long wait may be removed earlier. */
+    uint32_t asked_ms = MIN(failure->retry_after_ms, c->client->config.backoff_max_ms);
     return moved && m->failures <= IMMEDIATE_RETRIES_MAX
                ? now
                : now + cl_backoff_us(c->client, m->failures - 1, asked_ms);

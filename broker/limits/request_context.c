@@ -12,6 +12,10 @@
 
 #include "broker/limits/limits.h"
 
+/* A refusal and its retry take time too. Without a margin, they would use up request_percentage
+ * again before the retry is checked. */
+enum { RETRY_MARGIN_MS = 250 };
+
 int brk_check_serving(struct broker *broker, struct sti_err *err)
 {
     int state = atomic_load_explicit(&broker->state, memory_order_relaxed);
@@ -67,6 +71,9 @@ int brk_request_enter(struct broker *broker, const struct sti_request *request, 
         ((checks_time && !quota_take(q, request, QUOTA_TIME, 0, now_us, &refusal)) ||
          (quota_active(q, QUOTA_REQUESTS) &&
           !quota_take(q, request, QUOTA_REQUESTS, 1, now_us, &refusal)))) {
+        if (refusal.kind == QUOTA_TIME && !sti_request_delays(request)) {
+            refusal.retry_after_ms += RETRY_MARGIN_MS;
+        }
         *retry_after_ms = refusal.retry_after_ms;
         brk_retry_after(request, refusal.retry_after_ms);
         return brk_quota_refused(request, &refusal, err);

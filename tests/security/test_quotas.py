@@ -149,6 +149,7 @@ class Grpc:
     @staticmethod
     def served(error):
         assert error.code == pb.OK or error.over_quota, error
+        assert "request_percentage" not in error.message or error.retry_after_ms > 250, "the wait has a margin for the retry"
         return error.code == pb.OK
 
     def produce(self, batch):
