@@ -57,7 +57,8 @@ class Arm64(harness.TestCase):
         containers.sh("ninja", "--quiet", "-C", BUILD, "programs")
 
     def test_unit_tests(self):
-        ctest = ["ctest", "--test-dir", BUILD, "-L", "^unit$", "-LE", "^slow$", "-R", "^test_"]
+        # test_storage_mmap_crash forks for each of its many crashes, which takes too long in the emulator.
+        ctest = ["ctest", "--test-dir", BUILD, "-L", "^unit$", "-LE", "^slow$", "-R", "^test_", "-E", "^test_storage_mmap_crash$"]
         names = [test["name"] for test in json.loads(subprocess.check_output([*ctest, "--show-only=json-v1"]))["tests"]]
         self.assertGreater(len(names), 100)
         containers.sh("ninja", "--quiet", "-C", BUILD, *names)
