@@ -352,6 +352,7 @@ void sti_admin_ask_replicas(struct sti_client *client, struct sti_admin_descript
                                  .fixed = true,
                                  .once = true,
                                  .parse = describe_parse};
+        uint64_t first_due_us = req.due_us;
         char address[CL_ADDRESS_SIZE];
         cl_address_format(address, node->host, node->port);
         if (said_by(block, node->node_id) == NULL && is_in_sync(topic, node->node_id) &&
@@ -360,6 +361,7 @@ void sti_admin_ask_replicas(struct sti_client *client, struct sti_admin_descript
             block_of(req.result)->next = block->next;
             block->next = block_of(req.result);
         }
+        due += req.due_us - first_due_us; /* throttle time */
     }
 }
 

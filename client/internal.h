@@ -375,7 +375,7 @@ struct cl_request {
     int32_t partition;
     struct cl_coordinator *coordinator; /* send to this coordinator; NULL: none */
     bool fixed;                         /* send only to `conn` */
-    bool once;                          /* never retry */
+    bool once;                          /* retry only after a refusal by a quota */
     bool lookup;                        /* it looks up a topic whose id is known */
     bool closing; /* it is part of a close, so throttle time does not extend due_us */
     bool secret;  /* request and response are overwritten before they are freed */
@@ -403,6 +403,8 @@ struct cl_request {
 };
 /* Start a request. Set the fields before `response` first. */
 void cl_request_start(struct sti_client *client, struct cl_request *req);
+/* Unpack a response and pass it to `parse`. @return STI_OK, or the error in req->failure */
+int cl_response_parse(struct cl_request *req, const uint8_t *data, size_t len);
 /* Start a request and wait for it. Sets `done` and `arg`.
  * @return STI_OK, an error of `parse`, or a request error (client.h) */
 int cl_request_run(struct sti_client *client, struct cl_request *req, struct sti_err *err);

@@ -180,7 +180,7 @@ int cl_malformed(struct cl_request *req)
                        cl_method_descriptor(req->method)->name);
 }
 
-static int response_parse(struct cl_request *req, const uint8_t *data, size_t len)
+int cl_response_parse(struct cl_request *req, const uint8_t *data, size_t len)
 {
     if (req->parse == NULL) {
         return STI_OK;
@@ -210,7 +210,7 @@ static void attempt_done(struct cl_call *call, grpc_byte_buffer *in,
     uint8_t *data = cl_gather(in, &len);
     int rc = data == NULL ? sti_err_set(&req->failure.err, STI_E_NO_MEMORY,
                                         "client: no memory for an answer of %zu bytes", len)
-                          : response_parse(req, data, len);
+                          : cl_response_parse(req, data, len);
     if (req->secret && data != NULL) {
         explicit_bzero(data, len);
     }

@@ -25,11 +25,10 @@ struct cl_topic *__wrap_cl_topic_get(struct sti_client *client, const char *name
 /* Use the input as the server's response. */
 int __wrap_cl_request_run(struct sti_client *client, struct cl_request *req, struct sti_err *err)
 {
-    struct cl_failure failure = {0};
     (void)client;
-    int rc = req->parse(req, answer, answer_len, &failure);
+    int rc = cl_response_parse(req, answer, answer_len);
     if (rc != STI_OK) {
-        *err = failure.err;
+        *err = req->failure.err;
     }
     return rc;
 }
