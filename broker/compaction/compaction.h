@@ -18,10 +18,11 @@ struct brk_compaction_conf {
 static inline size_t brk_compaction_map_bytes(const struct sti_host *host,
                                               const struct brk_compaction_conf *conf)
 {
-    enum { MAP_BYTES_MIN = 1024 };
-    uint64_t bytes =
-        pool_total(host, POOL_COMPACTION, conf->memory_bytes) / (uint64_t)(conf->parallel + 1);
-    return bytes < MAP_BYTES_MIN ? MAP_BYTES_MIN : (size_t)bytes;
+    /* The default holds the keys of any plain batch of 1 MiB, which another node may have accepted. */
+    uint64_t least = conf->memory_bytes > 0 ? 1024 : 4u << 20;
+    int64_t configured = conf->memory_bytes > 0 ? conf->memory_bytes : -1;
+    uint64_t bytes = pool_total(host, POOL_COMPACTION, configured) / (uint64_t)(conf->parallel + 1);
+    return (size_t)(bytes < least ? least : bytes);
 }
 
 enum { BRK_COMPACTION_PARALLEL_MAX = 64 };
