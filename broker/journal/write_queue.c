@@ -60,6 +60,7 @@ int brk_backlog_admit(struct brk_backlog *backlog, const struct sti_request *req
         return STI_OK;
     }
     sti_metric_add(broker->metrics.coordinator_writes_delayed, 1);
+    sti_limit_reached(broker->host, "broker.coordinator_log_bytes_max", owner);
     if (!lane->warned) {
         lane->warned = true;
         sti_log(broker->host, STI_LOG_WARN, "coordinator_writes_delayed",

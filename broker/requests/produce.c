@@ -291,6 +291,7 @@ static int check_continues(const struct brk_produce *p, struct sti_produce_row *
     if (rc == STI_OK && p->inflated >= (uint64_t)max) {
         char owner[CLIENT_NAME_SIZE];
         client_name_of(p->call->request, owner);
+        sti_limit_reached(p->broker->host, "broker.inflate_bytes_max", owner);
         row->retry_after_ms = BRK_RETRY_AFTER_MS;
         rc = sti_err_set(err, STI_E_THROTTLED,
                          "%.60s-%d: this request of %.60s decompresses to too many bytes "
