@@ -264,7 +264,7 @@ GROUPS = (
         Row("building batches of 1 KB records", "MB/s", "build_mb", (Limit("memcpy", "memcpy_mb"),)))),
     Group("fetch-cold", fetch_cold, 4, "the node is restarted and its pages are evicted; the limit reads a second topic", (
         Row("fetch 1 KB, cold", "MB/s", "cold_mb", (Limit("a sequential read", "cold_disk"),)),)),
-    Group("transport", transport, 3, "records of 1 KB, acks=leader; gRPC's C core is a node whose listener is transport_grpc. A null call is FindLeader", (
+    Group("transport", transport, 3, "records of 1 KB, acks=leader; gRPC's C core is a node whose listener is transport_grpc_core. A null call is FindLeader", (
         Row("transport_grpc: produce", "MB/s", "own_produce_mb", (Limit("gRPC's C core", "c_core_produce_mb"),)),
         Row("transport_grpc: fetch", "MB/s", "own_fetch_mb", (Limit("gRPC's C core", "c_core_fetch_mb"),)),
         Row("transport_grpc: one record at a time, p50", "ms", "own_p50", (Limit("gRPC's C core", "c_core_p50"), Limit("a null call", "own_call"))))),

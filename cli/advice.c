@@ -202,8 +202,7 @@ const struct advice advice[] = {
      "Replace the certificate: see \"Renew a certificate\" in docs/guides/tls.md."},
     {"tls_crl_missing", false, "This listener does not check whether certificates are revoked.",
      "Set tls_crl for it too, and send SIGHUP. If it loads transport_grpc_core.so, replace that "
-     "with "
-     "transport_grpc.so first."},
+     "with transport_grpc.so first."},
     {"tls_key_readable", false, "Everybody who has the key can act as this node.",
      "Give the file to the user that runs the node (chown), and run `chmod 600` on it."},
     {"memory", false, "The page cache is small, so consumers read from the disk.",

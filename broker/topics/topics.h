@@ -30,7 +30,7 @@ struct brk_topics_conf {
     int64_t metrics_topics_max;
 };
 
-/* What each client has created, and how often it changes topics (limits.c). */
+/* What each client has created (limits.c). */
 struct brk_owners {
     struct resource_pool topics, partitions; /* charged under admin_mu */
 };

@@ -142,7 +142,7 @@ static void set_peer(struct net_conn *conn, const union net_sockaddr *from)
     (void)inet_ntop(family, ip, text, sizeof text);
     (void)snprintf(conn->peer, sizeof conn->peer, len == 16 ? "[%s]:%u" : "%s:%u", text,
                    (unsigned)ntohs(from->v4.sin_port));
-    conn->address_hash = siphash_slot(0, ip, len) | UINT64_C(1) << 63; /* as in owner_key.h */
+    conn->address_hash = siphash_slot(0, ip, len) | UINT64_C(1) << 63; /* as in client_key.h */
     const struct origin origin = origin_of(conn->peer);
     conn->origin = origin.address;
     conn->network = origin.network;

@@ -1,4 +1,4 @@
-/* buffer_pool.c -- counts the memory of connections, queues the buffers that do not fit, and pools
+/* buffer_pool.c -- counts the memory of connections, queues the buffers that do not fit, and caches
  * large buffers.
  *
  * A thread that returns memory to the budget wakes the loops if any buffer waits. Each loop then
@@ -10,7 +10,7 @@
  *
  * Small buffers come from malloc. Large ones are mapped, in four size classes for each power of
  * two, and are reused: a new megabyte costs 256 page faults, which is more than copying it. A
- * pooled buffer is unmapped after a second without use. A buffer that has to wait gives its pages
+ * cached buffer is unmapped after a second without use. A buffer that has to wait gives its pages
  * back, because nobody is charged for them.
  */
 #include <stdlib.h>
@@ -23,7 +23,7 @@
 enum {
     POOL_NONE = UINT32_MAX,
     POOL_SIZE_MIN = 32 << 10, /* smaller buffers come from malloc */
-    POOL_KEPT_MAX = 64 << 20, /* bytes that the pool keeps for reuse */
+    POOL_KEPT_MAX = 64 << 20, /* bytes that the cache keeps for reuse */
     POOL_KEPT_PART = 8,       /* and at most this fraction of memory_bytes_max */
     TRIM_US = 1000000,
     TRIES_MAX = 32,

@@ -35,7 +35,7 @@ enum {
     WAIT_MS_MAX = 3600000,
     LONG_PASS_US = 5000,
     MUTE_FROM_MS = 1000, /* of throttle time; a client that waits as it is told stays below */
-    MUTE_MS_MAX = 1000   /* pings must still be answered in time */
+    MUTE_MS = 1000       /* pings must still be answered in time */
 };
 
 _Thread_local struct net_loop *net_current_loop;
@@ -83,7 +83,7 @@ static void work_end(struct net_conn *conn, uint64_t began_us)
     uint64_t ms = sti_broker_of(broker)->charge_time(broker->self, &client, now_us - began_us);
     bool has_read = conn->read_us == conn->loop->now_us; /* so output alone extends no mute */
     if (ms > MUTE_FROM_MS && has_read && conn->muted_us == 0) {
-        conn->muted_us = now_us + MIN(ms, (uint64_t)MUTE_MS_MAX) * 1000;
+        conn->muted_us = now_us + (uint64_t)MUTE_MS * 1000;
         net_check_at(conn, conn->muted_us);
         net_schedule_flush(conn);
     }

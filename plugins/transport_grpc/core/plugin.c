@@ -1,4 +1,4 @@
-/* plugin.c -- descriptor and lifecycle of transport_grpc. */
+/* plugin.c -- descriptor and lifecycle of transport_grpc_core. */
 #include <stdlib.h>
 
 #include "../api/plugin.h"

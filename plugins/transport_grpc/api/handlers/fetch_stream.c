@@ -15,8 +15,7 @@
  * message, a stream with a short max_wait_ms waits GSV_IDLE_MS_MIN instead. That wait ends at the first
  * record, whatever min_bytes is, so it delays no record.
  *
- * A round after a pause, or after a round without a message, does not begin on a network thread. The
- * client's share of that thread cannot limit it, so it waits for a turn of the client instead.
+ * A round after a pause, or after a round without a message, does not begin on a network thread. It waits in the fair queue.
  *
  * `round` counts the calls to the broker, so that a late event of one round cannot cancel the next.
  */
