@@ -20,9 +20,9 @@
  * The same happens when all listeners together have all_connections_max. README.md says how they
  * share that limit, and how the time of rules 2 to 4 is limited.
  *
- * The kernel takes megabytes for a socket whose peer does not read. Only the first FULL_QUEUES_MAX
- * connections of an address may use that. Further ones queue UNSENT_BYTES_MAX beyond what the peer
- * has room for. This costs more system calls for long responses, but does not limit the bandwidth.
+ * The kernel takes megabytes for a socket that either side does not read. Only the first
+ * FULL_QUEUES_MAX connections of an address may use that, and fewer on a small node. Further ones
+ * queue UNSENT_BYTES_MAX beyond what the peer has room for, and get Kafka's default receive buffer.
  *
  * When the process has no file descriptor left, an idle connection is evicted. If there is none, a
  * spare descriptor is used to accept the connection and close it, because the listener would
@@ -40,6 +40,7 @@
 #include <unistd.h>
 
 #include "lib/base/siphash.h"
+#include "listener.h"
 #include "net_internal.h"
 
 enum {
@@ -52,10 +53,14 @@ enum {
     SEARCH_DEBT_US = 50000, /* and run up this debt */
     REFUSED_MAX = 64,
     FULL_QUEUES_MAX = 128,
+    FULL_QUEUES_MIN = 8,
+    FULL_QUEUE_BYTES =
+        16 << 20, /* of node.memory_bytes_max, for each connection with full queues */
+    RECEIVE_BYTES_MAX = 100 << 10,
     UNSENT_BYTES_MAX = 64 << 10
 };
 
-static const char total_option[] = "connections_max or ulimit -n";
+static const char total_option[] = "connections_max, ulimit -n or node.memory_bytes_max";
 
 /* ---- connections of one address -------------------------------------------------------------- */
 
@@ -79,9 +84,11 @@ static bool address_enter(struct net_conn *conn)
     }
     conn->known = trusted_has_address(&net->known, conn->origin);
     pthread_mutex_unlock(&net->mu);
-    if (count > FULL_QUEUES_MAX) {
-        const int bytes = UNSENT_BYTES_MAX;
-        (void)setsockopt(conn->fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &bytes, sizeof bytes);
+    uint64_t full_queues = MIN(net_node_bytes(net->host) / FULL_QUEUE_BYTES, FULL_QUEUES_MAX);
+    if (count > MAX(full_queues, FULL_QUEUES_MIN)) {
+        const int unsent = UNSENT_BYTES_MAX, received = RECEIVE_BYTES_MAX;
+        (void)setsockopt(conn->fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &unsent, sizeof unsent);
+        (void)setsockopt(conn->fd, SOL_SOCKET, SO_RCVBUF, &received, sizeof received);
     }
     return conn->address != NULL || limit == 0;
 }

@@ -9,9 +9,10 @@
 #include "streamit/broker.h"
 
 enum {
-    SHARE_BYTES_MIN = 4 << 20, /* room for the start of a few long messages */
-    UNAUTHENTICATED_PART = 4,  /* of a share, for all requests without credentials */
-    FILES_PERCENT = 75         /* of the file descriptors that the process may open */
+    SHARE_BYTES_MIN = 4 << 20,   /* room for the start of a few long messages */
+    UNAUTHENTICATED_PART = 4,    /* of a share, for all requests without credentials */
+    CONNECTION_BYTES = 64 << 10, /* the most that a connection holds outside of the pools */
+    FILES_PERCENT = 75           /* of the file descriptors that the process may open */
 };
 
 void net_memory_init(struct net_memory *memory, const struct sti_host *host, int64_t bytes_max)
@@ -62,6 +63,13 @@ void net_memory_unpublish(struct net_memory *memory)
     pool_unpublish(&memory->unauthenticated);
 }
 
+uint64_t net_node_bytes(const struct sti_host *host)
+{
+    bool known = host != NULL && host->abi_minor >= 1 && host->node != NULL &&
+                 host->node->memory_bytes_max != 0;
+    return known ? host->node->memory_bytes_max : UINT64_MAX;
+}
+
 void net_listener_limit(const struct sti_host *host, int64_t most, struct net_conf *conf)
 {
     struct rlimit files;
@@ -70,6 +78,7 @@ void net_listener_limit(const struct sti_host *host, int64_t most, struct net_co
         return;
     }
     uint32_t fit = (uint32_t)(MIN(files.rlim_cur, UINT32_MAX) * FILES_PERCENT / 100);
+    fit = (uint32_t)MIN(fit, net_node_bytes(host) / CONNECTION_BYTES);
     conf->all_connections_max = fit;
     conf->all_connections =
         host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_client_connections", NULL,
@@ -79,8 +88,8 @@ void net_listener_limit(const struct sti_host *host, int64_t most, struct net_co
     }
     conf->connections_max = fit;
     sti_log(host, STI_LOG_INFO, "connections_limited",
-            "connections_max is too high for the limit of open files of the process: using a lower "
-            "limit",
+            "connections_max is too high for the limit of open files or for node.memory_bytes_max: "
+            "using a lower limit",
             STI_F_INT("connections_max", most), STI_F_UINT("open_files_max", files.rlim_cur),
             STI_F_UINT("connections", fit));
 }

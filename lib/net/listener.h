@@ -42,8 +42,11 @@ struct pool_account *net_memory_open(struct net_memory *memory, const char *owne
 void net_memory_publish(struct net_memory *memory, const struct sti_host *host);
 void net_memory_unpublish(struct net_memory *memory);
 
+/* node.memory_bytes_max, or UINT64_MAX if the host does not state it. */
+uint64_t net_node_bytes(const struct sti_host *host);
+
 /* Set the limits on connections from the option connections_max, so that all listeners together
- * leave enough file descriptors for other uses. 0: no limit. */
+ * leave enough file descriptors and memory for other uses. 0: no limit. */
 void net_listener_limit(const struct sti_host *host, int64_t most, struct net_conf *conf);
 
 /* The ways of authentication (STI_OFFERS_*) that these options allow. */

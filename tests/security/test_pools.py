@@ -46,6 +46,14 @@ class Small(Case):
                 self.assertEqual(len(consumer.poll(harness.WAIT_S)), 20000)
         self.assertEqual(len(self.cli(self.host, "consume", "t", "--from", "beginning", "--until-end", "--format", "%o").out.split()), 6000)
 
+    def test_the_memory_limits_the_connections(self):
+        self.start(32 * MB)
+        for _ in range(600):
+            self.enterContext(kafka_wire.Connection(self.host.kafka, source_address=CLIENTS[0]))
+        self.assertIn("node.memory_bytes_max", self.host.wait_log("limit_reached", client="127.0.0.2")["option"])
+        self.cli(self.host, "create-topic", "t")
+        harness.until("512 connections, and a reserve", lambda: self.host.metric("streamit_client_connections") <= 512 + 32)
+
     def test_a_limit_that_acts_is_visible(self):
         self.start(32 * MB, "plugins.transport_kafka.connections_per_address_max=1")
         for _ in range(4):

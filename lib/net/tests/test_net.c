@@ -818,6 +818,8 @@ static void test_few_connections_of_an_address_get_a_full_send_queue(void **stat
         (void)admit(fd, i <= 128 ? 1 : 2);
         assert_int_equal(getsockopt(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &bytes, &len), 0);
         assert_int_equal(bytes, i == 128 ? 64 << 10 : 0);
+        assert_int_equal(getsockopt(fd, SOL_SOCKET, SO_RCVBUF, &bytes, &len), 0);
+        assert_int_equal(bytes == 200 << 10, i == 128); /* the kernel doubles the value */
     }
     loop_end();
 }
