@@ -141,7 +141,10 @@ static int run_change(struct cli *cli, int argc, char **argv)
         cli_print_json(
             json_pack("{s:s,s:o}", "type", type_of(&quota), "name", cli_json_name(name)));
     } else {
-        cli_line(stdout, "updated the quota of %s %s", type_of(&quota), name);
+        cli_line(stdout,
+                 cli->command == &cli_quota_set ? "updated the quota of %s %s"
+                                                : "%s %s has no such stored quota now",
+                 type_of(&quota), name);
     }
     return CLI_OK;
 }
