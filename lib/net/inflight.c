@@ -22,7 +22,14 @@
 #include "lib/limits/client_key.h"
 #include "streamit/broker.h"
 
-enum { CLOSED_MAX = 64, PINNED_MAX = 256, FILE_BYTES = 64 << 10, FILES_PART = 4, FEW_PART = 64 };
+enum {
+    TINY_PART = 1024,
+    /* a response of at most this part of the limit may exceed it by a quarter */ CLOSED_MAX = 64,
+    PINNED_MAX = 256,
+    FILE_BYTES = 64 << 10,
+    FILES_PART = 4,
+    FEW_PART = 64
+};
 
 /* ---- unread responses ------------------------------------------------------------------------ */
 
@@ -87,8 +94,9 @@ int net_unread_charge(struct net_unread *unread, uint64_t bytes, uint64_t max_by
     }
     uint64_t limit = account->pool->limits.share, others = pool_held(account) - unread->bytes;
     uint64_t asked = MIN(bytes, max_bytes);
+    uint64_t full = bytes <= limit / TINY_PART ? limit + limit / 4 : limit;
     if (others > 0 && limit != 0 &&
-        (others >= limit ||
+        (others >= full ||
          (asked > limit / POOL_GRANT_PART && others + asked > limit - limit / 4))) {
         return pool_refusal(account, pool_report(account, POOL_OVER_SHARE), STI_E_THROTTLED, err);
     }

@@ -49,7 +49,8 @@ struct net_fetched net_unread_measure(const struct pool_account *account,
 
 /* Raise the charge of a request to `bytes`. A client that is below its limit gets one batch of any
  * size. The last quarter of the limit is only for small fetches. A large one can arrive there if it
- * got its max_bytes from pool_grant before other responses were charged.
+ * got its max_bytes from pool_grant before other responses were charged. Tiny responses may exceed
+ * the limit by a quarter, so that stalled consumers do not stop one that keeps up.
  * @param max_bytes  of the fetch; 0 if the response cannot be made smaller
  * @return STI_OK; STI_E_THROTTLED: the old charge stays */
 int net_unread_charge(struct net_unread *unread, uint64_t bytes, uint64_t max_bytes,
