@@ -398,10 +398,9 @@ static void plugin_section(void *arg, const char *file, const struct sti_plugin 
     size_t stem_len = strlen(file) > 3 ? strlen(file) - 3 : 0;
     snprintf(name, sizeof name, "%.*s", (int)stem_len, file);
     snprintf(text, sizeof text, "%s%s", desc->summary, stop);
-    /* Skip a link with a former name. transport_grpc_core has the options of transport_grpc, and
+    /* transport_grpc_core has the options of transport_grpc, and
      * peer_sim is only for tests. */
-    if (strcmp(name, desc->name) != 0 || strcmp(name, "transport_grpc_core") == 0 ||
-        strcmp(name, "peer_sim") == 0) {
+    if (strcmp(name, "transport_grpc_core") == 0 || strcmp(name, "peer_sim") == 0) {
         return;
     }
     struct doc *doc = arg;
@@ -415,10 +414,11 @@ static void plugin_section(void *arg, const char *file, const struct sti_plugin 
     section(doc, name, text, desc->options, true);
 }
 
+/* A link is the former name of a plugin. */
 static int is_plugin_file(const struct dirent *entry)
 {
     size_t len = strlen(entry->d_name);
-    return len > 3 && strcmp(entry->d_name + len - 3, ".so") == 0;
+    return entry->d_type != DT_LNK && len > 3 && strcmp(entry->d_name + len - 3, ".so") == 0;
 }
 
 static int byte_order(const struct dirent **a, const struct dirent **b)
