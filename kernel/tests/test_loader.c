@@ -227,7 +227,7 @@ static void test_versions(void **state)
     expect_refused("magic", "magic.so: magic 0x12345678, kernel expects 0x49545331: not a StreamIt "
                             "plugin, or built for another byte order");
     expect_refusal("abi_major", STI_E_ABI_MISMATCH,
-                   "abi_major.so: plugin ABI 3.0, kernel provides 1.1 (abi_major 3, expected 1): "
+                   "abi_major.so: plugin ABI 3.1, kernel provides 1.1 (abi_major 3, expected 1): "
                    "upgrade StreamIt or rebuild the plugin");
     expect_refusal("abi_zero", STI_E_ABI_MISMATCH,
                    "abi_zero.so: plugin ABI 0.7, kernel provides 1.1: the plugin was built for "
@@ -378,7 +378,7 @@ static void test_plugin_check_describes(void **state)
     assert_non_null(strstr(text, "option   port = 8080: TCP port."));
     free(text);
     assert_int_equal(krn_plugin_check(path, true, &text, &err), STI_OK);
-    assert_non_null(strstr(text, "\"abi\": \"1.0\""));
+    assert_non_null(strstr(text, "\"abi\": \"1.1\""));
     free(text);
     copy_subject("abi_minor", 0644, path, sizeof path);
     assert_int_equal(krn_plugin_check(path, false, &text, &err), STI_E_ABI_MISMATCH);

@@ -370,7 +370,7 @@ class PluginCheck(harness.TestCase):
         folder = os.path.join(harness.BUILD, "lib", "streamit")
         for name in sorted(os.listdir(folder)):
             if name.endswith(".so"):
-                self.assertIn(name[:-3], self.cli(None, "plugin", "check", os.path.join(folder, name)).out)
+                self.assertIn(name[:-3].replace("http2", "grpc"), self.cli(None, "plugin", "check", os.path.join(folder, name)).out)
         with open(self.path("no.so"), "wb") as file:
             file.write(b"no shared object")
         out = self.cli(None, "plugin", "check", self.path("no.so"), status=1)

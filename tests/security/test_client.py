@@ -73,7 +73,7 @@ class Commands(Case):
                                                                                     "--partitions", "2"))
         report = self.cli(node, "doctor", "--json", status=None).json
         self.assertIn({"node": 1, "resource": "topics", "what": "topics in use: 1, of which User:eve holds 1"}, report["holders"])
-        self.assertRegex(" ".join(h["what"] for h in report["holders"] if h["resource"] == "calls"), r"calls in use: \d+, of which \S+ holds \d")
+        self.assertRegex(" ".join(h["what"] for h in report["holders"] if h["resource"] == "calls"), r"calls in flight in use: \d+, of which \S+ holds \d")
         self.assertEqual([f["what"] for f in report["findings"] if f["name"] == "share_nearly_used:partitions"],
                          ["User:eve holds 4 of the 4 partitions in use (broker.partitions_per_client_max = 5)"])
         self.assertNotIn("topics in use", self.cli(node, "doctor", status=None).out)

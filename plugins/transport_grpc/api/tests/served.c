@@ -54,10 +54,10 @@ static void store(const struct sti_option *option, const char *text, void *conf)
     } else {
         assert_int_equal(option->type, STI_OPT_INT);
         int64_t value = strtoll(text, &end, 10);
-        *(int64_t *)(void *)at = value << (*end == 'K'   ? 10
-                                           : *end == 'M' ? 20
-                                           : *end == 'G' ? 30
-                                                         : 0);
+        *(int64_t *)(void *)at = value * (INT64_C(1) << (*end == 'K'   ? 10
+                                                         : *end == 'M' ? 20
+                                                         : *end == 'G' ? 30
+                                                                       : 0));
     }
 }
 
