@@ -43,10 +43,10 @@ format()
 # A line "SOURCE FILE" for each file of the project that a source of the build reads, including itself.
 dependencies()
 {
-    # For each object, ninja lists its source and then its headers, indented.
+    # For each object, ninja lists its source and then its headers, indented. ccache can make the paths relative.
     ninja -C "$build" -t deps | awk -v root="$(sed -n 's/^streamit_SOURCE_DIR:STATIC=//p' "$build/CMakeCache.txt")/" '
         !/^ / { source = ""; next }
-        { path = substr($0, 5); ours = index(path, root) == 1; if (ours) path = substr(path, length(root) + 1) }
+        { path = substr($0, 5); sub(/^\.\.\//, root, path); ours = index(path, root) == 1; if (ours) path = substr(path, length(root) + 1) }
         source == "" { source = path }
         ours { print source, path }'
 }
