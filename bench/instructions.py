@@ -66,6 +66,8 @@ def config_for(build, folder):
     with open(os.path.join(ROOT, "etc", "standalone.cfg"), encoding="utf-8") as file:
         text = re.sub(r"\bport = \d+", "port = 0", file.read())
     text = re.sub(r".*auto_create_.*\n", "", text)  # an older build may lack these options
+    # Version 0.2 needs the former names, which later versions accept.
+    text = re.sub(r"(metrics_prom: .*\n +)host", r"\1address", text).replace("transport_grpc: {", 'transport_grpc: { file = "transport_http2.so";')
     if not glob.glob(os.path.join(build, "lib*", "**", "transport_kafka.so"), recursive=True):
         text = re.sub(r"transport_kafka: \{.*?\};", "", text, flags=re.S)
     with open(os.path.join(folder, "node.cfg"), "w", encoding="utf-8") as file:
