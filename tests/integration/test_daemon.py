@@ -40,6 +40,7 @@ class Options(harness.TestCase):
         self.assertLessEqual({"broker1.cfg", "broker2.cfg", "broker3.cfg", "controller1.cfg", "streamit.cfg"}, set(map(os.path.basename, paths)))
         for path in paths:
             out = self.daemon("--config", path, "--set", f"node.data_dir={self.path('data')}", "--check")
+            harness.skip_if_left_out(out.err)
             self.assertEqual(out.status, 0, repr(out))
 
     def test_check_writes_nothing(self):

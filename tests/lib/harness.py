@@ -148,9 +148,10 @@ def read(path):
         return file.read()
 
 
-def need_plugins(*names):
-    """Skip the test if the build has left one of these plugins out. The gates leave none out."""
-    for line in read(os.path.join(BUILD, "left-out.txt")).decode().splitlines():
+def skip_if_left_out(log):
+    """Skip the test if the daemon's log names a missing plugin that the build has left out. The gates leave none out."""
+    names = re.findall(r"/(\w+)\.so: No such file", log)
+    for line in read(os.path.join(BUILD, "left-out.txt")).decode().splitlines() if names else []:
         if line.split()[0] in names:
             raise unittest.SkipTest(line)
 
@@ -226,7 +227,7 @@ class Node:
 
     def wait_ready(self):
         if not self.wait_started():
-            need_plugins(*re.findall(r"/(\w+)\.so: No such file", self.log_text()))
+            skip_if_left_out(self.log_text())
             raise AssertionError(f"{self.name} ended with {self.process.wait(WAIT_S)} before it was ready:\n{self.log_text()}")
 
     @property
