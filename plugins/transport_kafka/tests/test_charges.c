@@ -505,7 +505,7 @@ static void test_fetches_beyond_the_unread_limit_wait(void **state)
 {
     struct pool_account *unread = STI_CONTAINER_OF(conn, struct kfk_conn, base)->session.unread;
     (void)state;
-    pool_force(unread, 1 << 20);
+    pool_force(unread, 5 << 18); /* the limit, and the quarter for tiny responses */
     send_fetch(1);
     open_fetch->rows[0]->slices[0] = sti_slice_borrow("batch", 5);
     open_fetch->rows[0]->slice_count = 1;
@@ -514,7 +514,7 @@ static void test_fetches_beyond_the_unread_limit_wait(void **state)
     assert_int_equal(armed_us, NOW_US + 20000);
     fire_timer();
     await_response();
-    pool_give(unread, 1 << 20);
+    pool_give(unread, 5 << 18);
 }
 
 int main(void)
