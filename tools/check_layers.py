@@ -4,12 +4,14 @@
 The rule is the table in docs/internals/ARCHITECTURE.md: includes point down only. Each folder has a row in LAYERS that names the folders
 whose headers it may include; everything else is an error that names file, line, both folders and the rule. Tests of a
 folder may use what the folder may, and the stand-in host of tests/lib. FOLDER_ORDER and FILE_ORDER forbid cycles
-inside a layer and inside a folder.
+inside a layer and inside a folder. Two rules keep the fields of the broker's structs in one folder: a header named
+internal.h is for its folder and the subfolders only, and FIELD_OWNERS covers the structs that are embedded in another one.
 
     tools/check_layers.py             check the tree
     tools/check_layers.py --self-test prove that the check finds what it looks for
 """
 
+import glob
 import os
 import re
 import subprocess
@@ -47,32 +49,36 @@ LAYERS = {
 # The order of the folders inside a layer. A folder may include itself and the folders before it. Files that lie
 # directly in the layer come last.
 FOLDER_ORDER = {
-    "broker": ["common", "catalog", "limits", "partition", "cluster", "users", "compaction", "topics", "tiering", "requests", "journal", "groups",
+    "broker": ["common", "catalog", "limits", "partition", "cluster", "users", "compaction", "topics", "tiering", "requests", "coordinator", "groups",
                "transactions"],
     "lib": ["base", "limits", "datadir", "tls", "net", "http2", "peer", "metadata_log", "console", "objects"],
 }
 
 # The order of the C files inside a folder. A file may use the functions of the files before it. Names in one string
-# may use each other: they form one state machine. Every C file of the folder must be listed.
+# may use each other: they form one state machine. Every C file of the folder and its subfolders must be listed.
 FILE_ORDER = {
     "broker/catalog": ["image", "command", "draft", "access", "remote_logs", "elections", "nodes", "placement", "topic_limits", "topic_config", "catalog"],
 
-    "broker/partition": ["state", "table", "places", "clock", "producer_id", "producer_state", "remote_frame", "remote_base", "epochs", "cleaner_checkpoint",
-                         "watermark_checkpoint", "timestamp", "transaction_log", "stable", "refusals", "idempotence", "joins",
-                         "open_queue", "acks", "replica_failure", "stall", "append", "discarded", "reset", "remote retention", "role", "isr", "replica_verify", "forward", "replica", "repair", "epoch_bump", "open", "reopen",
-                         "move", "move_queue", "partition", "manager"],
+    "broker/partition": ["partition", "table", "log/log_locations", "clock", "producers/producer_id", "producers/producer_state", "remote/remote_frame", "remote/remote_state", "epochs", "log/cleaner_checkpoint",
+                         "log/watermark_checkpoint", "timestamp", "transactions/transaction_index", "transactions/last_stable", "producers/refused_sequences", "producers/idempotence", "transactions/verification",
+                         "open_queue", "acks", "replica_failure", "stall", "append", "log/discarded", "log/reset", "remote/remote retention", "role", "isr", "replica_verify", "follower_read_buffer", "replication_ops", "repair", "epoch_bump", "open", "reopen",
+                         "move", "move_queue", "lifecycle", "manager"],
 
     "broker/cluster": ["state", "impairment", "peer_service", "controller", "membership", "watchdog", "restart_election", "unclean_recovery",
                        "maintenance", "describe", "producer_ids", "cluster"],
 
-    # "broker/groups"
-    "broker/groups": ["memory", "churn", "pattern", "regex", "index", "topics", "group", "assign", "classic", "classic_records", "records", "state", "changes", "admission", "reply",
-                      "shard matching writer staged log_offsets offset_reset lag cluster_lag classic_shard", "offsets", "heartbeat", "describe", "requests", "classic_requests", "groups"],
+    "broker/groups": ["memory", "churn", "pattern", "regex", "member_index", "topics", "group", "assign", "classic", "classic_records", "records", "state", "topic_changes", "admission", "reply",
+                      "shard matching writer transactional_offsets log_offsets offset_reset lag cluster_lag classic_shard", "offsets", "consumer_heartbeat", "describe", "requests", "classic_requests", "groups"],
 
-    "broker/tiering": ["format", "store", "cache", "read", "survey", "commit", "upload", "change", "sweep", "scan", "restore", "inspect", "tiering"],
+    "broker/tiering": ["format", "store", "cache", "read", "compare_listing", "commit", "upload", "publish", "sweep", "scan", "restore", "inspect", "tiering"],
 
-    "broker/transactions": ["records", "ids", "rules", "relay", "markers shard", "questions", "requests", "transactions"],
+    "broker/transactions": ["records", "ids", "state_machine", "peer_window", "markers shard", "verification", "requests", "transactions"],
 }
+
+# Members of a shared struct whose fields only one folder may use. Each row has the folder that is searched, the member, and the
+# folder of its fields. Other files may take the member's address, or compare a pointer with NULL.
+FIELD_OWNERS = [
+]
 
 # The host that the tests of every folder may use.
 TEST_HOST = ("tests/lib/", "kernel/services/executor.h")
@@ -184,6 +190,9 @@ def check_include(root, path, kind, name):
         return f"{layer} may not include {target}: only {', '.join(sorted(LAYERS[layer]))}"
     if layer == their_layer and layer in FOLDER_ORDER and not in_tests and folder_rank(target) > folder_rank(path):
         return f"{os.path.dirname(path)} may not include {target}: the folders have an order, see {layer}/README.md"
+    is_private = their_layer == "broker" and os.path.basename(target) == "internal.h"
+    if is_private and layer == "broker" and not in_tests and not path.startswith(os.path.dirname(target) + "/"):
+        return f"{target} is private to its folder"
     if their_layer == "plugins/*" and their_plugin != plugin:
         return f"plugin {plugin} may not include {target}: plugins meet through interfaces of the SDK"
     return None
@@ -193,7 +202,7 @@ def check_file_order(root, folder, order):
     """One line for each use of a function that a later file of the folder defines."""
     rank = {name + ".c": i for i, names in enumerate(order) for name in names.split()}
     code = {}
-    for name in sorted(n for n in os.listdir(os.path.join(root, folder)) if n.endswith(".c")):
+    for name in sorted(glob.glob("**/*.c", root_dir=os.path.join(root, folder), recursive=True)):
         with open(os.path.join(root, folder, name), encoding="utf-8") as file:
             code[name] = strip_comments(file.read())
     errors = [f"{folder}/{name}: FILE_ORDER in tools/check_layers.py and the folder must both have this file"
@@ -208,8 +217,22 @@ def check_file_order(root, folder, order):
     return errors
 
 
-def check(root, file_order):
+def check_fields(root, scope, member, owner):
+    """One line for each use of a field of the member outside of its folder."""
+    use = re.compile(rf"\b{re.escape(member)}(\.|->)\w+")
+    errors = []
+    for path in sorted(glob.glob(scope + "/**/*.[ch]", root_dir=root, recursive=True)):
+        if not path.startswith(owner + "/") and "/tests/" not in path:
+            with open(os.path.join(root, path), encoding="utf-8") as file:
+                text = file.read()
+            for number, line in enumerate(strip_comments(text).splitlines() if member in text else [], 1):
+                errors += [f"{path}:{number}: only {owner} may use {match.group(0)}" for match in use.finditer(line)]
+    return errors
+
+
+def check(root, file_order, field_owners):
     errors = [line for folder, order in file_order.items() for line in check_file_order(root, folder, order)]
+    errors += [line for row in field_owners for line in check_fields(root, *row)]
     for path in sources(root):
         with open(os.path.join(root, path), encoding="utf-8", errors="replace") as file:
             for number, line in enumerate(file, 1):
@@ -243,10 +266,14 @@ def self_test():
         "broker/wire.c": '#include "streamit/v1/streamit.pb-c.h"\n',
         "broker/catalog/up.c": '#include "broker/topics/down.h"\n',
         "broker/topics/down.h": "",
+        "broker/topics/internal.h": "",
+        "broker/requests/private.c": '#include "broker/topics/internal.h"\n',
+        "broker/requests/field.c": "int refs = part->log->refs;\n",
         "broker/common/whole.c": '#include "broker/b.h"\n',
     }
     good = {"conformance/host.c": '#include "kernel/k.h"\n',
             "broker/requests/down.c": '#include "broker/topics/down.h"\n',
+            "broker/topics/sub/own.c": '#include "broker/topics/internal.h"\nint refs = part->log->refs;\n',
             "broker/commands.c": '#include "streamit/internal/cluster.pb-c.h"\n',
             "plugins/one/library.c": '#include "lib/http2/h.h"\n',
             "client/order/high.c": "int high(void)\n{\n    return low();\n}\n",
@@ -256,7 +283,7 @@ def self_test():
             os.makedirs(os.path.join(root, os.path.dirname(path)), exist_ok=True)
             with open(os.path.join(root, path), "w", encoding="utf-8") as file:
                 file.write(text)
-        found = {line.split(":")[0] for line in check(root, {"client/order": ["low", "high"]})}
+        found = {line.split(":")[0] for line in check(root, {"client/order": ["low", "high"]}, [("broker", "part->log", "broker/topics")])}
     wanted = {path for path, text in bad.items() if text}
     if found != wanted:
         print(f"check_layers: self test failed: missed {sorted(wanted - found)}, wrongly found {sorted(found - wanted)}")
@@ -267,7 +294,7 @@ def self_test():
 def main():
     if "--self-test" in sys.argv[1:]:
         return self_test()
-    errors = check(ROOT, FILE_ORDER)
+    errors = check(ROOT, FILE_ORDER, FIELD_OWNERS)
     for line in errors:
         print(line)
     return 1 if errors else 0

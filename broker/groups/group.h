@@ -76,7 +76,7 @@ struct grp_allowance {
  * member, so that the group skips no records of a matching topic that is created later. */
 struct grp_subscription {
     struct grp_subscription *next, **link; /* in group->subscriptions; `link` points to this one */
-    struct grp_subscription *next_in_slot; /* see index.c */
+    struct grp_subscription *next_in_slot; /* see member_index.c */
     uint32_t members;
     uint32_t topic_count;
     char **topics;        /* names and patterns */
@@ -117,7 +117,7 @@ struct grp_member {
     char *id, *instance_id, *client_id, *host;
     struct grp_charge charge;
     struct grp_member *next_removed;
-    struct grp_member *next_in_slot[2]; /* see index.c */
+    struct grp_member *next_in_slot[2]; /* see member_index.c */
     uint8_t *loaded; /* during a load: the partitions as its last record lists them */
     size_t loaded_len;
     bool embedded;                /* it was loaded from the record of the group */
@@ -145,11 +145,11 @@ struct grp_partition {
     int32_t assign_epoch;        /* the epoch in which the assignee got it */
     int32_t revoke_epoch;        /* the epoch in which it was revoked; 0: not revoked */
     uint32_t commits_pending;    /* commits that are queued, being written or staged */
-    uint32_t staged;             /* those of them that belong to a transaction: staged.c */
-    int32_t last_epoch;          /* leader epoch of the record before `offset`; -1: not known */
-    int64_t offset;              /* the committed offset; -1: none */
-    int64_t stored_at;           /* where the record of `offset` is in the offsets topic */
-    char *metadata;              /* the metadata of the commit, or NULL */
+    uint32_t staged;    /* those of them that belong to a transaction: transactional_offsets.c */
+    int32_t last_epoch; /* leader epoch of the record before `offset`; -1: not known */
+    int64_t offset;     /* the committed offset; -1: none */
+    int64_t stored_at;  /* where the record of `offset` is in the offsets topic */
+    char *metadata;     /* the metadata of the commit, or NULL */
     uint32_t metadata_len;
     struct grp_charge charge; /* for `metadata`, and for that of pending commits */
     int64_t skipped_to;       /* the log start offset at the last warning about skipped records */
@@ -208,7 +208,7 @@ struct grp_group {
     struct grp_member *removed;  /* members whose removal is not stored yet, the newest first */
     uint32_t member_count, topic_count;
     struct grp_member **members; /* unsorted */
-    struct grp_slot *slots;      /* see index.c */
+    struct grp_slot *slots;      /* see member_index.c */
     uint32_t slot_count;
     struct grp_topic **topics;              /* sorted by name */
     struct grp_subscription *subscriptions; /* the past ones, oldest first, then the others */
@@ -241,7 +241,7 @@ struct grp_group {
     struct grp_churn churn;
     /* When the log has last named a consumer that waits to join with Kafka's other protocol; or 0. */
     uint64_t waiter_logged_us;
-    /* staged.c */
+    /* transactional_offsets.c */
     struct list staged;         /* commits in transactions that have not ended, the oldest first */
     struct list waiters;        /* calls that wait for the end of one of them */
     struct grp_caller *callers; /* the connections of producers, the longest unused first */

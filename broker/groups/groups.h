@@ -3,8 +3,8 @@
 #define STREAMIT_BROKER_GROUPS_GROUPS_H
 
 #include "broker/catalog/catalog.h"
+#include "broker/coordinator/journal.h"
 #include "broker/groups/group.h"
-#include "broker/journal/journal.h"
 #include "broker/limits/quota.h"
 #include "broker/requests/requests.h"
 #include "lib/limits/resource_pool.h"

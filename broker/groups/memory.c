@@ -3,7 +3,7 @@
 
 #include <string.h>
 
-#include "broker/journal/share.h"
+#include "broker/coordinator/share.h"
 #include "streamit/status.h"
 
 /* Metadata is charged in steps, so that a client at its share can commit a slightly longer text. */

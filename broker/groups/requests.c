@@ -9,7 +9,7 @@
 #include <string.h>
 #include <sys/param.h>
 
-#include "broker/partition/producer_id.h"
+#include "broker/partition/producers/producer_id.h"
 
 enum {
     SESSION_MS = 10000, /* the defaults of broker.group_session_timeout_ms */

@@ -48,7 +48,7 @@ static void overdraft_end(struct grp_shard *shard)
     (void)atomic_compare_exchange_strong(&shard->broker->groups->overdrawing, &shard, NULL);
 }
 
-static int replay(struct brk_journal_load *load, const struct sti_batch_header *header,
+static int replay(struct coordinator_replay *load, const struct sti_batch_header *header,
                   const struct sti_record *record, struct sti_err *err)
 {
     return load_has_room(STI_CONTAINER_OF(load, struct grp_shard, load))
@@ -175,7 +175,7 @@ static void loaded(struct grp_shard *shard, int status, const struct sti_err *er
     }
 }
 
-static void load_ended(struct brk_journal_load *from, int status, const struct sti_err *err)
+static void load_ended(struct coordinator_replay *from, int status, const struct sti_err *err)
 {
     struct grp_shard *shard = STI_CONTAINER_OF(from, struct grp_shard, load);
     if (status != STI_E_CANCELLED) {
@@ -829,7 +829,7 @@ static struct grp_shard *shard_new(struct broker *broker, int32_t index)
     shard->drain_task.run = drain_run;
     shard->end_task.run = end_run;
     shard->load =
-        (struct brk_journal_load){.strand = &shard->strand, .replay = replay, .done = load_ended};
+        (struct coordinator_replay){.strand = &shard->strand, .replay = replay, .done = load_ended};
     shard->timer.task.run = timer_run;
     shard->timer.strand = &shard->strand;
     shard->timer_us = GRP_NEVER;

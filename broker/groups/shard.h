@@ -103,7 +103,7 @@ struct grp_view {
     struct buffer names; /* of the visible groups, each with its terminator */
 };
 
-/* The topics that have changed since the last round of a shard: see changes.c. */
+/* The topics that have changed since the last round of a shard: see topic_changes.c. */
 struct grp_changes {
     uint64_t since_index; /* the metadata index at that round; 0: there was none */
     uint32_t topic_count; /* of the cluster at that round */
@@ -152,7 +152,7 @@ struct grp_shard {
     uint64_t topics_index, topics_added;
     struct grp_table groups;
     uint32_t queries; /* number of offset queries in progress */
-    struct brk_journal_load load;
+    struct coordinator_replay load;
     struct grp_view views[GRP_VIEWS];
     /* lag.c */
     struct list lag_owners; /* the clients that have created the groups */
@@ -168,7 +168,7 @@ struct grp_shard {
     uint32_t write_generation;
     uint64_t retry_us;      /* after a failed write, the time of the next attempt */
     struct sti_err failure; /* why the last finished write has failed; STI_OK if it has not */
-    /* staged.c */
+    /* transactional_offsets.c */
     struct list unwritten, writing; /* commits in transactions, before and during their writes */
     struct list staged;             /* the first one of each producer that awaits its marker */
     uint64_t staged_serial;         /* counts these commits */
@@ -206,7 +206,7 @@ void grp_await_turn(struct grp_shard *shard, struct grp_group *group);
 /* Queue a group, so that grp_flush reconciles it and stores any change. */
 void grp_mark_dirty(struct grp_shard *shard, struct grp_group *group);
 
-/* ---- changes.c ---- */
+/* ---- topic_changes.c ---- */
 
 /* The metadata index at which the newest topic was created. */
 uint64_t grp_last_created(struct grp_shard *shard, const struct cat_image *image);
@@ -446,7 +446,7 @@ void grp_fail_commits(struct grp_shard *shard, int status, int32_t leader,
 /* Remove a deleted topic from the group, and queue tombstones for its offsets. Its owner pays. */
 void grp_delete_topic(struct grp_shard *shard, struct grp_group *group, struct grp_topic *topic);
 
-/* ---- staged.c ---- */
+/* ---- transactional_offsets.c ---- */
 
 /* Like grp_commit_rows, for a commit in a transaction whose rows are all valid.
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_UNAVAILABLE */
@@ -460,7 +460,7 @@ void grp_write_staged(struct grp_shard *shard, int64_t now_ms);
  * @return the number of its commits in transactions */
 uint32_t grp_cancel_staged(struct grp_group *group);
 /* Apply a record of the load. */
-int grp_replay(struct brk_journal_load *load, const struct sti_batch_header *header,
+int grp_replay(struct coordinator_replay *load, const struct sti_batch_header *header,
                const struct sti_record *record, struct sti_err *err);
 /* Continues a call. @param stable  false if it has not waited, or has waited for too long */
 typedef void grp_resume_fn(struct grp_shard *shard, struct sti_group_call *call, bool stable);
@@ -612,7 +612,7 @@ int grp_fetch_offsets(struct grp_shard *shard, struct sti_group_call *call, bool
 int grp_delete_partitions(struct grp_shard *shard, struct sti_group_call *call,
                           struct sti_err *err);
 
-/* ---- heartbeat.c ---- */
+/* ---- consumer_heartbeat.c ---- */
 
 /* Run a poll that is a heartbeat of KIP-848. After STI_OK it is answered or waits.
  * @param new_id  the id for a joining member that has not chosen one */

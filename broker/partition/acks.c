@@ -271,7 +271,7 @@ void brk_set_high_watermark(void *ctx, uint32_t generation, int64_t offset, int3
     }
     pthread_mutex_unlock(&part->mu);
     if (moved) {
-        brk_checkpoint_schedule(part->broker);
+        brk_watermarks_schedule(part->broker);
     }
     if (moved && waiting) {
         brk_acks_resolve(part);

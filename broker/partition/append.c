@@ -591,7 +591,7 @@ static int check_role(const struct brk_partition *part, const struct brk_batch *
     return STI_OK;
 }
 
-/* A marker was refused because too few replicas are in sync. Ask its coordinator now: joins.c then
+/* A marker was refused because too few replicas are in sync. Ask its coordinator now: verification.c then
  * writes the marker, so that retention can free the disks of the followers. @locks part->mu held */
 static void marker_refused(struct brk_partition *part, int64_t producer_id)
 {

@@ -3,7 +3,7 @@
 #ifndef STREAMIT_BROKER_PARTITION_INTERNAL_H
 #define STREAMIT_BROKER_PARTITION_INTERNAL_H
 
-#include "broker/partition/remote.h"
+#include "broker/partition/remote/remote.h"
 #include "broker/partition/stall.h"
 
 /* The blobs beside a log, in addition to STI_FILE_EPOCHS. move.c must copy each of them. */
@@ -133,7 +133,7 @@ static inline const struct sti_replication *brk_replication(const struct broker 
     return sti_replication_of(&broker->partitions->replication);
 }
 
-/* ---- state.c, table.c ------------------------------------------------------------------------ */
+/* ---- partition.c, table.c ------------------------------------------------------------------------ */
 
 /* Store the reason why the partition refuses appends. @locks part->mu held */
 void brk_partition_set_offline_reason(struct brk_partition *part, const struct sti_err *reason);
@@ -168,7 +168,7 @@ void brk_moves_schedule(struct broker *broker);
  * @locks part->mu held */
 void brk_retry_backoff(struct brk_partition *part, bool failed);
 /* Schedule the watermark checkpoint after a watermark or role has changed. This is cheap. */
-void brk_checkpoint_schedule(struct broker *broker);
+void brk_watermarks_schedule(struct broker *broker);
 /* Call `visit` for every local partition, in the order of topic names. It runs with the table shard
  * locked for reading, so it must not block. */
 void brk_table_visit(struct broker *broker, void (*visit)(struct brk_partition *part, void *arg),
@@ -176,7 +176,7 @@ void brk_table_visit(struct broker *broker, void (*visit)(struct brk_partition *
 /* Remove all topics from the table, and drop their references. */
 void brk_table_clear(struct broker *broker);
 
-/* ---- places.c -------------------------------------------------------------------------------- */
+/* ---- log_locations.c -------------------------------------------------------------------------------- */
 
 /* Where the copies of a replica are. */
 struct brk_place {
@@ -216,7 +216,7 @@ int brk_place_check_free(struct brk_partition *part, const struct sti_binding *s
 int brk_place_find(const struct brk_partition *part, const struct sti_storage_open *args,
                    struct sti_binding *out, struct sti_err *err);
 
-/* ---- remote_base.c --------------------------------------------------------------------------- */
+/* ---- remote_state.c --------------------------------------------------------------------------- */
 
 /* How a local log relates to a remote log. */
 enum brk_match {
@@ -286,11 +286,11 @@ void brk_discarded_remove(const struct brk_partition *part);
 /* Delete the copies of discarded records that are older than a day. Blocks. */
 void brk_discarded_expire(struct broker *broker, int64_t now_ms);
 /* The ticker function that writes the watermark checkpoint. */
-uint64_t brk_checkpoint_run(void *ctx);
+uint64_t brk_watermarks_run(void *ctx);
 /* Set the append time of a batch if the topic uses LogAppendTime, or correct its max timestamp. */
 void brk_timestamp_append(struct brk_partition *part, struct brk_batch *batch);
 
-/* ---- stable.c -------------------------------------------------------------------------------- */
+/* ---- last_stable.c -------------------------------------------------------------------------------- */
 
 /* Post brk_joins_run, unless there are no transactions. @locks part->mu held */
 void brk_joins_post(struct brk_partition *part);
@@ -307,7 +307,7 @@ void brk_joins_schedule(struct brk_partition *part, uint64_t due_us);
 int brk_sequence_check(struct brk_partition *part, struct brk_batch *batch, struct sti_err *err);
 /* Undo brk_sequence_check for batches whose append has failed. */
 void brk_sequence_failed(struct brk_partition *part, const struct brk_batch *batches);
-/* True if a batch of an unknown producer may be appended whatever its sequence is: refusals.c. */
+/* True if a batch of an unknown producer may be appended whatever its sequence is: refused_sequences.c. */
 bool brk_may_continue_unknown(struct broker *broker, const struct brk_batch *batch);
 /* Reset the producer state for a log that was opened or restarted. */
 void brk_producers_opened(struct brk_partition *part, const struct sti_storage_state *state);
@@ -332,7 +332,7 @@ void brk_producers_close(struct brk_partition *part);
 /* Remove the producers that were idle for too long. */
 void brk_producers_expire(struct brk_partition *part);
 
-/* ---- joins.c --------------------------------------------------------------------------------- */
+/* ---- verification.c --------------------------------------------------------------------------------- */
 
 enum { BRK_MUST_PARK = 1 };
 
@@ -365,7 +365,7 @@ void brk_open_queue_add_bytes(struct brk_partition *part, uint64_t bytes);
 /* Free the slot of a finished open, and report progress. @thread strand */
 void brk_open_queue_finish(struct brk_partition *part, bool failed, uint64_t cut_bytes);
 
-/* ---- forward.c ------------------------------------------------------------------------------- */
+/* ---- follower_read_buffer.c ------------------------------------------------------------------------------- */
 
 /* Fill in the results of a prepared read, without storage and without running its `done`.
  * @return false if storage must serve it @locks none */
@@ -449,7 +449,7 @@ void brk_clock_init(struct broker *broker);
 /* The ticker function that posts the retention tasks of all partitions. */
 uint64_t brk_retention_tick(void *ctx);
 
-/* ---- isr.c, replica_verify.c, replica.c, repair.c -------------------------------------------- */
+/* ---- isr.c, replica_verify.c, replication_ops.c, repair.c -------------------------------------------- */
 
 /* Implements change_isr of struct sti_replication_ops. */
 int brk_isr_change(void *ctx, struct sti_isr_change *op);

@@ -33,7 +33,7 @@ void brk_partitions_init(struct broker *broker, const struct brk_partitions_conf
     brk_places_init(&parts->moves.places);
     brk_ticker_init(&parts->moves.ticker, broker->host, brk_moves_run, broker);
     brk_ticker_init(&parts->reopening, broker->host, brk_reopen_run, broker);
-    brk_ticker_init(&parts->checkpoint.ticker, broker->host, brk_checkpoint_run, broker);
+    brk_ticker_init(&parts->checkpoint.ticker, broker->host, brk_watermarks_run, broker);
     atomic_init(&parts->checkpoint.scheduled, true);
     brk_ticker_init(&parts->verify.ticker, broker->host, brk_verify_run, broker);
     brk_ticker_init(&parts->retention, broker->host, brk_retention_tick, broker);

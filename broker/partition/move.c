@@ -1,6 +1,6 @@
 /* move.c -- moves the log of one replica to another storage instance, while it serves clients.
  *
- *   1. Write the row "the old copy counts" (places.c), and create the new copy.
+ *   1. Write the row "the old copy counts" (log_locations.c), and create the new copy.
  *   2. Copy the batches below the high watermark, at a limited rate.
  *   3. Copy the blobs, sync, and copy what was appended meanwhile. Repeat that until it is little.
  *   4. Hold the log: appends wait in their queue. Copy the rest, and sync it. If that takes too long,
@@ -14,7 +14,7 @@
  * Compaction does not run: the copy could get an old value, and then miss its removed tombstone.
  *
  * A restart empties storage that is not durable, and open transactions must then fail. So a move to
- * such storage repeats steps 2 to 4 until their coordinators have stored that (joins.c).
+ * such storage repeats steps 2 to 4 until their coordinators have stored that (verification.c).
  *
  * If the write of step 5 fails, a restart may find either row. Both copies are equal then, so the
  * log stays held until the old row is durable again.

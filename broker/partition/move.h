@@ -12,7 +12,7 @@
 
 struct brk_partition;
 
-/* The note that says which copy of a replica counts: places.c. */
+/* The note that says which copy of a replica counts: log_locations.c. */
 struct brk_places {
     pthread_mutex_t write_mu; /* held while the note is written; taken before `mu` */
     pthread_mutex_t mu;       /* a leaf; protects the fields below */

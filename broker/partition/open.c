@@ -411,7 +411,7 @@ static void load_offsets(struct brk_partition *part, struct sti_storage_partitio
     part->epochs.last = -1;
     brk_epochs_changed(part, state->last_epoch);
     pthread_mutex_unlock(&part->mu);
-    brk_checkpoint_schedule(part->broker);
+    brk_watermarks_schedule(part->broker);
     brk_producers_opened(part, state);
 }
 

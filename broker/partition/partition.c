@@ -1,161 +1,440 @@
-/* partition.c -- creates a partition, and requests its open, reconfiguration and close.
+/* partition.c -- the basic operations on a partition, which all other files of this folder use.
  *
- * The work itself runs on the strand, in open.c.
+ * Nothing here changes a log or calls replication. Work for later files is only posted or scheduled.
  */
 #include <stdlib.h>
 #include <string.h>
 
+#include "broker/catalog/catalog.h"
 #include "broker/partition/internal.h"
 
-void brk_partition_drain(struct brk_partition *part)
+enum {
+    RETRIES_MAX = 20,          /* the retry delay doubles at most this often */
+    CHECKPOINT_DELAY_MS = 5000 /* from a change to the next watermark checkpoint */
+};
+
+/* ---- references and reads -------------------------------------------------------------------- */
+
+void brk_partition_ref(struct brk_partition *part)
 {
-    struct brk_batch *batches = NULL;
-    pthread_mutex_lock(&part->mu);
-    if (part->state == BRK_PART_OPENING) {
-        batches = brk_batches_take(&part->append.queue);
-    }
-    pthread_mutex_unlock(&part->mu);
-    brk_batches_fail(part, batches, STI_E_UNAVAILABLE, "was not opened yet: this node is stopping");
-    brk_wake_fetches(part, BRK_WAKE_ALL);
+    atomic_fetch_add_explicit(&part->refs, 1, memory_order_relaxed);
 }
 
-void brk_partition_abandon_acks(struct brk_partition *part)
+void brk_partition_unref(struct brk_partition *part)
+{
+    if (atomic_fetch_sub_explicit(&part->refs, 1, memory_order_acq_rel) == 1) {
+        STI_ASSERT(part->reads == 0 && list_is_empty(&part->fetch.waiters));
+        free(part->role);
+        free(part->next_role);
+        pthread_mutex_destroy(&part->mu);
+        free(part->topic);
+        free(part->epochs.table);
+        free(part->health.offline_reason);
+        free(part->config.next);
+        free(part->move.failure);
+        if (part->remote != NULL) {
+            streamit__internal__remote_state__free_unpacked(part->remote->base, NULL);
+            free(part->remote);
+        }
+        free(part);
+    }
+}
+
+struct sti_storage_partition *brk_partition_read_begin(struct brk_partition *part)
+{
+    pthread_mutex_lock(&part->mu);
+    struct sti_storage_partition *store = part->store;
+    if (store != NULL) {
+        part->reads++;
+    }
+    pthread_mutex_unlock(&part->mu);
+    return store;
+}
+
+void brk_partition_read_end(struct brk_partition *part)
+{
+    pthread_mutex_lock(&part->mu);
+    STI_ASSERT(part->reads > 0);
+    if (--part->reads == 0 && part->close.waits_for_reads) {
+        part->close.waits_for_reads = false;
+        brk_strand_post(part, &part->close.task);
+    }
+    if (part->reads == 1) { /* during a move, that read is its own */
+        part->move.retired_unread = true;
+    }
+    pthread_mutex_unlock(&part->mu);
+}
+
+const struct sti_storage *brk_storage_of(const struct brk_partition *part,
+                                         const struct sti_storage_partition *store)
+{
+    /* A move sets these two in the opposite order. */
+    const void *current = __atomic_load_n(&part->storage.vtable, __ATOMIC_ACQUIRE);
+    return store != NULL && store == atomic_load(&part->move.retired) ? part->move.retired_vt
+                                                                      : current;
+}
+
+static int copy_header(void *arg, const struct sti_batch_header *header)
+{
+    *(struct sti_batch_header *)arg = *header;
+    return 0;
+}
+
+int brk_read_header(struct brk_partition *part, struct sti_storage_partition *store, int64_t offset,
+                    struct sti_batch_header *out, struct sti_err *err)
+{
+    return brk_storage_of(part, store)->headers(store, offset, offset + 1, copy_header, out, err);
+}
+
+void brk_corruption_report(struct brk_partition *part, struct sti_storage_partition *store,
+                           int64_t offset)
+{
+    const struct sti_storage *vt = brk_storage_of(part, store);
+    struct sti_storage_sync sync = {.struct_size = sizeof sync};
+    if (STI_IFACE_HAS(vt, inspect) &&
+        ((vt->iface.caps & STI_STORAGE_DURABLE) == 0 ||
+         sti_storage_sync_wait(vt->sync, store, &sync, NULL) == STI_OK)) {
+        vt->inspect(store, offset);
+    }
+}
+
+/* ---- errors ---------------------------------------------------------------------------------- */
+
+int brk_partition_closed_error(const struct brk_partition *part, struct sti_err *err)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    return part->close.moved
+               ? sti_err_set(err, part->leads ? STI_E_NOT_LEADER : STI_E_UNAVAILABLE,
+                             "%s-%d was moved to other nodes", part->topic, part->index)
+           : part->close.remove
+               ? sti_err_set(err, STI_E_UNKNOWN_TOPIC, "topic %s is being deleted", part->topic)
+               : sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is closed: this node is stopping",
+                             part->topic, part->index);
+}
+
+void brk_partition_set_offline_reason(struct brk_partition *part, const struct sti_err *reason)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    part->health.offline_code = reason->code;
+    if (part->health.offline_reason == NULL && reason->code != STI_OK) {
+        /* If this allocation fails, only the code is kept. */
+        part->health.offline_reason = malloc(sizeof *part->health.offline_reason);
+    }
+    if (part->health.offline_reason != NULL) {
+        *part->health.offline_reason = *reason;
+    }
+}
+
+void brk_partition_offline_reason(const struct brk_partition *part, struct sti_err *out)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    sti_err_clear(out);
+    if (part->health.offline_reason != NULL) {
+        *out = *part->health.offline_reason;
+    } else if (part->health.offline_code != STI_OK) {
+        sti_err_set(out, part->health.offline_code, "%s-%d is offline: %s", part->topic,
+                    part->index, sti_status_text(part->health.offline_code));
+    }
+}
+
+/* ---- role checks and snapshots --------------------------------------------------------------- */
+
+static int not_leader(const char *topic, int32_t partition, int32_t leader, struct sti_err *err)
+{
+    return leader < 0
+               ? sti_err_set(err, STI_E_NOT_LEADER, "%s-%d has no leader now", topic, partition)
+               : sti_err_set(err, STI_E_NOT_LEADER, "%s-%d: node %d leads it, not this one", topic,
+                             partition, leader);
+}
+
+int brk_not_leader_error(struct broker *broker, const char *topic, int32_t partition,
+                         int32_t *leader, int32_t *epoch, struct sti_err *err)
+{
+    const struct cat_image *image = cat_get(broker->catalog);
+    const struct cat_topic *cat = cat_find(image, topic);
+    *leader = *epoch = -1;
+    if (cat != NULL && partition < cat->partition_count) {
+        *leader = cat->partitions[partition].leader;
+        *epoch = cat->partitions[partition].leader_epoch;
+    }
+    cat_unref(image);
+    if (*leader == broker->host->node->node_id) {
+        *leader = -1; /* the table lags behind the cluster state */
+    }
+    return not_leader(topic, partition, *leader, err);
+}
+
+int brk_role_check_leader(const struct brk_partition *part, int32_t known_epoch,
+                          struct sti_err *err)
+{
+    STI_ASSERT(mutex_is_held(&part->mu) || strand_is_current(&part->strand));
+    int32_t epoch = part->role->leader_epoch;
+    if (!part->leads) {
+        return not_leader(part->topic, part->index, part->role->leader, err);
+    }
+    if (known_epoch < 0 || known_epoch == epoch) {
+        return STI_OK;
+    }
+    return sti_err_set(err, known_epoch < epoch ? STI_E_STALE_EPOCH : STI_E_UNKNOWN_EPOCH,
+                       "%s-%d: the request has leader epoch %d, the current one is %d", part->topic,
+                       part->index, known_epoch, epoch);
+}
+
+/* True if no other node can be the leader: no replica outside the ISR is eligible, and the ISR
+ * members know of no other leader. A leader then keeps serving without a controller. */
+static bool is_sole_possible_leader(const struct brk_partition *part)
+{
+    const struct brk_role *role = part->role;
+    return (uint32_t)__builtin_popcount(role->complete) == role->isr_count &&
+           part->broker->partitions->callbacks->confirm_leadership(part->broker, role->isr,
+                                                                   role->isr_count);
+}
+
+int brk_records_lost_error(const struct brk_partition *part, struct sti_err *err)
+{
+    return sti_err_set(err, STI_E_UNAVAILABLE,
+                       "%s-%d: records are missing on this node, and a leader is elected again",
+                       part->topic, part->index);
+}
+
+int brk_role_check_serving(const struct brk_partition *part, int32_t known_epoch,
+                           struct sti_err *err)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    const struct broker *broker = part->broker;
+    int rc = brk_role_check_leader(part, known_epoch, err);
+    if (rc != STI_OK || !broker->clustered || part->role->replica_count == 1) {
+        return rc;
+    }
+    if (part->health.records_lost) {
+        rc = brk_records_lost_error(part, err);
+    } else if (atomic_load_explicit(&broker->stalled, memory_order_relaxed)) {
+        /* The role may be outdated, because a new one waits for the end of the active append. */
+        rc = sti_err_set(
+            err, STI_E_UNAVAILABLE,
+            "%s-%d: the disk of this node does not respond, and another node takes over",
+            part->topic, part->index);
+    } else if (brk_is_cut_off(broker, sti_now_us(broker->host)) && !is_sole_possible_leader(part)) {
+        rc = sti_err_set(err, STI_E_UNAVAILABLE,
+                         "%s-%d: this node has lost contact to the cluster, and another one may be "
+                         "the leader now",
+                         part->topic, part->index);
+    }
+    return rc;
+}
+
+int brk_role_check_follower(const struct brk_partition *part, int32_t epoch, struct sti_err *err)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    int32_t current = part->role->leader_epoch;
+    if (epoch == current && !part->leads) {
+        return STI_OK;
+    }
+    return sti_err_set(err, epoch <= current ? STI_E_STALE_EPOCH : STI_E_UNKNOWN_EPOCH,
+                       "%s-%d does not follow a leader of epoch %d: the current epoch is %d",
+                       part->topic, part->index, epoch, current);
+}
+
+static void snapshot_fill(const struct brk_partition *part, struct brk_partition_snapshot *out)
+{
+    const struct brk_role *role = part->role;
+    *out = (struct brk_partition_snapshot){
+        .state = part->state,
+        .offline_code = part->state == BRK_PART_OFFLINE ? part->health.offline_code : STI_OK,
+        .readable = part->store != NULL,
+        .poisoned = part->health.poisoned,
+        .closing = part->close.requested,
+        .leads = part->leads,
+        .high_known = atomic_load(&part->offsets.high_known),
+        .leader = role->leader,
+        .leader_epoch = role->leader_epoch,
+        .partition_epoch = role->partition_epoch,
+        .min_insync = role->min_insync,
+        .last_epoch = part->epochs.last,
+        .loss_epoch = role->loss_epoch,
+        .isr_count = role->isr_count,
+        .isr_count_min = part->isr_count_min,
+        .replica_count = role->replica_count,
+        .log_start = brk_log_start(part),
+        .local_start = atomic_load(&part->offsets.log_start),
+        .high_watermark = atomic_load(&part->offsets.high_watermark),
+        .written_end = atomic_load(&part->offsets.written_end),
+        .unreadable = part->health.unreadable,
+        .unchecked = part->compaction.unchecked,
+        .moving = part->move.active,
+        .storage = part->storage,
+        .compacted = part->compaction.progress};
+    STI_ASSERT(role->replica_count <= CAT_REPLICATION_MAX);
+    memcpy(out->replicas, role->replicas, role->replica_count * sizeof role->replicas[0]);
+}
+
+struct brk_partition_snapshot brk_partition_snapshot(struct brk_partition *part)
+{
+    struct brk_partition_snapshot snapshot;
+    pthread_mutex_lock(&part->mu);
+    snapshot_fill(part, &snapshot);
+    pthread_mutex_unlock(&part->mu);
+    return snapshot;
+}
+
+int brk_partition_check_serving(struct brk_partition *part, int32_t known_epoch,
+                                struct brk_partition_snapshot *out, struct sti_err *err)
+{
+    pthread_mutex_lock(&part->mu);
+    int rc = brk_role_check_serving(part, known_epoch, err);
+    if (out != NULL) {
+        snapshot_fill(part, out);
+    }
+    pthread_mutex_unlock(&part->mu);
+    return rc;
+}
+
+/* ---- the append queue ------------------------------------------------------------------------ */
+
+void brk_append_post(struct brk_partition *part)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    if (part->append.queue.head != NULL && !part->append.posted && !part->append.active &&
+        part->append.holds == 0) {
+        part->append.posted = true;
+        brk_strand_post(part, &part->append.task);
+    }
+}
+
+void brk_log_hold(struct brk_partition *part, struct sti_task *task)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    struct sti_task **at = &part->append.held;
+    part->append.holds++;
+    if (!part->append.active) {
+        brk_strand_post(part, task);
+        return;
+    }
+    while (*at != NULL) {
+        at = &(*at)->next;
+    }
+    task->next = NULL;
+    *at = task;
+}
+
+bool brk_log_try_hold(struct brk_partition *part, struct sti_task *task)
+{
+    pthread_mutex_lock(&part->mu);
+    bool open = !part->close.requested;
+    if (open) {
+        brk_log_hold(part, task);
+    }
+    pthread_mutex_unlock(&part->mu);
+    return open;
+}
+
+void brk_log_release(struct brk_partition *part)
+{
+    pthread_mutex_lock(&part->mu);
+    STI_ASSERT(part->append.holds > 0 && !part->append.active);
+    part->append.holds--;
+    brk_stall_progress(part);
+    if (part->state == BRK_PART_ONLINE) {
+        brk_append_post(part);
+    }
+    pthread_mutex_unlock(&part->mu);
+}
+
+struct brk_batch *brk_batches_take(struct brk_batch_queue *queue)
+{
+    struct brk_batch *first = queue->head;
+    for (struct brk_batch *batch = first; batch != NULL; batch = batch->next) {
+        batch->state = BRK_BATCH_DONE;
+    }
+    queue->head = queue->tail = NULL;
+    return first;
+}
+
+void brk_batch_set_payload(struct brk_batch *batch, const struct sti_slice *slices,
+                           uint32_t slice_count)
+{
+    struct sti_slice *out = batch->slices + 1; /* slice 0 is reserved for a new header */
+    uint64_t skip = STI_BATCH_PATCH_LEN;
+    uint32_t count = 0;
+    for (uint32_t i = 0; i < slice_count; i++) {
+        if (slices[i].len <= skip) {
+            skip -= slices[i].len;
+            continue;
+        }
+        out[count] = slices[i];
+        out[count].data += skip;
+        out[count].len -= skip;
+        skip = 0;
+        count++;
+    }
+    batch->entry.struct_size = sizeof batch->entry;
+    batch->entry.slices = out;
+    batch->entry.slice_count = count;
+    batch->entry.len = batch->header.total_len;
+    batch->entry.max_timestamp = batch->header.max_timestamp;
+}
+
+uint32_t brk_batches_count(const struct brk_batch *batches)
+{
+    uint32_t count = 0;
+    for (; batches != NULL; batches = batches->next) {
+        count++;
+    }
+    return count;
+}
+
+void brk_batches_complete(struct brk_batch *batches, int status, const struct sti_err *err)
+{
+    while (batches != NULL) {
+        struct brk_batch *batch = batches;
+        batches = batch->next;
+        batch->done(batch, status, err);
+    }
+}
+
+void brk_batches_fail(struct brk_partition *part, struct brk_batch *batches, int status,
+                      const char *reason)
 {
     struct sti_err err;
-    if (brk_partition_check_serving(part, -1, NULL, &err) == STI_E_UNAVAILABLE) {
-        brk_partition_fail_acks(part, STI_E_TIMED_OUT,
-                                "has no contact to its replicas, and this node is stopping; the "
-                                "records may be stored");
+    sti_err_set(&err, status, "%s-%d %s", part->topic, part->index, reason);
+    brk_batches_complete(batches, status, &err);
+}
+
+/* ---- background work ------------------------------------------------------------------------- */
+
+void brk_reopen_schedule(struct broker *broker)
+{
+    uint64_t delay_us = (uint64_t)broker->partitions->conf->reopen_min_ms * 1000u;
+    if (delay_us > 0) {
+        brk_ticker_schedule(&broker->partitions->reopening, sti_now_us(broker->host) + delay_us);
     }
 }
 
-static void fail_run(struct sti_task *task)
+void brk_moves_schedule(struct broker *broker)
 {
-    brk_partition_fail_all(STI_CONTAINER_OF(task, struct brk_partition, close.fail_task), false);
-}
-
-/* Copy the settings that any thread may read. */
-static void publish_config(struct brk_partition *part, const struct topic_config *values)
-{
-    atomic_store(&part->config.max_message_bytes, values->max_message_bytes);
-    atomic_store(&part->config.keyed, topic_config_compacts(values));
-    atomic_store(&part->config.timestamp_type, values->message_timestamp_type);
-    atomic_store(&part->config.timestamp_before, values->message_timestamp_before_max_ms);
-    atomic_store(&part->config.timestamp_after, values->message_timestamp_after_max_ms);
-    atomic_store(&part->config.producers_max, (uint32_t)values->producers_per_partition_max);
-    atomic_store(&part->config.producer_idle_max_s,
-                 (uint32_t)((values->producer_id_expiration_ms + 999) / 1000));
-}
-
-struct brk_partition *brk_partition_new(struct brk_topic *parent, int32_t index,
-                                        struct brk_role *role, const struct topic_config *values,
-                                        bool create)
-{
-    struct broker *broker = parent->broker;
-    struct brk_partition *part = role == NULL ? NULL : calloc(1, sizeof *part);
-    if (part == NULL || (part->topic = strdup(parent->name)) == NULL) {
-        free(role);
-        free(part);
-        return NULL;
+    struct brk_moves *moves = &broker->partitions->moves;
+    if (atomic_load(&moves->started)) {
+        brk_ticker_schedule(&moves->ticker, sti_now_us(broker->host));
     }
-    atomic_init(&part->refs, 1);
-    part->broker = broker;
-    part->parent = parent;
-    part->disk = brk_disk_find(broker, values->storage);
-    memcpy(part->topic_id, parent->id, sizeof part->topic_id);
-    part->index = index;
-    atomic_init(&part->offsets.remote_start, -1);
-    brk_role_set(part, role);
-    part->epochs.lost = part->health.reported_epoch = -1;
-    part->config.values = *values;
-    publish_config(part, values);
-    atomic_init(&part->config.durable, values->flush_policy == STI_FLUSH_COMMIT);
-    part->create = create;
-    part->move.logs[0].part = part->move.logs[1].part = part;
-    atomic_init(&part->move.logs[0].counts, true);
-    part->open.task.run = brk_open_run;
-    part->append.task.run = brk_append_run;
-    part->append.inline_task.run = brk_inline_run;
-    part->role_task.run = brk_role_run;
-    part->transactions.task.run = brk_joins_run;
-    part->isolated = strcmp(part->topic, CAT_OFFSETS_TOPIC) != 0;
-    part->config.task.run = brk_settings_run;
-    part->close.fail_task.run = fail_run;
-    part->close.task.run = brk_close_run;
-    pthread_mutex_init(&part->mu, NULL);
-    broker->host->strand_init(broker->host->ctx, &part->strand);
-    strand_set_owner(&part->strand, parent->owner);
-    return part;
 }
 
-void brk_partition_adopt(struct brk_partition *part)
+void brk_retry_backoff(struct brk_partition *part, bool failed)
 {
-    brk_partition_ref(part);
-    atomic_fetch_add_explicit(&part->parent->refs, 1, memory_order_relaxed);
+    STI_ASSERT_LOCKED(&part->mu);
+    const struct brk_partitions_conf *conf = part->broker->partitions->conf;
+    uint32_t retries = MIN(part->health.retries + 1u, RETRIES_MAX);
+    uint64_t delay_ms = (uint64_t)conf->reopen_min_ms << retries;
+    uint64_t max_ms = (uint64_t)conf->reopen_max_ms;
+    part->health.retries = failed ? (uint8_t)retries : 0;
+    part->health.retry_us = sti_now_us(part->broker->host) + MIN(delay_ms, max_ms) * 1000u;
 }
 
-void brk_partition_open(struct brk_partition *part, bool urgent)
+void brk_watermarks_schedule(struct broker *broker)
 {
-    brk_partition_adopt(part); /* the close drops these references */
-    brk_open_queue_add(part, urgent);
-}
-
-void brk_partition_close(struct brk_partition *part, bool remove)
-{
-    pthread_mutex_lock(&part->mu);
-    part->close.requested = true;
-    part->close.remove = remove;
-    brk_partition_set_state(part, BRK_PART_CLOSED, NULL);
-    brk_open_queue_post_now(part);
-    if (!part->close.moved) {
-        /* Fail waiting requests on the strand, because the caller holds admin_mu. */
-        brk_strand_post(part, &part->close.fail_task);
+    struct brk_watermarks *all = &broker->partitions->checkpoint;
+    if (!atomic_load_explicit(&all->scheduled, memory_order_relaxed) &&
+        !atomic_exchange(&all->scheduled, true)) {
+        brk_ticker_schedule(&all->ticker,
+                            sti_now_us(broker->host) + CHECKPOINT_DELAY_MS * UINT64_C(1000));
     }
-    brk_log_hold(part, &part->close.task); /* never released */
-    pthread_mutex_unlock(&part->mu);
-}
-
-void brk_partition_leave(struct brk_partition *part, struct brk_role *role)
-{
-    /* The role change runs first, and fails waiting requests. */
-    brk_partition_update_role(part, role);
-    pthread_mutex_lock(&part->mu);
-    part->close.moved = true;
-    pthread_mutex_unlock(&part->mu);
-    brk_partition_close(part, true);
-}
-
-bool brk_partition_suspend_if_empty(struct brk_partition *part, const struct sti_err *reason)
-{
-    pthread_mutex_lock(&part->mu);
-    bool unused = atomic_load(&part->offsets.written_end) == 0 && !part->append.active &&
-                  part->append.queue.head == NULL;
-    if (unused && part->state == BRK_PART_ONLINE) {
-        brk_partition_set_state(part, BRK_PART_OFFLINE, reason);
-    }
-    pthread_mutex_unlock(&part->mu);
-    return unused;
-}
-
-void brk_partition_update_config(struct brk_partition *part, const struct topic_config *values)
-{
-    pthread_mutex_lock(&part->mu);
-    if (part->config.next == NULL) {
-        part->config.next = malloc(sizeof *part->config.next);
-        if (part->config.next == NULL) {
-            brk_fatal(part->broker, "out of memory while applying committed settings");
-        }
-    }
-    *part->config.next = *values;
-    /* The broker's own checks use the new values at once; storage gets them on the strand. */
-    publish_config(part, values);
-    if (values->flush_policy == STI_FLUSH_COMMIT) {
-        /* This also covers batches that are appended before the strand applies the change. */
-        atomic_store(&part->config.durable, true);
-    }
-    if (!part->config.posted && !part->close.requested) {
-        part->config.posted = true;
-        brk_strand_post(part, &part->config.task);
-    }
-    pthread_mutex_unlock(&part->mu);
 }

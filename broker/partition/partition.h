@@ -16,8 +16,8 @@
 #include "broker/limits/limits.h"
 #include "broker/partition/clock.h"
 #include "broker/partition/move.h"
-#include "broker/partition/producer_state.h"
-#include "broker/partition/transaction_log.h"
+#include "broker/partition/producers/producer_state.h"
+#include "broker/partition/transactions/transaction_index.h"
 #include "lib/base/buffer.h"
 #include "lib/base/strand.h"
 #include "lib/limits/fair_queue.h"
@@ -37,7 +37,7 @@ enum {
 
 struct brk_change;
 struct brk_partition;
-struct brk_question;
+struct brk_verification;
 struct brk_topic;
 
 struct brk_partitions_conf {
@@ -67,7 +67,7 @@ struct brk_isr_changes {
 };
 
 /* The checkpoint of high watermarks: watermark_checkpoint.c. */
-struct brk_checkpoint {
+struct brk_watermarks {
     struct brk_ticker ticker;
     _Atomic bool scheduled; /* a write is scheduled; always true on a standalone node */
     bool enabled, failed;
@@ -142,7 +142,7 @@ struct brk_partitions_callbacks {
      * these nodes has taken over a partition from this node. @locks part->mu held */
     bool (*confirm_leadership)(struct broker *broker, const int32_t *nodes, uint32_t count);
     /* Send a question to the coordinator of its producer. question->done runs once, within seconds. */
-    void (*ask)(struct broker *broker, struct brk_question *question);
+    void (*ask)(struct broker *broker, struct brk_verification *question);
     /* A marker of this leader is below the high watermark, or with the producer ID -1, the
      * transactions were loaded. */
     void (*transaction_ended)(struct brk_partition *part, int64_t producer_id);
@@ -160,7 +160,7 @@ struct brk_epoch_bump {
     struct sti_err err; /* the result of the last attempt */
 };
 
-/* The sequences that were refused recently: refusals.c. */
+/* The sequences that were refused recently: refused_sequences.c. */
 struct brk_refusals {
     pthread_mutex_t mu; /* a leaf */
     struct brk_refusal {
@@ -178,7 +178,7 @@ struct brk_partitions {
     struct brk_open_queue open_queue;
     struct brk_ticker reopening, retention;
     struct brk_isr_changes isr;
-    struct brk_checkpoint checkpoint;
+    struct brk_watermarks checkpoint;
     struct brk_verify verify;
     struct brk_moves moves;
     struct brk_clock clock;
@@ -193,7 +193,7 @@ struct brk_partitions {
     _Atomic uint64_t checks_without_read; /* runs of stall.c since a follower last read */
     _Atomic bool progressed;              /* some work on a disk has ended since stall.c last ran */
     _Atomic bool has_transactions;        /* see brk_has_transactions */
-    _Atomic uint32_t urgent_checks;       /* urgent questions in flight: see joins.c */
+    _Atomic uint32_t urgent_checks;       /* urgent questions in flight: see verification.c */
     _Atomic uint32_t offline;
     pthread_mutex_t offline_mu;
     struct list offline_list; /* starts with the earliest failure. @locks offline_mu */
@@ -295,16 +295,16 @@ struct brk_joined {
 
 enum { BRK_EVICT_US = 15000000 }; /* the lowest age of a transaction that may be evicted */
 
-enum brk_question_kind {
+enum brk_verification_kind {
     BRK_ASK_JOIN = 1,  /* may batches of this transactional id, producer and epoch be appended? */
     BRK_ASK_CHECK = 2, /* what has become of the transaction of this producer and epoch? */
     BRK_ASK_ABORT = 3, /* from an operator: abort it */
     BRK_ASK_EVICT = 4  /* from a group coordinator: abort it, so that its log can be compacted */
 };
 
-/* A question to the coordinator of a producer: joins.c. */
-struct brk_question {
-    int kind; /* enum brk_question_kind */
+/* A question to the coordinator of a producer: verification.c. */
+struct brk_verification {
+    int kind; /* enum brk_verification_kind */
     int64_t producer_id;
     int32_t epoch;
     struct brk_joined joined;              /* the callback `ask` sets `added` */
@@ -320,14 +320,14 @@ struct brk_question {
     uint32_t left_ms;
     uint64_t owner; /* client_key_of of the client of the transaction */
     struct sti_err err;
-    void (*done)(struct brk_question *question); /* any thread, without locks */
-    struct brk_partition *part;                  /* for joins.c, like the next two */
+    void (*done)(struct brk_verification *question); /* any thread, without locks */
+    struct brk_partition *part;                      /* for verification.c, like the next two */
     bool urgent;
     struct sti_task task;
 };
 
 /* A request in the name of the client of a question. It borrows the strings. */
-static inline struct sti_request brk_question_request(const struct brk_question *question)
+static inline struct sti_request brk_verification_request(const struct brk_verification *question)
 {
     struct sti_request request = brk_internal_request;
     request.principal = question->principal;
@@ -475,7 +475,7 @@ struct brk_partition {
         _Atomic bool saving; /* a snapshot is being written */
     } producers;
 
-    struct {              /* stable.c, joins.c */
+    struct {              /* last_stable.c, verification.c */
         struct txlog log; /* a part of the producer state */
         bool known;       /* `log` matches the log */
         bool damaged;     /* `log` could not be loaded, because of corruption */
@@ -621,7 +621,7 @@ struct brk_deletion {
 };
 
 /* What the watermark checkpoint stores for one partition. */
-struct brk_checkpoint_entry {
+struct brk_watermarks_entry {
     int64_t high_watermark;
     int32_t partition_epoch;
     int32_t last_epoch; /* the leader epoch of the last batch */
@@ -646,14 +646,14 @@ int brk_epoch_bump_check(struct broker *broker, bool durable, struct sti_err *er
 const uint8_t **brk_volatile_topics(struct broker *broker, const struct cat_image *image,
                                     uint32_t *count);
 /* Load the watermark checkpoint at startup, and free it when it is no longer needed. */
-void brk_checkpoint_load(struct broker *broker);
-void brk_checkpoint_unload(struct broker *broker);
+void brk_watermarks_load(struct broker *broker);
+void brk_watermarks_unload(struct broker *broker);
 /* Look up a partition in the loaded checkpoint. Returns false if it is not there.
  * @locks admin_mu held */
-bool brk_checkpoint_find(const struct broker *broker, const uint8_t id[16], int32_t partition,
-                         struct brk_checkpoint_entry *out);
+bool brk_watermarks_find(const struct broker *broker, const uint8_t id[16], int32_t partition,
+                         struct brk_watermarks_entry *out);
 /* Write the final checkpoint, after all partitions are closed. */
-void brk_checkpoint_stop(struct broker *broker);
+void brk_watermarks_stop(struct broker *broker);
 /* Start or stop a periodic task. A stop waits for the current run. */
 void brk_retention_start(struct broker *broker);
 void brk_retention_stop(struct broker *broker);

@@ -124,7 +124,7 @@ void brk_role_run(struct sti_task *task)
     if (new_epoch) {
         brk_joins_clear(part);
     }
-    brk_checkpoint_schedule(part->broker);
+    brk_watermarks_schedule(part->broker);
     sti_metric_sub(part->broker->metrics.acks_waiting, brk_batches_count(written));
     brk_replication_notify(part);
     if (must_fail) {

@@ -43,7 +43,7 @@
  */
 #include <stdlib.h>
 
-#include "broker/partition/remote.h"
+#include "broker/partition/remote/remote.h"
 #include "broker/requests/fetch.h"
 
 enum {

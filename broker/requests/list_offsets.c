@@ -24,7 +24,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "broker/partition/remote.h"
+#include "broker/partition/remote/remote.h"
 #include "broker/requests/await.h"
 #include "broker/tiering/tiering.h"
 #include "lib/limits/resource_pool.h"

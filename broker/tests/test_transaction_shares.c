@@ -195,13 +195,13 @@ static void open_transactions_keep_their_owner_after_a_restart(void **state)
     SEND(&bob, 0);
 }
 
-static struct brk_question *questions[32];
+static struct brk_verification *questions[32];
 static unsigned question_count;
 
-static void keep_question(struct broker *broker, struct brk_question *question)
+static void keep_question(struct broker *broker, struct brk_verification *question)
 {
     (void)broker;
-    assert_true(question_count < sizeof questions / sizeof(struct brk_question *));
+    assert_true(question_count < sizeof questions / sizeof(struct brk_verification *));
     questions[question_count++] = question;
 }
 

@@ -8,7 +8,7 @@
 #define STREAMIT_BROKER_TIERING_INTERNAL_H
 
 #include "broker/catalog/catalog.h"
-#include "broker/partition/remote.h"
+#include "broker/partition/remote/remote.h"
 #include "broker/tiering/tiering.h"
 
 enum {
@@ -325,7 +325,7 @@ void tier_cache_wake_one(struct tier_cache *cache);
 /* The function of the ticker. It frees what is idle; after the stop, everything. */
 uint64_t tier_cache_tick(void *ctx);
 
-/* ---- survey.c -------------------------------------------------------------------------------- */
+/* ---- compare_listing.c -------------------------------------------------------------------------------- */
 
 /* A comparison of a manifest with the objects that the store has for its partition. */
 struct tier_survey {
@@ -336,7 +336,7 @@ struct tier_survey {
     void (*unnamed)(struct tier_survey *survey, const char *key, const char *folder,
                     const struct tier_object *object);
     const struct tier_object *lost; /* the result: the first object that is missing, or NULL */
-    /* The rest belongs to survey.c. */
+    /* The rest belongs to compare_listing.c. */
     tier_step *done;
     uint32_t next;
     uint8_t *found; /* for each object, a bit for each kind */
@@ -373,7 +373,7 @@ void tier_commit(struct tier_io *io, struct tier_commit *commit, tier_step *next
 uint64_t tier_commits_tick(void *ctx);
 void tier_commits_stop(struct brk_tiering *tiering);
 
-/* ---- upload.c, change.c ---------------------------------------------------------------------- */
+/* ---- upload.c, publish.c ---------------------------------------------------------------------- */
 
 /* The object that is being uploaded. The buffers hold the arrays of its index. */
 struct tier_upload {

@@ -21,7 +21,7 @@
 #include <sys/param.h>
 
 #include "broker/cluster/cluster.h"
-#include "broker/partition/remote.h"
+#include "broker/partition/remote/remote.h"
 #include "broker/topics/admin.h"
 #include "broker/users/users.h"
 #include "lib/limits/client_key.h"
@@ -67,7 +67,7 @@ static struct brk_partition *partition_new(struct brk_topic *topic, const struct
                                            int32_t i, const struct topic_config *values)
 {
     bool create = may_create(topic->broker, from, i);
-    struct brk_checkpoint_entry checkpoint;
+    struct brk_watermarks_entry checkpoint;
     struct brk_partition *part =
         brk_partition_new(topic, i, brk_role_new(&from->partitions[i]), values, create);
     if (part == NULL) {
@@ -75,7 +75,7 @@ static struct brk_partition *partition_new(struct brk_topic *topic, const struct
     }
     brk_remote_update(part, from);
     bool stored = !topic->broker->topics->booted &&
-                  brk_checkpoint_find(topic->broker, topic->id, i, &checkpoint);
+                  brk_watermarks_find(topic->broker, topic->id, i, &checkpoint);
     if (stored && create) {
         part->offsets.former_high = checkpoint.high_watermark;
     } else if (stored) {
@@ -303,7 +303,7 @@ static void partition_left(struct brk_topic *topic, const struct brk_partition *
 void brk_purge_moved_replica(struct broker *broker, const struct sti_partition_id *id)
 {
     struct topic_config values;
-    struct brk_checkpoint_entry checkpoint;
+    struct brk_watermarks_entry checkpoint;
     int32_t i = id->partition;
     pthread_mutex_lock(&broker->admin_mu);
     struct brk_topic *topic = brk_topic_get(broker, id->topic);
@@ -311,7 +311,7 @@ void brk_purge_moved_replica(struct broker *broker, const struct sti_partition_i
     bool moved = topic != NULL && cat != NULL && broker->topics->booted &&
                  !brk_local_of(topic)->held && i < topic->partition_count &&
                  topic->partitions[i] == NULL && !has_local_replica(broker, &cat->partitions[i]);
-    bool older = moved && brk_checkpoint_find(broker, id->topic_id, i, &checkpoint) &&
+    bool older = moved && brk_watermarks_find(broker, id->topic_id, i, &checkpoint) &&
                  checkpoint.partition_epoch < cat->partitions[i].epoch;
     if (older) {
         topic_config_of(broker->defaults, cat, &values);
@@ -718,7 +718,7 @@ void brk_topics_open_all(struct broker *broker)
 {
     struct cat_cursor at = {0};
     const struct cat_topic *topic;
-    brk_checkpoint_load(broker); /* outside admin_mu, because it reads a file */
+    brk_watermarks_load(broker); /* outside admin_mu, because it reads a file */
     pthread_mutex_lock(&broker->admin_mu);
     const struct cat_image *image = broker->catalog->image;
     brk_open_queue_pause(broker);
@@ -771,7 +771,7 @@ bool brk_topics_close_all(struct broker *broker, uint32_t deadline_ms)
     pthread_mutex_unlock(&broker->admin_mu);
     bool all = sti_work_wait(broker->pending, deadline_ms, NULL) == STI_OK;
     brk_applied_index_stop(broker);
-    brk_checkpoint_stop(broker);
+    brk_watermarks_stop(broker);
     for (int64_t i = 0; i < count; i++) {
         brk_topic_unref(topics[i]);
     }

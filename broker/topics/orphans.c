@@ -9,7 +9,7 @@
  *
  * A partition may have moved to other nodes while this node was down. Its files are removed if the
  * cluster state has a newer partition epoch than the local checkpoint
- * (partition/watermark_checkpoint.c). After a restore of older metadata, it may not.
+ * (partition/log/watermark_checkpoint.c). After a restore of older metadata, it may not.
  *
  * Topics are created and deleted during the search. A topic is known from before its files exist
  * until they are gone, so an orphan counts only if a second listing still contains it.
@@ -158,7 +158,7 @@ uint64_t brk_orphans_run(void *ctx)
     bool opening = atomic_load(&broker->partitions->open_queue.pending) > 0;
     if (!opening && !search_all(broker)) {
         pthread_mutex_lock(&broker->admin_mu);
-        brk_checkpoint_unload(broker);
+        brk_watermarks_unload(broker);
         pthread_mutex_unlock(&broker->admin_mu);
         return BRK_NEVER;
     }

@@ -129,12 +129,12 @@ static int list(struct broker *broker, struct sti_transaction_call *call)
 
 /* A call that runs as a question, or as a task of a partition. */
 struct errand {
-    struct brk_question question;
+    struct brk_verification question;
     struct broker *broker;
     struct sti_transaction_call *call;
 };
 
-static void errand_end(struct brk_question *question)
+static void errand_end(struct brk_verification *question)
 {
     struct errand *errand = STI_CONTAINER_OF(question, struct errand, question);
     struct sti_transaction_call *call = errand->call;

@@ -186,14 +186,14 @@ static void reload_later(struct txn_shard *shard, const char *event, const struc
     txn_schedule(shard, shard->load_us);
 }
 
-static int replay(struct brk_journal_load *load, const struct sti_batch_header *header,
+static int replay(struct coordinator_replay *load, const struct sti_batch_header *header,
                   const struct sti_record *record, struct sti_err *err)
 {
     (void)header;
     return txn_replay(STI_CONTAINER_OF(load, struct txn_shard, load), record, err);
 }
 
-static void loaded(struct brk_journal_load *load, int status, const struct sti_err *err)
+static void loaded(struct coordinator_replay *load, int status, const struct sti_err *err)
 {
     struct txn_shard *shard = STI_CONTAINER_OF(load, struct txn_shard, load);
     if (status == STI_OK) {
@@ -506,7 +506,7 @@ struct txn_shard *txn_shard_get(struct broker *broker, int32_t index)
     shard->timer.strand = &shard->strand;
     shard->timer_us = BRK_NEVER;
     shard->load =
-        (struct brk_journal_load){.strand = &shard->strand, .replay = replay, .done = loaded};
+        (struct coordinator_replay){.strand = &shard->strand, .replay = replay, .done = loaded};
     host->random(host->ctx, shard->secret, sizeof shard->secret);
     brk_journal_queue_init(&shard->requests, broker, &shard->strand, &all->mu, requests_ran);
     sti_work_begin(all->pending);

@@ -107,7 +107,7 @@ struct txn_request {
     struct txn_shard *shard;
     int32_t index;                     /* of the shard */
     struct sti_transaction_call *call; /* one of these two is NULL */
-    struct brk_question *question;
+    struct brk_verification *question;
     struct sti_request asker; /* the client of `question` */
     uint64_t arrived_us;
     struct txn_listing listing;
@@ -155,7 +155,7 @@ struct txn_shard {
     struct sti_init_producer id_call;
     struct list needy; /* requests that wait for a producer ID */
     /* the journal */
-    struct brk_journal_load load;
+    struct coordinator_replay load;
     struct brk_journal_writer writer;
     uint32_t write_generation;
     uint64_t changes;           /* counts the ids that have become dirty */
@@ -232,7 +232,7 @@ void txn_clear(struct txn_shard *shard);
 bool txn_has_id(struct txn_shard *shard);
 struct txn_producer txn_take_id(struct txn_shard *shard);
 
-/* ---- rules.c ---- */
+/* ---- state_machine.c ---- */
 
 int txn_joined_compare(const void *a, const void *b);
 /* Describe a partition for a transaction, as the image has it. */
@@ -248,7 +248,7 @@ void txn_abort(struct txn_shard *shard, struct txn *txn, const char *reason);
 /* Prepare an id that was just loaded. */
 void txn_adopt(struct txn_shard *shard, struct txn *txn);
 
-/* ---- relay.c ---- */
+/* ---- peer_window.c ---- */
 
 struct ProtobufCMessage;
 /* Like brk_query_send, but the call may first wait for others of the same owner. `done` may run

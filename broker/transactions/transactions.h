@@ -2,8 +2,8 @@
 #ifndef STREAMIT_BROKER_TRANSACTIONS_TRANSACTIONS_H
 #define STREAMIT_BROKER_TRANSACTIONS_TRANSACTIONS_H
 
-#include "broker/journal/journal.h"
-#include "broker/partition/producer_id.h"
+#include "broker/coordinator/journal.h"
+#include "broker/partition/producers/producer_id.h"
 #include "streamit/peer.h"
 
 struct txn_shard;
@@ -27,7 +27,7 @@ struct brk_transactions {
     /* Protects the fields below, and what is posted to a shard from outside. */
     pthread_mutex_t mu;
     struct txn_shard *shards[PRODUCER_ID_COORDINATORS]; /* created on first use */
-    struct list lanes;                                  /* relay.c */
+    struct list lanes;                                  /* peer_window.c */
     bool draining, stopping;
     struct sti_work *pending; /* running shards, inquiries, and calls to other nodes */
 };
@@ -47,7 +47,7 @@ bool brk_transactions_stopped(struct broker *broker, uint32_t deadline_ms);
 void brk_transactions_on_role(struct brk_partition *part);
 
 /* The callback `ask` of broker/partition. */
-void brk_transactions_ask(struct broker *broker, struct brk_question *question);
+void brk_transactions_ask(struct broker *broker, struct brk_verification *question);
 /* Answer the calls of other nodes. */
 void brk_transactions_serve_question(struct broker *broker, struct sti_peer_incoming *incoming);
 void brk_transactions_serve_markers(struct broker *broker, struct sti_peer_incoming *incoming);

@@ -27,10 +27,10 @@ function(streamit_fuzzer name)
 endfunction()
 
 streamit_fuzzer(batch LINK streamit_batch)
-streamit_fuzzer(files SOURCES "${PROJECT_SOURCE_DIR}/broker/partition/producer_state.c" LINK streamit_batch
+streamit_fuzzer(files SOURCES "${PROJECT_SOURCE_DIR}/broker/partition/producers/producer_state.c" LINK streamit_batch
   INCLUDE "${PROJECT_SOURCE_DIR}")
 streamit_fuzzer(groups SOURCES "${PROJECT_SOURCE_DIR}/broker/groups/memory.c" "${PROJECT_SOURCE_DIR}/broker/groups/pattern.c"
-  "${PROJECT_SOURCE_DIR}/broker/groups/index.c" "${PROJECT_SOURCE_DIR}/broker/groups/topics.c"
+  "${PROJECT_SOURCE_DIR}/broker/groups/member_index.c" "${PROJECT_SOURCE_DIR}/broker/groups/topics.c"
   "${PROJECT_SOURCE_DIR}/broker/groups/group.c" "${PROJECT_SOURCE_DIR}/broker/groups/records.c"
   "${PROJECT_SOURCE_DIR}/broker/groups/classic.c" "${PROJECT_SOURCE_DIR}/broker/groups/classic_records.c"
   LINK streamit_batch INCLUDE "${PROJECT_SOURCE_DIR}")
@@ -42,7 +42,7 @@ streamit_fuzzer(auth WORLD SOURCES ${auth_sources} LINK auth_acl_code streamit_p
   INCLUDE "${PROJECT_SOURCE_DIR}/plugins/auth_acl" "${PROJECT_SOURCE_DIR}")
 file(GLOB catalog_sources "${PROJECT_SOURCE_DIR}/broker/catalog/*.c")
 streamit_fuzzer(tiering SOURCES ${catalog_sources} "${PROJECT_SOURCE_DIR}/broker/tiering/format.c"
-  "${PROJECT_SOURCE_DIR}/broker/partition/remote_frame.c" LINK streamit_proto_internal streamit_batch INCLUDE "${PROJECT_SOURCE_DIR}")
+  "${PROJECT_SOURCE_DIR}/broker/partition/remote/remote_frame.c" LINK streamit_proto_internal streamit_batch INCLUDE "${PROJECT_SOURCE_DIR}")
 streamit_fuzzer(config LINK streamit_kernel)
 streamit_fuzzer(wire LINK grpc_services)
 streamit_fuzzer(http2 LINK lib_http2)

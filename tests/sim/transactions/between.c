@@ -56,7 +56,7 @@ static void arm(const struct broker *broker, struct sti_timer *timer, uint64_t m
 struct late_answer {
     struct sti_timer timer;
     struct broker *broker;
-    struct brk_question copy, *question;
+    struct brk_verification copy, *question;
 };
 
 static void answer_arrives(struct sti_task *task)
@@ -68,13 +68,13 @@ static void answer_arrives(struct sti_task *task)
     free(late);
 }
 
-static void answer_leaves(struct brk_question *copy)
+static void answer_leaves(struct brk_verification *copy)
 {
     struct late_answer *late = STI_CONTAINER_OF(copy, struct late_answer, copy);
     arm(late->broker, &late->timer, ANSWER_US_MAX);
 }
 
-SIM_WRAP(void, brk_transactions_ask, struct broker *broker, struct brk_question *question)
+SIM_WRAP(void, brk_transactions_ask, struct broker *broker, struct brk_verification *question)
 {
     if (disturbed != NULL && sim_chance(disturbed, LATE_ODDS)) {
         struct late_answer *late = sim_alloc(sizeof *late);

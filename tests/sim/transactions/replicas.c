@@ -8,7 +8,7 @@
 
 #include "broker/groups/groups.h"
 #include "broker/partition/partition.h"
-#include "broker/partition/producer_id.h"
+#include "broker/partition/producers/producer_id.h"
 #include "streamit/engine.h"
 #include "txn.h"
 

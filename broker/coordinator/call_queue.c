@@ -1,0 +1,164 @@
+/* call_queue.c -- the fair queue in front of the strand of a coordinator: round robin by client.
+ *
+ * The strand notes for which client it works. The measured time counts for that client's
+ * `request_percentage` quota.
+ */
+#include "broker/coordinator/journal.h"
+
+#include "lib/base/strand.h"
+#include "lib/limits/client_key.h"
+
+/* After this time, waiting calls let the strand's other tasks run. The end of a write is one of
+ * them, so each small write of another client can take this much longer. */
+enum { SLICE_US = 100 };
+
+static struct brk_journal_lane *lane_of(struct brk_journal_queue *queue, uint64_t owner)
+{
+    return &queue->lanes[client_key_slot(queue->owners, BRK_JOURNAL_LANES, owner)];
+}
+
+/* @locks queue->mu held */
+static void post(struct brk_journal_queue *queue)
+{
+    atomic_store(&queue->busy, true);
+    if (!queue->posted) {
+        queue->posted = true;
+        queue->host->strand_post(queue->host->ctx, queue->strand, &queue->task);
+    }
+}
+
+/* Take the first call of a lane, and end its turn. @locks queue->mu held */
+static struct sti_task *pop(struct brk_journal_queue *queue, struct brk_journal_lane *lane,
+                            uint64_t now)
+{
+    struct sti_task *task = lane->first;
+    lane->first = task->next;
+    queue->count--;
+    list_remove(&lane->node);
+    if (lane->first != NULL) {
+        list_push_back(&queue->waiting, &lane->node);
+    }
+    if (task == lane->mark) {
+        lane->served_us = lane->mark_us;
+        lane->mark = lane->last;
+        lane->mark_us = now;
+    }
+    return task;
+}
+
+void brk_journal_measure(struct brk_journal_queue *queue, const struct sti_request *request)
+{
+    STI_ASSERT_ON_STRAND(queue->strand);
+    if (queue->timer != NULL && request != &brk_internal_request) {
+        quota_timer_start(queue->timer, &queue->broker->limits->quota, request);
+    }
+}
+
+/* Run as many calls as are waiting now, so that their changes share a batch. */
+static void run(struct sti_task *task)
+{
+    struct brk_journal_queue *queue = STI_CONTAINER_OF(task, struct brk_journal_queue, task);
+    uint64_t now = sti_now_us(queue->host), until_us = now + SLICE_US;
+    pthread_mutex_lock(queue->mu);
+    for (uint32_t left = queue->count; left > 0 && now < until_us; left--) {
+        struct brk_journal_lane *lane =
+            STI_CONTAINER_OF(list_first(&queue->waiting), struct brk_journal_lane, node);
+        struct sti_task *call = pop(queue, lane, now);
+        pthread_mutex_unlock(queue->mu);
+        struct quota_timer timer;
+        timer.quota = NULL;
+        queue->timer = &timer;
+        call->run(call);
+        queue->timer = NULL;
+        quota_timer_stop(&timer);
+        now = sti_now_us(queue->host);
+        pthread_mutex_lock(queue->mu);
+    }
+    queue->posted = false;
+    if (queue->count > 0) {
+        post(queue);
+    } else {
+        atomic_store(&queue->busy, false);
+    }
+    pthread_mutex_unlock(queue->mu);
+    queue->ran(queue);
+}
+
+/* @locks queue->mu held */
+static void push(struct brk_journal_queue *queue, uint64_t owner, struct sti_task *task)
+{
+    struct brk_journal_lane *lane = lane_of(queue, owner);
+    task->next = NULL;
+    if (lane->first == NULL) {
+        lane->first = lane->mark = task;
+        lane->served_us = lane->mark_us = sti_now_us(queue->host);
+        list_push_back(&queue->waiting, &lane->node);
+        post(queue);
+    } else {
+        lane->last->next = task;
+    }
+    lane->last = task;
+    queue->count++;
+}
+
+void brk_journal_enqueue(struct brk_journal_queue *queue, const struct sti_request *request,
+                         struct sti_task *task)
+{
+    STI_ASSERT_LOCKED(queue->mu);
+    push(queue, client_key_of(request), task);
+}
+
+/* A call that has found the strand idle. */
+struct attempt {
+    struct sti_task task, *call;
+    struct brk_journal_queue *queue;
+    uint64_t owner;
+};
+
+static void attempt_run(struct sti_task *task)
+{
+    const struct attempt *attempt = STI_CONTAINER_OF(task, struct attempt, task);
+    struct brk_journal_queue *queue = attempt->queue;
+    struct brk_journal_lane *lane = lane_of(queue, attempt->owner);
+    pthread_mutex_lock(queue->mu);
+    bool waits = lane->first != NULL;
+    if (waits) {
+        push(queue, attempt->owner, attempt->call);
+    }
+    pthread_mutex_unlock(queue->mu);
+    if (!waits) {
+        attempt->call->run(attempt->call);
+    }
+}
+
+bool brk_journal_try_run(struct brk_journal_queue *queue, const struct sti_request *request,
+                         struct sti_task *task)
+{
+    struct attempt attempt = {
+        .task.run = attempt_run, .call = task, .queue = queue, .owner = client_key_of(request)};
+    return queue->host->strand_try_run(queue->host->ctx, queue->strand, &attempt.task);
+}
+
+bool brk_journal_is_behind(struct brk_journal_queue *queue, uint64_t owner, uint64_t at_us)
+{
+    const struct brk_journal_lane *lane = lane_of(queue, owner);
+    pthread_mutex_lock(queue->mu);
+    bool behind = lane->first != NULL && lane->served_us < at_us;
+    pthread_mutex_unlock(queue->mu);
+    return behind;
+}
+
+void brk_journal_queue_init(struct brk_journal_queue *queue, struct broker *broker,
+                            struct sti_strand *strand, pthread_mutex_t *mu,
+                            void (*ran)(struct brk_journal_queue *queue))
+{
+    queue->host = broker->host;
+    queue->broker = broker;
+    queue->strand = strand;
+    queue->mu = mu;
+    queue->ran = ran;
+    queue->task.run = run;
+    queue->host->strand_init(queue->host->ctx, strand);
+    /* As one owner, all coordinators together leave some threads for other work. */
+    strand_set_owner(strand, client_key("(coordinators)", sizeof "(coordinators)" - 1));
+}

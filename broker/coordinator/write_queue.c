@@ -1,0 +1,161 @@
+/* write_queue.c -- lets owners take turns by bytes in the batches of a coordinator.
+ *
+ * Each batch is the next range of a virtual position, and gives each owner the bytes of that range.
+ * An entry cannot be divided, so an owner can get beyond the range. It then misses the batches of
+ * other owners until they have caught up. The writer never rests for that: a range begins no
+ * earlier than the position of the owner that is furthest behind.
+ *
+ * A new coordinator must replay all that is not compacted. So while the log is too long, each client
+ * may add only a part of the limit, and then gets THROTTLED until compaction advances.
+ */
+#include "broker/coordinator/journal.h"
+
+#include <string.h>
+#include <sys/param.h>
+
+#include "broker/compaction/compaction.h"
+#include "lib/limits/client_key.h"
+
+enum {
+    SHARED_BYTES = 128 << 10, /* a turn, while several owners write */
+    SHARED_US = 1000000,      /* that lasts this long after the writing owner has changed */
+    WATCH_US = 500000,        /* the length of the log is checked this often */
+    WATCH_BYTES = 4 << 20,    /* and after this many bytes */
+    EXCESS_PART = 4,          /* a client may add this part of the limit to a long log */
+    EXCESS_US = 60000000 /* and again after this time, so that a failing compaction stops nobody */
+};
+
+static struct brk_backlog_lane *first_lane(const struct brk_backlog *backlog)
+{
+    return LIST_OBJECT(list_first(&backlog->due), struct brk_backlog_lane, node);
+}
+
+/* End the turn of a lane in this batch. */
+static void lane_rest(struct brk_backlog *backlog, struct brk_backlog_lane *lane)
+{
+    list_remove(&lane->node);
+    if (!list_is_empty(&lane->entries)) {
+        list_push_back(&backlog->resting, &lane->node);
+    }
+}
+
+static struct brk_backlog_lane *lane_of(struct brk_backlog *backlog, const char *owner)
+{
+    uint64_t key = client_key(owner, strlen(owner));
+    return &backlog->lanes[client_key_slot(backlog->owners, BRK_JOURNAL_LANES, key)];
+}
+
+int brk_backlog_admit(struct brk_backlog *backlog, const struct sti_request *request,
+                      uint32_t *retry_after_ms, struct sti_err *err)
+{
+    if (!backlog->is_long || request == &brk_internal_request) {
+        return STI_OK;
+    }
+    struct broker *broker = backlog->broker;
+    char owner[CLIENT_NAME_SIZE];
+    client_name_of(request, owner);
+    struct brk_backlog_lane *lane = lane_of(backlog, owner);
+    uint64_t max = (uint64_t)broker->partitions->conf->coordinator_log_bytes_max;
+    if (lane->excess <= max / EXCESS_PART || sti_now_us(broker->host) >= backlog->excess_us) {
+        return STI_OK;
+    }
+    sti_metric_add(broker->metrics.coordinator_writes_delayed, 1);
+    sti_limit_reached(broker->host, "broker.coordinator_log_bytes_max", owner);
+    if (!lane->warned) {
+        lane->warned = true;
+        sti_log(broker->host, STI_LOG_WARN, "coordinator_writes_delayed",
+                "over broker.coordinator_log_bytes_max are not compacted, so this client is "
+                "throttled: if this repeats, raise that option or broker.compaction_parallel",
+                STI_F_STR("topic", backlog->topic), STI_F_INT("partition", backlog->partition),
+                STI_F_STR("principal", owner));
+    }
+    *retry_after_ms = WATCH_US / 1000;
+    return sti_err_set(err, STI_E_THROTTLED,
+                       "%s-%d exceeds broker.coordinator_log_bytes_max, so the writes of %.80s "
+                       "wait for its compaction",
+                       backlog->topic, backlog->partition, owner);
+}
+
+void brk_backlog_add(struct brk_backlog *backlog, const char *owner, struct list_node *entry)
+{
+    struct brk_backlog_lane *lane = lane_of(backlog, owner);
+    list_push_back(&lane->entries, entry);
+    if (!list_is_linked(&lane->node)) {
+        list_push_back(&backlog->due, &lane->node);
+    }
+}
+
+void brk_backlog_watch(struct brk_backlog *backlog, struct brk_partition *part)
+{
+    uint64_t max = (uint64_t)backlog->broker->partitions->conf->coordinator_log_bytes_max;
+    uint64_t now = sti_now_us(backlog->broker->host);
+    if (max == 0 || (now < backlog->watch_us && backlog->unwatched < WATCH_BYTES)) {
+        return;
+    }
+    backlog->watch_us = now + WATCH_US;
+    backlog->unwatched = 0;
+    int64_t compacted = brk_partition_snapshot(part).compacted.end;
+    bool wanted = brk_log_far_end(part, max / 2) > compacted;
+    atomic_store(&part->compaction.wanted, wanted);
+    if (wanted && !atomic_load(&part->compaction.running)) {
+        brk_ticker_schedule(&backlog->broker->compaction->ticker, now);
+    }
+    backlog->partition = part->index;
+    bool was_long = backlog->is_long;
+    backlog->is_long =
+        wanted && atomic_load(&part->config.keyed) && brk_log_far_end(part, max) > compacted;
+    if (backlog->is_long &&
+        (!was_long || compacted != backlog->compacted || now >= backlog->excess_us)) {
+        backlog->compacted = compacted;
+        backlog->excess_us = now + EXCESS_US;
+        for (size_t i = 0; i < BRK_JOURNAL_LANES; i++) {
+            backlog->lanes[i].excess = 0;
+            backlog->lanes[i].warned = false;
+        }
+    }
+}
+
+bool brk_backlog_begin(struct brk_backlog *backlog)
+{
+    uint64_t now = sti_now_us(backlog->broker->host), lowest = UINT64_MAX;
+    list_move_all(&backlog->due, &backlog->resting);
+    LIST_FOR_EACH_SAFE (lane, &backlog->due, struct brk_backlog_lane, node) {
+        if (list_is_empty(&lane->entries)) {
+            lane_rest(backlog, lane);
+        } else {
+            lowest = MIN(lowest, lane->pos);
+        }
+    }
+    if (list_is_empty(&backlog->due)) {
+        return false;
+    }
+    backlog->start = MAX(backlog->end, lowest);
+    backlog->end =
+        backlog->start + (now < backlog->shared_us ? SHARED_BYTES : BRK_JOURNAL_BATCH_BYTES);
+    return true;
+}
+
+struct list_node *brk_backlog_next(struct brk_backlog *backlog)
+{
+    for (struct brk_backlog_lane *lane; (lane = first_lane(backlog)) != NULL;) {
+        if (lane->pos < backlog->end && !list_is_empty(&lane->entries)) {
+            return list_pop_front(&lane->entries);
+        }
+        lane_rest(backlog, lane);
+    }
+    return NULL;
+}
+
+void brk_backlog_charge(struct brk_backlog *backlog, size_t bytes)
+{
+    struct broker *broker = backlog->broker;
+    struct brk_backlog_lane *lane = first_lane(backlog);
+    uint64_t now = sti_now_us(broker->host);
+    if (backlog->last != NULL && backlog->last != lane) {
+        backlog->shared_us = now + SHARED_US;
+    }
+    backlog->last = lane;
+    backlog->unwatched += bytes;
+    lane->pos = MAX(lane->pos, backlog->start) + bytes;
+    lane->excess += bytes;
+}

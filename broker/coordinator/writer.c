@@ -1,0 +1,121 @@
+/* writer.c -- appends the batches of a coordinator to its partition, one at a time. */
+#include "broker/coordinator/journal.h"
+
+enum { KEPT_BYTES_MAX = 64 << 10 };
+
+/* A builder never shrinks, and no client pays for it. So replace it after a large batch. */
+static void write_end(struct brk_journal_writer *writer)
+{
+    struct sti_batch_builder *fresh;
+    if (sti_batch_builder_len(writer->builder) > KEPT_BYTES_MAX &&
+        sti_batch_builder_new(&fresh, STI_CODEC_NONE, 0, NULL) == STI_OK) {
+        sti_batch_builder_free(writer->builder);
+        writer->builder = fresh;
+    }
+    brk_partition_unref(writer->batch.part);
+    writer->busy = false;
+}
+
+static void done_run(struct sti_task *task)
+{
+    struct brk_journal_writer *writer = STI_CONTAINER_OF(task, struct brk_journal_writer, task);
+    write_end(writer);
+    writer->done(writer);
+}
+
+static void append_done(struct brk_batch *batch, int status, const struct sti_err *err)
+{
+    struct brk_journal_writer *writer = STI_CONTAINER_OF(batch, struct brk_journal_writer, batch);
+    const struct sti_host *host = batch->part->broker->host;
+    writer->status = status;
+    if (status != STI_OK) {
+        writer->err = *err;
+    }
+    /* Run the task on this thread if possible, to save a thread switch. */
+    if (atomic_exchange(&writer->handoff, 1) == 1 &&
+        !host->strand_try_run(host->ctx, writer->strand, &writer->task)) {
+        host->strand_post(host->ctx, writer->strand, &writer->task);
+    }
+}
+
+/* Finish the records of the builder, and point the batch at them. */
+static int batch_fill(struct brk_journal_writer *writer)
+{
+    const struct sti_transaction *transaction = writer->batch.transaction;
+    const uint8_t *data;
+    size_t len;
+    int rc = sti_batch_builder_finish(writer->builder, &data, &len, &writer->err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    if (transaction != NULL) { /* the batch has no sequence; the builder's memory is writable */
+        uint8_t *rest = (uint8_t *)(uintptr_t)data + STI_BATCH_PATCH_LEN;
+        sti_batch_number(rest, len, transaction->producer_id, transaction->epoch, -1);
+        sti_batch_set_transactional(rest, len, true);
+    }
+    rc = sti_batch_header_decode(data, len, &writer->batch.header, &writer->err);
+    if (rc == STI_OK) {
+        struct sti_slice slice = sti_slice_borrow(data, len);
+        brk_batch_set_payload(&writer->batch, &slice, 1);
+        rc = transaction == NULL ? STI_OK : brk_transaction_check(&writer->batch, &writer->err);
+    }
+    return rc;
+}
+
+bool brk_journal_write(struct brk_journal_writer *writer, struct brk_partition *part,
+                       const struct sti_transaction *transaction, const struct sti_request *request)
+{
+    STI_ASSERT(!writer->busy);
+    writer->status = STI_OK;
+    sti_err_clear(&writer->err);
+    if (sti_batch_builder_count(writer->builder) == 0) {
+        return true;
+    }
+    writer->batch = (struct brk_batch){.part = part,
+                                       .request = request,
+                                       .transaction = transaction,
+                                       .done = append_done,
+                                       .acks = STI_ACKS_QUORUM,
+                                       .started_us = sti_now_us(part->broker->host),
+                                       .slices = writer->slices};
+    writer->busy = true;
+    brk_partition_ref(part);
+    atomic_store(&writer->handoff, 0);
+    int rc = batch_fill(writer);
+    if (rc == STI_OK) {
+        rc = brk_log_append(part, &writer->batch, BRK_APPEND_INLINE, &writer->err);
+    }
+    if (rc != STI_OK) {
+        writer->status = rc;
+    } else if (atomic_exchange(&writer->handoff, 1) == 0) {
+        return false;
+    }
+    write_end(writer);
+    return true;
+}
+
+bool brk_journal_cancel(struct brk_journal_writer *writer)
+{
+    struct brk_partition *part = writer->batch.part;
+    if (!writer->busy || !brk_batch_cancel(part, &writer->batch)) {
+        return false;
+    }
+    writer->status = sti_err_set(&writer->err, STI_E_TIMED_OUT, "%s-%d: not acknowledged in time",
+                                 part->topic, part->index);
+    write_end(writer);
+    return true;
+}
+
+bool brk_journal_writer_init(struct brk_journal_writer *writer, struct sti_strand *strand,
+                             void (*done)(struct brk_journal_writer *writer))
+{
+    writer->strand = strand;
+    writer->done = done;
+    writer->task.run = done_run;
+    return sti_batch_builder_new(&writer->builder, STI_CODEC_NONE, 0, NULL) == STI_OK;
+}
+
+void brk_journal_writer_fini(struct brk_journal_writer *writer)
+{
+    sti_batch_builder_free(writer->builder);
+}

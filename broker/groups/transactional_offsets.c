@@ -1,0 +1,658 @@
+/* transactional_offsets.c -- commits of offsets in a transaction.
+ *
+ * Such a commit is *staged*, and its partitions are *pending*, from its check until its transaction
+ * ends. It takes effect when a commit marker is below the high watermark, in those partitions that
+ * have no later record.
+ *
+ *     group->calls -> unwritten -> writing -> the client is answered -> staged -> the marker
+ *
+ * It passes through the queue of its group, so that it overtakes no earlier commit. Then it gets a
+ * batch and a writer of its own, because that batch may wait for the coordinator of the transaction.
+ *
+ * Nothing here depends on the last stable offset, which the transactions of other groups hold back.
+ * But compaction ends at that offset, and a load reads all records after it. So a transaction is
+ * aborted if it stays open for BRK_EVICT_US, and broker.coordinator_log_bytes_max are written meanwhile.
+ */
+#include "broker/groups/shard.h"
+
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "lib/base/siphash.h"
+
+enum {
+    WAIT_US = 5000000,   /* the longest wait for a write, and for the end of transactions */
+    WAITER_BYTES = 4096, /* more than its memory: each tick visits it */
+    WRITER_BYTES = 4352, /* an empty batch builder; a commit pays for it until it is written */
+    WAKE_MAX = 64,       /* if more calls wait in a group, the timer checks them */
+    CALLERS_MAX = 4096,  /* in a group */
+    CALLER_IDLE_S = 3600
+};
+
+struct grp_staged {
+    struct list_node node;     /* in a list of the shard, or in `later` of another one */
+    struct list_node in_group; /* in group->staged */
+    struct list_node in_slot;  /* while it is in shard->staged: in shard->staged_slots */
+    struct list later;         /* while it is in shard->staged: the others of its producer */
+    struct grp_shard *shard;
+    uint32_t generation;
+    uint64_t serial;
+    uint64_t created_us;
+    struct sti_transaction transaction; /* `id` is borrowed from `client` */
+    struct sti_group_call *client;      /* NULL once it is answered */
+    struct sti_group_call *copy;        /* has the rows */
+    char *text, *text_end;              /* during a load: free space for the strings of rows */
+    int64_t offset;                     /* of its batch in the log */
+    int64_t since;                      /* its marker is not below this offset */
+    struct grp_charge charge;
+    struct brk_journal_writer writer;
+};
+
+_Static_assert(sizeof(struct grp_staged) + sizeof(struct sti_group_call) <= GRP_STAGED_BYTES,
+               "the cost covers the memory");
+
+/* The cost of a staged commit whose records take `len` bytes. They are in its copy and its batch. */
+static size_t cost_of(uint32_t rows, size_t len)
+{
+    return GRP_STAGED_BYTES + rows * (sizeof(struct sti_group_row) + sizeof(void *)) + 2 * len;
+}
+
+/* Queue the waiting calls of a group for a check. A long list is left to the timer, which rests. */
+static void wake_waiters(struct grp_shard *shard, struct grp_group *group)
+{
+    const struct list_node *node = list_first(&group->waiters);
+    for (int i = 0; node != NULL && i < WAKE_MAX; i++) {
+        node = list_next(&group->waiters, node);
+    }
+    if (node == NULL) {
+        list_move_all(&shard->woken, &group->waiters);
+    } else {
+        grp_shard_schedule(shard, sti_now_us(shard->broker->host));
+    }
+}
+
+static void staged_free(struct grp_staged *staged)
+{
+    struct grp_group *group = grp_find(&staged->shard->groups, staged->copy->group);
+    if (group != NULL) {
+        wake_waiters(staged->shard, group);
+    }
+    list_remove(&staged->node);
+    list_remove(&staged->in_group);
+    list_remove(&staged->in_slot);
+    grp_charge_end(&staged->charge);
+    free(staged->copy);
+    free(staged);
+}
+
+/* The queue of commits has failed the copy. */
+static void on_refused(struct sti_group_call *copy)
+{
+    struct grp_staged *staged = copy->user;
+    grp_call_end(staged->client, copy->status, copy->leader_hint, &copy->err);
+    staged_free(staged);
+}
+
+/* @param copy  given; may be NULL @return NULL if memory has run out */
+static struct grp_staged *staged_new(struct grp_shard *shard, struct grp_group *group,
+                                     struct sti_group_call *copy)
+{
+    struct grp_staged *staged = copy == NULL ? NULL : calloc(1, sizeof *staged);
+    if (staged == NULL) {
+        free(copy);
+        return NULL;
+    }
+    staged->shard = shard;
+    staged->generation = shard->generation;
+    staged->serial = ++shard->staged_serial;
+    staged->created_us = sti_now_us(shard->broker->host);
+    staged->copy = copy;
+    staged->text = copy->user;
+    copy->user = staged;
+    copy->transaction = &staged->transaction;
+    list_push_back(&group->staged, &staged->in_group);
+    return staged;
+}
+
+/* ---- outcomes ------------------------------------------------------------------------------ */
+
+static struct list *slot_of(struct grp_shard *shard, int64_t producer_id)
+{
+    return &shard->staged_slots[siphash_slot((uint64_t)producer_id, "", 0) % GRP_STAGED_SLOTS];
+}
+
+/* Return the first staged commit of a producer that is in the log, or NULL. */
+static struct grp_staged *first_of(struct grp_shard *shard, int64_t producer_id)
+{
+    struct list *slot = slot_of(shard, producer_id);
+    LIST_FOR_EACH (first, slot, struct grp_staged, in_slot) {
+        if (first->transaction.producer_id == producer_id) {
+            return first;
+        }
+    }
+    return NULL;
+}
+
+/* Let a commit that is in the log wait for its marker. @return the first one of its producer */
+static struct grp_staged *await_marker(struct grp_staged *staged, int64_t offset)
+{
+    struct grp_staged *first = first_of(staged->shard, staged->transaction.producer_id);
+    staged->offset = offset;
+    if (first != NULL) {
+        list_push_back(&first->later, &staged->node);
+        return first;
+    }
+    list_push_back(&staged->shard->staged, &staged->node);
+    list_push_back(slot_of(staged->shard, staged->transaction.producer_id), &staged->in_slot);
+    return staged;
+}
+
+/* Apply or discard a staged commit, and free it. @return the next one of its producer, or NULL */
+static struct grp_staged *finish(struct grp_staged *staged, bool commit, int64_t now_ms)
+{
+    struct grp_staged *next = LIST_OBJECT(list_pop_front(&staged->later), struct grp_staged, node);
+    if (next != NULL) {
+        next->since = staged->since;
+        list_move_all(&next->later, &staged->later);
+        list_insert_after(&staged->node, &next->node);
+        list_insert_after(&staged->in_slot, &next->in_slot);
+    }
+    grp_apply_call(staged->shard, staged->copy, commit ? staged->offset : -1, now_ms);
+    staged_free(staged);
+    return next;
+}
+
+/* Finish those commits of a producer whose transactions have ended.
+ * @param store  as with brk_transaction_outcome */
+static void settle(struct grp_staged *first, struct sti_storage_partition *store)
+{
+    struct grp_shard *shard = first == NULL ? NULL : first->shard;
+    enum sti_outcome outcome;
+    /* In a later leader epoch, the log may have another batch at that offset. */
+    while (first != NULL && brk_has_transactions(shard->broker) &&
+           brk_transaction_outcome(shard->part, store, first->transaction.producer_id,
+                                   first->offset, &first->since, &outcome) == STI_OK &&
+           outcome != STI_OUTCOME_NONE &&
+           brk_partition_snapshot(shard->part).leader_epoch == shard->leader_epoch) {
+        first = finish(first, outcome == STI_OUTCOME_COMMIT, brk_clock_stamp(shard->broker));
+    }
+}
+
+/* ---- writing ------------------------------------------------------------------------------- */
+
+int grp_stage(struct grp_shard *shard, struct grp_group *group, struct sti_group_call *call,
+              size_t len, struct pool_account *payer, struct sti_err *err)
+{
+    size_t cost = cost_of(call->row_count, len) + WRITER_BYTES;
+    int rc = grp_check_room(NULL, payer, cost, err);
+    struct grp_staged *staged = rc == STI_OK ? staged_new(shard, group, grp_call_copy(call)) : NULL;
+    if (staged == NULL) {
+        return rc != STI_OK ? rc : sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
+    }
+    grp_charge_set(&staged->charge, payer, cost);
+    staged->transaction = *call->transaction;
+    staged->client = call;
+    staged->copy->request = call->request;
+    staged->copy->done = on_refused;
+    grp_call_state(staged->copy)->shard = shard; /* a client waits for this commit */
+    grp_commit_rows(shard, staged->copy, len);
+    return STI_OK;
+}
+
+void grp_staged_dequeue(struct grp_shard *shard, struct sti_group_call *copy)
+{
+    struct grp_staged *staged = copy->user;
+    list_push_back(&shard->unwritten, &staged->node);
+}
+
+static void answer(struct grp_staged *staged)
+{
+    struct sti_group_call *call = staged->client;
+    struct sti_err err = staged->writer.err;
+    int rc = staged->writer.status;
+    int32_t leader = -1;
+    call->transaction_refused = rc == STI_E_FENCED || rc == STI_E_UNKNOWN_PRODUCER ||
+                                rc == STI_E_NO_TRANSACTION || rc == STI_E_INVALID_ARGUMENT ||
+                                rc == STI_E_CONCURRENT_TRANSACTIONS ||
+                                rc == STI_E_RESOURCE_EXHAUSTED;
+    if (rc == STI_E_THROTTLED) {
+        call->retry_after_ms = GRP_RETRY_US / 1000;
+    } else if (rc != STI_OK && !call->transaction_refused) {
+        rc = grp_write_error(staged->shard, &staged->writer, &leader, &err);
+    }
+    staged->client = NULL;
+    staged->transaction.id = NULL;
+    staged->copy->request = NULL;
+    grp_call_end(call, rc, leader, &err);
+}
+
+/* A batch in the log shares the outcome of its transaction, even if its client got an error.
+ * @return the first commit of its producer that awaits a marker, if this one now does; else NULL */
+static struct grp_staged *write_ended(struct grp_staged *staged)
+{
+    list_remove(&staged->node);
+    brk_journal_writer_fini(&staged->writer);
+    grp_charge_set(&staged->charge, staged->charge.account, staged->charge.bytes - WRITER_BYTES);
+    answer(staged);
+    if (staged->generation != staged->shard->generation) {
+        staged_free(staged);
+    } else if (brk_journal_is_appended(&staged->writer)) {
+        return await_marker(staged, staged->writer.batch.entry.base_offset);
+    } else {
+        (void)finish(staged, false, 0);
+    }
+    return NULL;
+}
+
+static void on_written(struct brk_journal_writer *writer)
+{
+    struct grp_staged *staged = STI_CONTAINER_OF(writer, struct grp_staged, writer);
+    struct grp_shard *shard = staged->shard;
+    settle(write_ended(staged), NULL);
+    grp_flush(shard);
+    grp_shard_finish_stop(shard);
+}
+
+static int fill_batch(struct grp_staged *staged, int64_t now_ms, struct sti_err *err)
+{
+    const struct sti_group_call *copy = staged->copy;
+    const struct grp_group *group = grp_find(&staged->shard->groups, copy->group);
+    int rc = brk_journal_writer_init(&staged->writer, &staged->shard->strand, on_written)
+                 ? STI_OK
+                 : sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    for (uint32_t i = 0; rc == STI_OK && i < copy->row_count; i++) {
+        const struct sti_group_row *row = copy->rows[i];
+        /* The tombstones of a deleted topic may already be in the log. */
+        if (grp_find_partition(group, row->topic, row->topic_id, row->partition) != NULL) {
+            rc = grp_write_offset(staged->writer.builder, copy->group, group, row, &staged->charge,
+                                  now_ms, err);
+        }
+    }
+    return rc;
+}
+
+void grp_write_staged(struct grp_shard *shard, int64_t now_ms)
+{
+    for (struct list_node *node; (node = list_pop_front(&shard->unwritten)) != NULL;) {
+        struct grp_staged *staged = STI_CONTAINER_OF(node, struct grp_staged, node);
+        list_push_back(&shard->writing, node);
+        staged->writer.status = fill_batch(staged, now_ms, &staged->writer.err);
+        if (staged->writer.status != STI_OK ||
+            brk_journal_write(&staged->writer, shard->part, &staged->transaction,
+                              staged->client->request)) {
+            settle(write_ended(staged), NULL);
+        }
+    }
+}
+
+/* This can run while a batch is filled. So it settles nothing: that could queue a group again which
+ * the batch already has. The marker of an unacknowledged write is still to come anyway. */
+static void cancel(struct grp_staged *staged)
+{
+    if (brk_journal_cancel(&staged->writer)) {
+        (void)write_ended(staged);
+    }
+}
+
+uint32_t grp_cancel_staged(struct grp_group *group)
+{
+    uint32_t count = 0;
+    LIST_FOR_EACH_SAFE (staged, &group->staged, struct grp_staged, in_group) {
+        cancel(staged); /* has no effect before and after the write */
+        count++;
+    }
+    return count;
+}
+
+/* ---- loading ------------------------------------------------------------------------------- */
+
+/* Find or add the staged commit of a batch. @return NULL if memory has run out */
+static struct grp_staged *staged_of(struct grp_shard *shard, const struct sti_batch_header *header,
+                                    const struct grp_staged_row *from)
+{
+    static const uint8_t any[16];
+    struct grp_staged *staged = first_of(shard, header->producer_id);
+    if (staged != NULL && !list_is_empty(&staged->later)) {
+        staged = LIST_OBJECT(list_last(&staged->later), struct grp_staged, node);
+    }
+    if (staged != NULL && staged->offset == header->base_offset) {
+        return staged;
+    }
+    size_t len = (size_t)header->total_len;
+    staged =
+        staged_new(shard, from->group,
+                   grp_internal_call(from->group->name, "", any, header->record_count, len, NULL));
+    if (staged != NULL) {
+        struct pool_account *payer = pool_open(shard->groups.pool, from->owner);
+        grp_charge_set(&staged->charge, payer, cost_of(staged->copy->row_count, len));
+        pool_close(payer);
+        staged->transaction.producer_id = header->producer_id;
+        staged->since = shard->load.end; /* if its marker is earlier, the replay finishes it */
+        staged->text_end = staged->text + len;
+        staged->copy->row_count = 0;
+        (void)await_marker(staged, header->base_offset);
+    }
+    return staged;
+}
+
+static int replay_staged(struct grp_shard *shard, const struct sti_batch_header *header,
+                         const struct sti_record *record, struct sti_err *err)
+{
+    struct grp_staged_row from;
+    int rc = grp_read_staged(&shard->groups, record, &from, err);
+    if (rc != STI_OK || from.group == NULL) {
+        return rc;
+    }
+    struct grp_staged *staged = staged_of(shard, header, &from);
+    if (staged == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+    struct sti_group_call *copy = staged->copy;
+    if (strcmp(copy->group, from.group->name) != 0 ||
+        grp_row_text_len(&from.row) > (size_t)(staged->text_end - staged->text)) {
+        return sti_err_set(err, STI_E_UNSUPPORTED,
+                           "a transactional batch is compressed, or has several groups");
+    }
+    grp_row_copy(copy->rows[copy->row_count++], &from.row, &staged->text);
+    grp_hold_row(from.group, &from.row, true);
+    return STI_OK;
+}
+
+int grp_replay(struct coordinator_replay *load, const struct sti_batch_header *header,
+               const struct sti_record *record, struct sti_err *err)
+{
+    struct grp_shard *shard = STI_CONTAINER_OF(load, struct grp_shard, load);
+    if ((header->attributes & STI_BATCH_CONTROL) != 0) {
+        for (struct grp_staged *first = first_of(shard, header->producer_id); first != NULL;) {
+            first = finish(first, header->base_sequence != 0, header->max_timestamp);
+        }
+        return STI_OK;
+    }
+    return (header->attributes & STI_BATCH_TRANSACTIONAL) != 0
+               ? replay_staged(shard, header, record, err)
+               : grp_read_record(&shard->groups, record, err);
+}
+
+/* ---- calls that wait ----------------------------------------------------------------------- */
+
+/* A call that waits for the commits that were staged before it. Later ones could starve it.
+ * With `refreshes`, it waits for a refresh of its group instead, which each tick checks. */
+struct waiter {
+    struct list_node node;     /* in shard->waiters */
+    struct list_node in_group; /* in group->waiters or shard->woken */
+    struct sti_group_call *call;
+    grp_resume_fn *resume;
+    uint64_t serial, due_us;
+    uint32_t row; /* each row before this one was stable at some time */
+    struct grp_charge charge;
+    struct sti_task task; /* resumes the call in a turn of its client */
+    uint32_t generation;  /* of the shard, at the end of the wait */
+    bool stable, refreshes;
+};
+
+struct brk_open_transaction grp_oldest_staged(const struct grp_group *group, uint64_t now_us)
+{
+    const struct grp_staged *staged =
+        LIST_OBJECT(list_first(&group->staged), struct grp_staged, in_group);
+    struct brk_open_transaction oldest = {.age_ms = 0};
+    if (staged != NULL) {
+        oldest.producer_id = staged->transaction.producer_id;
+        oldest.age_ms = (int64_t)(now_us - staged->created_us) / 1000;
+    }
+    return oldest;
+}
+
+static bool is_pending(const struct grp_group *group, const struct sti_group_row *row)
+{
+    const struct grp_topic *topic = grp_find_topic(group, row->topic);
+    return row->status == STI_OK && topic != NULL && row->partition >= 0 &&
+           row->partition < topic->count && topic->partitions[row->partition].staged > 0;
+}
+
+/* @param group  of the call; may be NULL */
+static bool must_wait(const struct grp_group *group, struct waiter *w)
+{
+    const struct sti_group_call *call = w->call;
+    if (w->refreshes) {
+        return group != NULL && group->stale && group->refresh_serial <= w->serial;
+    }
+    const struct grp_staged *oldest =
+        group == NULL ? NULL : LIST_OBJECT(list_first(&group->staged), struct grp_staged, in_group);
+    if (oldest == NULL || oldest->serial > w->serial) {
+        return false;
+    }
+    if (call->operation != STI_GROUP_OFFSETS) { /* with members, it is refused at once */
+        return group->member_count == 0 || call->operation == STI_GROUP_DELETE_OFFSETS;
+    }
+    while (call->rows != NULL && w->row < call->row_count &&
+           !is_pending(group, call->rows[w->row])) {
+        w->row++;
+    }
+    return call->rows == NULL || w->row < call->row_count;
+}
+
+static void waiter_park(struct grp_shard *shard, struct grp_group *group, struct waiter *w)
+{
+    if (w->refreshes) {
+        grp_shard_schedule(shard, sti_now_us(shard->broker->host) + GRP_RETRY_US);
+    } else {
+        list_push_back(&group->waiters, &w->in_group);
+    }
+    grp_shard_schedule(shard, w->due_us);
+}
+
+static void wait_begin(struct grp_shard *shard, struct waiter wanted)
+{
+    struct sti_group_call *call = wanted.call;
+    struct grp_group *group = grp_find(&shard->groups, call->group);
+    struct sti_err err;
+    if (!must_wait(group, &wanted)) {
+        wanted.resume(shard, call, true);
+        return;
+    }
+    if (grp_admit_query(shard->broker, call->request, WAITER_BYTES, &wanted.charge,
+                        &call->retry_after_ms, &err) != STI_OK) {
+        grp_call_end(call, err.code, -1, &err);
+        return;
+    }
+    struct waiter *w = malloc(sizeof *w);
+    if (w == NULL) {
+        grp_charge_end(&wanted.charge);
+        wanted.resume(shard, call, false);
+        return;
+    }
+    *w = wanted;
+    w->due_us = grp_answer_due(call->request, sti_now_us(shard->broker->host), WAIT_US);
+    list_push_back(&shard->waiters, &w->node);
+    waiter_park(shard, group, w);
+}
+
+void grp_await_stable(struct grp_shard *shard, struct sti_group_call *call, grp_resume_fn *resume)
+{
+    wait_begin(shard,
+               (struct waiter){.call = call, .resume = resume, .serial = shard->staged_serial});
+}
+
+void grp_await_refresh(struct grp_shard *shard, struct sti_group_call *call, grp_resume_fn *resume)
+{
+    wait_begin(shard, (struct waiter){.call = call,
+                                      .resume = resume,
+                                      .serial = shard->refresh_serial,
+                                      .refreshes = true});
+}
+
+static void waiter_run(struct sti_task *task)
+{
+    struct waiter *w = STI_CONTAINER_OF(task, struct waiter, task);
+    struct grp_shard *shard = grp_call_state(w->call)->shard;
+    brk_journal_measure(&shard->waiting, w->call->request);
+    grp_charge_end(&w->charge);
+    w->resume(shard, w->call, w->stable && w->generation == shard->generation);
+    free(w);
+    grp_flush(shard);
+}
+
+/* End the wait of a call, or let it wait until the next check. */
+static void waiter_check(struct grp_shard *shard, struct waiter *w, uint64_t now)
+{
+    struct grp_group *group = grp_find(&shard->groups, w->call->group);
+    bool stable = !must_wait(group, w);
+    list_remove(&w->in_group);
+    if (!stable && now < w->due_us &&
+        brk_request_check_alive(shard->broker, w->call->request) == STI_OK) {
+        waiter_park(shard, group, w);
+        return;
+    }
+    list_remove(&w->node);
+    w->task.run = waiter_run;
+    w->generation = shard->generation;
+    /* An unload discards the staged commits, and the next load can end before the task runs. */
+    w->stable = stable && shard->state == GRP_SERVING;
+    grp_shard_run(shard, w->call->request, &w->task, false);
+}
+
+/* @param all  false: only those in shard->woken */
+static void resume_waiters(struct grp_shard *shard, bool all, uint64_t now)
+{
+    if (all) {
+        LIST_FOR_EACH_SAFE (w, &shard->waiters, struct waiter, node) {
+            waiter_check(shard, w, now);
+        }
+    }
+    for (struct list_node *node; (node = list_pop_front(&shard->woken)) != NULL;) {
+        waiter_check(shard, STI_CONTAINER_OF(node, struct waiter, in_group), now);
+    }
+}
+
+int grp_check_stable(const struct grp_group *group, struct sti_err *err)
+{
+    return group == NULL || list_is_empty(&group->staged)
+               ? STI_OK
+               : sti_err_set(err, STI_E_UNSTABLE_OFFSET,
+                             "an open transaction has committed offsets of group %.80s: wait for "
+                             "its end, or abort it",
+                             group->name);
+}
+
+/* ---- time and roles ------------------------------------------------------------------------ */
+
+void grp_evict_transactions(struct grp_shard *shard, uint64_t now)
+{
+    int64_t max = shard->broker->partitions->conf->coordinator_log_bytes_max;
+    if (max > 0 && now >= shard->evict_us) {
+        brk_transactions_evict(shard->part, shard->evict_end, (uint64_t)max);
+        shard->evict_end = brk_partition_snapshot(shard->part).high_watermark;
+        shard->evict_us = now + BRK_EVICT_US;
+    }
+}
+
+void grp_settle(struct grp_shard *shard, bool all)
+{
+    STI_ASSERT_ON_STRAND(&shard->strand);
+    uint64_t now = sti_now_us(shard->broker->host);
+    LIST_FOR_EACH_SAFE (staged, &shard->writing, struct grp_staged, node) {
+        if (now < staged->writer.batch.started_us + WAIT_US) {
+            break;
+        }
+        cancel(staged);
+    }
+    pthread_mutex_lock(&shard->broker->groups->mu);
+    const struct grp_ended ended = shard->ended;
+    shard->ended.all = false;
+    shard->ended.count = 0;
+    pthread_mutex_unlock(&shard->broker->groups->mu);
+    struct sti_storage_partition *store =
+        list_is_empty(&shard->staged) ? NULL : brk_partition_read_begin(shard->part);
+    if (all || ended.all) {
+        LIST_FOR_EACH_SAFE (first, &shard->staged, struct grp_staged, node) {
+            settle(first, store);
+        }
+    }
+    for (uint32_t i = 0; i < ended.count; i++) {
+        settle(first_of(shard, ended.producer_ids[i]), store);
+    }
+    if (store != NULL) {
+        brk_partition_read_end(shard->part);
+    }
+    resume_waiters(shard, all, now);
+}
+
+void grp_staged_clear(struct grp_shard *shard)
+{
+    LIST_FOR_EACH_SAFE (staged, &shard->writing, struct grp_staged, node) {
+        cancel(staged);
+    }
+    for (struct list_node *node; (node = list_first(&shard->staged)) != NULL;) {
+        (void)finish(STI_CONTAINER_OF(node, struct grp_staged, node), false, 0);
+    }
+    resume_waiters(shard, true, GRP_NEVER);
+}
+
+/* ---- delayed commits ----------------------------------------------------------------------- */
+
+struct grp_caller {
+    int64_t producer_id;
+    uint64_t used_us;
+    struct brk_caller connection;
+};
+
+static bool is_idle(const struct grp_caller *caller, uint64_t now)
+{
+    return now - caller->used_us > CALLER_IDLE_S * UINT64_C(1000000);
+}
+
+/* Find or add the entry of a producer, and make it the last one. A producer whose entry was
+ * replaced only has to repeat one call. @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_UNAVAILABLE */
+static int caller_touch(struct grp_group *group, int64_t producer_id, uint64_t now,
+                        struct pool_account *payer, struct sti_err *err)
+{
+    uint32_t count = group->caller_count, at = 0;
+    while (at < count && group->callers[at].producer_id != producer_id) {
+        at++;
+    }
+    struct grp_caller caller = at < count ? group->callers[at] : (struct grp_caller){0};
+    if (at == count && count > 0 && (count == CALLERS_MAX || is_idle(group->callers, now))) {
+        at = 0;
+    } else if (at == count) {
+        size_t bytes = ++count * sizeof caller;
+        int rc = grp_check_room(&group->callers_charge, payer, bytes, err);
+        struct grp_caller *callers = rc == STI_OK ? realloc(group->callers, bytes) : NULL;
+        if (callers == NULL) {
+            return rc != STI_OK ? rc : sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
+        }
+        grp_charge_set(&group->callers_charge, payer, bytes);
+        group->callers = callers;
+        group->caller_count = count;
+    }
+    caller.producer_id = producer_id;
+    caller.used_us = now;
+    memmove(&group->callers[at], &group->callers[at + 1], (count - 1 - at) * sizeof caller);
+    group->callers[count - 1] = caller;
+    return STI_OK;
+}
+
+int grp_admit_caller(struct grp_shard *shard, struct grp_group *group,
+                     const struct sti_group_call *call, struct pool_account *payer, int32_t *leader,
+                     struct sti_err *err)
+{
+    const struct sti_host *host = shard->broker->host;
+    uint64_t now = sti_now_us(host);
+    /* A new group must not expire before the retry. */
+    group->active_ms = brk_clock_stamp(shard->broker);
+    int rc = caller_touch(group, call->transaction->producer_id, now, payer, err);
+    if (rc != STI_OK ||
+        brk_caller_admit(&group->callers[group->caller_count - 1].connection, call->request, now)) {
+        return rc;
+    }
+    *leader = host->node->node_id;
+    return sti_err_set(err, STI_E_UNAVAILABLE,
+                       "the call came on another connection, and may be a delayed one; try again");
+}
+
+void grp_expire_callers(struct grp_group *group, uint64_t now_us)
+{
+    if (group->caller_count > 0 && is_idle(&group->callers[group->caller_count - 1], now_us)) {
+        grp_forget_callers(group);
+    }
+}

@@ -1,0 +1,447 @@
+/* log_locations.c -- knows in which storage instance the log of a replica is.
+ *
+ * A replica normally has one copy, and an open looks for it in every instance. A move makes a second
+ * one. Before that, it writes a row into a note of the metadata plugin. The row alone then says which
+ * copy counts, until the other one is removed. So a replica without a row has at most one copy, and
+ * that copy is complete. Several instances may still show a log, because one wraps another or
+ * because the note was lost. The one that has all offsets then counts, but only the topic's own
+ * instance if that has a copy. Otherwise the replica stays offline. Its copies stay too, unless
+ * another node has the records and replaces them.
+ *
+ * A replica in storage that is not durable has a row too, because a restart leaves nothing to find.
+ *
+ * A change takes effect in memory at once, and is durable after brk_places_save. A dropped row is
+ * obeyed until then, because a restart would still find it.
+ */
+#include <search.h>
+#include <stdlib.h>
+
+#include "broker/catalog/catalog.h"
+#include "broker/partition/internal.h"
+#include "streamit/internal/cluster.pb-c.h"
+
+enum { SAVE_DELAY_US = 100000 /* rows that nothing waits for are written together */ };
+
+static const char note_name[] = "places";
+
+struct key {
+    uint8_t topic_id[16];
+    int32_t partition;
+};
+
+struct row {
+    struct key key; /* must be first */
+    struct list_node node;
+    struct brk_place place;
+    uint64_t version; /* of its last change; 0: it was loaded */
+    bool dropped;
+};
+
+static struct brk_places *places_of(const struct broker *broker)
+{
+    return &broker->partitions->moves.places;
+}
+
+static int compare_keys(const void *a, const void *b)
+{
+    return memcmp(a, b, sizeof(struct key));
+}
+
+/* @return the row; NULL if there is none and `add` is false, or if memory has run out */
+static struct row *row_find(struct brk_places *places, const uint8_t topic_id[16],
+                            int32_t partition, bool add)
+{
+    STI_ASSERT_LOCKED(&places->mu);
+    struct key key = {.partition = partition};
+    memcpy(key.topic_id, topic_id, sizeof key.topic_id);
+    struct row **found = (struct row **)tfind(&key, &places->tree, compare_keys);
+    struct row *row = found == NULL && add ? calloc(1, sizeof *row) : NULL;
+    if (row == NULL) {
+        return found != NULL ? *found : NULL;
+    }
+    row->key = key;
+    if (tsearch(row, &places->tree, compare_keys) == NULL) {
+        free(row);
+        return NULL;
+    }
+    list_push_back(&places->rows, &row->node);
+    return row;
+}
+
+static void row_free(struct brk_places *places, struct row *row)
+{
+    (void)tdelete(row, &places->tree, compare_keys);
+    list_remove(&row->node);
+    free(row);
+}
+
+static void row_set(struct row *row, const char *storage, const char *other)
+{
+    (void)snprintf(row->place.storage, sizeof row->place.storage, "%s", storage);
+    (void)snprintf(row->place.other, sizeof row->place.other, "%s", other);
+}
+
+static void row_drop(struct brk_places *places, struct row *row)
+{
+    row->place.other[0] = '\0';
+    row->dropped = true;
+    row->version = ++places->version;
+}
+
+static void save_soon(struct broker *broker)
+{
+    struct brk_moves *moves = &broker->partitions->moves;
+    if (atomic_load(&moves->started)) {
+        brk_ticker_schedule(&moves->ticker, sti_now_us(broker->host) + SAVE_DELAY_US);
+    }
+}
+
+/* ---- the rows -------------------------------------------------------------------------------- */
+
+void brk_places_init(struct brk_places *places)
+{
+    pthread_mutex_init(&places->write_mu, NULL);
+    pthread_mutex_init(&places->mu, NULL);
+}
+
+void brk_places_fini(struct brk_places *places)
+{
+    LIST_FOR_EACH_SAFE (row, &places->rows, struct row, node) {
+        row_free(places, row);
+    }
+    pthread_mutex_destroy(&places->mu);
+    pthread_mutex_destroy(&places->write_mu);
+}
+
+bool brk_place_get(struct broker *broker, const uint8_t topic_id[16], int32_t partition,
+                   struct brk_place *out)
+{
+    struct brk_places *places = places_of(broker);
+    pthread_mutex_lock(&places->mu);
+    const struct row *row = row_find(places, topic_id, partition, false);
+    *out = row != NULL ? row->place : (struct brk_place){.storage = ""};
+    pthread_mutex_unlock(&places->mu);
+    return row != NULL;
+}
+
+int brk_place_set(const struct brk_partition *part, const struct sti_binding *storage,
+                  const char *other, struct sti_err *err)
+{
+    struct brk_places *places = places_of(part->broker);
+    bool needed = other[0] != '\0' || !brk_is_durable(storage);
+    pthread_mutex_lock(&places->mu);
+    struct row *row = row_find(places, part->topic_id, part->index, needed);
+    bool changes = row != NULL && (row->dropped == needed || strcmp(row->place.other, other) != 0 ||
+                                   strcmp(row->place.storage, storage->name) != 0);
+    if (changes) {
+        row_set(row, storage->name, other);
+        row->dropped = !needed;
+        row->version = ++places->version;
+    }
+    pthread_mutex_unlock(&places->mu);
+    if (changes) {
+        save_soon(part->broker);
+    }
+    return row != NULL || !needed ? STI_OK : sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+}
+
+void brk_places_prune(struct broker *broker)
+{
+    struct brk_places *places = places_of(broker);
+    const struct cat_image *image = cat_get(broker->catalog);
+    pthread_mutex_lock(&places->mu);
+    LIST_FOR_EACH (row, &places->rows, struct row, node) {
+        const struct cat_topic *topic = cat_find_id(image, row->key.topic_id);
+        bool local = topic != NULL && row->key.partition < topic->partition_count &&
+                     cat_replica_index(&topic->partitions[row->key.partition],
+                                       broker->host->node->node_id) >= 0;
+        if (!local && row->version == 0) { /* a newer row may be ahead of the image */
+            row_drop(places, row);
+        }
+    }
+    pthread_mutex_unlock(&places->mu);
+    cat_unref(image);
+}
+
+bool brk_places_name(struct broker *broker, const char *storage)
+{
+    struct brk_places *places = places_of(broker);
+    bool found = false;
+    pthread_mutex_lock(&places->mu);
+    LIST_FOR_EACH (row, &places->rows, struct row, node) {
+        found = found || strcmp(row->place.other, storage) == 0 ||
+                (!row->dropped && strcmp(row->place.storage, storage) == 0);
+    }
+    pthread_mutex_unlock(&places->mu);
+    return found;
+}
+
+/* ---- the note -------------------------------------------------------------------------------- */
+
+int brk_places_load(struct broker *broker, struct sti_err *err)
+{
+    struct brk_places *places = places_of(broker);
+    void *data = NULL;
+    size_t len = 0;
+    int rc = sti_metadata_of(&broker->metadata)
+                 ->note_get(broker->metadata.self, note_name, &data, &len, err);
+    if (rc != STI_OK) {
+        return rc == STI_E_NOT_FOUND ? STI_OK : rc;
+    }
+    Streamit__Internal__Places *note = streamit__internal__places__unpack(NULL, len, data);
+    free(data);
+    rc = note == NULL ? STI_E_DATA_LOSS : STI_OK;
+    pthread_mutex_lock(&places->mu);
+    for (size_t i = 0; rc == STI_OK && i < note->n_rows; i++) {
+        const Streamit__Internal__Place *from = note->rows[i];
+        struct row *row = NULL;
+        if (from->topic_id.len != 16 || from->partition < 0 ||
+            strcmp(from->storage, from->other) == 0) {
+            rc = STI_E_DATA_LOSS;
+        } else if ((row = row_find(places, from->topic_id.data, from->partition, true)) == NULL) {
+            rc = STI_E_NO_MEMORY;
+        } else {
+            row_set(row, from->storage, from->other);
+            /* The last process may have died before the note was synced: write it again. */
+            places->version += from->other[0] != '\0';
+        }
+    }
+    pthread_mutex_unlock(&places->mu);
+    streamit__internal__places__free_unpacked(note, NULL);
+    return rc == STI_OK ? rc
+                        : sti_err_set(err, rc, "the stored metadata \"%s\" cannot be loaded: %s",
+                                      note_name, sti_status_text(rc));
+}
+
+/* Encode the note. The caller frees it. Returns NULL if memory has run out. */
+static uint8_t *note_make(struct brk_places *places, size_t *len)
+{
+    STI_ASSERT_LOCKED(&places->mu);
+    Streamit__Internal__Places note = STREAMIT__INTERNAL__PLACES__INIT;
+    size_t count = 0;
+    LIST_FOR_EACH (row, &places->rows, struct row, node) {
+        count++;
+    }
+    note.rows = cat_alloc_rows(count, sizeof **note.rows);
+    LIST_FOR_EACH (row, &places->rows, struct row, node) {
+        if (note.rows != NULL && !row->dropped) {
+            Streamit__Internal__Place *to = note.rows[note.n_rows++];
+            streamit__internal__place__init(to);
+            to->topic_id = (ProtobufCBinaryData){.len = 16, .data = row->key.topic_id};
+            to->partition = row->key.partition;
+            to->storage = row->place.storage;
+            to->other = row->place.other;
+        }
+    }
+    uint8_t *data = note.rows == NULL ? NULL : cat_pack(&note.base, len);
+    free((void *)note.rows);
+    return data;
+}
+
+int brk_places_save(struct broker *broker, struct sti_err *err)
+{
+    struct brk_places *places = places_of(broker);
+    size_t len = 0;
+    pthread_mutex_lock(&places->write_mu);
+    pthread_mutex_lock(&places->mu);
+    uint64_t version = places->version;
+    bool changed = version != places->saved;
+    uint8_t *data = changed ? note_make(places, &len) : NULL;
+    pthread_mutex_unlock(&places->mu);
+    int rc = !changed       ? STI_OK
+             : data == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory")
+                            : sti_metadata_of(&broker->metadata)
+                                  ->note_put(broker->metadata.self, note_name, data, len, err);
+    free(data);
+    if (changed && rc == STI_OK) {
+        pthread_mutex_lock(&places->mu);
+        places->saved = version;
+        LIST_FOR_EACH_SAFE (row, &places->rows, struct row, node) {
+            if (row->dropped && row->version <= version) {
+                row_free(places, row);
+            }
+        }
+        pthread_mutex_unlock(&places->mu);
+    }
+    pthread_mutex_unlock(&places->write_mu);
+    return rc;
+}
+
+/* ---- searching the instances ----------------------------------------------------------------- */
+
+struct search {
+    const struct brk_partition *part;
+    const struct sti_storage_open *args;
+    struct brk_place place;  /* its row, for a removal */
+    struct sti_binding last; /* the last instance that has a copy */
+    const char *before;      /* the name of the one before it */
+    uint32_t count;
+    int64_t start, end;       /* of the records of all copies together */
+    struct sti_binding whole; /* the last instance that has all of them; no vtable: none */
+    struct sti_err err;       /* the first error */
+};
+
+static void remove_from(void *arg, const struct sti_binding *storage)
+{
+    struct search *search = arg;
+    struct sti_partition_id id = brk_partition_id(search->part);
+    struct sti_err err = {.code = STI_OK};
+    const char *known = search->part->storage.name;
+    if (known != NULL && strcmp(known, storage->name) != 0 &&
+        strcmp(search->place.storage, storage->name) != 0 &&
+        strcmp(search->place.other, storage->name) != 0) {
+        return; /* a broken disk must not fail the removals on the others */
+    }
+    int rc = sti_storage_of(storage)->remove(storage->self, &id, &err);
+    if (rc != STI_OK && search->err.code == STI_OK) {
+        search->err = err;
+        search->err.code = rc;
+    }
+}
+
+int brk_place_remove_all(const struct brk_partition *part, struct sti_err *err)
+{
+    struct brk_places *places = places_of(part->broker);
+    struct search search = {.part = part};
+    (void)brk_place_get(part->broker, part->topic_id, part->index, &search.place);
+    part->broker->host->each(part->broker->host->ctx, STI_STORAGE_ID, remove_from, &search);
+    pthread_mutex_lock(&places->mu);
+    struct row *row = row_find(places, part->topic_id, part->index, false);
+    bool drops = row != NULL && search.err.code == STI_OK;
+    if (drops) {
+        row_drop(places, row);
+    }
+    pthread_mutex_unlock(&places->mu);
+    if (drops) {
+        save_soon(part->broker);
+    }
+    *err = search.err;
+    return err->code;
+}
+
+static void copy_found(struct search *search, const struct sti_binding *storage,
+                       const struct sti_storage_state *state)
+{
+    int64_t start = state->log_start < state->written_end ? state->log_start : INT64_MAX;
+    int64_t end = state->written_end;
+    if (search->count++ == 0 || (start <= search->start && end >= search->end)) {
+        search->whole = *storage;
+        search->start = start;
+        search->end = end;
+    } else if (start < search->start || end > search->end) {
+        search->whole.vtable = NULL;
+        search->start = MIN(search->start, start);
+        search->end = MAX(search->end, end);
+    }
+    search->before = search->last.name;
+    search->last = *storage;
+}
+
+/* Note whether an instance has a copy. Storage has no existence check, so this opens the log. */
+static void look_in(struct search *search, const struct sti_binding *storage)
+{
+    const struct sti_storage *vt = sti_storage_of(storage);
+    struct sti_storage_partition *store = NULL;
+    struct sti_storage_state state = {.struct_size = sizeof state};
+    struct sti_err err = {.code = STI_OK};
+    int rc = vt->open(storage->self, search->args, &store, &state, &err);
+    if (store != NULL) {
+        (void)vt->close(store, NULL);
+        copy_found(search, storage, &state);
+    } else if (rc != STI_E_NOT_FOUND && search->err.code == STI_OK) {
+        search->err = err;
+        search->err.code = rc;
+    }
+}
+
+int brk_place_check_free(struct brk_partition *part, const struct sti_binding *storage,
+                         const struct sti_storage_settings *settings, struct sti_err *err)
+{
+    static const struct sti_storage_events events = {.struct_size = sizeof events};
+    const struct sti_partition_id id = brk_partition_id(part);
+    const struct sti_storage_open args = {
+        .struct_size = sizeof args, .id = &id, .settings = settings, .events = &events};
+    struct search search = {.part = part, .args = &args};
+    if (brk_is_durable(storage)) {
+        look_in(&search, storage);
+    }
+    *err = search.err;
+    return search.count == 0 ? err->code
+                             : sti_err_set(err, STI_E_PRECONDITION,
+                                           "it has an unknown copy, perhaps after a restore of the "
+                                           "metadata: remove that copy, or the one in %.40s",
+                                           brk_partition_snapshot(part).storage.name);
+}
+
+static void look_in_other(void *arg, const struct sti_binding *storage)
+{
+    struct search *search = arg;
+    if (brk_is_durable(storage) &&
+        strcmp(storage->name, search->part->config.values.storage) != 0) {
+        look_in(search, storage);
+    }
+}
+
+/* brk_place_find for a replica without a row. */
+static int search_instances(const struct brk_partition *part, const struct sti_storage_open *args,
+                            struct sti_binding *out, struct sti_err *err)
+{
+    const struct sti_storage_events events = {.struct_size = sizeof events,
+                                              .recovering = args->events->recovering};
+    struct sti_storage_settings settings;
+    struct sti_storage_open quiet = *args;
+    struct search search = {.part = part, .args = &quiet};
+    topic_config_for_storage(&part->config.values, &settings);
+    quiet.settings = &settings;
+    quiet.events = &events;
+    part->broker->host->each(part->broker->host->ctx, STI_STORAGE_ID, look_in_other, &search);
+    int rc = brk_storage_bind(part->broker, part->config.values.storage, out, err);
+    /* An instance that has failed may have the log. But a broken disk must not block new logs. */
+    if (search.count == 0 &&
+        (search.err.code == STI_OK || (search.err.code == STI_E_IO && part->create))) {
+        return rc;
+    }
+    if (rc == STI_OK && brk_is_durable(out)) {
+        look_in(&search, out);
+    }
+    /* A plugin that wraps other instances shows their records too, so several may have the log.
+     * One must have all records, and that must be the topic's own if it has a copy. */
+    const char *own = part->config.values.storage;
+    if (search.count > 1 &&
+        (search.whole.vtable == NULL ||
+         (strcmp(search.last.name, own) == 0 && strcmp(search.whole.name, own) != 0))) {
+        return sti_err_set(
+            err, STI_E_DATA_LOSS,
+            "%.60s-%d is in storage %.30s and in %.30s, and the record of which copy is "
+            "current is missing: stop the node, and remove the one that ends earlier",
+            part->topic, part->index, search.before, search.last.name);
+    }
+    if (search.count == 0) {
+        *err = search.err;
+        return err->code;
+    }
+    sti_err_clear(err);
+    *out = search.whole;
+    return STI_OK;
+}
+
+int brk_place_find(const struct brk_partition *part, const struct sti_storage_open *args,
+                   struct sti_binding *out, struct sti_err *err)
+{
+    struct brk_place place;
+    int rc = brk_place_get(part->broker, part->topic_id, part->index, &place)
+                 ? brk_storage_bind(part->broker, place.storage, out, err)
+                 : search_instances(part, args, out, err);
+    if (rc == STI_E_NOT_FOUND && place.storage[0] != '\0') {
+        return sti_err_set(
+            err, rc,
+            "%.60s-%d was last in storage %.40s: add that instance again, even if it is empty",
+            part->topic, part->index, place.storage);
+    }
+    if (rc != STI_OK) {
+        return rc;
+    }
+    /* No append may reach a copy before the row that chooses it is durable. */
+    return place.other[0] != '\0' ? brk_places_save(part->broker, err)
+                                  : brk_place_set(part, out, "", err);
+}

@@ -1,0 +1,169 @@
+/* watermark_checkpoint.c -- stores the high watermark and the epochs of each replica in a cluster.
+ *
+ * A follower learns the high watermark from its leader. If it is elected right after a restart, it
+ * would have no watermark without this checkpoint. The stored partition epoch protects the files of
+ * a replica: a cluster state that is older, for example from a backup, does not delete them
+ * (topics/orphans.c).
+ *
+ * A watermark from before an accepted data loss is invalid afterwards. load_offsets in open.c
+ * detects this by the stored epoch of the last batch.
+ *
+ * The checkpoint is one note of the metadata plugin. It is written a few seconds after a change,
+ * and at shutdown. So a stored watermark is only a lower bound.
+ */
+#include <stdlib.h>
+#include <string.h>
+
+#include "broker/partition/internal.h"
+#include "lib/base/buffer.h"
+#include "streamit/internal/cluster.pb-c.h"
+
+static const char note_name[] = "watermarks";
+
+static int compare_marks(const void *a, const void *b)
+{
+    const Streamit__Internal__Mark *left = *(Streamit__Internal__Mark *const *)a;
+    const Streamit__Internal__Mark *right = *(Streamit__Internal__Mark *const *)b;
+    int differ = memcmp(left->topic_id.data, right->topic_id.data, 16);
+    return differ != 0
+               ? differ
+               : (left->partition > right->partition) - (left->partition < right->partition);
+}
+
+static bool is_valid(const Streamit__Internal__Marks *marks)
+{
+    bool valid = marks != NULL;
+    for (size_t i = 0; valid && i < marks->n_rows; i++) {
+        valid = marks->rows[i]->topic_id.len == 16;
+    }
+    return valid;
+}
+
+void brk_watermarks_load(struct broker *broker)
+{
+    struct brk_watermarks *all = &broker->partitions->checkpoint;
+    const struct sti_metadata *metadata = sti_metadata_of(&broker->metadata);
+    struct sti_err err;
+    void *data = NULL;
+    size_t len = 0;
+    if (!broker->clustered) {
+        return; /* `scheduled` stays true, so no write is ever scheduled */
+    }
+    all->enabled = true;
+    atomic_store(&all->scheduled, false);
+    int rc = metadata->note_get(broker->metadata.self, note_name, &data, &len, &err);
+    if (rc == STI_E_NOT_FOUND) {
+        return;
+    }
+    Streamit__Internal__Marks *marks =
+        rc == STI_OK ? streamit__internal__marks__unpack(NULL, len, data) : NULL;
+    free(data);
+    if (!is_valid(marks)) {
+        sti_log(broker->host, STI_LOG_WARN, "watermarks_lost",
+                "the stored high watermarks cannot be read: replicas start without them",
+                STI_F_STR("code", sti_status_name(rc == STI_OK ? STI_E_DATA_LOSS : rc)));
+        streamit__internal__marks__free_unpacked(marks, NULL);
+        return;
+    }
+    if (marks->n_rows > 0) {
+        qsort(marks->rows, marks->n_rows, sizeof(void *), compare_marks);
+    }
+    all->loaded = marks;
+}
+
+bool brk_watermarks_find(const struct broker *broker, const uint8_t id[16], int32_t partition,
+                         struct brk_watermarks_entry *out)
+{
+    const Streamit__Internal__Marks *marks = broker->partitions->checkpoint.loaded;
+    Streamit__Internal__Mark key = STREAMIT__INTERNAL__MARK__INIT, *at = &key, **found = NULL;
+    key.topic_id.data = (uint8_t *)(uintptr_t)id;
+    key.partition = partition;
+    if (marks != NULL && marks->n_rows > 0) {
+        found = bsearch(&at, marks->rows, marks->n_rows, sizeof(void *), compare_marks);
+    }
+    if (found != NULL) {
+        *out = (struct brk_watermarks_entry){.high_watermark = (*found)->high_watermark,
+                                             .partition_epoch = (*found)->partition_epoch,
+                                             .last_epoch = (*found)->last_epoch};
+    }
+    return found != NULL;
+}
+
+void brk_watermarks_unload(struct broker *broker)
+{
+    streamit__internal__marks__free_unpacked(broker->partitions->checkpoint.loaded, NULL);
+    broker->partitions->checkpoint.loaded = NULL;
+}
+
+struct mark {
+    Streamit__Internal__Mark row;
+    uint8_t id[16];
+};
+
+/* Append the struct mark of a partition to a buffer. */
+static void mark_add(struct brk_partition *part, void *marks)
+{
+    struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
+    struct mark mark = {.row = STREAMIT__INTERNAL__MARK__INIT};
+    memcpy(mark.id, part->topic_id, sizeof mark.id);
+    mark.row.partition = part->index;
+    mark.row.high_watermark = snapshot.high_watermark;
+    mark.row.partition_epoch = snapshot.partition_epoch;
+    mark.row.last_epoch = snapshot.last_epoch;
+    buffer_put(marks, &mark, sizeof mark);
+}
+
+static int checkpoint_write(struct broker *broker, struct sti_err *err)
+{
+    Streamit__Internal__Marks note = STREAMIT__INTERNAL__MARKS__INIT;
+    struct buffer marks = {0};
+    uint8_t *data = NULL;
+    size_t len = 0;
+    brk_table_visit(broker, mark_add, &marks);
+    size_t count = marks.len / sizeof(struct mark);
+    note.rows = marks.failed ? NULL : calloc(count + 1, sizeof(void *));
+    for (; note.rows != NULL && note.n_rows < count; note.n_rows++) {
+        struct mark *mark = (struct mark *)(void *)marks.data + note.n_rows;
+        mark->row.topic_id = (ProtobufCBinaryData){.len = sizeof mark->id, .data = mark->id};
+        note.rows[note.n_rows] = &mark->row;
+    }
+    if (note.rows != NULL) {
+        len = streamit__internal__marks__get_packed_size(&note);
+        data = malloc(len + 1);
+    }
+    int rc = data == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory") : STI_OK;
+    if (rc == STI_OK) {
+        (void)streamit__internal__marks__pack(&note, data);
+        rc = sti_metadata_of(&broker->metadata)
+                 ->note_put(broker->metadata.self, note_name, data, len, err);
+    }
+    free(data);
+    free(note.rows);
+    free(marks.data);
+    return rc;
+}
+
+uint64_t brk_watermarks_run(void *ctx)
+{
+    struct broker *broker = ctx;
+    struct brk_watermarks *all = &broker->partitions->checkpoint;
+    struct sti_err err;
+    atomic_store(&all->scheduled, false); /* a change from now on schedules another write */
+    int rc = checkpoint_write(broker, &err);
+    if (rc != STI_OK && !all->failed) { /* log once; the next change retries */
+        sti_log(broker->host, STI_LOG_WARN, "watermarks_not_noted", err.msg,
+                STI_F_STR("code", sti_status_name(rc)));
+    }
+    all->failed = rc != STI_OK;
+    return BRK_NEVER;
+}
+
+void brk_watermarks_stop(struct broker *broker)
+{
+    struct brk_watermarks *all = &broker->partitions->checkpoint;
+    brk_ticker_stop(&all->ticker);
+    if (all->enabled && atomic_load(&all->scheduled)) {
+        (void)brk_watermarks_run(broker);
+    }
+    brk_watermarks_unload(broker);
+}

@@ -1,0 +1,727 @@
+/* idempotence.c -- detects duplicate batches and gaps in sequences.
+ *
+ * There are two kinds of sequence numbers: those of an idempotent producer (producer_state.h), and
+ * those of the rows in a stream of requests (struct sti_produce_order). The strand checks both when
+ * it assigns offsets to a batch.
+ *
+ * The producer state is derived from the log. Any change of the log other than an append
+ * invalidates the state. The next batch of an idempotent producer loads it again, from the newest
+ * snapshot that matches the log and from the batch headers after that snapshot.
+ *
+ * Without such a snapshot, a tiered partition begins with the producers of its base (remote.h). Its
+ * transactions need only the local log, because none is open below the remote end.
+ *
+ * The leader refuses an ID that belongs to another principal, before it looks at the sequence. The
+ * first batch of a principal in a partition costs a keyed hash, and later ones a string comparison.
+ * Followers check nothing.
+ *
+ * A snapshot is written in the background when reading those headers would take several
+ * milliseconds, and also at the close. There are two snapshot files. The newest snapshot that can
+ * survive both a truncation and a power failure is never overwritten.
+ */
+#include <stdlib.h>
+
+#include "broker/catalog/catalog.h"
+#include "broker/partition/internal.h"
+#include "broker/partition/producers/producer_id.h"
+#include "lib/base/strand.h"
+
+enum {
+    SAVE_AFTER = 128 << 20,         /* bytes between snapshots: 8,000 small batches */
+    SAVE_AT_CLOSE = SAVE_AFTER / 8, /* below this, a snapshot costs more than it saves */
+    PRODUCER_COST = 128 << 10,      /* added to SAVE_AFTER for each producer */
+    UNWRITTEN_MAX = 64 << 20,       /* bytes of waiting snapshots; further ones are made later */
+    FULL_RETRY_AFTER_MS = 1000,     /* room for producers returns slowly */
+    RELOAD_US = 100000,      /* from a failed append until a leader loads its transactions again */
+    PROGRESS_COST = 4 << 20, /* a load reports progress after each such part of the log */
+    DESCRIPTIONS_MAX = 8,    /* at a time in a partition; only one while batches wait */
+    US_PER_S = 1000000
+};
+
+static const char *const files[] = {BRK_BLOB_PRODUCERS_0, BRK_BLOB_PRODUCERS_1};
+
+static struct producers_limits limits_of(const struct brk_partition *part)
+{
+    return (struct producers_limits){.max = atomic_load(&part->config.producers_max),
+                                     .idle_max_s = atomic_load(&part->config.producer_idle_max_s),
+                                     .pool = &part->broker->partitions->producer_bytes};
+}
+
+static struct txlog_limits txlog_limits_of(const struct brk_partition *part)
+{
+    struct brk_partitions *parts = part->broker->partitions;
+    return (struct txlog_limits){.spans_max = (uint32_t)parts->conf->transactions_aborted_max,
+                                 .pool = &parts->producer_bytes,
+                                 .shares = &parts->span_bytes,
+                                 .owner = strand_owner(&part->strand),
+                                 .now_us = sti_now_us(part->broker->host),
+                                 .high_watermark = atomic_load(&part->offsets.high_watermark)};
+}
+
+/* Show readers these transactions, which are given. NULL: they are not known. */
+static void transactions_publish(struct brk_partition *part, const struct txlog *log, bool damaged)
+{
+    pthread_mutex_lock(&part->mu);
+    struct txlog old = part->transactions.log;
+    part->transactions.log = log != NULL ? *log : (struct txlog){.account = NULL};
+    part->transactions.known = log != NULL;
+    part->transactions.damaged = damaged;
+    atomic_fetch_add(&part->transactions.version, 2);
+    pthread_mutex_unlock(&part->mu);
+    txlog_clear(&old);
+}
+
+static uint32_t now_s(const struct brk_partition *part)
+{
+    return (uint32_t)(sti_now_us(part->broker->host) / US_PER_S);
+}
+
+/* Update the producer metrics. `before` is the number of producers that they include so far. */
+static void update_metrics(struct brk_partition *part, uint32_t before)
+{
+    struct brk_metrics *m = &part->broker->metrics;
+    struct producers *producers = &part->producers.known;
+    if (producers->count != before) {
+        sti_metric_add(m->producers, producers->count);
+        sti_metric_sub(m->producers, before);
+    }
+    if (producers->evicted != 0) {
+        sti_metric_add(m->producers_evicted, producers->evicted);
+        producers->evicted = 0;
+    }
+}
+
+void brk_producers_invalidate(struct brk_partition *part)
+{
+    uint32_t before = part->producers.known.count;
+    producers_clear(&part->producers.known);
+    part->producers.complete = false;
+    transactions_publish(part, NULL, false);
+    update_metrics(part, before);
+}
+
+void brk_producers_opened(struct brk_partition *part, const struct sti_storage_state *state)
+{
+    STI_ASSERT_ON_STRAND(&part->strand);
+    brk_producers_invalidate(part);
+    part->producers.complete = state->written_end == state->log_start &&
+                               !brk_start_is_unknown(part) &&
+                               (!brk_has_remote(part) || state->log_start <= brk_log_start(part));
+    if (part->producers.complete) {
+        transactions_publish(part, &(struct txlog){.account = NULL}, false);
+    }
+    part->producers.saved_end = -1;
+    part->producers.behind = state->bytes; /* an upper bound, until a snapshot is loaded */
+}
+
+void brk_producers_compacted(struct brk_partition *part, int64_t end)
+{
+    STI_ASSERT_ON_STRAND(&part->strand);
+    struct sti_storage_state state = {.struct_size = sizeof state};
+    if (part->producers.saved_end < 0 || part->producers.saved_end > end) {
+        return;
+    }
+    /* Compaction may have changed the batch that validates the newest snapshot. */
+    sti_storage_of(&part->storage)->state(part->store, &state);
+    part->producers.saved_end = -1;
+    part->producers.behind = state.bytes;
+}
+
+int brk_committed_change(struct brk_partition *part, int64_t offset, struct sti_err *err)
+{
+    STI_ASSERT_ON_STRAND(&part->strand);
+    int rc = STI_OK;
+    /* The other replica may have aborted batches that compaction had removed here. A snapshot would
+     * still match the log, but not list them. */
+    if (brk_has_transactions(part->broker)) {
+        brk_producers_invalidate(part);
+        if (atomic_load(&part->producers.saving)) {
+            return sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d: a snapshot is being written",
+                               part->topic, part->index);
+        }
+        for (int i = 0; i < 2 && rc == STI_OK && brk_has_blobs(part); i++) {
+            rc = sti_storage_of(&part->storage)->blob_put(part->store, files[i], "", 0, err);
+        }
+    }
+    return rc == STI_OK ? brk_compacted_truncate(part, offset, err) : rc;
+}
+
+void brk_producers_expire(struct brk_partition *part)
+{
+    STI_ASSERT_ON_STRAND(&part->strand);
+    uint32_t before = part->producers.known.count;
+    const struct producers_limits limits = limits_of(part);
+    bool forgot = part->producers.known.forgot != 0;
+    producers_expire(&part->producers.known, &limits, now_s(part));
+    brk_aborted_forget(part, atomic_load(&part->offsets.log_start));
+    if (forgot && part->producers.known.forgot == 0) { /* the last snapshot still has the marks */
+        part->producers.behind += SAVE_AFTER + (uint64_t)before * PRODUCER_COST;
+    }
+    update_metrics(part, before);
+}
+
+/* ---- loading the state ----------------------------------------------------------------------- */
+
+struct load {
+    struct brk_partition *part;
+    struct producers *producers;
+    struct producers_limits limits;
+    struct txlog log;
+    struct txlog_limits log_limits;
+    uint64_t cost;
+    int64_t producers_end; /* `producers` already has the batches below this offset */
+    uint32_t now_s;
+};
+
+static int replay_header(void *arg, const struct sti_batch_header *header)
+{
+    struct load *load = arg;
+    uint64_t steps = load->cost / PROGRESS_COST;
+    load->cost += header->total_len + BRK_BATCH_COST;
+    /* Without a snapshot, appends wait while the whole log is read. That is no hung disk. */
+    if (load->cost / PROGRESS_COST > steps) {
+        pthread_mutex_lock(&load->part->mu);
+        brk_stall_progress(load->part);
+        pthread_mutex_unlock(&load->part->mu);
+    }
+    if ((header->attributes & STI_BATCH_TRANSACTIONAL) != 0) {
+        if (!txlog_reserve(&load->log, &load->log_limits)) {
+            return STI_E_NO_MEMORY;
+        }
+        txlog_note(&load->log, &load->log_limits, header, header->base_offset);
+    }
+    return header->base_offset < load->producers_end
+               ? STI_OK
+               : producers_note(load->producers, &load->limits, header, header->base_offset,
+                                load->now_s);
+}
+
+/* Drop what compaction has removed since a snapshot that ends at `end`.
+ * @return false if it may have changed a transaction that is open in the snapshot */
+static bool follow_compaction(struct brk_partition *part, struct txlog *log, int64_t end)
+{
+    brk_compacted_load(part, part->store);
+    struct brk_compacted compacted = brk_partition_snapshot(part).compacted;
+    txlog_trim(log, compacted.end);
+    return compacted.known && (log->open.count == 0 || end >= compacted.end);
+}
+
+/* Load a snapshot if it matches the log and ends after *end, and advance *end. Errors are ignored,
+ * because the state can also be rebuilt from the log. */
+static void load_snapshot(struct load *load, int file, int64_t *end)
+{
+    struct brk_partition *part = load->part;
+    struct producers found = {.tables = NULL};
+    struct producers_end to;
+    struct sti_batch_header last;
+    struct txlog log = {.account = NULL};
+    void *data = NULL;
+    size_t len = 0, used = 0;
+    int rc = sti_storage_of(&part->storage)->blob_get(part->store, files[file], &data, &len, NULL);
+    if (rc == STI_OK) {
+        rc = txlog_load(&log, &load->log_limits, data, len, &used);
+    }
+    if (rc == STI_OK) {
+        rc = producers_load(&found, &load->limits, (uint8_t *)data + used, len - used, load->now_s,
+                            &to);
+    }
+    free(data);
+    if (rc == STI_OK && to.offset > *end && to.offset <= part->append.next_offset &&
+        brk_read_header(part, part->store, to.offset - 1, &last, NULL) == STI_OK &&
+        sti_batch_last_offset(&last) == to.offset - 1 && last.leader_epoch == to.leader_epoch &&
+        last.crc == to.crc && (used == 0 || follow_compaction(part, &log, to.offset))) {
+        producers_move(load->producers, &found);
+        struct txlog older = load->log;
+        load->log = log;
+        log = older;
+        *end = part->producers.saved_end = to.offset;
+        part->producers.file = (uint8_t)file;
+    }
+    producers_clear(&found);
+    txlog_clear(&log);
+}
+
+static int load_state(struct brk_partition *part, struct sti_err *err)
+{
+    struct producers *producers = &part->producers.known;
+    struct load load = {.part = part,
+                        .producers = producers,
+                        .limits = limits_of(part),
+                        .log_limits = txlog_limits_of(part),
+                        .now_s = now_s(part)};
+    int64_t end = atomic_load(&part->offsets.log_start);
+    uint32_t before = producers->count;
+    producers_clear(producers);
+    part->producers.saved_end = -1;
+    if (brk_has_blobs(part)) {
+        load_snapshot(&load, 0, &end);
+        load_snapshot(&load, 1, &end);
+    }
+    int rc = STI_OK;
+    if (part->producers.saved_end < 0 && (brk_has_remote(part) || brk_start_is_unknown(part))) {
+        rc =
+            brk_base_producers(part, producers, &load.limits, load.now_s, &load.producers_end, err);
+    }
+    if (rc == STI_OK) {
+        rc = sti_storage_of(&part->storage)
+                 ->headers(part->store, end, part->append.next_offset, replay_header, &load, err);
+    }
+    if (rc != STI_OK) {
+        producers_clear(producers);
+        txlog_clear(&load.log);
+        (void)sti_err_wrap(err, rc, "%.80s-%d: read the state of producers", part->topic,
+                           part->index);
+    }
+    producers->evicted = 0; /* these evictions were counted before */
+    part->producers.complete = rc == STI_OK;
+    part->producers.behind = load.cost;
+    update_metrics(part, before);
+    transactions_publish(part, rc == STI_OK ? &load.log : NULL, rc == STI_E_DATA_LOSS);
+    if (rc == STI_E_DATA_LOSS && brk_has_transactions(part->broker)) {
+        brk_wake_fetches(part, BRK_WAKE_ALL);
+    } else if (rc == STI_OK && part->leads && brk_has_transactions(part->broker)) {
+        brk_wake_fetches(part, BRK_WAKE_ALL);
+        part->broker->partitions->callbacks->transaction_ended(part, -1);
+    }
+    return rc;
+}
+
+int brk_producers_load(struct brk_partition *part, struct sti_err *err)
+{
+    return part->producers.complete ? STI_OK
+           : part->append.is_inline ? STI_E_WOULD_BLOCK
+                                    : load_state(part, err);
+}
+
+int brk_producers_hold(struct brk_partition *part, struct sti_task *task, struct sti_err *err)
+{
+    pthread_mutex_lock(&part->mu);
+    uint32_t max = part->append.queue.head == NULL ? DESCRIPTIONS_MAX : 1;
+    int rc = part->close.requested                    ? STI_E_UNAVAILABLE
+             : part->transactions.descriptions >= max ? STI_E_THROTTLED
+                                                      : STI_OK;
+    if (rc == STI_OK) {
+        part->transactions.descriptions++;
+        brk_log_hold(part, task);
+    }
+    pthread_mutex_unlock(&part->mu);
+    return rc == STI_OK ? rc
+                        : sti_err_set(err, rc, "%.80s-%d %s", part->topic, part->index,
+                                      rc == STI_E_THROTTLED
+                                          ? "has too many requests for its producers; try again"
+                                          : "is not open");
+}
+
+void brk_producers_release(struct brk_partition *part)
+{
+    brk_log_release(part); /* first, so that no other description overtakes the next append */
+    pthread_mutex_lock(&part->mu);
+    part->transactions.descriptions--;
+    pthread_mutex_unlock(&part->mu);
+}
+
+struct description {
+    struct brk_partition *part;
+    struct sti_transaction_call *call;
+};
+
+static void describe_producer(void *arg, const struct producer_view *producer)
+{
+    const struct description *to = arg;
+    const struct txlog_span *open = txlog_open(&to->part->transactions.log, producer->id);
+    int64_t idle_ms = (int64_t)(now_s(to->part) - producer->used_s) * 1000;
+    const struct sti_producer_info info = {
+        .struct_size = sizeof info,
+        .epoch = producer->epoch,
+        .producer_id = producer->id,
+        .last_ms = producer->last_sequence < 0 ? -1 : sti_now_ms(to->part->broker->host) - idle_ms,
+        .first_offset = open == NULL ? -1 : open->first,
+        .last_sequence = producer->last_sequence};
+    to->call->visit_producer(to->call, &info);
+}
+
+int brk_producers_describe(struct brk_partition *part, struct sti_transaction_call *call,
+                           struct sti_err *err)
+{
+    STI_ASSERT_ON_STRAND(&part->strand);
+    struct description to = {.part = part, .call = call};
+    int rc = part->store != NULL ? brk_producers_load(part, err)
+                                 : sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is not open",
+                                               part->topic, part->index);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    producers_visit(&part->producers.known, describe_producer, &to);
+    for (uint32_t i = 0; i < part->transactions.log.open.count; i++) {
+        const struct txlog_span *open = &part->transactions.log.open.rows[i];
+        /* The batches of committed offsets have no sequence, so they leave no producer state. */
+        if (!producers_has(&part->producers.known, open->producer_id)) {
+            describe_producer(&to, &(struct producer_view){.id = open->producer_id,
+                                                           .epoch = (int32_t)open->epoch,
+                                                           .last_sequence = -1});
+        }
+    }
+    return STI_OK;
+}
+
+/* ---- snapshots ------------------------------------------------------------------------------- */
+
+/* A snapshot that is written while appends continue. One request can make it due in thousands of
+ * partitions, on every replica. So the owners of the topics take turns. A snapshot is larger than
+ * its state, so UNWRITTEN_MAX limits the waiting snapshots of the node. */
+struct snapshot_job {
+    struct fair_task turn;
+    struct brk_partition *part;
+    struct sti_storage_partition *store;
+    const char *file;
+    uint8_t *data;
+    size_t len;
+};
+
+static void write_snapshot(const struct snapshot_job *s)
+{
+    struct brk_partition *part = s->part;
+    struct sti_err err;
+    int rc = brk_storage_of(part, s->store)->blob_put(s->store, s->file, s->data, s->len, &err);
+    if (rc != STI_OK) { /* the next load reads more of the log instead */
+        sti_log(part->broker->host, STI_LOG_WARN, "producer_snapshot_failed", err.msg,
+                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
+    }
+    free(s->data);
+}
+
+static void snapshot_run(struct sti_task *task)
+{
+    struct snapshot_job *s = STI_CONTAINER_OF(task, struct snapshot_job, turn.task);
+    struct brk_partition *part = s->part;
+    write_snapshot(s);
+    atomic_fetch_sub(&part->broker->partitions->snapshot_bytes, s->len);
+    fair_queue_leave(&part->broker->queues.syncs, s->turn.owner);
+    free(s);
+    atomic_store(&part->producers.saving, false);
+    brk_partition_read_end(part); /* the broker may be freed after this */
+    brk_partition_unref(part);
+}
+
+/* Encode a snapshot for the current log end, and choose its file. Returns false on failure. */
+static bool make_snapshot(struct brk_partition *part, struct sti_storage_partition *store,
+                          struct snapshot_job *out)
+{
+    struct producers_end end = {.offset = part->append.next_offset};
+    struct sti_batch_header last;
+    int64_t synced = atomic_load(&part->offsets.synced_end),
+            high = atomic_load(&part->offsets.high_watermark);
+    if (brk_read_header(part, store, end.offset - 1, &last, NULL) != STI_OK) {
+        return false;
+    }
+    end.leader_epoch = last.leader_epoch;
+    end.crc = last.crc;
+    *out = (struct snapshot_job){.part = part, .store = store};
+    out->data = producers_save(&part->producers.known, &end, &out->len);
+    out->data = txlog_save(&part->transactions.log, out->data, &out->len);
+    if (out->data == NULL) {
+        return false;
+    }
+    if (part->producers.saved_end >= 0 && part->producers.saved_end <= synced &&
+        part->producers.saved_end <= high) {
+        part->producers.file ^= 1; /* the previous snapshot is synced and committed: keep it */
+    }
+    out->file = files[part->producers.file];
+    part->producers.saved_end = end.offset;
+    part->producers.behind = 0;
+    return true;
+}
+
+bool brk_producers_snapshot_is_due(const struct brk_partition *part)
+{
+    return part->producers.behind >=
+           SAVE_AFTER + (uint64_t)part->producers.known.count * PRODUCER_COST;
+}
+
+void brk_producers_save(struct brk_partition *part)
+{
+    STI_ASSERT_ON_STRAND(&part->strand);
+    struct snapshot_job snapshot;
+    struct sti_err err;
+    if (!brk_has_blobs(part)) {
+        part->producers.behind = 0;
+    } else if (!part->producers.complete) {
+        sti_err_clear(&err);
+        (void)load_state(part, &err); /* this may find a recent snapshot */
+    }
+    if (!brk_producers_snapshot_is_due(part) || atomic_load(&part->producers.saving) ||
+        atomic_load(&part->broker->partitions->snapshot_bytes) >= UNWRITTEN_MAX) {
+        return;
+    }
+    struct snapshot_job *s = malloc(sizeof *s);
+    if (s == NULL || !part->producers.complete || !make_snapshot(part, part->store, &snapshot)) {
+        free(s);
+        part->producers.behind = 0; /* do not retry at every append */
+        return;
+    }
+    *s = snapshot;
+    s->turn = (struct fair_task){.task.run = snapshot_run, .owner = strand_owner(&part->strand)};
+    atomic_store(&part->producers.saving, true);
+    atomic_fetch_add(&part->broker->partitions->snapshot_bytes, s->len);
+    brk_partition_ref(part);
+    (void)brk_partition_read_begin(part);
+    fair_queue_enter(&part->broker->queues.syncs, &s->turn);
+}
+
+void brk_producers_close(struct brk_partition *part)
+{
+    STI_ASSERT_ON_STRAND(&part->strand);
+    struct snapshot_job snapshot;
+    if (part->close.store != NULL && !part->close.remove && part->producers.complete &&
+        (part->producers.known.count > 0 || brk_has_transactions(part->broker)) &&
+        part->producers.behind >= SAVE_AT_CLOSE && brk_has_blobs(part) &&
+        make_snapshot(part, part->close.store, &snapshot)) {
+        write_snapshot(&snapshot);
+    }
+    brk_producers_invalidate(part);
+}
+
+/* ---- batches --------------------------------------------------------------------------------- */
+
+/* Give a duplicate the offsets, epoch and timestamp of its original, which starts at `first`.
+ * @return STI_E_IDEMPOTENT_REPLAY; STI_E_WOULD_BLOCK if an inline append would have to read */
+static int answer_duplicate(struct brk_partition *part, struct brk_batch *batch, int64_t first)
+{
+    struct sti_append_batch *entry = &batch->entry;
+    struct sti_batch_header found;
+    if (first < part->append.next_offset && part->append.is_inline) {
+        return STI_E_WOULD_BLOCK;
+    }
+    entry->base_offset = first;
+    entry->last_offset = first + batch->header.last_offset_delta;
+    /* An original in the current append has the same epoch and time as the duplicate. */
+    if (first < part->append.next_offset &&
+        brk_read_header(part, part->store, first, &found, NULL) == STI_OK) {
+        entry->leader_epoch = found.leader_epoch;
+        entry->max_timestamp = found.max_timestamp;
+        batch->header.attributes = found.attributes;
+    }
+    sti_metric_add(part->broker->metrics.producer_replays, 1);
+    return STI_E_IDEMPOTENT_REPLAY;
+}
+
+static int sequence_error(const struct brk_partition *part, const struct brk_batch *batch, int rc,
+                          struct sti_err *err)
+{
+    const struct sti_batch_header *h = &batch->header;
+    const char *reason = rc == STI_E_FENCED ? "a newer epoch of this producer has written already"
+                         : rc == STI_E_UNKNOWN_PRODUCER
+                             ? "unknown producer: it was idle for too long, there were too many "
+                               "others, or its records were deleted"
+                             : "the sequence has a gap, or the batch was appended too long ago";
+    return sti_err_set(err, rc, "%.80s-%d: producer %lld, epoch %d, sequence %d: %s", part->topic,
+                       part->index, (long long)h->producer_id, h->producer_epoch, h->base_sequence,
+                       reason);
+}
+
+/* Check that the sender of a batch may use its producer ID, which has an owner. A node without an
+ * auth plugin does not know its clients, and accepts every ID. */
+static int check_owner(struct brk_partition *part, const struct brk_batch *batch,
+                       struct sti_err *err)
+{
+    struct broker *broker = part->broker;
+    const struct sti_request *request = batch->request;
+    const char *principal = request == NULL || request->principal == NULL ? "" : request->principal;
+    int64_t id = batch->header.producer_id;
+    if (!broker->limits->has_auth || producers_is_claimed(&part->producers.known, id, principal)) {
+        return STI_OK;
+    }
+    const struct cat_image *image = cat_get(broker->catalog);
+    bool owns = cat_has_producer_key(image) &&
+                producer_id_tag_of(image->producer_key, principal) == producer_id_tag(id);
+    cat_unref(image);
+    if (owns) {
+        producers_claim(&part->producers.known, id, principal);
+        return STI_OK;
+    }
+    (void)sti_err_set(err, STI_E_UNKNOWN_PRODUCER,
+                      "%.80s-%d: producer id %lld was not given to %.60s: get a new id",
+                      part->topic, part->index, (long long)id, principal);
+    (void)brk_audit(broker,
+                    (struct sti_audit){.principal = principal,
+                                       .peer = request == NULL ? "" : request->peer,
+                                       .listener = request == NULL ? "" : request->listener,
+                                       .action = "use producer id",
+                                       .resource = sti_resource_name(STI_RESOURCE_TOPIC),
+                                       .name = part->topic,
+                                       .reason = "the id was not given to this principal"},
+                    NULL);
+    return STI_E_UNKNOWN_PRODUCER;
+}
+
+/* Charge the sender of a batch for a producer that is new in this partition. */
+static int reserve_producer(struct brk_partition *part, struct brk_batch *batch,
+                            struct sti_err *err)
+{
+    const struct producers_limits limits = limits_of(part);
+    char owner[CLIENT_NAME_SIZE];
+    client_name_of(batch->request, owner);
+    uint32_t before = part->producers.known.count;
+    int rc =
+        producers_reserve(&part->producers.known, &limits, batch->header.producer_id, owner, err);
+    update_metrics(part, before);
+    if (rc == STI_E_THROTTLED && batch->row != NULL) {
+        batch->row->retry_after_ms = FULL_RETRY_AFTER_MS;
+    }
+    return rc == STI_OK ? rc : sti_err_wrap(err, rc, "%.80s-%d", part->topic, part->index);
+}
+
+/* True if a transactional batch has a sequence number that was used before the open transaction.
+ * `rc` and `first` are the results of producers_check. In the old protocol such a batch need not be a
+ * retry: librdkafka uses the numbers of batches again that it has abandoned in an abort. */
+static bool reuses_sequence(const struct brk_partition *part, const struct sti_batch_header *header,
+                            int rc, int64_t first)
+{
+    if (rc == STI_E_IDEMPOTENT_REPLAY) {
+        const struct txlog_span *open = txlog_open(&part->transactions.log, header->producer_id);
+        return open == NULL || first < open->first;
+    }
+    return rc == STI_E_OUT_OF_ORDER_SEQUENCE &&
+           !producers_skips(&part->producers.known, header, rc);
+}
+
+/* Check the sequence of a client's batch, and charge the client for a new producer. */
+static int check_client(struct brk_partition *part, struct brk_batch *batch, struct sti_err *err)
+{
+    const struct producers *producers = &part->producers.known;
+    const struct sti_batch_header *header = &batch->header;
+    const struct sti_transaction *transaction = batch->transaction;
+    int64_t first = -1;
+    int rc = producer_id_tag(header->producer_id) != 0 ? check_owner(part, batch, err) : STI_OK;
+    if (rc != STI_OK) {
+        return rc;
+    }
+    rc = producers_check(producers, header, &first);
+    if (transaction != NULL && reuses_sequence(part, header, rc, first)) {
+        return sti_err_set(err, STI_E_MUST_ABORT,
+                           "%.80s-%d: producer %lld has used sequence %d before, and this is no "
+                           "retry within its open transaction: abort, and initialize it again",
+                           part->topic, part->index, (long long)header->producer_id,
+                           header->base_sequence);
+    }
+    if (rc != STI_OK && batch->row != NULL && (batch->row->flags & STI_PRODUCE_GAPS) != 0 &&
+        producers_skips(producers, header, rc)) {
+        rc = STI_OK;
+    } else if (rc == STI_E_UNKNOWN_PRODUCER && transaction != NULL) {
+        /* It has no open transaction here, so this is no retry. The coordinator has confirmed it. */
+        bool continues = (transaction->flags & STI_TRANSACTION_EXPLICIT) != 0 &&
+                         brk_may_continue_unknown(part->broker, batch);
+        rc = continues || header->base_sequence == 0 ? STI_OK : STI_E_OUT_OF_ORDER_SEQUENCE;
+    } else if (rc == STI_E_UNKNOWN_PRODUCER && brk_may_continue_unknown(part->broker, batch)) {
+        rc = STI_OK;
+    }
+    if (rc == STI_E_IDEMPOTENT_REPLAY) {
+        return answer_duplicate(part, batch, first);
+    }
+    if (rc != STI_OK) {
+        return sequence_error(part, batch, rc, err);
+    }
+    return producers_has(producers, header->producer_id) ? STI_OK
+                                                         : reserve_producer(part, batch, err);
+}
+
+static int note_producer(struct brk_partition *part, const struct brk_batch *batch)
+{
+    const struct producers_limits limits = limits_of(part);
+    uint32_t before = part->producers.known.count;
+    int rc =
+        producers_note(&part->producers.known, &limits, &batch->header, batch->entry.base_offset,
+                       (uint32_t)(part->append.started_us / US_PER_S));
+    update_metrics(part, before);
+    return rc;
+}
+
+/* Readers know of a transaction and of its abort before the batch or marker is written. */
+static int note_transactional(struct brk_partition *part, const struct brk_batch *batch)
+{
+    const struct txlog_limits limits = txlog_limits_of(part);
+    pthread_mutex_lock(&part->mu);
+    bool room = txlog_reserve(&part->transactions.log, &limits);
+    pthread_mutex_unlock(&part->mu);
+    int rc = room ? note_producer(part, batch) : STI_E_NO_MEMORY;
+    if (rc == STI_OK) {
+        pthread_mutex_lock(&part->mu);
+        txlog_note(&part->transactions.log, &limits, &batch->header, batch->entry.base_offset);
+        pthread_mutex_unlock(&part->mu);
+    }
+    return rc;
+}
+
+static int check_producer(struct brk_partition *part, struct brk_batch *batch, struct sti_err *err)
+{
+    const struct sti_batch_header *header = &batch->header;
+    int rc = brk_producers_load(part, err);
+    /* Markers and the transactional batches of a coordinator have no sequence. */
+    if (rc == STI_OK && !batch->replicated && header->base_sequence >= 0 &&
+        (header->attributes & STI_BATCH_CONTROL) == 0) {
+        rc = check_client(part, batch, err);
+    }
+    if (rc != STI_OK) {
+        return rc;
+    }
+    rc = (header->attributes & STI_BATCH_TRANSACTIONAL) != 0 ? note_transactional(part, batch)
+                                                             : note_producer(part, batch);
+    return rc == STI_OK ? rc
+                        : sti_err_set(err, rc, "%.80s-%d: out of memory", part->topic, part->index);
+}
+
+/* ---- rows of a stream ------------------------------------------------------------------------ */
+
+/* Return the order of the stream to which the batch belongs, or NULL if there is none. */
+static struct sti_produce_order *order_of(const struct brk_batch *batch)
+{
+    return batch->row == NULL ? NULL : batch->row->order;
+}
+
+int brk_sequence_check(struct brk_partition *part, struct brk_batch *batch, struct sti_err *err)
+{
+    STI_ASSERT_ON_STRAND(&part->strand);
+    const struct sti_produce_row *row = batch->row;
+    struct sti_produce_order *order = order_of(batch);
+    bool follows = order == NULL || producers_follows(order->epoch, order->next, row->order_epoch,
+                                                      row->order_sequence) == STI_OK;
+    int rc = STI_OK;
+    if (batch->header.producer_id >= 0) { /* the producer's sequence takes precedence */
+        rc = check_producer(part, batch, err);
+    } else if (!follows) {
+        rc = sti_err_set(err, STI_E_PRECONDITION,
+                         "%.80s-%d: an earlier batch of this stream was not appended", part->topic,
+                         part->index);
+        err->traits |= STI_TRAIT_RETRIABLE;
+    }
+    if (order != NULL && follows && (rc == STI_OK || rc == STI_E_IDEMPOTENT_REPLAY)) {
+        order->epoch = row->order_epoch;
+        order->next = producers_sequence(row->order_sequence, 1);
+    }
+    return rc;
+}
+
+/* True if the stream has already advanced past this sequence number. The numbers wrap around. */
+static bool is_counted(const struct sti_produce_order *order, int32_t sequence)
+{
+    return producers_sequence(order->next, -1 - (int64_t)sequence) < INT32_MAX / 2;
+}
+
+void brk_sequence_failed(struct brk_partition *part, const struct brk_batch *batches)
+{
+    bool has_producer = false;
+    for (const struct brk_batch *batch = batches; batch != NULL; batch = batch->next) {
+        struct sti_produce_order *order = order_of(batch);
+        has_producer = has_producer || batch->header.producer_id >= 0;
+        if (order != NULL && order->epoch == batch->row->order_epoch &&
+            is_counted(order, batch->row->order_sequence)) {
+            order->next = batch->row->order_sequence; /* this makes the later rows fail too */
+        }
+    }
+    if (has_producer) {
+        brk_producers_invalidate(part);
+    }
+    if (has_producer && brk_has_transactions(part->broker)) {
+        brk_joins_schedule(part, sti_now_us(part->broker->host) + RELOAD_US);
+    }
+}

@@ -1,0 +1,138 @@
+/* producer_state.h -- the state that one partition keeps about its idempotent producers.
+ *
+ * Each batch contains the producer's ID and epoch, and the sequence of its first record (bytes
+ * 43-56, record_batch.h). The leader compares these with the producer's last batches to detect
+ * retries and gaps.
+ *
+ * The state is the result of calling producers_note for every batch of the log, in order. The
+ * leader notes a batch before it is written, so that one append can contain several batches of a
+ * producer. After a failed append or a truncation, idempotence.c rebuilds the state.
+ *
+ * Each owner (producer_id.h) has its own table, so no owner can evict the producers of another. A
+ * table keeps at most `max` producers. The one whose last batch is the oldest is evicted first, so
+ * all replicas evict the same ones. Idle producers expire. A tombstone keeps the ID and epoch of a
+ * removed producer, so that a retry of its first batch is not taken for a new producer.
+ * A producer with an open transaction is never removed.
+ *
+ * Memory. A table is charged to an account of the node's pool: to its principal after
+ * producers_claim, and to its tag before that. The table of IDs without an owner is charged to the
+ * client that has added the last one; but a transactional producer replaces the oldest instead, if
+ * the table would take much of its share. Without room, producers_reserve refuses a new producer.
+ * A batch that is already in a log cannot be refused: its producer replaces the oldest of the same
+ * table. Producers expire after minutes while their account is crowded.
+ *
+ * Such a replica cannot tell a new producer from the retry of a first batch that it has forgotten.
+ * So it marks the owner, and producers_reserve refuses that owner for PRODUCERS_CROWDED_IDLE_S.
+ * IDs without an owner are not marked, and have only their tombstones.
+ *
+ * A producer takes 128 bytes. The caller serializes all calls; nothing here does I/O.
+ */
+#ifndef STREAMIT_BROKER_PARTITION_PRODUCERS_PRODUCER_STATE_H
+#define STREAMIT_BROKER_PARTITION_PRODUCERS_PRODUCER_STATE_H
+
+#include "lib/limits/resource_pool.h"
+#include "streamit/record_batch.h"
+
+enum {
+    PRODUCERS_BATCHES = 5,         /* per producer; clients keep no more in flight */
+    PRODUCERS_MIN = 8,             /* a table may keep this many beyond the share of its owner */
+    PRODUCERS_CROWDED_IDLE_S = 300 /* replaces a longer idle_max_s while an account is crowded */
+};
+
+struct producer_table;
+
+/* All zero is the empty state. Do not copy the struct: use producers_move. */
+struct producers {
+    struct producer_table **tables; /* one for each owner, sorted by tag */
+    uint32_t table_count;
+    uint32_t count;    /* the producers of all tables */
+    uint32_t evicted;  /* producers evicted before their expiry; the caller resets it */
+    uint32_t forgot_s; /* when a producer was last forgotten for lack of memory */
+    uint64_t forgot;   /* the owners of such producers: a Bloom filter of their tags */
+};
+
+struct producers_limits {
+    uint32_t max;               /* the most producers and tombstones of each owner; at least 1 */
+    uint32_t idle_max_s;        /* a producer expires after this idle time */
+    struct resource_pool *pool; /* counts the bytes of all partitions; NULL: they are not limited */
+};
+
+/* The log end offset of a snapshot. The epoch and CRC of the last batch show whether the log still
+ * matches the snapshot. */
+struct producers_end {
+    int64_t offset;
+    int32_t leader_epoch;
+    uint32_t crc;
+};
+
+/* Add a number of records, which may be negative, to a sequence. 2^31 - 1 wraps around to 0. */
+int32_t producers_sequence(int32_t sequence, int64_t records);
+/* Check that a batch continues a sequence. `next` is the expected sequence in `epoch`; a newer
+ * epoch must start at 0.
+ * @return STI_OK, STI_E_OUT_OF_ORDER_SEQUENCE, STI_E_FENCED (the batch has an older epoch) */
+int producers_follows(int32_t epoch, int32_t next, int32_t batch_epoch, int32_t batch_sequence);
+
+/* Check a batch against the state of its producer.
+ * @param first_offset  out: the base offset of the original, if the batch is a duplicate
+ * @return STI_OK, STI_E_IDEMPOTENT_REPLAY (a duplicate), STI_E_OUT_OF_ORDER_SEQUENCE, STI_E_FENCED,
+ * STI_E_UNKNOWN_PRODUCER */
+int producers_check(const struct producers *producers, const struct sti_batch_header *header,
+                    int64_t *first_offset);
+
+/* True if a batch that producers_check has refused with `status` only skips sequence numbers. */
+bool producers_skips(const struct producers *producers, const struct sti_batch_header *header,
+                     int status);
+
+/* True if the table for this ID has been charged to `owner` by producers_claim. */
+bool producers_is_claimed(const struct producers *producers, int64_t producer_id,
+                          const char *owner);
+/* Charge the table for an ID to `owner`, if the table exists and `owner` has room for it. */
+void producers_claim(struct producers *producers, int64_t producer_id, const char *owner);
+/* Charge `owner` for a producer that is not remembered yet, before producers_note adds it. This may
+ * evict another one.
+ * @return STI_OK, STI_E_THROTTLED (the share or the total is used up, or was recently), STI_E_NO_MEMORY */
+int producers_reserve(struct producers *producers, const struct producers_limits *limits,
+                      int64_t producer_id, const char *owner, struct sti_err *err);
+/* True if the producer is remembered. */
+bool producers_has(const struct producers *producers, int64_t producer_id);
+
+struct producer_view {
+    int64_t id;
+    int32_t epoch, last_sequence;
+    uint32_t used_s; /* the time of its last batch */
+};
+void producers_visit(const struct producers *producers,
+                     void (*visit)(void *arg, const struct producer_view *producer), void *arg);
+
+/* True if the batch at `offset` is one of the producer's remembered batches, or might be one
+ * with more memory. Compaction must keep those, so that the state can be rebuilt. */
+bool producers_needs(const struct producers *producers, int64_t producer_id, int64_t offset);
+
+/* Record a batch that is in the log or is about to be appended. Ignores batches without a producer.
+ * @param offset  the base offset of the batch
+ * @param now_s   monotonic time
+ * @return STI_OK, STI_E_NO_MEMORY (nothing has changed) */
+int producers_note(struct producers *producers, const struct producers_limits *limits,
+                   const struct sti_batch_header *header, int64_t offset, uint32_t now_s);
+
+/* Remove the producers and tombstones that have been idle for too long. */
+void producers_expire(struct producers *producers, const struct producers_limits *limits,
+                      uint32_t now_s);
+/* Remove the producers whose last batch begins below `offset`. Tombstones go too, unless their
+ * table is full. */
+void producers_forget(struct producers *producers, const struct producers_limits *limits,
+                      int64_t offset);
+/* Replace the state in `to` by the state in `from`, which becomes empty. */
+void producers_move(struct producers *to, struct producers *from);
+/* Remove all producers and tombstones, and free their memory. */
+void producers_clear(struct producers *producers);
+
+/* Encode a snapshot (FORMAT.md). The caller frees it. Returns NULL if memory has run out. */
+uint8_t *producers_save(const struct producers *producers, const struct producers_end *end,
+                        size_t *len);
+/* Load a snapshot into an empty state. After an error the state is empty again.
+ * @return STI_OK, STI_E_DATA_LOSS (corrupted, or an unknown version), STI_E_NO_MEMORY */
+int producers_load(struct producers *producers, const struct producers_limits *limits,
+                   const uint8_t *data, size_t len, uint32_t now_s, struct producers_end *end);
+
+#endif /* STREAMIT_BROKER_PARTITION_PRODUCERS_PRODUCER_STATE_H */

@@ -1,0 +1,116 @@
+/* remote.h -- what a replica knows about the remote log of its partition, and how it follows it.
+ *
+ * The remote log is final. A local log *continues* it at an offset if it begins there, or if its
+ * record before that offset has the epoch that the remote log has. The two logs are then equal
+ * wherever both have records.
+ *
+ * The *base* of a replica is the state of one manifest: its remote end, the leader epochs below
+ * it, and the idempotent producers at it. A replica has a base only while its log continues it. It
+ * deletes local records only below its base, so it needs no object store to lead later.
+ *
+ * This folder makes no request to the store. broker/tiering does, and passes the results here.
+ */
+#ifndef STREAMIT_BROKER_PARTITION_REMOTE_REMOTE_H
+#define STREAMIT_BROKER_PARTITION_REMOTE_REMOTE_H
+
+#include "broker/partition/partition.h"
+#include "streamit/internal/remote.pb-c.h"
+
+/* What a client waits for. Each is the index of an offset in `goals`. */
+enum brk_goal { BRK_GOAL_UPLOAD = 0, BRK_GOAL_DELETE = 1, BRK_GOALS = 2 };
+
+/* Allocated when a partition is first tiered, and freed with it. @locks part->mu */
+struct brk_remote {
+    bool enabled;          /* the topic is tiered now */
+    bool stopped;          /* remote.log.copy.disable: nothing is uploaded */
+    bool attached;         /* broker/tiering has the partition in its list */
+    bool doubted;          /* the manifest of `row` was not found */
+    bool unannounced;      /* replication and fetches have not been told of the last change */
+    uint32_t generation;   /* see cat_topic.remote_generation */
+    uint32_t settings_crc; /* see cat_settings_crc */
+    struct cat_remote row;
+    /* NULL, or the base. Its producers are left out while `saved` is set. Strand writes. */
+    Streamit__Internal__RemoteState *base;
+    bool hurried;             /* storage has the short segments of a low disk. @thread strand */
+    bool saved;               /* storage has the base as a blob */
+    int64_t goals[BRK_GOALS]; /* 0: none. They end with the leader epoch */
+    uint32_t failed_goals;    /* bit i: goal i fails with `failure` until failure_until_us */
+    uint64_t failure_until_us;
+    struct sti_err failure;
+};
+
+/* A partition as broker/tiering needs it, at one moment. */
+struct brk_remote_view {
+    bool online, leads;
+    bool stopped;    /* see struct brk_remote */
+    bool doubted;    /* see brk_remote_doubt */
+    bool outdated;   /* the manifest has older settings than the topic */
+    bool wants_base; /* the replica needs the state of the manifest in `row` */
+    uint32_t generation, log_generation;
+    int32_t leader_epoch;
+    struct cat_remote row;
+    int64_t local_start, high_watermark;
+    int64_t goals[BRK_GOALS];
+    int64_t upload_ms; /* the longest time that a record waits for its upload */
+    int64_t local_ms, retention_ms, retention_bytes; /* -1: no limit */
+};
+
+/* A state that is offered to a replica. The caller keeps both valid until `done`. */
+struct brk_base_offer {
+    struct sti_task task;
+    struct brk_partition *part;
+    const Streamit__Internal__RemoteState *state;
+    void (*done)(struct brk_base_offer *offer, bool taken); /* @thread strand */
+};
+
+enum { BRK_START_UNKNOWN = -2 };
+
+/* True if the replica has stored a base, but an old cluster state has no remote log. This ends when
+ * the leader has looked at the store. Any thread. */
+static inline bool brk_start_is_unknown(const struct brk_partition *part)
+{
+    return atomic_load(&part->offsets.remote_start) == BRK_START_UNKNOWN &&
+           atomic_load(&part->offsets.log_start) > 0;
+}
+
+/* Return the error for a client that needs such a log start. */
+static inline int brk_start_unknown_error(const struct brk_partition *part, struct sti_err *err)
+{
+    return sti_err_set(err, STI_E_UNAVAILABLE,
+                       "%.80s-%d looks for older records in the object store", part->topic,
+                       part->index);
+}
+
+/* ---- remote_state.c --------------------------------------------------------------------------- */
+
+/* Encode a message with a format version and a checksum (docs/internals/FORMAT.md).
+ * @return bytes that the caller frees; NULL if memory has run out */
+uint8_t *brk_frame_pack(const ProtobufCMessage *message, size_t *len);
+/* Decode such a message. Returns NULL if it is corrupted, or has a newer format. */
+void *brk_frame_unpack(const ProtobufCMessageDescriptor *type, const uint8_t *data, size_t len);
+/* True if a decoded state is consistent in itself. `state` may be NULL. */
+bool brk_remote_state_is_valid(const Streamit__Internal__RemoteState *state);
+
+/* ---- remote.c: these take part->mu ----------------------------------------------------------- */
+
+/* Take the partition's row from a new image. Ends the process if memory has run out. */
+void brk_remote_update(struct brk_partition *part, const struct cat_topic *topic);
+/* Read a partition that was reported by the callback remote_changed.
+ * @param detach  if the result is false, report the partition again when it is tiered again
+ * @return false if it is closed or no longer tiered */
+bool brk_remote_view(struct brk_partition *part, bool detach, struct brk_remote_view *out);
+/* Let a replica take the state of a committed manifest as its base. A follower whose log cannot
+ * continue it starts a new log at its end.
+ * @return false if the partition is closing; `done` then does not run */
+bool brk_base_offer(struct brk_base_offer *offer);
+/* Report that the store has no remote log to adopt: see brk_start_is_unknown. */
+void brk_remote_absent(struct brk_partition *part, uint32_t generation);
+/* Note whether the manifest `nonce` is missing. The leader then looks for a newer one. */
+void brk_remote_doubt(struct brk_partition *part, uint64_t nonce, bool missing);
+/* Wake the fetches that wait for a load from the object store. */
+void brk_remote_loaded(struct brk_partition *part);
+/* Drop the goals in the set `goals`, and tell their clients why, until `until_us`. */
+void brk_goals_fail(struct brk_partition *part, uint32_t goals, const struct sti_err *reason,
+                    uint64_t until_us);
+
+#endif /* STREAMIT_BROKER_PARTITION_REMOTE_REMOTE_H */

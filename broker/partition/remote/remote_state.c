@@ -1,0 +1,212 @@
+/* remote_state.c -- keeps the base of a replica (remote.h), and compares its log with the remote log.
+ *
+ * The blob `remote-state` is a copy of the base, so that a restart needs no object store. It is
+ * checked against the log at each open. A storage without blobs keeps the base only in memory.
+ */
+#include <stdlib.h>
+
+#include "broker/catalog/catalog.h"
+#include "broker/partition/internal.h"
+
+enum brk_match brk_log_match(struct brk_partition *part, struct sti_storage_partition *store,
+                             int64_t end, int32_t last_epoch)
+{
+    const struct sti_storage *vt = brk_storage_of(part, store);
+    struct sti_storage_state state = {.struct_size = sizeof state};
+    struct sti_batch_header header = {.leader_epoch = -1};
+    vt->state(store, &state);
+    if (state.log_start >= end) {
+        return state.log_start == end ? BRK_CONTINUES : BRK_BEGINS_LATER;
+    }
+    if (state.written_end < end) {
+        return BRK_ENDS_EARLIER;
+    }
+    if (brk_read_header(part, store, end - 1, &header, NULL) != STI_OK || header.leader_epoch < 0) {
+        return BRK_UNREADABLE;
+    }
+    return header.leader_epoch == last_epoch ? BRK_CONTINUES : BRK_DIFFERS;
+}
+
+/* ---- the base -------------------------------------------------------------------------------- */
+
+const Streamit__Internal__RemoteState *brk_base(const struct brk_partition *part)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    const struct brk_remote *remote = part->remote;
+    bool current = brk_has_remote(part) && remote->base != NULL &&
+                   remote->base->generation == remote->generation;
+    return current ? remote->base : NULL;
+}
+
+bool brk_base_is_missing(const struct brk_partition *part)
+{
+    int64_t start = atomic_load(&part->offsets.log_start);
+    /* No base fits a leader whose log begins above the remote end. It must upload without one. */
+    return brk_has_remote(part) && brk_base(part) == NULL && start > brk_log_start(part) &&
+           !(part->leads && start > part->remote->row.end);
+}
+
+int brk_base_missing_error(const struct brk_partition *part, struct sti_err *err)
+{
+    return sti_err_set(err, STI_E_UNAVAILABLE,
+                       "%.80s-%d waits for its epochs and producers from the object store",
+                       part->topic, part->index);
+}
+
+/* Returns a state that the caller frees, or NULL. */
+static Streamit__Internal__RemoteState *state_unpack(const uint8_t *data, size_t len)
+{
+    Streamit__Internal__RemoteState *state =
+        brk_frame_unpack(&streamit__internal__remote_state__descriptor, data, len);
+    if (!brk_remote_state_is_valid(state)) {
+        streamit__internal__remote_state__free_unpacked(state, NULL);
+        return NULL;
+    }
+    return state;
+}
+
+static Streamit__Internal__RemoteState *blob_read(struct brk_partition *part,
+                                                  struct sti_storage_partition *store)
+{
+    void *data = NULL;
+    size_t len = 0;
+    bool found =
+        brk_has_blobs(part) &&
+        sti_storage_of(&part->storage)->blob_get(store, BRK_BLOB_REMOTE, &data, &len, NULL) ==
+            STI_OK;
+    Streamit__Internal__RemoteState *state = found ? state_unpack(data, len) : NULL;
+    free(data);
+    return state;
+}
+
+/* Replace the base by `state`, which is given and may be NULL. */
+static void base_replace(struct brk_partition *part, Streamit__Internal__RemoteState *state,
+                         bool saved)
+{
+    STI_ASSERT_ON_STRAND(&part->strand);
+    if (state != NULL && saved) { /* they can be large, and are seldom needed */
+        free(state->producers.data);
+        state->producers = (ProtobufCBinaryData){.len = 0};
+    }
+    pthread_mutex_lock(&part->mu);
+    Streamit__Internal__RemoteState *old = part->remote->base;
+    part->remote->base = state;
+    part->remote->saved = saved;
+    pthread_mutex_unlock(&part->mu);
+    streamit__internal__remote_state__free_unpacked(old, NULL);
+}
+
+bool brk_base_set(struct brk_partition *part, const Streamit__Internal__RemoteState *state)
+{
+    size_t len;
+    uint8_t *data = brk_frame_pack(&state->base, &len);
+    Streamit__Internal__RemoteState *copy = data == NULL ? NULL : state_unpack(data, len);
+    if (copy != NULL) { /* a full disk must not keep the replica from deleting records */
+        bool saved = brk_has_blobs(part) &&
+                     sti_storage_of(&part->storage)
+                             ->blob_put(part->store, BRK_BLOB_REMOTE, data, len, NULL) == STI_OK;
+        base_replace(part, copy, saved);
+    }
+    free(data);
+    return copy != NULL;
+}
+
+/* The base for the strand, which alone replaces it. */
+static const Streamit__Internal__RemoteState *base_get(struct brk_partition *part, bool *saved)
+{
+    STI_ASSERT_ON_STRAND(&part->strand);
+    pthread_mutex_lock(&part->mu);
+    const Streamit__Internal__RemoteState *base = brk_base(part);
+    *saved = base != NULL && part->remote->saved;
+    pthread_mutex_unlock(&part->mu);
+    return base;
+}
+
+void brk_base_save(struct brk_partition *part)
+{
+    bool saved;
+    const Streamit__Internal__RemoteState *base = base_get(part, &saved);
+    if (base != NULL && !saved && brk_has_blobs(part)) {
+        (void)brk_base_set(part, base);
+    }
+}
+
+void brk_base_load(struct brk_partition *part, struct sti_storage_partition *store)
+{
+    bool saved;
+    if (brk_has_remote(part) && base_get(part, &saved) == NULL) {
+        base_replace(part, blob_read(part, store), true);
+    }
+    pthread_mutex_lock(&part->mu);
+    bool unused = part->remote != NULL && part->remote->enabled && !brk_has_remote(part);
+    pthread_mutex_unlock(&part->mu);
+    Streamit__Internal__RemoteState *stored = unused ? blob_read(part, store) : NULL;
+    if (stored != NULL &&
+        brk_log_match(part, store, stored->end, brk_state_epoch(stored)) == BRK_CONTINUES) {
+        pthread_mutex_lock(&part->mu);
+        if (stored->generation == part->remote->generation && !brk_has_remote(part)) {
+            atomic_store(&part->offsets.remote_start, BRK_START_UNKNOWN);
+        }
+        pthread_mutex_unlock(&part->mu);
+    }
+    streamit__internal__remote_state__free_unpacked(stored, NULL);
+}
+
+void brk_base_check(struct brk_partition *part, struct sti_storage_partition *store,
+                    struct sti_storage_state *state)
+{
+    bool saved;
+    const Streamit__Internal__RemoteState *base = base_get(part, &saved);
+    if (base != NULL) {
+        enum brk_match match = brk_log_match(part, store, base->end, brk_state_epoch(base));
+        if (match != BRK_CONTINUES && match != BRK_UNREADABLE) {
+            base_replace(part, NULL, false);
+            base = NULL;
+        }
+    }
+    pthread_mutex_lock(&part->mu);
+    if (brk_has_remote(part) && state->log_start == state->written_end) {
+        const struct cat_remote *row = &part->remote->row;
+        state->last_epoch = base != NULL                     ? brk_state_epoch(base)
+                            : row->end == state->written_end ? row->last_epoch
+                                                             : -1;
+    }
+    pthread_mutex_unlock(&part->mu);
+}
+
+int brk_base_producers(struct brk_partition *part, struct producers *producers,
+                       const struct producers_limits *limits, uint32_t now_s, int64_t *end,
+                       struct sti_err *err)
+{
+    bool saved;
+    const Streamit__Internal__RemoteState *base = base_get(part, &saved), *full = base;
+    saved = saved || brk_start_is_unknown(part); /* then only the blob has the base */
+    Streamit__Internal__RemoteState *stored = saved ? blob_read(part, part->store) : NULL;
+    struct producers_end to;
+    int rc = STI_OK;
+    if (saved) {
+        full = stored != NULL && (base == NULL || stored->nonce == base->nonce) ? stored : NULL;
+    }
+    if (full != NULL && full->producers.len > 0) {
+        rc = producers_load(producers, limits, full->producers.data, full->producers.len, now_s,
+                            &to);
+    }
+    if (full != NULL && rc == STI_OK) {
+        *end = MAX(*end, full->end);
+    }
+    streamit__internal__remote_state__free_unpacked(stored, NULL);
+    if (base != NULL && full == NULL) { /* broker/tiering fetches it again */
+        base_replace(part, NULL, false);
+    }
+    pthread_mutex_lock(&part->mu);
+    bool missing = brk_base_is_missing(part);
+    pthread_mutex_unlock(&part->mu);
+    return missing ? brk_base_missing_error(part, err) : rc == STI_E_NO_MEMORY ? rc : STI_OK;
+}
+
+bool brk_awaits_remote_end(const struct brk_partition *part)
+{
+    int64_t end = atomic_load(&part->offsets.written_end);
+    return brk_has_remote(part) && brk_base(part) == NULL &&
+           end == atomic_load(&part->offsets.log_start) && end < part->remote->row.end;
+}

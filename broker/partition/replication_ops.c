@@ -1,0 +1,633 @@
+/* replication_ops.c -- the operations that a partition offers to its replication plugin (replication.h).
+ *
+ * On a leader, the plugin reads batches for the followers and proposes ISR changes (isr.c). On a
+ * follower, it appends the leader's batches, truncates a diverging log, and moves the high
+ * watermark and the log start offset.
+ *
+ * Each change of a follower's log names its leader epoch or generation, and has no effect in
+ * another one. The strand checks this, because the role cannot change while it runs.
+ */
+#include <stdlib.h>
+#include <string.h>
+
+#include "broker/catalog/catalog.h"
+#include "broker/partition/internal.h"
+#include "lib/base/cursor.h"
+#include "lib/base/strand.h"
+
+#define RENEWED                                                                                    \
+    "the leader has deleted the records that this replica needs next: the replica starts with "    \
+    "an empty log"
+
+static int not_open(const struct brk_partition *part, struct sti_err *err)
+{
+    return sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is not open", part->topic, part->index);
+}
+
+/* ---- read ---------------------------------------------------------------------------------- */
+
+static bool may_wait(const struct sti_replica_read *op)
+{
+    return (op->flags & STI_REPLICA_MAY_WAIT) != 0;
+}
+
+static void read_done(struct sti_storage_read *read, int status, const struct sti_err *err)
+{
+    struct sti_replica_read *op = read->user;
+    brk_partition_read_end(op->state);
+    op->done(op, status, err);
+}
+
+/* True if a follower may truncate its log at the divergence point in `op`. A corrupted range hides
+ * epochs, and the follower may have the only copy of their records. A leader whose next role is
+ * waiting may just have reported a loss. */
+static bool divergence_is_certain(const struct brk_partition *part,
+                                  const struct sti_replica_read *op)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    bool damaged = part->health.damaged || brk_is_damaged(part);
+    return part->next_role == NULL && (!damaged || op->diverging_epoch == op->last_epoch);
+}
+
+/* Check the role, and fill in the offsets and the divergence point of a follower's read.
+ * @return STI_E_WOULD_BLOCK if the epochs must be loaded first; STI_E_UNAVAILABLE if this log may
+ * have lost records that the follower has; else as brk_role_check_leader */
+static int read_prepare(struct brk_partition *part, struct sti_replica_read *op)
+{
+    struct sti_err err;
+    bool diverges = false;
+    pthread_mutex_lock(&part->mu);
+    int rc = brk_role_check_leader(part, op->leader_epoch, &err);
+    part->stall.alone = 0; /* a follower reaches this node */
+    if (atomic_load(&part->broker->partitions->checks_without_read) != 0) {
+        atomic_store(&part->broker->partitions->checks_without_read, 0);
+    }
+    op->high_watermark = atomic_load(&part->offsets.high_watermark);
+    /* After a deletion, the start of a remote log is the higher one until the next trim. */
+    op->log_start = MAX(atomic_load(&part->offsets.log_start), brk_log_start(part));
+    op->diverging_offset = op->diverging_epoch = -1;
+    /* A follower must not start a new log without a base. */
+    bool waits = brk_start_is_unknown(part) && op->read->offset < op->log_start;
+    if (rc == STI_OK && (part->health.records_lost || waits)) {
+        rc = STI_E_UNAVAILABLE;
+    } else if (rc == STI_OK && op->last_epoch >= 0 && !brk_epochs_known(part, op->last_epoch)) {
+        rc = STI_E_WOULD_BLOCK;
+    } else if (rc == STI_OK && op->last_epoch < 0) {
+        /* An empty log has no epoch. After a loss of records it can begin above this log's end. */
+        op->diverging_offset = atomic_load(&part->offsets.written_end);
+        diverges = op->read->offset > op->diverging_offset;
+    } else if (rc == STI_OK) {
+        /* The logs also diverge if this log lacks the follower's last epoch. Only the follower
+         * knows where that epoch starts. */
+        diverges = brk_epochs_diverge(part, op->read->offset, op->last_epoch, &op->diverging_offset,
+                                      &op->diverging_epoch);
+        if (brk_has_remote(part) && op->read->offset == brk_log_start(part)) {
+            /* A log with other records before this offset would not continue the remote log. */
+            const struct cat_remote *row = &part->remote->row;
+            op->diverging_offset = brk_epochs_end(part, op->last_epoch, &op->diverging_epoch);
+            diverges = row->end == op->read->offset && row->last_epoch != op->last_epoch;
+        }
+        diverges = diverges || (op->diverging_offset >= 0 && op->diverging_epoch != op->last_epoch);
+    }
+    if (diverges && !divergence_is_certain(part, op)) {
+        diverges = false;
+        rc = STI_E_UNAVAILABLE;
+    }
+    pthread_mutex_unlock(&part->mu);
+    if (!diverges) {
+        op->diverging_offset = op->diverging_epoch = -1;
+    }
+    return rc;
+}
+
+static int replica_read(void *ctx, struct sti_replica_read *op)
+{
+    struct brk_partition *part = ctx;
+    struct sti_storage_partition *store = brk_partition_read_begin(part);
+    struct sti_err err;
+    if (store == NULL) {
+        return STI_E_UNAVAILABLE;
+    }
+    int rc = read_prepare(part, op);
+    if (rc == STI_E_WOULD_BLOCK && (op->read->flags & STI_READ_NO_WAIT) == 0 &&
+        (rc = brk_epochs_load(part, store, &err)) == STI_OK) {
+        rc = read_prepare(part, op);
+    }
+    op->state = part;
+    if (op->read->end_offset <= 0) {
+        op->read->end_offset = INT64_MAX;
+    }
+    op->read->done = read_done;
+    op->read->user = op;
+    op->read->slice_count = 0;
+    op->read->bytes = 0;
+    /* Repairs and comparisons of replicas do not set the flag, and read the log. */
+    if (rc == STI_OK && (op->diverging_offset >= 0 || (may_wait(op) && brk_forward(part, op)))) {
+        read_done(op->read, STI_OK, NULL);
+        return STI_OK;
+    }
+    if (rc == STI_OK) {
+        rc = brk_storage_of(part, store)->read(store, op->read);
+    }
+    if (rc != STI_OK) {
+        brk_partition_read_end(part);
+    }
+    return rc;
+}
+
+/* ---- append -------------------------------------------------------------------------------- */
+
+/* Return the length of the batch at the cursor, or 0 if there is no valid header. */
+static uint64_t batch_len(struct cursor c)
+{
+    uint8_t head[STI_BATCH_HEADER_LEN];
+    struct sti_batch_header header;
+    return cursor_copy(&c, head, sizeof head) &&
+                   sti_batch_header_decode(head, sizeof head, &header, NULL) == STI_OK
+               ? header.total_len
+               : 0;
+}
+
+/* Free a set whose batches have ended. The caller still has the set's reference to the partition. */
+static void set_free(struct brk_replicated_set *set)
+{
+    /* The log is held at once, so that no append of a new leader comes first. */
+    if (set->raise_start != NULL && !brk_log_try_hold(set->part, set->raise_start)) {
+        free(set->raise_start);
+        brk_partition_unref(set->part);
+    }
+    free(set);
+}
+
+static void replicated_done(struct brk_batch *batch, int status, const struct sti_err *err)
+{
+    struct brk_replicated_set *set =
+        STI_CONTAINER_OF(batch, struct brk_replicated_batch, batch)->set;
+    struct sti_replica_append *op = set->op;
+    struct brk_partition *part = set->part;
+    bool stored = status == STI_OK || status == STI_E_IDEMPOTENT_REPLAY;
+    if (!stored && !atomic_exchange(&set->failed, true)) {
+        set->err = *err;
+        set->err.code = status; /* storage may leave `err` empty */
+    }
+    if (atomic_fetch_sub(&set->pending, 1) > 1) {
+        return;
+    }
+    pthread_mutex_lock(&part->mu);
+    op->last_epoch = part->epochs.last;
+    op->end_offset = atomic_load(&part->offsets.written_end);
+    pthread_mutex_unlock(&part->mu);
+    struct sti_err reason = set->err;
+    set_free(set);
+    op->done(op, reason.code, reason.code == STI_OK ? NULL : &reason);
+    brk_partition_unref(part);
+}
+
+/* Initialize a batch from the bytes at the cursor, and check its CRC. Advances the cursor and
+ * *free_slices. @return the result of sti_batch_check */
+static int replicated_init(struct brk_replicated_batch *copy, struct cursor *c,
+                           struct sti_slice **free_slices)
+{
+    struct sti_slice *slices = *free_slices;
+    struct brk_batch *batch = &copy->batch;
+    uint64_t len = batch_len(*c);
+    size_t count = cursor_get_slices(c, len, false, slices + 1, SIZE_MAX);
+    struct sti_err err;
+    *free_slices += count + 1;
+    int rc = sti_batch_check(slices + 1, count, STI_CHECK_CRC, len, &batch->header, &err);
+    batch->done = replicated_done;
+    batch->acks = STI_ACKS_NONE;
+    batch->slices = slices;
+    brk_batch_set_payload(batch, slices + 1, (uint32_t)count);
+    batch->entry.base_offset = batch->header.base_offset;
+    batch->entry.last_offset = sti_batch_last_offset(&batch->header);
+    batch->entry.leader_epoch = batch->header.leader_epoch;
+    return rc;
+}
+
+/* Count the batches, and the slices that they need. Returns false unless the bytes consist of one
+ * or more whole batches. */
+static bool count_batches(struct cursor c, uint32_t *count, size_t *slices)
+{
+    uint64_t len;
+    *count = 0;
+    *slices = 0;
+    while (c.left > 0 && (len = batch_len(c)) > 0 && len <= c.left) {
+        *slices += cursor_count_slices(&c, len) + 1; /* slice 0 of a batch is reserved */
+        (void)cursor_copy(&c, NULL, len);
+        (*count)++;
+    }
+    return c.left == 0 && *count > 0;
+}
+
+int brk_replicated_set_parse(const struct sti_slice *from, uint32_t from_count,
+                             struct brk_replicated_set **out)
+{
+    struct cursor c = cursor_of_slices(from, from_count);
+    uint32_t count;
+    size_t slice_count;
+    *out = NULL;
+    if (!count_batches(c, &count, &slice_count)) {
+        return STI_E_CORRUPT_BATCH;
+    }
+    size_t rows_len = count * sizeof(struct brk_replicated_batch);
+    struct brk_replicated_set *set =
+        calloc(1, sizeof *set + rows_len + slice_count * sizeof(struct sti_slice));
+    if (set == NULL) {
+        return STI_E_NO_MEMORY;
+    }
+    struct sti_slice *slices = (struct sti_slice *)(void *)((char *)set->rows + rows_len);
+    int rc = STI_OK;
+    set->count = count;
+    for (uint32_t i = 0; i < count && rc == STI_OK; i++) {
+        set->rows[i].set = set;
+        set->rows[i].batch.next = i + 1 < count ? &set->rows[i + 1].batch : NULL;
+        rc = replicated_init(&set->rows[i], &c, &slices);
+    }
+    if (rc != STI_OK) {
+        free(set);
+        return rc;
+    }
+    *out = set;
+    return STI_OK;
+}
+
+/* True if the log is empty and starts in the middle of the given batch. This happens when a client
+ * has deleted records on the leader up to the middle of a batch. */
+static bool log_starts_within(const struct brk_partition *part, const struct brk_batch *first)
+{
+    int64_t end = atomic_load(&part->offsets.written_end);
+    return atomic_load(&part->offsets.log_start) == end && first->entry.base_offset < end &&
+           end <= first->entry.last_offset && first->header.total_len > STI_BATCH_HEADER_LEN;
+}
+
+static int lower_start(struct brk_partition *part, struct brk_replicated_set *set);
+
+static int replica_append(void *ctx, struct sti_replica_append *op)
+{
+    struct brk_partition *part = ctx;
+    struct brk_replicated_set *set;
+    struct sti_err err;
+    int rc = brk_replicated_set_parse(op->slices, op->slice_count, &set);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    set->op = op;
+    set->part = part;
+    atomic_init(&set->pending, set->count);
+    bool small = sti_slices_len(op->slices, op->slice_count) <=
+                 (uint64_t)part->broker->partitions->conf->inline_append_bytes_max;
+    for (uint32_t i = 0; i < set->count; i++) {
+        set->rows[i].batch.part = part;
+        set->rows[i].batch.replicated_epoch = op->leader_epoch;
+        small =
+            small && set->rows[i].batch.header.record_count > 0; /* an empty one writes a file */
+    }
+    brk_partition_ref(part);
+    if (log_starts_within(part, &set->rows[0].batch)) {
+        rc = lower_start(part, set);
+    } else {
+        rc = brk_log_append(
+            part, &set->rows[0].batch,
+            small ? BRK_APPEND_REPLICATED | BRK_APPEND_INLINE : BRK_APPEND_REPLICATED, &err);
+    }
+    if (rc != STI_OK) {
+        brk_partition_unref(part);
+        free(set);
+    }
+    return rc;
+}
+
+/* ---- truncation and reset -------------------------------------------------------------------- */
+
+/* A change of a follower's log that must not overlap an append. */
+struct log_change {
+    struct sti_task task;            /* must be first */
+    struct brk_partition *part;      /* holds a reference */
+    struct sti_replica_truncate *op; /* for truncate_run */
+    struct brk_replicated_set *set;  /* for lower_start_run */
+    int64_t start;                   /* for reset_run: the leader's log start offset */
+    uint32_t generation; /* for reset_run: the generation in which `start` was received */
+};
+
+/* Copy a change, and run it on the strand with the log held.
+ * @return STI_OK, STI_E_NO_MEMORY, STI_E_UNAVAILABLE (the partition is closing) */
+static int log_change_post(const struct log_change *log_change)
+{
+    struct log_change *job = malloc(sizeof *job);
+    if (job == NULL) {
+        return STI_E_NO_MEMORY;
+    }
+    *job = *log_change;
+    brk_partition_ref(log_change->part);
+    if (brk_log_try_hold(log_change->part, &job->task)) {
+        return STI_OK;
+    }
+    brk_partition_unref(log_change->part);
+    free(job);
+    return STI_E_UNAVAILABLE;
+}
+
+/* Find the offset at which the log must be truncated. Fails with STI_E_DATA_LOSS if that would
+ * delete committed records without an accepted data loss.
+ * @thread strand, with the log held */
+static int find_truncation_offset(struct brk_partition *part, const struct sti_replica_truncate *op,
+                                  int64_t *end, struct sti_err *err)
+{
+    STI_ASSERT_ON_STRAND(&part->strand);
+    int32_t epoch;
+    pthread_mutex_lock(&part->mu);
+    int rc = brk_role_check_follower(part, op->leader_epoch, err);
+    if (rc == STI_OK && part->store == NULL) {
+        rc = not_open(part, err);
+    }
+    bool known = brk_epochs_known(part, op->diverging_epoch);
+    pthread_mutex_unlock(&part->mu);
+    if (rc == STI_OK && !known) {
+        rc = brk_epochs_load(part, part->store, err);
+    }
+    if (rc != STI_OK) {
+        return rc;
+    }
+    pthread_mutex_lock(&part->mu);
+    *end = brk_epochs_end(part, op->diverging_epoch, &epoch);
+    *end = MIN(*end, op->diverging_offset);
+    *end = MAX(*end, op->log_start); /* deleted records cannot be compared, or lost */
+    /* True if the cluster has accepted a data loss after the last batch of this log. */
+    bool loss = part->role->loss_epoch > part->epochs.last;
+    pthread_mutex_unlock(&part->mu);
+    int64_t high = atomic_load(&part->offsets.high_watermark);
+    if (*end < high && !loss) {
+        return sti_err_set(err, STI_E_DATA_LOSS,
+                           "%s-%d: the leader's log differs from this one from offset %lld on, but "
+                           "records below %lld are acknowledged",
+                           part->topic, part->index, (long long)*end, (long long)high);
+    }
+    return STI_OK;
+}
+
+/* Prepare a truncation below the high watermark. Compaction may have merged batches there, so *end
+ * is rounded down to the start of a batch. @thread strand, with the log held */
+static int truncate_committed(struct brk_partition *part, int64_t *end, struct sti_err *err)
+{
+    STI_ASSERT_ON_STRAND(&part->strand);
+    struct sti_batch_header header = {.base_offset = *end};
+    int rc = brk_read_header(part, part->store, *end, &header, err);
+    *end = MIN(header.base_offset, *end);
+    return rc == STI_OK || rc == STI_E_DATA_LOSS ? brk_committed_change(part, *end, err) : rc;
+}
+
+/* True if a truncation at `end` keeps no record that both logs still have. `end` may then lie
+ * inside a batch or below this log, and the records before it may differ from the leader's. */
+static bool keeps_nothing(const struct brk_partition *part, const struct sti_replica_truncate *op,
+                          int64_t end)
+{
+    int64_t start = atomic_load(&part->offsets.log_start);
+    bool loss = part->role->loss_epoch > part->epochs.last;
+    return (end > 0 && end == op->log_start) || (loss && start > 0 && end <= start) ||
+           (brk_has_remote(part) && end < start);
+}
+
+static void truncate_run(struct sti_task *task)
+{
+    struct log_change *job = STI_CONTAINER_OF(task, struct log_change, task);
+    struct sti_replica_truncate *op = job->op;
+    struct brk_partition *part = job->part;
+    struct sti_err err;
+    int64_t end;
+    free(job);
+    int rc = find_truncation_offset(part, op, &end, &err);
+    if (rc == STI_OK) {
+        brk_discarded_keep(part, end);
+    }
+    bool restarts = rc == STI_OK && keeps_nothing(part, op, end);
+    if (restarts) {
+        rc = brk_log_reset(part, brk_remote_restart_offset(part, op->log_start), RENEWED, &err);
+    } else if (rc == STI_OK && brk_is_committed(part, end)) {
+        rc = truncate_committed(part, &end, &err);
+    }
+    if (rc == STI_OK && !restarts) {
+        rc = sti_storage_of(&part->storage)->truncate(part->store, end, &err);
+    }
+    if (rc == STI_OK) {
+        brk_offsets_reload(part);
+    }
+    brk_log_release(part);
+    op->done(op, rc, rc == STI_OK ? NULL : &err);
+    brk_partition_unref(part);
+}
+
+static int replica_truncate(void *ctx, struct sti_replica_truncate *op)
+{
+    return log_change_post(&(struct log_change){.task.run = truncate_run, .part = ctx, .op = op});
+}
+
+/* Start an empty log at the leader's log start offset, because the leader has deleted the records
+ * that this follower needs next. */
+static void reset_run(struct sti_task *task)
+{
+    struct log_change *job = STI_CONTAINER_OF(task, struct log_change, task);
+    struct brk_partition *part = job->part;
+    struct sti_err err;
+    pthread_mutex_lock(&part->mu);
+    int64_t start = job->start, end = atomic_load(&part->offsets.written_end);
+    bool needed = job->generation == part->offsets.generation && !part->leads && start > end &&
+                  !brk_has_remote(part) && part->store != NULL && !part->health.poisoned;
+    pthread_mutex_unlock(&part->mu);
+    free(job);
+    int rc = needed ? brk_log_reset(part, start, RENEWED, &err) : STI_OK;
+    if (rc != STI_OK) { /* the leader's next response causes a retry */
+        sti_log(part->broker->host, STI_LOG_ERROR, "log_not_renewed", err.msg,
+                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
+    } else if (needed) {
+        brk_offsets_reload(part);
+    }
+    brk_log_release(part);
+    if (rc == STI_OK && !needed) { /* an append may have reached the leader's start meanwhile */
+        brk_retention_post(part);
+    }
+    brk_partition_unref(part);
+}
+
+/* Delete the log, so that it is copied again. @thread strand, with the log held */
+static int stale_log_reset(struct brk_partition *part, int64_t purged_end, struct sti_err *err)
+{
+    int rc = sti_storage_of(&part->storage)->reset(part->store, 0, err);
+    if (rc == STI_OK) {
+        brk_offsets_reload(part);
+        sti_log(part->broker->host, STI_LOG_WARN, "stale_log_renewed",
+                "this replica is older than the removal of tombstones and may have deleted keys: "
+                "it starts with an empty log, and copies the leader's",
+                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
+                STI_F_INT("log_end", part->compaction.opened_end),
+                STI_F_INT("purged_end", purged_end));
+    }
+    return rc;
+}
+
+void brk_replica_check_purged(struct brk_partition *part, int64_t purged_end)
+{
+    STI_ASSERT_ON_STRAND(&part->strand);
+    struct sti_err err;
+    pthread_mutex_lock(&part->mu);
+    bool usable =
+        part->compaction.unchecked && part->state == BRK_PART_ONLINE && part->store != NULL;
+    bool behind =
+        purged_end > MAX(part->compaction.opened_end, part->compaction.progress.purged_end);
+    bool stale = behind && part->compaction.opened_end > 0;
+    if (usable && stale && part->electable) { /* the cluster must first stop relying on this log */
+        part->health.records_lost = true;
+        brk_failure_report(part);
+        usable = false;
+    }
+    pthread_mutex_unlock(&part->mu);
+    if (!usable) {
+        return;
+    }
+    int rc = stale    ? brk_committed_change(part, 0, &err)
+             : behind ? brk_compacted_truncate(part, INT64_MAX, &err)
+                      : STI_OK;
+    if (rc == STI_OK && stale) {
+        rc = stale_log_reset(part, purged_end, &err);
+    }
+    if (rc == STI_OK && behind) { /* the copy lacks the same tombstones as the leader's log */
+        struct brk_compacted progress = brk_partition_snapshot(part).compacted;
+        progress.purged_end = purged_end;
+        rc = brk_compacted_save(part, &progress, &err);
+    }
+    if (rc != STI_OK) {
+        sti_log(part->broker->host, STI_LOG_ERROR, "log_not_renewed", err.msg,
+                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
+        return;
+    }
+    pthread_mutex_lock(&part->mu);
+    part->compaction.unchecked = false;
+    pthread_mutex_unlock(&part->mu);
+    brk_replication_notify(part);
+}
+
+/* Move the start forward again after lower_start_run. If the first batch was not appended, the log
+ * is still empty and ends below the published offsets, so it is restarted at these. */
+static void raise_start_run(struct sti_task *task)
+{
+    struct log_change *job = STI_CONTAINER_OF(task, struct log_change, task);
+    struct brk_partition *part = job->part;
+    int64_t end = atomic_load(&part->offsets.written_end);
+    struct sti_err err;
+    free(job);
+    if (part->store != NULL && part->append.next_offset < end) {
+        /* If this fails too, the lower offsets are published, as after a restart of the node. */
+        (void)sti_storage_of(&part->storage)->reset(part->store, end, &err);
+        brk_offsets_reload(part);
+    }
+    brk_log_release(part);
+    brk_retention_post(part);
+    brk_partition_unref(part);
+}
+
+/* Restart the empty log at the base offset of the first batch, and append the batches. The lower
+ * start is hidden from the replication plugin, which would otherwise fetch deleted records. The job
+ * and its reference then pass to the set, for raise_start_run. */
+static void lower_start_run(struct sti_task *task)
+{
+    struct log_change *job = STI_CONTAINER_OF(task, struct log_change, task);
+    struct brk_partition *part = job->part;
+    struct brk_replicated_set *set = job->set;
+    struct brk_batch *first = &set->rows[0].batch;
+    struct sti_replica_append *op = set->op;
+    struct sti_err err;
+    int rc = STI_OK;
+    sti_err_clear(&err);
+    task->run = raise_start_run;
+    set->raise_start = task;
+    pthread_mutex_lock(&part->mu);
+    bool needed = !part->leads && part->store != NULL && !part->health.poisoned &&
+                  log_starts_within(part, first);
+    pthread_mutex_unlock(&part->mu);
+    if (needed) {
+        const struct sti_storage *vt = sti_storage_of(&part->storage);
+        struct sti_storage_state state = {.struct_size = sizeof state};
+        rc = vt->reset(part->store, first->entry.base_offset, &err);
+        vt->state(part->store, &state);
+        pthread_mutex_lock(&part->mu);
+        part->append.next_offset = state.written_end;
+        pthread_mutex_unlock(&part->mu);
+        brk_producers_opened(part, &state);
+    }
+    if (rc == STI_OK) {
+        rc = brk_log_append(part, first, BRK_APPEND_REPLICATED, &err);
+    }
+    brk_log_release(part);
+    if (rc != STI_OK) {
+        set_free(set);
+        op->done(op, rc, &err);
+        brk_partition_unref(part);
+    }
+}
+
+static int lower_start(struct brk_partition *part, struct brk_replicated_set *set)
+{
+    return log_change_post(
+        &(struct log_change){.task.run = lower_start_run, .part = part, .set = set});
+}
+
+/* ---- the interface --------------------------------------------------------------------------- */
+
+static void set_log_start(void *ctx, uint32_t generation, int64_t offset)
+{
+    struct brk_partition *part = ctx;
+    pthread_mutex_lock(&part->mu);
+    bool current = generation == part->offsets.generation && !part->leads;
+    int64_t high = atomic_load(&part->offsets.high_watermark), start = MIN(offset, high);
+    bool behind = current && offset > atomic_load(&part->offsets.written_end);
+    bool tiered = brk_has_remote(part); /* each replica then trims by itself */
+    bool trims = current && !tiered && start > atomic_load(&part->offsets.log_start);
+    if (current) {
+        part->offsets.leader_start = MAX(part->offsets.leader_start, offset);
+    }
+    pthread_mutex_unlock(&part->mu);
+    if (behind && tiered) {
+        part->broker->partitions->callbacks->remote_changed(part, false);
+    } else if (behind) {
+        /* If memory has run out, the leader's next response causes a retry. */
+        (void)log_change_post(&(struct log_change){
+            .task.run = reset_run, .part = part, .start = offset, .generation = generation});
+    } else if (trims) {
+        brk_retention_post(part);
+    }
+}
+
+static const struct sti_replication_ops ops = {
+    .struct_size = sizeof(struct sti_replication_ops),
+    .set_high_watermark = brk_set_high_watermark,
+    .read = replica_read,
+    .append = replica_append,
+    .truncate = replica_truncate,
+    .set_log_start = set_log_start,
+    .change_isr = brk_isr_change,
+    .digest = brk_verify_digest,
+};
+
+int brk_replication_open(struct brk_partition *part, struct sti_err *err)
+{
+    STI_ASSERT_ON_STRAND(&part->strand);
+    struct broker *broker = part->broker;
+    struct sti_replication_role role = brk_replication_role(part);
+    struct sti_replication_open args = {.struct_size = sizeof args,
+                                        .partition = part->index,
+                                        .topic = part->topic,
+                                        .ops = &ops,
+                                        .ctx = part,
+                                        .role = &role,
+                                        .owner = strand_owner(&part->strand)};
+    struct sti_replication_partition *repl = NULL;
+    memcpy(args.topic_id, part->topic_id, sizeof args.topic_id);
+    int rc = brk_replication(broker)->open(broker->partitions->replication.self, &args, &repl, err);
+    pthread_mutex_lock(&part->mu);
+    part->repl = repl;
+    pthread_mutex_unlock(&part->mu);
+    if (rc == STI_OK) {
+        brk_replication_notify(part); /* a sync may have completed during the open */
+    }
+    return rc;
+}

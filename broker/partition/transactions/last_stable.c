@@ -1,0 +1,333 @@
+/* last_stable.c -- what readers need to know about transactions: the last stable offset (LSO), and which
+ * transactions were aborted. It also schedules the task of verification.c.
+ */
+#include <stdlib.h>
+
+#include "broker/partition/internal.h"
+
+int64_t brk_stable_offset(const struct brk_partition *part)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    int64_t high = atomic_load(&part->offsets.high_watermark);
+    if (!brk_has_transactions(part->broker)) {
+        return high;
+    }
+    if (!part->transactions.known) {
+        return -1;
+    }
+    int64_t stable = txlog_stable(&part->transactions.log, high);
+    int64_t start = atomic_load(&part->offsets.log_start);
+    return MAX(stable, MIN(start, high));
+}
+
+int64_t brk_stable_offset_load(struct brk_partition *part)
+{
+    pthread_mutex_lock(&part->mu);
+    int64_t stable = brk_stable_offset(part);
+    if (stable < 0) {
+        brk_joins_post(part);
+    }
+    pthread_mutex_unlock(&part->mu);
+    return stable;
+}
+
+struct brk_open_transaction brk_oldest_transaction(struct brk_partition *part)
+{
+    struct brk_open_transaction oldest = {.age_ms = 0};
+    pthread_mutex_lock(&part->mu);
+    const struct txlog_spans *open = &part->transactions.log.open;
+    int64_t stable = brk_stable_offset(part);
+    if (open->count > 0 && open->rows->first <= stable) {
+        oldest.producer_id = open->rows->producer_id;
+        oldest.offset = stable;
+        oldest.age_ms = (int64_t)(sti_now_us(part->broker->host) - open->rows->since_us) / 1000;
+    }
+    pthread_mutex_unlock(&part->mu);
+    return oldest;
+}
+
+int brk_stable_check(struct brk_partition *part, struct sti_err *err)
+{
+    pthread_mutex_lock(&part->mu);
+    bool damaged = part->transactions.damaged;
+    pthread_mutex_unlock(&part->mu);
+    return !damaged
+               ? STI_OK
+               : sti_err_set(err, STI_E_DATA_LOSS,
+                             "%.80s-%d is corrupted, so the outcomes of its transactions are not "
+                             "known: read it with the isolation level uncommitted",
+                             part->topic, part->index);
+}
+
+int64_t brk_deletable_end(struct brk_partition *part)
+{
+    pthread_mutex_lock(&part->mu);
+    const struct txlog_spans *open = &part->transactions.log.open;
+    int64_t high = atomic_load(&part->offsets.high_watermark), end = brk_stable_offset(part);
+    if (part->transactions.damaged || brk_is_damaged(part)) {
+        end = high; /* no transaction ends in this log */
+    } else if (end < 0) {
+        brk_joins_post(part);
+    } else if (part->remote == NULL || !part->remote->enabled) { /* uploads need stable records */
+        /* A marker shows that the outcome is decided. Followers with a full disk can store it only
+         * after a deletion, so the deletion must not wait for them. */
+        end = open->count == 0 ? high : MAX(end, MIN(open->rows[0].first, high));
+    }
+    pthread_mutex_unlock(&part->mu);
+    return end;
+}
+
+/* ---- the task of verification.c --------------------------------------------------------------------- */
+
+void brk_joins_post(struct brk_partition *part)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    if (brk_has_transactions(part->broker) && !part->transactions.posted &&
+        !part->close.requested && part->state != BRK_PART_OPENING) {
+        part->transactions.posted = true;
+        brk_log_hold(part, &part->transactions.task);
+    }
+}
+
+static void on_timeout(struct brk_timeout *timeout)
+{
+    struct brk_partition *part =
+        STI_CONTAINER_OF(timeout, struct brk_partition, transactions.timeout);
+    pthread_mutex_lock(&part->mu);
+    part->transactions.due_us = 0;
+    brk_joins_post(part);
+    pthread_mutex_unlock(&part->mu);
+    brk_partition_unref(part);
+}
+
+void brk_joins_schedule(struct brk_partition *part, uint64_t due_us)
+{
+    struct brk_timeouts *timeouts = &part->broker->timeouts;
+    struct brk_timeout *timeout = &part->transactions.timeout;
+    pthread_mutex_lock(&part->mu);
+    bool armed = part->transactions.due_us != 0;
+    /* If the timeout has just expired, the task runs anyway, and schedules its next run. */
+    if (!part->close.requested &&
+        (!armed || (due_us < part->transactions.due_us && brk_timeout_cancel(timeouts, timeout)))) {
+        if (!armed) {
+            brk_partition_ref(part);
+        }
+        part->transactions.due_us = due_us;
+        timeout->expire = on_timeout;
+        brk_timeout_start(timeouts, timeout, due_us);
+    }
+    pthread_mutex_unlock(&part->mu);
+}
+
+/* ---- aborted transactions -------------------------------------------------------------------- */
+
+void brk_aborted_forget(struct brk_partition *part, int64_t offset)
+{
+    pthread_mutex_lock(&part->mu);
+    if (txlog_search(&part->transactions.log.aborted, offset) > 0) {
+        atomic_fetch_add(&part->transactions.version, 2);
+        txlog_trim(&part->transactions.log, offset);
+    }
+    pthread_mutex_unlock(&part->mu);
+}
+
+/* Append the spans that begin before `to`, and have their markers at `from` or later.
+ * @return -1; if some are merged, the offset after their markers. Only later spans are appended then */
+static int64_t collect(const struct txlog_spans *spans, int64_t from, int64_t to,
+                       struct buffer *out)
+{
+    size_t before = out->len;
+    int64_t end = -1;
+    for (uint32_t i = txlog_search(spans, from); i < spans->count && spans->rows[i].stable < to;
+         i++) {
+        const struct txlog_span *span = &spans->rows[i];
+        if (span->first < to && span->producer_id == TXLOG_MERGED) {
+            out->len = before;
+            end = span->last + 1;
+        } else if (span->first < to) {
+            const struct sti_aborted aborted = {span->producer_id, span->first, span->last};
+            buffer_put(out, &aborted, sizeof aborted);
+        }
+    }
+    return end;
+}
+
+struct scan {
+    struct txlog log;
+    int64_t to;
+};
+
+/* Follow the transactions that have a batch before scan->to, until all have ended. */
+static int scan_header(void *arg, const struct sti_batch_header *header)
+{
+    static const struct txlog_limits limits = {.spans_max = UINT32_MAX,
+                                               .high_watermark = INT64_MAX};
+    struct scan *scan = arg;
+    bool inside = header->base_offset < scan->to;
+    if (!inside && scan->log.open.count == 0) {
+        return STI_E_END;
+    }
+    if ((header->attributes & (inside ? STI_BATCH_TRANSACTIONAL : STI_BATCH_CONTROL)) != 0) {
+        if (!txlog_reserve(&scan->log, &limits)) {
+            return STI_E_NO_MEMORY;
+        }
+        txlog_note(&scan->log, &limits, header, header->base_offset);
+    }
+    return STI_OK;
+}
+
+static int by_first_offset(const void *a, const void *b)
+{
+    const struct sti_aborted *one = a, *other = b;
+    return (one->first_offset > other->first_offset) - (one->first_offset < other->first_offset);
+}
+
+/* As brk_aborted_find, but transactions with a marker below `since` may be left out. */
+static int find_since(struct brk_partition *part, struct sti_storage_partition *store, int64_t from,
+                      int64_t to, int64_t since, struct buffer *out)
+{
+    size_t before = out->len;
+    pthread_mutex_lock(&part->mu);
+    int rc = brk_stable_offset(part) >= 0 ? STI_OK : STI_E_UNAVAILABLE;
+    int64_t end = collect(&part->transactions.log.aborted, MAX(from, since), to, out);
+    pthread_mutex_unlock(&part->mu);
+    if (rc == STI_OK && end >= 0) {
+        struct scan scan = {.to = to};
+        struct sti_err err;
+        rc = store == NULL
+                 ? STI_E_WOULD_BLOCK
+                 : brk_storage_of(part, store)->headers(store, from, end, scan_header, &scan, &err);
+        rc = rc == STI_E_END ? STI_OK : rc;
+        if (rc == STI_OK && atomic_load(&part->transactions.version) % 2 != 0) {
+            rc = STI_E_UNAVAILABLE;
+        }
+        (void)collect(&scan.log.aborted, from, to, out);
+        txlog_clear(&scan.log);
+    }
+    if (rc == STI_OK && out->failed) {
+        rc = STI_E_NO_MEMORY;
+    }
+    if (rc == STI_OK && out->len > before) {
+        qsort(out->data + before, (out->len - before) / sizeof(struct sti_aborted),
+              sizeof(struct sti_aborted), by_first_offset);
+    }
+    return rc;
+}
+
+int brk_aborted_find(struct brk_partition *part, struct sti_storage_partition *store, int64_t from,
+                     int64_t to, struct buffer *out)
+{
+    return find_since(part, store, from, to, from, out);
+}
+
+int brk_transaction_outcome(struct brk_partition *part, struct sti_storage_partition *store,
+                            int64_t producer_id, int64_t offset, int64_t *since,
+                            enum sti_outcome *outcome)
+{
+    const struct sti_batch_header header = {
+        .base_offset = offset, .attributes = STI_BATCH_TRANSACTIONAL, .producer_id = producer_id};
+    struct buffer found = {0};
+    *outcome = STI_OUTCOME_NONE;
+    pthread_mutex_lock(&part->mu);
+    int64_t high = atomic_load(&part->offsets.high_watermark);
+    bool known = brk_stable_offset(part) >= 0;
+    const struct txlog_span *open = txlog_open(&part->transactions.log, producer_id);
+    bool is_open = open != NULL && open->first <= offset;
+    bool pending = is_open || offset >= high ||
+                   txlog_is_pending(&part->transactions.log, producer_id, offset, high);
+    if (is_open && since != NULL) {
+        *since = high;
+    }
+    if (!known) {
+        brk_joins_post(part);
+    }
+    pthread_mutex_unlock(&part->mu);
+    if (!known || pending) {
+        return known ? STI_OK : STI_E_UNAVAILABLE;
+    }
+    int rc = find_since(part, store, offset, offset + 1, since == NULL ? offset : *since, &found);
+    if (rc == STI_OK) {
+        *outcome = sti_batch_is_visible(&header, (const struct sti_aborted *)(void *)found.data,
+                                        found.len / sizeof(struct sti_aborted))
+                       ? STI_OUTCOME_COMMIT
+                       : STI_OUTCOME_ABORT;
+    }
+    free(found.data);
+    /* The caller may have read the batch before compaction removed it, and its entry in the list. */
+    if (*outcome == STI_OUTCOME_COMMIT &&
+        offset < brk_partition_snapshot(part).compacted.changed_end) {
+        struct sti_batch_header now = {.record_count = 0};
+        rc = store == NULL ? STI_E_WOULD_BLOCK : brk_read_header(part, store, offset, &now, NULL);
+        *outcome = rc != STI_OK           ? STI_OUTCOME_NONE
+                   : now.record_count > 0 ? STI_OUTCOME_COMMIT
+                                          : STI_OUTCOME_ABORT;
+    }
+    return rc;
+}
+
+/* ---- transactions that block compaction ------------------------------------------------------ */
+
+int64_t brk_log_far_end(struct brk_partition *part, uint64_t bytes_max)
+{
+    struct sti_storage_state state = {.struct_size = sizeof state};
+    struct sti_storage_partition *store = brk_partition_read_begin(part);
+    int64_t end = 0, start = atomic_load(&part->offsets.log_start), newest_ms;
+    if (store == NULL) {
+        return 0;
+    }
+    const struct sti_storage *vt = brk_storage_of(part, store);
+    if (STI_IFACE_HAS(vt, replace)) {
+        vt->state(store, &state);
+    }
+    for (uint64_t left = state.bytes, bytes; left > bytes_max; left -= MIN(bytes, left)) {
+        if (vt->segment(store, MAX(start, end), &end, &bytes, &newest_ms) != STI_OK) {
+            end = INT64_MAX; /* the active segment */
+            break;
+        }
+    }
+    if (end > 0) { /* a compaction may have replaced segments meanwhile */
+        uint64_t before = state.bytes;
+        vt->state(store, &state);
+        end = state.bytes < before ? 0 : end;
+    }
+    brk_partition_read_end(part);
+    return end;
+}
+
+static void evicted(struct brk_verification *question)
+{
+    free(question); /* after a failure the transaction is still open, and the caller asks again */
+}
+
+void brk_transactions_evict(struct brk_partition *part, int64_t before, uint64_t bytes_max)
+{
+    if (!brk_has_transactions(part->broker)) {
+        return;
+    }
+    int64_t end = brk_log_far_end(part, bytes_max);
+    struct buffer old = {0};
+    pthread_mutex_lock(&part->mu);
+    const struct txlog_spans *open = &part->transactions.log.open;
+    for (uint32_t i = 0; part->transactions.known && i < open->count; i++) {
+        if (open->rows[i].first < MIN(before, end)) {
+            buffer_put(&old, &open->rows[i], sizeof *open->rows);
+        }
+    }
+    if (old.len > 0) {
+        part->transactions.evicted_end = MIN(before, end);
+        brk_joins_post(part);
+    }
+    pthread_mutex_unlock(&part->mu);
+    const struct txlog_span *spans = (const void *)old.data;
+    for (size_t i = 0; !old.failed && i < old.len / sizeof *spans; i++) {
+        struct brk_verification *question = malloc(sizeof *question);
+        if (question != NULL) {
+            *question = (struct brk_verification){.kind = BRK_ASK_EVICT,
+                                                  .producer_id = spans[i].producer_id,
+                                                  .epoch = (int32_t)spans[i].epoch,
+                                                  .done = evicted};
+            part->broker->partitions->callbacks->ask(part->broker, question);
+        }
+    }
+    free(old.data);
+}

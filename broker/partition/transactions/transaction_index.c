@@ -1,0 +1,294 @@
+/* transaction_index.c -- follows the transactions of a partition through its batch headers. */
+#include "broker/partition/transactions/transaction_index.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "lib/base/buffer.h"
+#include "lib/base/cursor.h"
+#include "lib/base/encoding.h"
+
+enum { SPANS_MIN = 8, SNAP_VERSION = 2, SNAP_CRC_FROM = 6, SNAP_HEAD = 18, SNAP_SPAN = 32 };
+
+static void remove_spans(struct txlog_spans *spans, uint32_t at, uint32_t count)
+{
+    if (count > 0) {
+        spans->count -= count;
+        memmove(spans->rows + at, spans->rows + at + count,
+                (spans->count - at) * sizeof *spans->rows);
+    }
+}
+
+/* @return false if memory has run out */
+static bool open_accounts(struct txlog *log, const struct txlog_limits *limits)
+{
+    char owner[CLIENT_NAME_SIZE];
+    if (log->share == NULL) {
+        (void)snprintf(owner, sizeof owner, "%" PRIx64, limits->owner);
+        log->share = pool_open(limits->shares, owner);
+    }
+    if (log->share != NULL && log->account == NULL) {
+        log->account = pool_open(limits->pool, "transactions of partitions");
+    }
+    return log->account != NULL;
+}
+
+/* @return false if a pool has no room; nothing is charged then */
+static bool charge(struct txlog *log, uint64_t bytes, bool force)
+{
+    if (force) {
+        pool_force(log->share, bytes);
+        pool_force(log->account, bytes);
+    } else if (pool_take(log->share, bytes) != POOL_OK) {
+        return false;
+    } else if (pool_take(log->account, bytes) != POOL_OK) {
+        pool_give(log->share, bytes);
+        return false;
+    }
+    log->charged += bytes;
+    return true;
+}
+
+static void uncharge(struct txlog *log, uint64_t bytes)
+{
+    if (log->account != NULL) {
+        pool_give(log->share, bytes);
+        pool_give(log->account, bytes);
+        log->charged -= bytes;
+    }
+}
+
+/* Give back the memory of a list that is mostly empty. Room for one more span remains. */
+static void shrink(struct txlog *log, struct txlog_spans *spans)
+{
+    uint32_t capacity = MAX(SPANS_MIN, spans->count * 2);
+    struct txlog_span *rows =
+        capacity > spans->capacity / 2 ? NULL : realloc(spans->rows, capacity * sizeof *rows);
+    if (rows != NULL) {
+        uncharge(log, (spans->capacity - capacity) * sizeof *rows);
+        spans->rows = rows;
+        spans->capacity = capacity;
+    }
+}
+
+/* Make room for one more span, unless `max` or a pool forbids it. A `max` of UINT32_MAX
+ * overrides the pools. @return false if memory has run out */
+static bool grow(struct txlog *log, struct txlog_spans *spans, const struct txlog_limits *limits,
+                 uint32_t max)
+{
+    if (spans->count < spans->capacity || spans->capacity >= max) {
+        return true;
+    }
+    if (limits->pool != NULL && !open_accounts(log, limits)) {
+        return false;
+    }
+    uint32_t capacity = MIN(max, MAX(SPANS_MIN, spans->capacity * 2));
+    if (log->account != NULL && !charge(log, (capacity - spans->capacity) * sizeof *spans->rows,
+                                        spans->capacity == 0 || max == UINT32_MAX)) {
+        return true;
+    }
+    struct txlog_span *rows = realloc(spans->rows, capacity * sizeof *rows);
+    if (rows != NULL) {
+        spans->rows = rows;
+        spans->capacity = capacity;
+    }
+    return rows != NULL;
+}
+
+/* Append a span. Without room, first merge the two neighbours that cover the fewest offsets. The
+ * newer half stays exact, because most readers are there. */
+static void push(struct txlog_spans *spans, struct txlog_span span)
+{
+    struct txlog_span *rows = spans->rows;
+    if (spans->count == spans->capacity) {
+        uint32_t best = 0;
+        int64_t shortest = INT64_MAX;
+        for (uint32_t i = 0; i < spans->count / 2; i++) {
+            int64_t len = rows[i + 1].last - MIN(rows[i].first, rows[i + 1].first);
+            best = len < shortest ? i : best;
+            shortest = MIN(shortest, len);
+        }
+        rows[best].producer_id = TXLOG_MERGED;
+        rows[best].last = rows[best + 1].last;
+        rows[best].first = rows[best].last - shortest;
+        remove_spans(spans, best + 1, 1);
+    }
+    rows[spans->count++] = span;
+}
+
+bool txlog_reserve(struct txlog *log, const struct txlog_limits *limits)
+{
+    remove_spans(&log->ended, 0, txlog_search(&log->ended, limits->high_watermark));
+    shrink(log, &log->ended);
+    return grow(log, &log->open, limits, UINT32_MAX) &&
+           grow(log, &log->ended, limits, limits->spans_max) &&
+           grow(log, &log->aborted, limits, limits->spans_max);
+}
+
+void txlog_note(struct txlog *log, const struct txlog_limits *limits,
+                const struct sti_batch_header *header, int64_t offset)
+{
+    const struct txlog_span *open = txlog_open(log, header->producer_id);
+    bool is_marker = (header->attributes & STI_BATCH_CONTROL) != 0;
+    if (!is_marker && open == NULL) {
+        log->open.rows[log->open.count++] = (struct txlog_span){.producer_id = header->producer_id,
+                                                                .first = offset,
+                                                                .epoch = header->producer_epoch,
+                                                                .since_us = limits->now_us};
+    } else if (is_marker && open != NULL) {
+        const struct txlog_span span = {.producer_id = open->producer_id,
+                                        .first = open->first,
+                                        .last = offset,
+                                        .stable = log->open.rows[0].first};
+        remove_spans(&log->open, (uint32_t)(open - log->open.rows), 1);
+        shrink(log, &log->open);
+        if (offset >= limits->high_watermark) { /* the marker can still be lost */
+            push(&log->ended, span);
+        }
+        if (header->base_sequence == 0) {
+            push(&log->aborted, span);
+        }
+    }
+}
+
+void txlog_trim(struct txlog *log, int64_t offset)
+{
+    remove_spans(&log->aborted, 0, txlog_search(&log->aborted, offset));
+    shrink(log, &log->aborted);
+}
+
+void txlog_clear(struct txlog *log)
+{
+    free(log->open.rows);
+    free(log->ended.rows);
+    free(log->aborted.rows);
+    uncharge(log, log->charged);
+    pool_close(log->account);
+    pool_close(log->share);
+    *log = (struct txlog){.account = NULL};
+}
+
+/* ---- queries --------------------------------------------------------------------------------- */
+
+const struct txlog_span *txlog_open(const struct txlog *log, int64_t producer_id)
+{
+    for (uint32_t i = 0; i < log->open.count; i++) {
+        if (log->open.rows[i].producer_id == producer_id) {
+            return &log->open.rows[i];
+        }
+    }
+    return NULL;
+}
+
+uint32_t txlog_search(const struct txlog_spans *spans, int64_t offset)
+{
+    uint32_t at = 0;
+    for (uint32_t end = spans->count; at < end;) {
+        uint32_t middle = at + (end - at) / 2;
+        if (spans->rows[middle].last < offset) {
+            at = middle + 1;
+        } else {
+            end = middle;
+        }
+    }
+    return at;
+}
+
+int64_t txlog_stable(const struct txlog *log, int64_t high_watermark)
+{
+    uint32_t at = txlog_search(&log->ended, high_watermark);
+    int64_t first = at < log->ended.count ? log->ended.rows[at].stable
+                    : log->open.count > 0 ? log->open.rows[0].first
+                                          : high_watermark;
+    return MIN(first, high_watermark);
+}
+
+bool txlog_is_pending(const struct txlog *log, int64_t producer_id, int64_t offset,
+                      int64_t high_watermark)
+{
+    const struct txlog_span *span = txlog_open(log, producer_id);
+    bool pending = span != NULL && span->first <= offset;
+    for (uint32_t i = txlog_search(&log->ended, MAX(high_watermark, offset));
+         !pending && i < log->ended.count; i++) {
+        span = &log->ended.rows[i];
+        pending = span->first <= offset &&
+                  (span->producer_id == producer_id || span->producer_id == TXLOG_MERGED);
+    }
+    return pending;
+}
+
+/* ---- snapshots ------------------------------------------------------------------------------- */
+
+uint8_t *txlog_save(const struct txlog *log, uint8_t *producers, size_t *len)
+{
+    const struct txlog_spans *const lists[] = {&log->open, &log->ended, &log->aborted};
+    struct buffer buf = {0};
+    if (producers == NULL || (log->open.count | log->ended.count | log->aborted.count) == 0) {
+        return producers;
+    }
+    buffer_put16(&buf, SNAP_VERSION);
+    buffer_put32(&buf, 0); /* the checksum */
+    for (int i = 0; i < 3; i++) {
+        buffer_put32(&buf, lists[i]->count);
+    }
+    for (int i = 0; i < 3; i++) {
+        for (uint32_t k = 0; k < lists[i]->count; k++) {
+            buffer_put64(&buf, (uint64_t)lists[i]->rows[k].producer_id);
+            buffer_put64(&buf, (uint64_t)lists[i]->rows[k].first);
+            buffer_put64(&buf, (uint64_t)lists[i]->rows[k].last);
+            buffer_put64(&buf, i == 0 ? 0 : (uint64_t)lists[i]->rows[k].stable);
+        }
+    }
+    buffer_put(&buf, producers, *len);
+    free(producers);
+    if (buf.failed) {
+        free(buf.data);
+        return NULL;
+    }
+    store_be32(buf.data + 2, sti_crc32c(0, buf.data + SNAP_CRC_FROM, buf.len - SNAP_CRC_FROM));
+    *len = buf.len;
+    return buf.data;
+}
+
+int txlog_load(struct txlog *log, const struct txlog_limits *limits, const uint8_t *data,
+               size_t len, size_t *used)
+{
+    struct txlog_spans *const lists[] = {&log->open, &log->ended, &log->aborted};
+    struct cursor cur = cursor_of_bytes(data, len);
+    uint64_t counts[3];
+    *used = 0;
+    if (len < SNAP_HEAD || cursor_get16(&cur) != SNAP_VERSION) {
+        return STI_OK; /* producers_load checks it */
+    }
+    uint32_t crc = cursor_get32(&cur);
+    for (int i = 0; i < 3; i++) {
+        counts[i] = cursor_get32(&cur);
+    }
+    if (crc != sti_crc32c(0, data + SNAP_CRC_FROM, len - SNAP_CRC_FROM) ||
+        (counts[0] + counts[1] + counts[2]) * SNAP_SPAN > cur.left) {
+        return STI_E_DATA_LOSS;
+    }
+    for (int i = 0; i < 3; i++) {
+        for (uint64_t k = 0; k < counts[i]; k++) {
+            struct txlog_span span = {.producer_id = (int64_t)cursor_get64(&cur)};
+            span.first = (int64_t)cursor_get64(&cur);
+            span.last = (int64_t)cursor_get64(&cur);
+            span.stable = (int64_t)cursor_get64(&cur);
+            if (span.first < 0 || span.last < 0 || span.stable < 0) {
+                return STI_E_DATA_LOSS;
+            }
+            if (!grow(log, lists[i], limits, i == 0 ? UINT32_MAX : limits->spans_max)) {
+                return STI_E_NO_MEMORY;
+            }
+            if (i == 0) {
+                span.since_us = limits->now_us;
+            }
+            push(lists[i], span);
+        }
+    }
+    *used = len - (size_t)cur.left;
+    return STI_OK;
+}

@@ -1,0 +1,686 @@
+/* verification.c -- the leader's side of transactions: it asks their coordinators, and checks each batch
+ * and marker where it gets its offsets.
+ *
+ * A *join* is what this leader knows about the current transaction of one producer. It is not
+ * stored, and ends with the leader epoch or a marker. The leader asks the coordinator
+ *
+ *   - before the first batch of a transaction; the producer's batches are parked meanwhile;
+ *   - if a marker does not name the number of the open transaction;
+ *   - about each open transaction that it finds in the log, and again when its time is over
+ *     or it blocks compaction;
+ *   - before the only replica switches to storage that is not durable.
+ *
+ * A join has at most one question. The answer to a cancelled question is ignored.
+ *
+ * Threads. Joins belong to the active append, or to a task that holds the log.
+ */
+#include <search.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "broker/partition/internal.h"
+#include "broker/partition/producers/producer_id.h"
+
+enum {
+    RETRY_US = 100000, /* after a question that has failed */
+    LOAD_RETRY_US = 1000000,
+    CHECKS_MAX = 4,  /* questions that ask_due has in flight */
+    URGENT_MAX = 96, /* further ones in the node: see is_urgent. A lane of relay.c carries more */
+    URGENT_RETRY_US = 500000,
+    RETRIED_MAX = 64, /* batches of a client that are checked again after its question has failed */
+    GRACE_US = 500000 /* after its timeout, the coordinator normally ends a transaction itself */
+};
+
+#define NUMBER_LOCAL UINT64_MAX /* names a transaction that this leader ends itself */
+
+struct join {
+    struct list_node node;
+    int64_t producer_id;
+    uint64_t owner;                    /* client_key_of of its client; 0: not known yet */
+    uint64_t number;                   /* of the transaction; 0: not known */
+    uint64_t due_us;                   /* when to ask again */
+    struct brk_verification *question; /* in flight, or NULL */
+    uint64_t urgent_us; /* after a failed question, it is not urgent before this time */
+    bool is_check;      /* its kind; a close can free the question on any thread */
+    struct brk_parked parked;
+    bool reported;  /* the coordinator has is_volatile, or gets it before the first batch */
+    bool confirmed; /* batches with this epoch and transactional id may be appended */
+    int32_t epoch;
+    char id[STI_TRANSACTIONAL_ID_MAX + 1];
+};
+
+static int compare_ids(const void *a, const void *b)
+{
+    int64_t left = *(const int64_t *)a, right = *(const int64_t *)b;
+    return (left > right) - (left < right);
+}
+
+/* Each transactional batch looks for its join. Clients choose the IDs, so they could make them
+ * collide in a hash table. */
+static struct join *join_find(const struct brk_partition *part, int64_t producer_id)
+{
+    int64_t **found = tfind(&producer_id, &part->transactions.joins_by_id, compare_ids);
+    return found == NULL ? NULL : STI_CONTAINER_OF(*found, struct join, producer_id);
+}
+
+/* Find or add a join. Returns NULL if memory has run out. */
+static struct join *join_get(struct brk_partition *part, int64_t producer_id)
+{
+    struct join *join = join_find(part, producer_id);
+    if (join == NULL && (join = calloc(1, sizeof *join)) != NULL) {
+        join->producer_id = producer_id;
+        if (tsearch(&join->producer_id, &part->transactions.joins_by_id, compare_ids) == NULL) {
+            free(join);
+            return NULL;
+        }
+        list_push_back(&part->transactions.joins, &join->node);
+        part->transactions.join_count++;
+    }
+    return join;
+}
+
+static void join_free(struct brk_partition *part, struct join *join)
+{
+    STI_ASSERT(join->parked.queue.head == NULL);
+    (void)tdelete(&join->producer_id, &part->transactions.joins_by_id, compare_ids);
+    part->transactions.join_count--;
+    list_remove(&join->node);
+    free(join);
+}
+
+static void join_schedule(struct brk_partition *part, struct join *join, uint64_t delay_us)
+{
+    join->due_us = sti_now_us(part->broker->host) + delay_us;
+    brk_joins_schedule(part, join->due_us);
+}
+
+/* Only the active append and tasks that hold the log change the state, so they read it freely. */
+static const struct txlog_span *open_of(const struct brk_partition *part, int64_t producer_id)
+{
+    return txlog_open(&part->transactions.log, producer_id);
+}
+
+/* ---- parked batches -------------------------------------------------------------------------- */
+
+static bool has_parked(struct brk_partition *part, const struct join *join)
+{
+    pthread_mutex_lock(&part->mu);
+    bool any = join->parked.queue.head != NULL;
+    pthread_mutex_unlock(&part->mu);
+    return any;
+}
+
+static void queue_push(struct brk_batch_queue *queue, struct brk_batch *batch)
+{
+    batch->next = NULL;
+    batch->prev = queue->tail;
+    *(queue->tail != NULL ? &queue->tail->next : &queue->head) = batch;
+    queue->tail = batch;
+}
+
+/* Move the batches of `from` to the front of the append queue. @locks part->mu held */
+static void queue_prepend(struct brk_partition *part, struct brk_batch_queue *from)
+{
+    if (from->head != NULL) {
+        from->tail->next = part->append.queue.head;
+        if (part->append.queue.head != NULL) {
+            part->append.queue.head->prev = from->tail;
+        } else {
+            part->append.queue.tail = from->tail;
+        }
+        part->append.queue.head = from->head;
+        from->head = from->tail = NULL;
+    }
+}
+
+void brk_joins_unpark(struct brk_partition *part)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    for (struct list_node *node; (node = list_last(&part->transactions.parked)) != NULL;) {
+        struct brk_batch_queue *queue = &STI_CONTAINER_OF(node, struct brk_parked, node)->queue;
+        list_remove(node);
+        for (struct brk_batch *batch = queue->head; batch != NULL; batch = batch->next) {
+            batch->parked = NULL;
+        }
+        queue_prepend(part, queue);
+    }
+}
+
+/* End the wait of a producer's batches. Those whose question has failed get its error, and the others
+ * are checked again. A client whose question has failed may have named the producer of another one.
+ * So it goes last, and keeps only some batches: each can cause a new question. The log is held. */
+static void parked_release(struct brk_partition *part, struct join *join,
+                           const struct brk_verification *q)
+{
+    struct brk_batch_queue again = {NULL, NULL}, last = {NULL, NULL}, refused = {NULL, NULL};
+    struct brk_batch_queue excess = {NULL, NULL};
+    uint32_t retried = 0;
+    const struct sti_request asker = brk_verification_request(q);
+    uint64_t owner = client_key_of(&asker);
+    pthread_mutex_lock(&part->mu);
+    struct brk_batch *batch = join->parked.queue.head, *next;
+    join->parked.queue = again;
+    list_remove(&join->parked.node);
+    for (; batch != NULL; batch = next) {
+        next = batch->next;
+        batch->parked = NULL;
+        bool foreign = q->status == STI_E_UNKNOWN_PRODUCER;
+        bool named = (foreign || batch->header.producer_epoch == q->epoch) &&
+                     strcmp(batch->transaction->id, q->id) == 0;
+        bool meant = q->status != STI_OK && (q->kind != BRK_ASK_JOIN || named);
+        if (meant && q->status == STI_E_THROTTLED && batch->row != NULL) {
+            batch->row->retry_after_ms = RETRY_US / 1000;
+        }
+        if (meant || part->state != BRK_PART_ONLINE) {
+            queue_push(&refused, batch);
+        } else if (q->status == STI_OK || client_key_of(batch->request) != owner) {
+            queue_push(&again, batch);
+        } else {
+            queue_push(retried++ < RETRIED_MAX ? &last : &excess, batch);
+        }
+    }
+    queue_prepend(part, &last);
+    queue_prepend(part, &again);
+    struct brk_batch *failed = brk_batches_take(&refused);
+    struct brk_batch *dropped = brk_batches_take(&excess);
+    pthread_mutex_unlock(&part->mu);
+    if (q->status != STI_OK) {
+        brk_batches_complete(failed, q->status, &q->err);
+    } else {
+        brk_batches_fail(part, failed, STI_E_UNAVAILABLE, "is not online");
+    }
+    brk_batches_fail(part, dropped, STI_E_UNAVAILABLE, "has refused an earlier batch; try again");
+}
+
+/* ---- markers --------------------------------------------------------------------------------- */
+
+static void marker_done(struct brk_batch *batch, int status, const struct sti_err *err)
+{
+    struct brk_marker *marker = STI_CONTAINER_OF(batch, struct brk_marker, batch);
+    struct brk_partition *part = batch->part;
+    (void)err;
+    if (status == STI_OK) {
+        part->broker->partitions->callbacks->transaction_ended(part, batch->header.producer_id);
+    }
+    marker->done(marker, status);
+    brk_partition_unref(part);
+}
+
+void brk_marker_init(struct brk_marker *marker, struct brk_partition *part,
+                     const struct brk_decision *decision)
+{
+    const struct sti_host *host = part->broker->host;
+    struct sti_slice slice = sti_slice_borrow(marker->bytes, sizeof marker->bytes);
+    marker->number = decision->number;
+    marker->batch = (struct brk_batch){.part = part,
+                                       .done = marker_done,
+                                       .acks = STI_ACKS_QUORUM,
+                                       .started_us = sti_now_us(host),
+                                       .slices = marker->slices};
+    sti_batch_marker(marker->bytes, decision->producer_id, decision->epoch, decision->commit,
+                     decision->coordinator_epoch, sti_now_ms(host));
+    (void)sti_batch_header_decode(marker->bytes, sizeof marker->bytes, &marker->batch.header, NULL);
+    brk_batch_set_payload(&marker->batch, &slice, 1);
+}
+
+static void marker_free(struct brk_marker *marker, int status)
+{
+    (void)status; /* after a failure the transaction is still open, and the leader asks again */
+    free(marker);
+}
+
+/* End an open transaction with a marker, before all queued batches. The log is held. */
+static void end_locally(struct brk_partition *part, struct join *join, int32_t epoch, int outcome)
+{
+    struct brk_marker *marker = calloc(1, sizeof *marker);
+    struct brk_batch_queue queue = {NULL, NULL};
+    join->confirmed = false;
+    join->number = NUMBER_LOCAL;
+    join_schedule(part, join, RETRY_US);
+    if (marker == NULL) {
+        return;
+    }
+    if (outcome == STI_OUTCOME_NONE) {
+        sti_metric_add(part->broker->metrics.transactions_unknown, 1);
+        sti_log(part->broker->host, STI_LOG_WARN, "transaction_unknown",
+                "the outcome of an open transaction is not known, so it is aborted",
+                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
+                STI_F_INT("producer_id", join->producer_id));
+    }
+    brk_partition_ref(part);
+    marker->done = marker_free;
+    brk_marker_init(marker, part,
+                    &(struct brk_decision){.producer_id = join->producer_id,
+                                           .epoch = epoch,
+                                           .commit = outcome == STI_OUTCOME_COMMIT,
+                                           .number = NUMBER_LOCAL});
+    marker->batch.state = BRK_BATCH_QUEUED;
+    queue_push(&queue, &marker->batch);
+    pthread_mutex_lock(&part->mu);
+    queue_prepend(part, &queue);
+    pthread_mutex_unlock(&part->mu);
+}
+
+/* ---- questions ------------------------------------------------------------------------------- */
+
+/* Find out if the open transaction of a producer began before the last loss of records. Its marker
+ * may then be lost, and in the old protocol an answer can be about a later one of the same epoch.
+ * @return STI_OK, or an error of storage's `headers` */
+static int check_loss(struct brk_partition *part, int64_t producer_id, bool *lost)
+{
+    const struct txlog_span *open = open_of(part, producer_id);
+    struct sti_batch_header first = {.leader_epoch = -1};
+    struct sti_err err;
+    *lost = false;
+    if (open == NULL || part->role->loss_epoch < 0 || part->role->replica_count == 1) {
+        return STI_OK;
+    }
+    /* An earlier leader that had the marker may have deleted the first batches. */
+    int64_t offset = MAX(open->first, atomic_load(&part->offsets.log_start));
+    int rc = brk_read_header(part, part->store, offset, &first, &err);
+    *lost = first.leader_epoch < part->role->loss_epoch;
+    return rc == STI_E_OFFSET_OUT_OF_RANGE ? STI_OK : rc;
+}
+
+static void apply_answer(struct brk_partition *part, struct join *join,
+                         const struct brk_verification *q, bool lost)
+{
+    const struct txlog_span *open = open_of(part, q->producer_id);
+    bool is_open = q->status == STI_OK && q->outcome == STI_OUTCOME_NONE && q->number != 0;
+    /* A new transaction can follow an open one only after a loss of its marker. */
+    bool replaces = is_open && open != NULL &&
+                    (open->epoch != q->epoch || (join->number != 0 && join->number != q->number));
+    if (open != NULL && q->status == STI_OK && (!is_open || replaces || lost)) {
+        end_locally(part, join, (int32_t)open->epoch, lost ? STI_OUTCOME_NONE : q->outcome);
+    } else if (is_open) {
+        join->number = q->number;
+        join->owner = q->owner;
+        join->reported = q->joined.is_volatile;
+        join_schedule(part, join, q->left_ms * UINT64_C(1000) + GRACE_US);
+        if (q->kind == BRK_ASK_JOIN) {
+            join->confirmed = true;
+            join->epoch = q->epoch;
+            memcpy(join->id, q->id, sizeof join->id);
+        }
+    } else if (open == NULL && (q->status == STI_OK || !join->confirmed)) {
+        join_free(part, join);
+    } else {
+        join_schedule(part, join, RETRY_US);
+    }
+}
+
+static void question_free(struct brk_verification *q)
+{
+    if (q->urgent) {
+        atomic_fetch_sub(&q->part->broker->partitions->urgent_checks, 1);
+    }
+    brk_partition_unref(q->part);
+    free(q);
+}
+
+static void answer_run(struct sti_task *task)
+{
+    struct brk_verification *q = STI_CONTAINER_OF(task, struct brk_verification, task);
+    struct brk_partition *part = q->part;
+    struct join *join = join_find(part, q->producer_id);
+    if (join != NULL && join->question == q) {
+        bool lost = false;
+        join->question = NULL;
+        join->urgent_us =
+            q->status == STI_OK ? 0 : sti_now_us(part->broker->host) + URGENT_RETRY_US;
+        if (brk_partition_snapshot(part).state != BRK_PART_ONLINE ||
+            brk_producers_load(part, &q->err) != STI_OK ||
+            check_loss(part, q->producer_id, &lost) != STI_OK) {
+            q->status = sti_err_set(&q->err, STI_E_UNAVAILABLE, "%s-%d is not online", part->topic,
+                                    part->index);
+        }
+        parked_release(part, join, q);
+        apply_answer(part, join, q, lost);
+    }
+    brk_log_release(part);
+    question_free(q);
+}
+
+static void answered(struct brk_verification *q)
+{
+    if (!brk_log_try_hold(q->part, &q->task)) {
+        question_free(q); /* the close fails the parked batches */
+    }
+}
+
+/* True if this is the only replica, and is in storage that is not durable or is moving there.
+ * @locks part->mu held */
+static bool is_volatile(struct brk_partition *part)
+{
+    const struct brk_disk *target =
+        part->move.target == NULL ? NULL : brk_disk_find(part->broker, part->move.target);
+    return part->role->replica_count == 1 &&
+           (!brk_is_durable(&part->storage) ||
+            (target != NULL && !brk_is_durable(&target->storage)));
+}
+
+/* Ask for the first parked batch of the producer, or else about its transaction. An open transaction
+ * without a number goes first: its marker needs the number, and the batch may wait for that marker.
+ * @param urgent  the question counts towards URGENT_MAX */
+static void ask(struct brk_partition *part, struct join *join, bool urgent)
+{
+    const struct txlog_span *open = open_of(part, join->producer_id);
+    struct brk_verification *q = join->question = calloc(1, sizeof *q);
+    if (q == NULL) {
+        join_schedule(part, join, RETRY_US);
+        return;
+    }
+    *q = (struct brk_verification){
+        .kind = BRK_ASK_CHECK,
+        .producer_id = join->producer_id,
+        .epoch = open != NULL ? (int32_t)open->epoch : join->epoch,
+        .joined = {.partition = part->index, .leader_epoch = part->role->leader_epoch},
+        .urgent = urgent,
+        .done = answered,
+        .part = part,
+        .task.run = answer_run};
+    memcpy(q->joined.topic_id, part->topic_id, sizeof part->topic_id);
+    pthread_mutex_lock(&part->mu);
+    q->joined.is_volatile = is_volatile(part);
+    const struct brk_batch *batch =
+        open != NULL && join->number == 0 ? NULL : join->parked.queue.head;
+    if (batch != NULL) {
+        q->kind = BRK_ASK_JOIN;
+        q->epoch = batch->header.producer_epoch;
+        q->must_be_added = (batch->transaction->flags & STI_TRANSACTION_EXPLICIT) != 0;
+        (void)snprintf(q->id, sizeof q->id, "%s", batch->transaction->id);
+    }
+    if (batch != NULL && batch->request != NULL) {
+        (void)snprintf(q->principal, sizeof q->principal, "%s", batch->request->principal);
+        (void)snprintf(q->client_id, sizeof q->client_id, "%s", batch->request->client_id);
+        (void)snprintf(q->peer, sizeof q->peer, "%s", batch->request->peer);
+    }
+    pthread_mutex_unlock(&part->mu);
+    join->is_check = q->kind == BRK_ASK_CHECK;
+    join->reported =
+        q->joined.is_volatile && (join->reported || (open == NULL && !join->confirmed));
+    atomic_fetch_add(&part->broker->partitions->urgent_checks, urgent);
+    brk_partition_ref(part);
+    part->broker->partitions->callbacks->ask(part->broker, q);
+}
+
+/* After a loss, do not wait for the coordinator. A follower may have compacted the transaction with a
+ * marker that it has truncated since. If it led next, it would not end the transaction.
+ * @return true if the transaction is being ended */
+static bool end_if_lost(struct brk_partition *part, struct join *join)
+{
+    bool lost;
+    if (check_loss(part, join->producer_id, &lost) != STI_OK || !lost) {
+        return false;
+    }
+    end_locally(part, join, (int32_t)open_of(part, join->producer_id)->epoch, STI_OUTCOME_NONE);
+    return true;
+}
+
+/* True if only the last eighth of the joins is left, which is for clients that have few. */
+static bool is_nearly_full(const struct brk_partition *part)
+{
+    int64_t max = part->broker->partitions->conf->transactions_open_max;
+    return part->transactions.join_count >= max - max / POOL_RESERVE_PART;
+}
+
+/* A join whose owner is unknown counts for every client. So it must not wait long for its question
+ * in a nearly full partition. */
+static bool is_urgent(const struct brk_partition *part, const struct join *join, uint64_t now)
+{
+    return join->owner == 0 && join->urgent_us <= now && is_nearly_full(part) &&
+           atomic_load(&part->broker->partitions->urgent_checks) < URGENT_MAX;
+}
+
+/* Ask about the transactions that are new to this leader, or whose time is over. No client pays for
+ * these questions, and all transactions of a client can be due at once. So each run asks only a few,
+ * and the others follow every RETRY_US. A batch or a marker causes its own question at once.
+ * @param evicted_end  transactions that began below this offset are due: see brk_transactions_evict */
+static void ask_due(struct brk_partition *part, int64_t evicted_end)
+{
+    const struct txlog_spans *open = &part->transactions.log.open;
+    struct list *joins = &part->transactions.joins, asked = {0};
+    uint64_t now = sti_now_us(part->broker->host), due = BRK_NEVER;
+    uint32_t checks = 0;
+    for (uint32_t i = 0; i < open->count; i++) {
+        struct join *join = join_get(part, open->rows[i].producer_id);
+        if (join == NULL) {
+            due = now + RETRY_US;
+        } else if (open->rows[i].first < evicted_end) {
+            join->due_us = now;
+        }
+    }
+    LIST_FOR_EACH (join, joins, struct join, node) {
+        checks += join->question != NULL && join->is_check;
+    }
+    LIST_FOR_EACH_SAFE (join, joins, struct join, node) {
+        if (join->question == NULL && join->due_us <= now && !end_if_lost(part, join) &&
+            (checks < CHECKS_MAX || is_urgent(part, join, now))) {
+            ask(part, join, checks++ >= CHECKS_MAX);
+            list_remove(&join->node);
+            list_push_back(&asked, &join->node);
+        }
+        if (join->question == NULL) {
+            due = MIN(due, join->due_us > now ? join->due_us : now + RETRY_US);
+        }
+    }
+    list_move_all(joins, &asked);
+    if (due != BRK_NEVER) {
+        brk_joins_schedule(part, due);
+    }
+}
+
+void brk_joins_run(struct sti_task *task)
+{
+    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, transactions.task);
+    uint64_t now = sti_now_us(part->broker->host);
+    struct sti_err err;
+    sti_err_clear(&err);
+    pthread_mutex_lock(&part->mu);
+    part->transactions.posted = false;
+    int64_t evicted_end = part->transactions.evicted_end;
+    part->transactions.evicted_end = 0;
+    bool readable = part->store != NULL && !part->close.requested;
+    bool serves = readable && part->leads && part->state == BRK_PART_ONLINE;
+    pthread_mutex_unlock(&part->mu);
+    if (readable && now >= part->transactions.retry_us &&
+        brk_producers_load(part, &err) != STI_OK) {
+        part->transactions.retry_us = now + LOAD_RETRY_US;
+        sti_log(part->broker->host, STI_LOG_WARN, "last_stable_unknown", err.msg,
+                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
+    }
+    if (serves && part->producers.complete) {
+        ask_due(part, evicted_end);
+    } else if (serves) {
+        brk_joins_schedule(part, part->transactions.retry_us);
+    }
+    brk_log_release(part);
+}
+
+bool brk_joins_report_volatile(struct brk_partition *part)
+{
+    if (part->role->replica_count > 1 || !brk_has_transactions(part->broker)) {
+        return true;
+    }
+    const struct txlog_spans *open = &part->transactions.log.open;
+    uint64_t now = sti_now_us(part->broker->host);
+    bool all = part->producers.complete;
+    for (uint32_t i = 0; i < open->count; i++) {
+        all = all && join_find(part, open->rows[i].producer_id) != NULL;
+    }
+    LIST_FOR_EACH (join, &part->transactions.joins, struct join, node) {
+        if (!join->reported) {
+            join->due_us = now;
+            all = false;
+        }
+    }
+    if (!all) {
+        brk_joins_schedule(part, now);
+    }
+    return all;
+}
+
+void brk_joins_clear(struct brk_partition *part)
+{
+    pthread_mutex_lock(&part->mu);
+    brk_joins_unpark(part);
+    pthread_mutex_unlock(&part->mu);
+    LIST_FOR_EACH_SAFE (join, &part->transactions.joins, struct join, node) {
+        join_free(part, join);
+    }
+    if (brk_timeout_cancel(&part->broker->timeouts, &part->transactions.timeout)) {
+        pthread_mutex_lock(&part->mu);
+        part->transactions.due_us = 0;
+        pthread_mutex_unlock(&part->mu);
+        brk_partition_unref(part);
+    }
+}
+
+/* ---- batches --------------------------------------------------------------------------------- */
+
+int brk_transaction_check(const struct brk_batch *batch, struct sti_err *err)
+{
+    const struct sti_transaction *t = batch->transaction;
+    const struct sti_batch_header *h = &batch->header;
+    bool marked = (h->attributes & STI_BATCH_TRANSACTIONAL) != 0;
+    const char *wrong =
+        marked != (t != NULL)
+            ? "a batch is transactional if and only if its request has a transactional id"
+        : marked != producer_id_is_transactional(h->producer_id)
+            ? "a batch is transactional if and only if its producer id was given to a "
+              "transactional id"
+        : !marked                                  ? NULL
+        : batch->acks != STI_ACKS_QUORUM           ? "a transaction needs acks=quorum"
+        : strlen(t->id) > STI_TRANSACTIONAL_ID_MAX ? "the transactional id is too long"
+        : t->producer_id != -1 &&
+                (t->producer_id != h->producer_id || t->epoch != h->producer_epoch)
+            ? "the batch has another producer id or epoch than its request"
+            : NULL;
+    return wrong == NULL ? STI_OK
+                         : sti_err_set(err, STI_E_INVALID_ARGUMENT, "%.80s-%d: %s",
+                                       batch->part->topic, batch->part->index, wrong);
+}
+
+static int check_marker(struct brk_partition *part, const struct brk_marker *marker,
+                        struct sti_err *err)
+{
+    int64_t producer_id = marker->batch.header.producer_id;
+    bool is_open = open_of(part, producer_id) != NULL;
+    struct join *join = is_open ? join_get(part, producer_id) : join_find(part, producer_id);
+    if (is_open && (join == NULL || join->number != marker->number)) {
+        if (join != NULL && join->question == NULL) {
+            ask(part, join, false);
+        }
+        return sti_err_set(err, STI_E_UNAVAILABLE, "the marker may belong to another transaction");
+    }
+    /* A client can add thousands of empty partitions, and each would get its first files. */
+    if (brk_disk_reserve_is_low(part->disk) &&
+        part->append.next_offset == atomic_load(&part->offsets.log_start) && !is_open) {
+        return sti_err_set(err, STI_E_DISK_FULL,
+                           "the disk is full, and its reserve is not used for empty partitions");
+    }
+    if (join == NULL) {
+        return STI_OK;
+    }
+    /* This cancels the question: its answer could open the transaction again. */
+    if (has_parked(part, join)) {
+        ask(part, join, false); /* with the number still set, this asks for the batch */
+        join->confirmed = false;
+        join->number = 0;
+    } else {
+        join_free(part, join);
+    }
+    return STI_OK;
+}
+
+/* True if a client may have more than `limit` joins. After a load, some owners are not known yet. */
+static bool has_more(const struct brk_partition *part, uint64_t owner, int64_t limit)
+{
+    LIST_FOR_EACH (join, &part->transactions.joins, struct join, node) {
+        if ((join->owner == owner || join->owner == 0) && limit-- == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Check that a client may have one more join. */
+static int check_room(const struct brk_partition *part, const struct sti_request *request,
+                      struct sti_err *err)
+{
+    uint64_t owner = client_key_of(request);
+    int64_t max = part->broker->partitions->conf->transactions_open_max;
+    int64_t count = part->transactions.join_count;
+    if (!is_nearly_full(part) || (count < max && !has_more(part, owner, max / POOL_SMALL_PART))) {
+        return STI_OK;
+    }
+    char name[CLIENT_NAME_SIZE];
+    client_name_of(request, name);
+    return sti_err_set(err, STI_E_THROTTLED,
+                       "%.80s-%d has too many open transactions, so %.60s cannot open one "
+                       "(broker.transactions_per_partition_max = %lld)",
+                       part->topic, part->index, name, (long long)max);
+}
+
+int brk_join_check(struct brk_partition *part, struct brk_batch *batch, struct sti_err *err)
+{
+    const struct sti_batch_header *header = &batch->header;
+    int rc = brk_producers_load(part, err);
+    if (rc != STI_OK || (header->attributes & STI_BATCH_CONTROL) != 0) {
+        return rc != STI_OK
+                   ? rc
+                   : check_marker(part, STI_CONTAINER_OF(batch, struct brk_marker, batch), err);
+    }
+    struct join *join = join_find(part, header->producer_id);
+    if (join == NULL) {
+        if (open_of(part, header->producer_id) == NULL &&
+            check_room(part, batch->request, err) != STI_OK) {
+            if (batch->row != NULL) {
+                batch->row->retry_after_ms = RETRY_US / 1000;
+            }
+            return STI_E_THROTTLED;
+        }
+        if ((join = join_get(part, header->producer_id)) == NULL) {
+            return sti_err_set(err, STI_E_NO_MEMORY, "%.80s-%d: out of memory", part->topic,
+                               part->index);
+        }
+        join->owner = client_key_of(batch->request);
+    }
+    if (join->confirmed && strcmp(join->id, batch->transaction->id) != 0) {
+        return sti_err_set(err, STI_E_UNKNOWN_PRODUCER,
+                           "producer id %lld does not belong to this transactional id",
+                           (long long)header->producer_id);
+    }
+    bool joined = join->confirmed && join->epoch == header->producer_epoch;
+    return joined && !has_parked(part, join) ? STI_OK : BRK_MUST_PARK;
+}
+
+void brk_join_park(struct brk_partition *part, struct brk_batch *batch)
+{
+    struct join *join = join_find(part, batch->header.producer_id);
+    pthread_mutex_lock(&part->mu);
+    bool late = batch->timed_out;
+    batch->state = late ? BRK_BATCH_DONE : BRK_BATCH_QUEUED;
+    if (!late) {
+        if (join->parked.queue.head == NULL) {
+            list_push_back(&part->transactions.parked, &join->parked.node);
+        }
+        queue_push(&join->parked.queue, batch);
+        batch->parked = &join->parked;
+    }
+    pthread_mutex_unlock(&part->mu);
+    if (late) {
+        brk_batches_fail(part, batch, STI_E_TIMED_OUT, "has not joined the transaction in time");
+    }
+    if (join->question != NULL) {
+        return;
+    }
+    /* Without a batch, the question would be charged to nobody. */
+    if (late && !join->confirmed && open_of(part, join->producer_id) == NULL &&
+        !has_parked(part, join)) {
+        join_free(part, join);
+    } else {
+        ask(part, join, false);
+    }
+}

@@ -1,0 +1,475 @@
+/* metadata.c -- the call `metadata`: shows the nodes and partitions of one image to a transport.
+ *
+ *     measure the topics -> begin, which may refuse the size -> show each topic -> done
+ *
+ * A client chooses the size of the answer, with a request of a few bytes. So only a small call runs
+ * on the caller's thread; a large one continues in the turns of its client. A topic that is named
+ * many times is shown once, so the answer is never larger than the request plus all topics.
+ */
+#include <stdlib.h>
+#include <string.h>
+
+#include "broker/cluster/cluster.h"
+#include "broker/requests/requests.h"
+#include "lib/base/siphash.h"
+
+enum {
+    QUICK_PARTITIONS_MAX = 512, /* the most partitions that are shown without a turn */
+    SLOT_BITS = 32,
+    CREATIONS_MAX = 64 /* the most creations that one call tries to start, or logs as missing */
+};
+
+struct topology {
+    struct fair_task turn;
+    struct broker *broker;
+    struct sti_topology *call;
+    const struct cat_image *image;
+    const struct brk_disks *disks; /* those of cluster.disks */
+    struct sti_topology_cluster cluster;
+    int32_t *listed; /* the IDs of those of cluster.nodes that are not fenced */
+    uint32_t listed_count;
+    bool in_turn, begun;
+    uint32_t next;            /* the index of the next topic */
+    struct cat_cursor cursor; /* the next of all topics */
+    uint32_t creations, logged;
+    size_t slot_count;
+    /* A hash set of the named topics: 1 + their first index, or 0. For all topics: a bit for each
+     * one that was measured, so that a change of rules cannot make the answer larger. */
+    uint32_t slots[];
+};
+
+static bool has_flag(const struct topology *t, uint32_t flag)
+{
+    return (t->call->flags & flag) != 0;
+}
+
+/* Returns those of `operations` that the client may do. */
+static uint32_t permitted(const struct topology *t, uint32_t operations, int resource,
+                          const char *name)
+{
+    uint32_t set = 0;
+    for (; operations != 0; operations &= operations - 1) {
+        int operation = __builtin_ctz(operations);
+        if (brk_is_authorized(t->broker, t->call->request, operation, resource, name)) {
+            set |= 1u << operation;
+        }
+    }
+    return set;
+}
+
+/* ---- the cluster ---------------------------------------------------------------------------- */
+
+static bool is_listed(const struct topology *t, int32_t node_id)
+{
+    for (uint32_t i = 0; i < t->listed_count; i++) {
+        if (t->listed[i] == node_id) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Fill in the nodes that clients can use. A standalone node is not registered. */
+static void list_nodes(struct topology *t, struct sti_topology_node *nodes)
+{
+    const struct cat_nodes *all = t->image->nodes;
+    const struct cat_node alone = {.id = t->broker->host->node->node_id,
+                                   .rack = t->broker->cluster->conf->rack};
+    for (uint32_t i = 0; i < (all == NULL ? 1 : all->count); i++) {
+        const struct cat_node *node = all == NULL ? &alone : all->rows[i];
+        const struct cat_listener *listener = brk_listener_of(node, t->call->request);
+        if ((!node->fenced || has_flag(t, STI_TOPOLOGY_FENCED)) && !node->controller_only &&
+            (listener != NULL || node->id == alone.id)) {
+            if (!node->fenced) {
+                t->listed[t->listed_count++] = node->id;
+            }
+            nodes[t->cluster.node_count++] =
+                (struct sti_topology_node){.struct_size = sizeof *nodes,
+                                           .node_id = node->id,
+                                           .host = listener == NULL ? "" : listener->host,
+                                           .port = listener == NULL ? 0 : listener->port,
+                                           .rack = node->rack,
+                                           .fenced = node->fenced};
+        }
+    }
+}
+
+/* Clients send their changes to the controller, so it must be a node that they can reach. */
+static int32_t listed_controller(const struct topology *t)
+{
+    const struct sti_binding *metadata = &t->broker->metadata;
+    int32_t controller = -1, self = t->broker->host->node->node_id;
+    uint64_t term;
+    (void)sti_metadata_of(metadata)->is_leader(metadata->self, &term, &controller);
+    return is_listed(t, controller) ? controller : is_listed(t, self) ? self : t->listed[0];
+}
+
+static struct sti_topology_disk disk_of(const struct brk_disk *disk)
+{
+    return (struct sti_topology_disk){
+        .struct_size = sizeof(struct sti_topology_disk),
+        .name = disk->storage.name,
+        .total_bytes = disk->measured ? (int64_t)atomic_load(&disk->total_bytes) : -1,
+        .free_bytes = disk->measured ? (int64_t)atomic_load(&disk->free_bytes) : -1};
+}
+
+/* Complete t->cluster, whose nodes are listed, and pass it to the caller. */
+static int show_cluster(struct topology *t)
+{
+    struct sti_topology *call = t->call;
+    const struct sti_host *host = t->broker->host;
+    char cluster_id[STI_CLUSTER_ID_LEN + 1] = "";
+    if (t->listed_count == 0) {
+        return sti_err_set(&call->err, STI_E_UNAVAILABLE, "no node can serve clients now");
+    }
+    host->cluster_id(host->ctx, cluster_id);
+    struct sti_topology_cluster cluster = t->cluster;
+    cluster.struct_size = sizeof cluster;
+    cluster.cluster_id = cluster_id;
+    cluster.controller = listed_controller(t);
+    if (call->cluster_operations != 0 &&
+        brk_is_authorized(t->broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_CLUSTER, "")) {
+        cluster.operations = permitted(t, call->cluster_operations, STI_RESOURCE_CLUSTER, "");
+    }
+    return call->begin(call, &cluster)
+               ? STI_OK
+               : sti_err_set(&call->err, STI_E_RESOURCE_EXHAUSTED, "the answer is too large");
+}
+
+static int begin(struct topology *t)
+{
+    t->disks = t->broker->limits->disks;
+    size_t node_count = t->image->nodes == NULL ? 1 : t->image->nodes->count;
+    uint32_t disk_count = has_flag(t, STI_TOPOLOGY_STORAGE) ? t->disks->count : 0;
+    struct sti_topology_node *nodes = calloc(node_count + 1, sizeof *nodes);
+    struct sti_topology_disk *disks = calloc(disk_count + 1u, sizeof *disks);
+    const struct sti_topology_node **node_rows = calloc(node_count + 1, sizeof(void *));
+    const struct sti_topology_disk **disk_rows = calloc(disk_count + 1u, sizeof(void *));
+    int rc;
+    t->listed = calloc(node_count + 1, sizeof *t->listed);
+    if (nodes == NULL || disks == NULL || node_rows == NULL || disk_rows == NULL ||
+        t->listed == NULL) {
+        rc = sti_err_set(&t->call->err, STI_E_NO_MEMORY, "metadata: out of memory");
+    } else {
+        list_nodes(t, nodes);
+        for (uint32_t i = 0; i < t->cluster.node_count; i++) {
+            node_rows[i] = &nodes[i];
+        }
+        for (uint32_t i = 0; i < disk_count; i++) {
+            disks[i] = disk_of(t->disks->rows[i]);
+            disk_rows[i] = &disks[i];
+        }
+        t->cluster.nodes = node_rows;
+        t->cluster.disks = disk_rows;
+        t->cluster.disk_count = disk_count;
+        rc = show_cluster(t);
+    }
+    free((void *)disk_rows);
+    free((void *)node_rows);
+    free(disks);
+    free(nodes);
+    return rc;
+}
+
+/* ---- topics --------------------------------------------------------------------------------- */
+
+/* Fill in the disk and the size of the local replica, if there is one. */
+static void describe_replica(const struct topology *t, const struct cat_topic *topic,
+                             struct sti_topology_partition *out)
+{
+    struct sti_storage_state state = {.struct_size = sizeof state};
+    struct brk_partition *part;
+    if (brk_lookup(t->broker, topic->name, topic->id, out->partition, &part, NULL) != STI_OK) {
+        return;
+    }
+    struct sti_storage_partition *store = brk_partition_read_begin(part);
+    if (store != NULL) {
+        brk_storage_of(part, store)->state(store, &state);
+        out->disk = (int32_t)t->disks->count - 1;
+        while (out->disk >= 0 && t->disks->rows[out->disk] != part->disk) {
+            out->disk--;
+        }
+        out->bytes = state.bytes;
+        brk_partition_read_end(part);
+    }
+    brk_partition_unref(part);
+}
+
+static void show_partition(const struct topology *t, const struct cat_topic *topic, int32_t index)
+{
+    const struct cat_partition *p = &topic->partitions[index];
+    uint32_t staying = cat_replica_mask(cat_final_replica_count(p));
+    struct sti_topology_partition out = {.struct_size = sizeof out,
+                                         .partition = index,
+                                         .leader = is_listed(t, p->leader) ? p->leader : -1,
+                                         .leader_epoch = p->leader_epoch,
+                                         .replicas = p->replicas,
+                                         .replica_count = p->replica_count,
+                                         .in_sync = p->isr,
+                                         .eligible = p->eligible,
+                                         .doubtful = p->doubtful,
+                                         .adding = p->joining & staying,
+                                         .removing = cat_replica_mask(p->replica_count) & ~staying,
+                                         .moving = p->target > 0,
+                                         .disk = -1};
+    for (uint32_t i = 0; i < p->replica_count; i++) {
+        out.offline |= is_listed(t, p->replicas[i]) ? 0 : 1u << i;
+    }
+    if (has_flag(t, STI_TOPOLOGY_STORAGE)) {
+        describe_replica(t, topic, &out);
+    }
+    t->call->partition(t->call, &out);
+}
+
+static void show_topic(const struct topology *t, const struct cat_topic *topic)
+{
+    struct sti_topology_topic out = {
+        .struct_size = sizeof out,
+        .name = topic->name,
+        .partition_count = (uint32_t)topic->partition_count,
+        .operations = permitted(t, t->call->topic_operations, STI_RESOURCE_TOPIC, topic->name)};
+    memcpy(out.topic_id, topic->id, sizeof out.topic_id);
+    t->call->topic(t->call, &out);
+    for (int32_t i = 0; i < topic->partition_count; i++) {
+        show_partition(t, topic, i);
+    }
+}
+
+/* True unless an earlier entry of the call names the same topic. */
+static bool is_first(struct topology *t, uint32_t index)
+{
+    const char *const *names = t->call->names;
+    const uint8_t *const *ids = t->call->ids;
+    uint64_t hash = names != NULL ? siphash_slot(0, names[index], strlen(names[index]))
+                                  : siphash_slot(0, ids[index], 16);
+    size_t at = hash % t->slot_count;
+    for (; t->slots[at] != 0; at = (at + 1) % t->slot_count) {
+        uint32_t other = t->slots[at] - 1;
+        if (names != NULL ? strcmp(names[other], names[index]) == 0
+                          : memcmp(ids[other], ids[index], 16) == 0) {
+            return other == index;
+        }
+    }
+    t->slots[at] = index + 1;
+    return true;
+}
+
+static const struct cat_topic *find_named(const struct topology *t, uint32_t index)
+{
+    return t->call->names != NULL ? cat_find(t->image, t->call->names[index])
+                                  : cat_find_id(t->image, t->call->ids[index]);
+}
+
+/* Returns the status of a topic that does not exist, and may start its creation. */
+static int missing_status(struct topology *t, const char *name)
+{
+    struct sti_err err;
+    int rc = brk_topic_name_check(name, NULL);
+    if (rc != STI_OK || !has_flag(t, STI_TOPOLOGY_CREATE)) {
+        return rc != STI_OK ? rc : STI_E_UNKNOWN_TOPIC;
+    }
+    if (t->creations == CREATIONS_MAX) {
+        return STI_E_UNAVAILABLE; /* the client asks again */
+    }
+    if (!t->broker->topics->conf->auto_create_topics && t->call->request != NULL &&
+        t->logged++ < CREATIONS_MAX) {
+        brk_topic_log_missing(t->broker, t->call->request, name);
+    }
+    rc = brk_auto_create_asked(t->broker, t->call->request, name, &err);
+    t->creations += rc != STI_E_UNKNOWN_TOPIC && rc != STI_E_PERMISSION_DENIED;
+    return rc;
+}
+
+static void show_named(struct topology *t, uint32_t index)
+{
+    struct sti_topology *call = t->call;
+    const struct cat_topic *topic = find_named(t, index);
+    const char *given = call->names == NULL ? NULL : call->names[index];
+    const char *name = topic == NULL ? given : topic->name;
+    struct sti_topology_topic out = {.struct_size = sizeof out, .name = given};
+    if (name == NULL) {
+        out.status = STI_E_UNKNOWN_TOPIC;
+    } else if (!has_flag(t, STI_TOPOLOGY_OPERATOR)) {
+        out.status = brk_authorize_action(t->broker, call->request, STI_OP_DESCRIBE,
+                                          STI_RESOURCE_TOPIC, name, NULL, NULL);
+    }
+    if (out.status == STI_OK && topic != NULL) {
+        show_topic(t, topic);
+        return;
+    }
+    if (given == NULL) {
+        memcpy(out.topic_id, call->ids[index], sizeof out.topic_id);
+    } else if (out.status == STI_OK) {
+        out.status = missing_status(t, given);
+        out.operations = permitted(t, call->topic_operations, STI_RESOURCE_TOPIC, given);
+    }
+    call->topic(call, &out);
+}
+
+/* ---- the call ------------------------------------------------------------------------------- */
+
+static bool may_describe(const struct topology *t, const struct cat_topic *topic)
+{
+    return has_flag(t, STI_TOPOLOGY_OPERATOR) ||
+           permitted(t, 1u << STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, topic->name) != 0;
+}
+
+/* As `step`, for a call for all topics. */
+static bool step_all(struct topology *t)
+{
+    const struct cat_topic *topic = cat_next(t->image, &t->cursor);
+    if (topic == NULL) {
+        return false;
+    }
+    uint32_t *slot = &t->slots[t->next / SLOT_BITS], bit = 1u << t->next % SLOT_BITS;
+    t->next++;
+    if (t->begun && (*slot & bit) != 0) {
+        show_topic(t, topic);
+    } else if (!t->begun && may_describe(t, topic)) {
+        *slot |= bit;
+        t->cluster.topic_count++;
+        t->cluster.partition_count += (uint64_t)topic->partition_count;
+    }
+    return true;
+}
+
+/* Measure or show one topic. Returns false if none was left. */
+static bool step(struct topology *t)
+{
+    if (has_flag(t, STI_TOPOLOGY_ALL)) {
+        return step_all(t);
+    }
+    if (t->next == t->call->count) {
+        return false;
+    }
+    uint32_t index = t->next++;
+    if (!is_first(t, index)) {
+        return true;
+    }
+    if (t->begun) {
+        show_named(t, index);
+    } else {
+        const struct cat_topic *topic = find_named(t, index);
+        t->cluster.topic_count++;
+        /* The size must not reveal a topic that the client may not see. */
+        if (topic != NULL && may_describe(t, topic)) {
+            t->cluster.partition_count += (uint64_t)topic->partition_count;
+        }
+    }
+    return true;
+}
+
+/* Charge and audit a call whose size the transport has accepted. */
+static int admit(struct topology *t)
+{
+    struct broker *broker = t->broker;
+    struct sti_topology *call = t->call;
+    uint32_t retry_after_ms;
+    int rc = brk_request_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms,
+                               &call->err);
+    return rc == STI_OK && has_flag(t, STI_TOPOLOGY_ALL) && !has_flag(t, STI_TOPOLOGY_OPERATOR)
+               ? brk_audit_unrestricted(broker, call->request, "list", STI_RESOURCE_TOPIC,
+                                        &call->err)
+               : rc;
+}
+
+static bool is_large(const struct topology *t)
+{
+    uint64_t topics = has_flag(t, STI_TOPOLOGY_ALL) ? t->image->topic_count : t->call->count;
+    return topics > BRK_QUICK_ROWS_MAX ||
+           (t->begun && t->cluster.partition_count > QUICK_PARTITIONS_MAX);
+}
+
+/* Continue the call. Returns false if it needs a new turn, and true if it has its status. */
+static bool advance(struct topology *t)
+{
+    struct sti_topology *call = t->call;
+    uint64_t ends_us = sti_now_us(t->broker->host) + FAIR_SLICE_US;
+    int rc = brk_request_check_alive(t->broker, call->request);
+    if (rc != STI_OK) {
+        (void)sti_err_set(&call->err, rc, "metadata: %s", sti_status_text(rc));
+    }
+    while (rc == STI_OK) {
+        if (!t->in_turn && is_large(t)) {
+            return false;
+        }
+        if (step(t)) {
+            if (t->in_turn && sti_now_us(t->broker->host) >= ends_us) {
+                return false;
+            }
+        } else if (t->begun) {
+            break;
+        } else {
+            rc = begin(t);
+            rc = rc == STI_OK ? admit(t) : rc;
+            t->begun = true;
+            t->next = 0;
+            t->cursor = (struct cat_cursor){0};
+        }
+    }
+    call->status = rc;
+    return true;
+}
+
+static void run(struct sti_task *task)
+{
+    struct topology *t = STI_CONTAINER_OF(task, struct topology, turn.task);
+    struct broker *broker = t->broker;
+    struct sti_topology *call = t->call;
+    uint64_t owner = t->turn.owner;
+    bool had_turn = t->in_turn;
+    struct quota_timer timer;
+    quota_timer_start(&timer, &broker->limits->quota, had_turn ? call->request : NULL);
+    if (advance(t)) {
+        cat_unref(t->image);
+        free(t->listed);
+        free(t);
+        call->done(call); /* within the turn, because the transport encodes the answer here */
+    } else {
+        t->in_turn = true;
+        sti_work_begin(broker->pending);
+        fair_queue_enter(&broker->queues.cpu, &t->turn);
+    }
+    if (had_turn) {
+        quota_timer_stop(&timer);
+        fair_queue_leave(&broker->queues.cpu, owner);
+        sti_work_end(broker->pending);
+    }
+}
+
+static int check_access(struct broker *broker, const struct sti_topology *call, struct sti_err *err)
+{
+    bool is_operator = (call->flags & (STI_TOPOLOGY_OPERATOR | STI_TOPOLOGY_STORAGE)) != 0;
+    int rc = brk_check_serving(broker, err);
+    if (rc == STI_OK) {
+        rc = is_operator ? brk_authorize(broker, call->request, STI_OP_DESCRIBE, "", err)
+                         : brk_check_auth_plugin(broker, err);
+    }
+    return rc == STI_OK ? brk_check_metadata_current(broker, err) : rc;
+}
+
+int brk_metadata(void *self, struct sti_topology *call, struct sti_err *err)
+{
+    struct broker *broker = self;
+    bool all = (call->flags & STI_TOPOLOGY_ALL) != 0;
+    int rc = check_access(broker, call, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    const struct cat_image *image = cat_get(broker->catalog);
+    size_t slot_count = all ? image->topic_count / SLOT_BITS + 1u : 2 * (size_t)call->count;
+    struct topology *t = calloc(1, sizeof *t + slot_count * sizeof t->slots[0]);
+    if (t == NULL) {
+        cat_unref(image);
+        return sti_err_set(err, STI_E_NO_MEMORY, "metadata: out of memory");
+    }
+    t->turn.task.run = run;
+    t->turn.owner = client_key_of(call->request);
+    t->broker = broker;
+    t->call = call;
+    t->image = image;
+    t->slot_count = slot_count;
+    sti_err_clear(&call->err);
+    run(&t->turn.task);
+    return STI_OK;
+}

@@ -1,0 +1,131 @@
+/* peer_window.c -- sends questions and markers to other nodes, without letting one client fill the
+ * connection.
+ *
+ * A *lane* has the calls of one method, for one client and one node. Only some of them are in
+ * flight, and the others wait in order. Markers have their own lanes, because a question may wait
+ * for them.
+ */
+#include <stdlib.h>
+#include <string.h>
+
+#include "broker/cluster/cluster.h"
+#include "broker/transactions/shard.h"
+
+enum { FLYING_MAX = 128 /* an eighth of the default calls_in_flight_max of a peer plugin */ };
+
+struct lane {
+    struct list_node node; /* in transactions->lanes */
+    int32_t node_id;
+    uint64_t owner;
+    const char *method;
+    uint32_t flying; /* never 0 */
+    struct list waiting;
+};
+
+struct relayed {
+    struct sti_peer_call call;
+    struct sti_task task;
+    struct list_node node;
+    struct broker *broker;
+    struct lane *lane;
+    struct sti_peer_call *original;
+    uint64_t due_us;
+    struct sti_slice request;
+    uint8_t bytes[];
+};
+
+/* Give the place of a call to the next one of its lane. */
+static void lane_leave(struct broker *broker, struct lane *lane)
+{
+    pthread_mutex_lock(&broker->transactions->mu);
+    struct relayed *next = LIST_OBJECT(list_pop_front(&lane->waiting), struct relayed, node);
+    if (next == NULL && --lane->flying == 0) {
+        list_remove(&lane->node);
+        free(lane);
+    }
+    pthread_mutex_unlock(&broker->transactions->mu);
+    if (next != NULL) {
+        broker->host->post(broker->host->ctx, &next->task);
+    }
+}
+
+static void on_done(struct sti_peer_call *call, int status, const struct sti_err *err)
+{
+    struct relayed *r = STI_CONTAINER_OF(call, struct relayed, call);
+    struct sti_work *pending = r->broker->transactions->pending;
+    lane_leave(r->broker, r->lane);
+    r->original->response = call->response;
+    r->original->response_count = call->response_count;
+    r->original->done(r->original, status, err);
+    free(r);
+    sti_work_end(pending);
+}
+
+static void send_run(struct sti_task *task)
+{
+    struct relayed *r = STI_CONTAINER_OF(task, struct relayed, task);
+    int rc = sti_now_us(r->broker->host) >= r->due_us
+                 ? STI_E_TIMED_OUT
+                 : brk_query_call(r->broker, r->lane->node_id, &r->call);
+    if (rc != STI_OK) {
+        on_done(&r->call, STI_E_UNAVAILABLE, NULL);
+    }
+}
+
+/* Find or add a lane. @return NULL if memory has run out @locks all->mu held */
+static struct lane *lane_get(struct brk_transactions *all, int32_t node_id, uint64_t owner,
+                             const char *method)
+{
+    LIST_FOR_EACH (lane, &all->lanes, struct lane, node) {
+        if (lane->owner == owner && lane->node_id == node_id && strcmp(lane->method, method) == 0) {
+            return lane;
+        }
+    }
+    struct lane *lane = malloc(sizeof *lane);
+    if (lane != NULL) {
+        *lane = (struct lane){.node_id = node_id, .owner = owner, .method = method};
+        list_push_back(&all->lanes, &lane->node);
+    }
+    return lane;
+}
+
+bool txn_relay(struct broker *broker, int32_t node_id, uint64_t owner, struct sti_peer_call *call,
+               const struct ProtobufCMessage *message)
+{
+    struct brk_transactions *all = broker->transactions;
+    size_t len = protobuf_c_message_get_packed_size(message);
+    struct relayed *r = calloc(1, sizeof *r + len);
+    if (r == NULL) {
+        return false;
+    }
+    r->request = sti_slice_borrow(r->bytes, protobuf_c_message_pack(message, r->bytes));
+    r->call = (struct sti_peer_call){.struct_size = sizeof r->call,
+                                     .timeout_ms = call->timeout_ms,
+                                     .service = BRK_CLUSTER_SERVICE,
+                                     .method = call->method,
+                                     .request = &r->request,
+                                     .request_count = 1,
+                                     .done = on_done};
+    r->task.run = send_run;
+    r->broker = broker;
+    r->original = call;
+    r->due_us = sti_now_us(broker->host) + call->timeout_ms * UINT64_C(1000);
+    pthread_mutex_lock(&all->mu);
+    struct lane *lane = r->lane =
+        all->stopping ? NULL : lane_get(all, node_id, owner, call->method);
+    bool sends = lane != NULL && lane->flying < FLYING_MAX;
+    if (lane != NULL) {
+        sti_work_begin(all->pending);
+        lane->flying += sends;
+    }
+    if (lane != NULL && !sends) {
+        list_push_back(&lane->waiting, &r->node);
+    }
+    pthread_mutex_unlock(&all->mu);
+    if (sends) {
+        send_run(&r->task);
+    } else if (lane == NULL) {
+        free(r);
+    }
+    return lane != NULL;
+}

@@ -1,0 +1,630 @@
+/* state_machine.c -- the state machine of a transactional id.
+ *
+ *     IDLE --first partition--> OPEN --decision--> COMMITTING or ABORTING --all markers--> IDLE
+ */
+#include <stdlib.h>
+#include <string.h>
+
+#include "broker/groups/regex.h"
+#include "broker/partition/clock.h"
+#include "broker/transactions/shard.h"
+
+enum {
+    /* The work of a listing, in the steps of a regular expression. */
+    SLICE_STEPS = 1 << 15, /* of one turn */
+    BUCKET_STEPS = 2,
+    ID_STEPS = 64,  /* to check the rights on an id */
+    ROW_STEPS = 64, /* to show a partition */
+    SHOW_STEPS = 256
+};
+
+enum { LOAD_GRACE_MS = 5000 /* after a load, for a producer to reconnect and commit */ };
+
+static bool is_same(struct txn_producer a, struct txn_producer b)
+{
+    return a.id >= 0 && a.id == b.id && a.epoch == b.epoch;
+}
+
+static bool is_current(const struct txn *txn, struct txn_producer producer)
+{
+    return txn != NULL && is_same(txn->current, producer) && producer.epoch != TXN_EPOCH_SPENT;
+}
+
+/* Return the error for a producer that is not the current one of its id. */
+static int refuse(const struct txn *txn, struct txn_producer producer, struct sti_err *err)
+{
+    if (txn == NULL || producer.id < 0 ||
+        (producer.id != txn->current.id && producer.id != txn->previous.id)) {
+        return sti_err_set(
+            err, STI_E_UNKNOWN_PRODUCER,
+            "producer id %lld does not belong to this transactional id, or the id has "
+            "expired: initialize the producer again",
+            (long long)producer.id);
+    }
+    return sti_err_set(err, STI_E_FENCED, "transactional id %.80s: epoch %d is over: %s", txn->id,
+                       producer.epoch,
+                       !is_same(txn->previous, producer) ? "another producer has taken the id"
+                       : txn->previous_outcome != STI_OUTCOME_NONE
+                           ? "its transaction has ended"
+                           : "its transaction was aborted, for example after its timeout");
+}
+
+static int block(struct list *list, struct txn_request *request)
+{
+    list_push_back(list, &request->node);
+    return TXN_BLOCKED;
+}
+
+/* ---- transitions ----------------------------------------------------------------------------- */
+
+static void decide(struct txn_shard *shard, struct txn *txn, bool commit)
+{
+    const struct brk_metrics *metrics = &shard->broker->metrics;
+    STI_ASSERT(txn->state == STI_TRANSACTION_OPEN);
+    txn->state = commit ? STI_TRANSACTION_COMMITTING : STI_TRANSACTION_ABORTING;
+    txn->outcome = commit ? STI_OUTCOME_COMMIT : STI_OUTCOME_ABORT;
+    txn->due_us = 0;
+    txn_changed(shard, txn);
+    sti_metric_add(commit ? metrics->transactions_committed : metrics->transactions_aborted, 1);
+}
+
+static bool needs_id(const struct txn *txn)
+{
+    return txn == NULL || txn->current.id < 0 || txn->current.epoch >= TXN_EPOCH_LAST;
+}
+
+/* Fence the current producer. If that needs a producer ID and none is ready, the next init takes one. */
+static void raise_epoch(struct txn_shard *shard, struct txn *txn, enum sti_outcome outcome)
+{
+    txn->previous = txn->current;
+    txn->previous_outcome = outcome;
+    if (!needs_id(txn)) {
+        txn->current.epoch++;
+    } else if (txn_has_id(shard)) {
+        txn->current = txn_take_id(shard);
+    } else {
+        txn->current.epoch = TXN_EPOCH_SPENT;
+    }
+    txn_changed(shard, txn);
+}
+
+static void log_abort(struct txn_shard *shard, const struct txn *txn, const char *reason)
+{
+    sti_log(shard->broker->host, STI_LOG_WARN, "transaction_aborted", reason,
+            STI_F_STR("transactional_id", txn->id), STI_F_INT("producer_id", txn->writer.id),
+            STI_F_UINT("partitions", txn->row_count));
+}
+
+void txn_abort(struct txn_shard *shard, struct txn *txn, const char *reason)
+{
+    log_abort(shard, txn, reason);
+    decide(shard, txn, false);
+    raise_epoch(shard, txn, STI_OUTCOME_NONE);
+}
+
+/* Return what remains of the timeout of a transaction that was just loaded. Only the wall clock can
+ * tell, and it may be wrong. So this is at most the whole timeout, and at least a short time. */
+static uint64_t time_left_us(const struct txn_shard *shard, const struct txn *txn)
+{
+    int64_t timeout_ms = txn->timeout_ms, now_ms;
+    int64_t age_ms = brk_clock_read(shard->broker, &now_ms) ? MAX(now_ms - txn->started_ms, 0) : 0;
+    int64_t left_ms = MAX(timeout_ms - age_ms, (int64_t)LOAD_GRACE_MS);
+    return (uint64_t)MIN(left_ms, timeout_ms) * 1000;
+}
+
+void txn_adopt(struct txn_shard *shard, struct txn *txn)
+{
+    if (txn->state == STI_TRANSACTION_OPEN) {
+        txn->due_us = sti_now_us(shard->broker->host) + time_left_us(shard, txn);
+    }
+    if (txn->loss_epoch >= shard->loss_epoch) {
+        return;
+    }
+    /* A single replica is synced, and loses nothing. Store the epoch of the loss, or it would count
+     * once the partition has more replicas. */
+    if (brk_partition_snapshot(shard->part).replica_count == 1) {
+        txn_changed(shard, txn);
+        return;
+    }
+    /* Lost records may have given out later epochs of this producer ID, and added partitions. */
+    if (txn->state == STI_TRANSACTION_OPEN) {
+        log_abort(shard, txn, "the coordinator may have lost a part of the transaction");
+        decide(shard, txn, false);
+    }
+    /* In the old protocol, they may also have begun another transaction in the same epoch. A leader
+     * cannot tell it from this one, and would commit it. */
+    if (txn->state == STI_TRANSACTION_COMMITTING && is_same(txn->writer, txn->current)) {
+        log_abort(shard, txn, "the coordinator may have lost the next transaction of the producer");
+        txn->state = STI_TRANSACTION_ABORTING;
+        txn->outcome = STI_OUTCOME_ABORT;
+    }
+    if (txn->current.epoch != TXN_EPOCH_SPENT) {
+        txn->previous = txn->current;
+    }
+    txn->previous_outcome = STI_OUTCOME_NONE;
+    txn->current.epoch = TXN_EPOCH_SPENT;
+    txn_changed(shard, txn);
+}
+
+/* ---- partitions ------------------------------------------------------------------------------ */
+
+int txn_joined_compare(const void *a, const void *b)
+{
+    const struct brk_joined *one = a, *other = b;
+    int order = memcmp(one->topic_id, other->topic_id, sizeof one->topic_id);
+    return order != 0 ? order
+                      : (one->partition > other->partition) - (one->partition < other->partition);
+}
+
+struct brk_joined txn_joined_of(const struct cat_topic *topic, int32_t partition)
+{
+    struct brk_joined joined = {.partition = partition,
+                                .leader_epoch = topic->partitions[partition].leader_epoch,
+                                .added = topic->partitions[partition].added};
+    memcpy(joined.topic_id, topic->id, sizeof joined.topic_id);
+    return joined;
+}
+
+static struct txn_row *row_find(const struct txn *txn, const struct brk_joined *joined)
+{
+    return txn->row_count == 0
+               ? NULL
+               : bsearch(joined, txn->rows, txn->row_count, sizeof *txn->rows, txn_joined_compare);
+}
+
+/* Return a partition as the image has it, or NULL. */
+static const struct cat_partition *partition_in(const struct cat_image *image,
+                                                const struct brk_joined *joined)
+{
+    const struct cat_topic *topic = cat_find_id(image, joined->topic_id);
+    return topic != NULL && joined->partition < topic->partition_count
+               ? &topic->partitions[joined->partition]
+               : NULL;
+}
+
+static struct txn_row row_of(const struct cat_image *image, const struct brk_joined *joined)
+{
+    const struct cat_partition *p = partition_in(image, joined);
+    return (struct txn_row){.joined = *joined, .replicated = p != NULL && p->replica_count > 1};
+}
+
+/* Merge sorted and distinct partitions into the rows, which have room for the resulting `total`. */
+static void merge_rows(struct txn_shard *shard, struct txn *txn, const struct brk_joined *rows,
+                       uint32_t count, uint32_t total)
+{
+    const struct cat_image *image = cat_get(shard->broker->catalog);
+    for (uint32_t old = txn->row_count, at = total; at > old;) {
+        int order = old == 0 ? -1 : txn_joined_compare(&txn->rows[old - 1], &rows[count - 1]);
+        txn->rows[--at] = order >= 0 ? txn->rows[--old] : row_of(image, &rows[count - 1]);
+        count -= order <= 0;
+    }
+    txn->row_count = total;
+    cat_unref(image);
+}
+
+/* Add sorted and distinct partitions to the transaction. A new one begins only after all markers of
+ * the last. */
+static int add(struct txn_shard *shard, struct txn_request *request, struct txn *txn,
+               const struct brk_joined *rows, uint32_t count)
+{
+    uint32_t total = txn->row_count;
+    if (txn_is_ending(txn)) {
+        return block(&txn->blocked, request);
+    }
+    for (uint32_t i = 0; i < count; i++) {
+        total += row_find(txn, &rows[i]) == NULL;
+    }
+    if (total == txn->row_count) {
+        return STI_OK;
+    }
+    if (txn->state == STI_TRANSACTION_IDLE && brk_disk_reserve_is_low(shard->part->disk)) {
+        return sti_err_set(&request->err, STI_E_UNAVAILABLE,
+                           "no transaction can begin: the disk of its coordinator is full");
+    }
+    int rc = txn_resize(txn, total, &request->err);
+    if (rc == STI_E_RESOURCE_EXHAUSTED &&
+        client_key_of(txn_client(request)) != txn_owner_key(txn)) { /* hide the owner's name */
+        return sti_err_set(&request->err, rc,
+                           "the owner of the transactional id has no room for more partitions");
+    }
+    if (rc != STI_OK) {
+        return rc;
+    }
+    request->marker_bytes += (size_t)(total - txn->row_count) * (STI_MARKER_LEN + TXN_ROW_LEN);
+    merge_rows(shard, txn, rows, count, total);
+    if (txn->state == STI_TRANSACTION_IDLE) {
+        txn->state = STI_TRANSACTION_OPEN;
+        txn->writer = txn->current;
+        txn->number = (uint64_t)shard->leader_epoch << TXN_COUNTER_BITS | ++shard->counter;
+        txn->started_ms = sti_now_ms(shard->broker->host);
+        txn->due_us = sti_now_us(shard->broker->host) + txn->timeout_ms * UINT64_C(1000);
+        txn_schedule(shard, txn->due_us);
+    }
+    txn_changed(shard, txn);
+    return STI_OK;
+}
+
+/* True if a partition may have lost records since it joined. A single replica on a disk syncs the
+ * batches of transactions, and loses none. */
+static bool has_loss(struct txn_shard *shard, const struct txn *txn)
+{
+    const struct cat_image *image = cat_get(shard->broker->catalog);
+    bool loss = false;
+    for (uint32_t i = 0; i < txn->row_count && !loss; i++) {
+        const struct txn_row *row = &txn->rows[i];
+        const struct cat_partition *p = partition_in(image, &row->joined);
+        int32_t epoch = row->joined.leader_epoch;
+        loss = p != NULL && (((row->replicated || p->replica_count > 1) && p->loss_epoch > epoch) ||
+                             (row->joined.is_volatile && p->leader_epoch > epoch));
+    }
+    cat_unref(image);
+    return loss;
+}
+
+/* ---- calls of producers ---------------------------------------------------------------------- */
+
+static struct txn_producer producer_of(const struct sti_transaction_call *call)
+{
+    return (struct txn_producer){.id = call->transaction.producer_id,
+                                 .epoch = call->transaction.epoch};
+}
+
+static int give_current(struct sti_transaction_call *call, const struct txn *txn)
+{
+    call->producer_id = txn->current.id;
+    call->epoch = txn->current.epoch;
+    return STI_OK;
+}
+
+static int init(struct txn_shard *shard, struct txn_request *request, struct txn **subject)
+{
+    struct sti_transaction_call *call = request->call;
+    struct txn_producer producer = producer_of(call);
+    struct txn *txn = *subject;
+    /* The epoch of this producer was already raised, by a timeout or by an earlier attempt. */
+    bool resumes = txn != NULL && is_same(txn->previous, producer);
+    if (!request->applied && txn != NULL && producer.id >= 0 && !resumes &&
+        !is_current(txn, producer)) {
+        return sti_err_set(&request->err, STI_E_FENCED,
+                           "another producer has taken transactional id %.120s", txn->id);
+    }
+    if (txn != NULL && txn_is_ending(txn)) {
+        return block(&txn->blocked, request);
+    }
+    if (request->applied) {
+        return STI_OK;
+    }
+    if ((resumes ? txn->current.epoch == TXN_EPOCH_SPENT : needs_id(txn)) && !txn_has_id(shard)) {
+        return block(&shard->needy, request);
+    }
+    int rc = txn_admit(shard, call->transaction.id, call->request, subject, &request->err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    txn = *subject;
+    if (!resumes) {
+        if (txn->state == STI_TRANSACTION_OPEN) {
+            decide(shard, txn, false);
+        }
+        raise_epoch(shard, txn, STI_OUTCOME_NONE);
+        txn->previous = producer; /* only the caller can repeat this */
+    } else if (txn->current.epoch == TXN_EPOCH_SPENT) {
+        txn->current = txn_take_id(shard);
+    }
+    txn->timeout_ms = call->timeout_ms;
+    txn_changed(shard, txn);
+    brk_caller_set(&txn->caller, call->request);
+    (void)give_current(call, txn);
+    request->applied = true;
+    return txn_is_ending(txn) ? block(&txn->blocked, request) : STI_OK;
+}
+
+/* Answer an END for a transaction that is decided. */
+static int ended(struct txn_request *request, const struct txn *txn, enum sti_outcome outcome)
+{
+    if (request->call->commit == (outcome == STI_OUTCOME_COMMIT)) {
+        return give_current(request->call, txn);
+    }
+    return request->call->commit
+               ? sti_err_set(&request->err, STI_E_MUST_ABORT,
+                             "the transaction of %.80s was aborted, by its producer or because a "
+                             "partition may have lost its records",
+                             txn->id)
+               : sti_err_set(&request->err, STI_E_NO_TRANSACTION,
+                             "the transaction of %.120s is already committed", txn->id);
+}
+
+static int end(struct txn_shard *shard, struct txn_request *request, struct txn *txn)
+{
+    struct sti_transaction_call *call = request->call;
+    struct txn_producer producer = producer_of(call);
+    bool keeps_epoch = (call->transaction.flags & STI_TRANSACTION_EXPLICIT) != 0;
+    if (txn != NULL && is_same(txn->previous, producer) &&
+        txn->previous_outcome != STI_OUTCOME_NONE) {
+        return ended(request, txn, txn->previous_outcome);
+    }
+    /* After a timeout, Kafka's clients continue with an abort instead of an init. */
+    if (txn != NULL && is_same(txn->previous, producer) && !keeps_epoch && !call->commit &&
+        is_current(txn, txn->current)) {
+        return give_current(call, txn);
+    }
+    if (!is_current(txn, producer)) {
+        return refuse(txn, producer, &request->err);
+    }
+    bool open = txn->state == STI_TRANSACTION_OPEN;
+    if (!open && is_same(txn->writer, producer) && (keeps_epoch || call->commit)) {
+        return ended(request, txn, txn->outcome);
+    }
+    if (!open && (keeps_epoch || call->commit)) {
+        return !call->commit
+                   ? give_current(call, txn)
+                   : sti_err_set(&request->err, STI_E_NO_TRANSACTION,
+                                 "transactional id %.120s has no open transaction", txn->id);
+    }
+    if (keeps_epoch &&
+        !brk_caller_admit(&txn->caller, call->request, sti_now_us(shard->broker->host))) {
+        request->leader = shard->broker->host->node->node_id;
+        return sti_err_set(
+            &request->err, STI_E_UNAVAILABLE,
+            "the call came on another connection, and may be a delayed one; try again");
+    }
+    if (txn_is_ending(txn)) { /* its markers would wait for each new epoch to be stored */
+        return block(&txn->blocked, request);
+    }
+    if (!keeps_epoch && needs_id(txn) && !txn_has_id(shard)) {
+        return block(&shard->needy, request);
+    }
+    bool commit = call->commit && !has_loss(shard, txn);
+    if (commit != call->commit) {
+        log_abort(shard, txn, "a partition may have lost records of the transaction");
+    }
+    if (open) {
+        decide(shard, txn, commit);
+    }
+    enum sti_outcome outcome = commit ? STI_OUTCOME_COMMIT : STI_OUTCOME_ABORT;
+    if (!keeps_epoch) { /* also without a transaction, to fence batches that are in flight */
+        raise_epoch(shard, txn, outcome);
+    }
+    return ended(request, txn, outcome);
+}
+
+/* ---- operators ------------------------------------------------------------------------------- */
+
+static int abort_open(struct txn_shard *shard, struct txn *txn, int kind, struct sti_err *err)
+{
+    if (txn != NULL && txn_is_ending(txn)) {
+        return sti_err_set(err, STI_E_NO_TRANSACTION,
+                           "the transaction is already %s, and ends when all its partitions are "
+                           "available: see `streamit describe-transaction`",
+                           txn->outcome == STI_OUTCOME_COMMIT ? "committed" : "aborted");
+    }
+    if (txn == NULL || txn->state != STI_TRANSACTION_OPEN) {
+        return sti_err_set(err, STI_E_NO_TRANSACTION, "no such transaction is open");
+    }
+    /* In the old protocol, a delayed question can meet the next transaction of its producer. */
+    if (kind == BRK_ASK_EVICT &&
+        sti_now_ms(shard->broker->host) < txn->started_ms + BRK_EVICT_US / 1000) {
+        return sti_err_set(err, STI_E_NO_TRANSACTION, "the transaction is too young");
+    }
+    txn_abort(shard, txn,
+              kind == BRK_ASK_ABORT
+                  ? "a client has asked to abort the transaction"
+                  : "the transaction has committed offsets, and has blocked their compaction for "
+                    "too long (broker.coordinator_log_bytes_max)");
+    return STI_OK;
+}
+
+/* Show an id to a client. @return STI_OK, STI_E_NO_MEMORY */
+static int show(struct txn_shard *shard, struct sti_transaction_call *call, const struct txn *txn,
+                struct sti_err *err)
+{
+    struct broker *broker = shard->broker;
+    bool idle = txn->state == STI_TRANSACTION_IDLE;
+    struct sti_transaction_row **rows = cat_alloc_rows(txn->row_count, sizeof **rows);
+    struct sti_transaction_info info = {
+        .struct_size = sizeof info,
+        .state = (int32_t)txn->state,
+        .id = txn->id,
+        .producer_id = txn->current.id,
+        .epoch = txn->current.epoch,
+        .outcome = (int32_t)txn->outcome,
+        .started_ms = idle ? -1 : txn->started_ms,
+        .age_ms = idle ? -1 : MAX(sti_now_ms(broker->host) - txn->started_ms, 0),
+        .timeout_ms = txn->timeout_ms,
+        .rows = (const struct sti_transaction_row *const *)rows};
+    if (rows == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+    const struct cat_image *image = cat_get(broker->catalog);
+    const struct cat_topic *topic = NULL;
+    bool allowed = false;
+    for (uint32_t i = 0; i < txn->row_count; i++) {
+        const uint8_t *topic_id = txn->rows[i].joined.topic_id;
+        if (topic == NULL || memcmp(topic->id, topic_id, sizeof topic->id) != 0) {
+            topic = cat_find_id(image, topic_id);
+            allowed = topic != NULL && brk_is_authorized(broker, call->request, STI_OP_DESCRIBE,
+                                                         STI_RESOURCE_TOPIC, topic->name);
+        }
+        if (allowed) {
+            *rows[info.row_count++] =
+                (struct sti_transaction_row){.struct_size = sizeof **rows,
+                                             .partition = txn->rows[i].joined.partition,
+                                             .topic = topic->name};
+        }
+    }
+    if (call->operation != STI_TRANSACTION_LIST || info.age_ms >= call->age_min_ms) {
+        call->visit(call, &info);
+    }
+    cat_unref(image);
+    free((void *)rows);
+    return STI_OK;
+}
+
+/* The next bucket of a listing, or 0 after the last one. It counts with the bits in reverse order.
+ * Then the ids that were visited stay in visited buckets when the table doubles. */
+static uint32_t bucket_after(const struct txn_shard *shard, uint32_t bucket)
+{
+    uint32_t bit = shard->ids.bucket_count / 2;
+    for (; (bucket & bit) != 0; bit /= 2) {
+        bucket ^= bit;
+    }
+    return bucket | bit;
+}
+
+/* Show the next slice of the ids. */
+static int list_ids(struct txn_shard *shard, struct txn_request *request)
+{
+    struct sti_transaction_call *call = request->call;
+    struct txn_listing *listing = &request->listing;
+    uint64_t steps = 0, before = grp_regex_steps(listing->regex);
+    int rc = STI_OK;
+    if (listing->bucket != 0 && listing->generation != shard->generation) {
+        return sti_err_set(&request->err, STI_E_UNAVAILABLE,
+                           "the ids were loaded again; try again");
+    }
+    listing->generation = shard->generation;
+    for (bool more = shard->ids.bucket_count > 0; more;) {
+        HASH_FOR_BUCKET (txn, &shard->ids, listing->bucket, const struct txn, by_id) {
+            if (rc != STI_OK) {
+                break;
+            }
+            bool shown = (call->age_min_ms < 0 || txn->state != STI_TRANSACTION_IDLE) &&
+                         brk_is_authorized(shard->broker, call->request, STI_OP_DESCRIBE,
+                                           STI_RESOURCE_TRANSACTIONAL_ID, txn->id);
+            steps += ID_STEPS;
+            if (shown && listing->regex != NULL) {
+                rc = grp_regex_match(listing->regex, txn->id, &shown, &request->err);
+            }
+            if (shown) {
+                steps += SHOW_STEPS + (uint64_t)txn->row_count * ROW_STEPS;
+                rc = show(shard, call, txn, &request->err);
+            }
+        }
+        steps += BUCKET_STEPS;
+        listing->bucket = bucket_after(shard, listing->bucket);
+        uint64_t work = steps + grp_regex_steps(listing->regex) - before;
+        more = rc == STI_OK && listing->bucket != 0 && work < SLICE_STEPS;
+    }
+    return rc;
+}
+
+static int apply_call(struct txn_shard *shard, struct txn_request *request, struct txn **subject)
+{
+    struct sti_transaction_call *call = request->call;
+    if (call->operation == STI_TRANSACTION_LIST) {
+        return list_ids(shard, request);
+    }
+    struct txn *txn = *subject = txn_find(shard, call->transaction.id);
+    switch (call->operation) {
+    case STI_TRANSACTION_INIT:
+        return init(shard, request, subject);
+    case STI_TRANSACTION_END:
+        return end(shard, request, txn);
+    case STI_TRANSACTION_ADD:
+    case STI_TRANSACTION_ADD_GROUP:
+        if (!is_current(txn, producer_of(call))) {
+            return refuse(txn, producer_of(call), &request->err);
+        }
+        brk_caller_set(&txn->caller, call->request);
+        return add(shard, request, txn, request->rows, request->row_count);
+    default:
+        return txn == NULL
+                   ? sti_err_set(&request->err, STI_E_NOT_FOUND,
+                                 "transactional id %.120s does not exist", call->transaction.id)
+               : call->operation == STI_TRANSACTION_ABORT
+                   ? abort_open(shard, txn, BRK_ASK_ABORT, &request->err)
+                   : show(shard, call, txn, &request->err);
+    }
+}
+
+/* ---- questions of leaders -------------------------------------------------------------------- */
+
+static int join(struct txn_shard *shard, struct txn_request *request, struct txn *txn)
+{
+    const struct brk_verification *q = request->question;
+    const struct txn_producer producer = {.id = q->producer_id, .epoch = q->epoch};
+    if (!is_current(txn, producer)) {
+        return refuse(txn, producer, &request->err);
+    }
+    struct txn_row *row = txn->state == STI_TRANSACTION_OPEN ? row_find(txn, &q->joined) : NULL;
+    if (row == NULL) {
+        return q->must_be_added
+                   ? sti_err_set(&request->err, STI_E_NO_TRANSACTION,
+                                 "the partition was not added to an open transaction of %.120s",
+                                 txn->id)
+                   : add(shard, request, txn, &q->joined, 1);
+    }
+    if (q->joined.added > row->joined.added) { /* it has taken the ID of a deleted topic */
+        row->joined = q->joined;
+        txn_changed(shard, txn);
+    }
+    return STI_OK;
+}
+
+/* Store that a partition loses its records at a restart. Only its leader knows its storage. */
+static void set_volatile(struct txn_shard *shard, struct txn *txn, struct txn_row *row,
+                         int32_t leader_epoch)
+{
+    row->joined.is_volatile = true;
+    if (!row->replicated) { /* it has lost nothing in earlier epochs */
+        row->joined.leader_epoch = leader_epoch;
+    }
+    txn_changed(shard, txn);
+}
+
+/* Return the id whose unfinished transaction has the batches of this producer, or NULL. */
+static struct txn *find_writer(struct txn_shard *shard, struct txn_producer producer)
+{
+    LIST_FOR_EACH (txn, txn_writers(shard, producer.id), struct txn, by_writer) {
+        if (is_same(txn->writer, producer)) {
+            return txn;
+        }
+    }
+    return NULL;
+}
+
+static int apply_question(struct txn_shard *shard, struct txn_request *request,
+                          struct txn **subject)
+{
+    struct brk_verification *q = request->question;
+    uint64_t now = sti_now_us(shard->broker->host);
+    struct txn *txn = *subject =
+        q->kind == BRK_ASK_JOIN
+            ? txn_find(shard, q->id)
+            : find_writer(shard, (struct txn_producer){q->producer_id, q->epoch});
+    int rc = q->kind == BRK_ASK_JOIN ? join(shard, request, txn)
+             : q->kind == BRK_ASK_ABORT || q->kind == BRK_ASK_EVICT
+                 ? abort_open(shard, txn, q->kind, &request->err)
+                 : STI_OK;
+    struct txn_row *row = rc == STI_OK && txn != NULL ? row_find(txn, &q->joined) : NULL;
+    if (row != NULL) {
+        if (txn->state == STI_TRANSACTION_OPEN && q->joined.is_volatile &&
+            !row->joined.is_volatile) {
+            set_volatile(shard, txn, row, q->joined.leader_epoch);
+        }
+        q->number = txn->number;
+        q->owner = txn_owner_key(txn);
+        q->outcome = txn_is_ending(txn) ? (int)txn->outcome : STI_OUTCOME_NONE;
+        q->left_ms = txn->due_us > now ? (uint32_t)((txn->due_us - now) / 1000) : 0;
+    }
+    return rc;
+}
+
+bool txn_is_exempt(const struct txn_shard *shard, const struct txn_request *request)
+{
+    const struct sti_transaction_call *call = request->call;
+    if (call == NULL) {
+        return request->question->kind != BRK_ASK_JOIN;
+    }
+    const struct txn *txn =
+        call->operation == STI_TRANSACTION_END ? txn_find(shard, call->transaction.id) : NULL;
+    return request->applied ||
+           (is_current(txn, producer_of(call)) && txn->state == STI_TRANSACTION_OPEN);
+}
+
+int txn_apply(struct txn_shard *shard, struct txn_request *request, struct txn **subject)
+{
+    *subject = NULL;
+    return request->call != NULL ? apply_call(shard, request, subject)
+                                 : apply_question(shard, request, subject);
+}
