@@ -124,6 +124,7 @@ else
     check "layers" /usr/bin/python3 tools/check_layers.py
     check "house rules, self test" /usr/bin/python3 tools/check_tidy.py --self-test
     check "house rules" /usr/bin/python3 tools/check_tidy.py "$build"
+    check "known bugs of the simulation" /usr/bin/python3 tests/sim/mutants.py --check
     check "headers stand alone" self_contained
     check "shellcheck" shell
     check "codespell" spelling

@@ -68,21 +68,13 @@ endforeach()
 if(SIM_CLUSTER)
   # The same with known bugs. Their objects are linked in place of those of the libraries.
   set(mutated)
-  foreach(file plugins/replication_isr/leader.c broker/partition/replication_ops.c broker/partition/producers/idempotence.c broker/partition/role.c
-      lib/peer/connection.c broker/partition/retention.c
-      broker/catalog/elections.c broker/catalog/nodes.c broker/cluster/restart_election.c
-      plugins/metadata_raft/voters.c plugins/metadata_raft/restored.c plugins/metadata_raft/message.c
-      broker/cluster/controller.c broker/cluster/impairment.c broker/cluster/watchdog.c broker/partition/stall.c
-      broker/groups/assign.c broker/groups/offset_reset.c broker/coordinator/writer.c broker/coordinator/replay.c
-      broker/transactions/state_machine.c broker/transactions/shard.c broker/transactions/markers.c
-      broker/partition/transactions/verification.c broker/partition/acks.c broker/partition/transactions/last_stable.c broker/partition/transactions/transaction_index.c
-      broker/partition/producers/producer_state.c broker/compaction/filter.c
-      broker/partition/remote/remote.c broker/partition/remote/remote_state.c broker/partition/epochs.c broker/catalog/remote_logs.c
-      broker/tiering/publish.c broker/tiering/upload.c broker/tiering/sweep.c broker/tiering/tiering.c)
+  set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS mutants.py)
+  execute_process(COMMAND /usr/bin/python3 "${CMAKE_CURRENT_SOURCE_DIR}/mutants.py" --files OUTPUT_VARIABLE files)
+  foreach(file ${files})
     string(REPLACE "/" "_" copy "${file}")
     set(copy "${CMAKE_CURRENT_BINARY_DIR}/${copy}")
     add_custom_command(OUTPUT "${copy}" DEPENDS mutants.py "${PROJECT_SOURCE_DIR}/${file}" VERBATIM
-      COMMAND /usr/bin/python3 "${CMAKE_CURRENT_SOURCE_DIR}/mutants.py" "${PROJECT_SOURCE_DIR}/${file}" "${copy}")
+      COMMAND /usr/bin/python3 "${CMAKE_CURRENT_SOURCE_DIR}/mutants.py" "${file}" "${copy}")
     get_filename_component(folder "${PROJECT_SOURCE_DIR}/${file}" DIRECTORY)
     set_source_files_properties("${copy}" PROPERTIES INCLUDE_DIRECTORIES "${folder}")
     list(APPEND mutated "${copy}")

@@ -2,13 +2,18 @@
 """Plants bugs in copies of the sources, one for each rule that prevents a loss or a standstill.
 
     mutants.py FILE OUT     write a copy of a source file with its bugs, which `sim_mutants --mutant N` switches on
+    mutants.py --files      print the files that have bugs, as a CMake list of paths from the root of the project
+    mutants.py --check      report each row whose text is not in its file exactly once
 
 The product has no trace of them. Each bug replaces a piece of text that must be in the file exactly once, however it is
-broken into lines. So a change of the code that moves a rule fails the build of sim_mutants, and the row here has to follow.
+broken into lines. So a change of the code that moves a rule fails `make lint`, and the row here has to follow.
 """
 
 import re
 import sys
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
 
 VOTERS = "plugins/metadata_raft/voters.c"
 RESTORED = "plugins/metadata_raft/restored.c"
@@ -225,19 +230,38 @@ MUTANTS = [
 ]
 
 
-def main():
-    source, out = sys.argv[1:]
-    with open(source, encoding="utf-8") as file:
-        text = file.read()
-    for number, name, old, new in MUTANTS:
-        if source.endswith(name):
-            found = re.findall(r"\s+".join(re.escape(word) for word in old.split()), text)
-            if len(found) != 1:
-                sys.exit(f"{name}: mutant {number}: found {len(found)} times: {old}")
+def plant(name):
+    """Returns the text of a source file with its bugs, and a message for each row that does not apply to it."""
+    if not (ROOT / name).is_file():
+        return "", [f"{name}: no such file"]
+    text = (ROOT / name).read_text(encoding="utf-8")
+    errors = []
+    for number, _, old, new in (row for row in MUTANTS if row[1] == name):
+        found = re.findall(r"\s+".join(re.escape(word) for word in old.split()), text)
+        if len(found) == 1:
             text = text.replace(found[0], new)
-    with open(out, "w", encoding="utf-8") as file:
-        file.write("extern int sim_mutant;\n#define MUTANT(number) (sim_mutant == (number))\n")
-        file.write(f'#line 1 "{source}"\n{text}')
+        else:
+            errors.append(f"{name}: mutant {number}: found {len(found)} times: {old}")
+    return text, errors
+
+
+def main():
+    files = sorted({row[1] for row in MUTANTS})
+    arguments = sys.argv[1:]
+    errors = []
+    if arguments == ["--files"]:
+        print(";".join(files), end="")
+    elif arguments == ["--check"]:
+        errors = [error for name in files for error in plant(name)[1]]
+    elif len(arguments) == 2:
+        name, out = arguments
+        text, errors = plant(name)
+        if not errors:
+            head = f'extern int sim_mutant;\n#define MUTANT(number) (sim_mutant == (number))\n#line 1 "{name}"\n'
+            Path(out).write_text(head + text, encoding="utf-8")
+    else:
+        errors = [__doc__]
+    sys.exit("\n".join(errors) or 0)
 
 
 main()
