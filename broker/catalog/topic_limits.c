@@ -13,20 +13,20 @@ enum { RESERVE_PART = 8, SMALL_PART = 16 };
 /* Topics or partitions, as they would be after the change. */
 struct room {
     const char *what;
-    uint64_t total, share; /* 0: no limit */
-    uint64_t used, held;   /* by all, and by the owner */
+    uint64_t total, per_client; /* 0: no limit */
+    uint64_t used, held;        /* by all, and by the owner */
 };
 
 static bool is_in_reserve(const struct room *room)
 {
-    return room->share != 0 && room->share < room->total &&
+    return room->per_client != 0 && room->per_client < room->total &&
            room->used > room->total - room->total / RESERVE_PART;
 }
 
 /* False if the verdict is the same whatever the owner holds. */
 static bool depends_on_owner(const struct room *room)
 {
-    return (room->share != 0 && room->used > room->share) || is_in_reserve(room);
+    return (room->per_client != 0 && room->used > room->per_client) || is_in_reserve(room);
 }
 
 /* @param owner  how a refusal refers to the owner; "" if there is none */
@@ -34,17 +34,17 @@ static int room_check(const struct room *room, const char *name, const char *own
                       struct sti_err *err)
 {
     bool owned = owner[0] != '\0';
-    if (owned && room->share != 0 && room->held > room->share) {
+    if (owned && room->per_client != 0 && room->held > room->per_client) {
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
                            "%.80s would exceed its share of %s (broker.%s_per_client_max = %llu)",
-                           owner, room->what, room->what, (unsigned long long)room->share);
+                           owner, room->what, room->what, (unsigned long long)room->per_client);
     }
     if (room->total != 0 && room->used > room->total) {
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
                            "topic %s would exceed broker.%s_max = %llu", name, room->what,
                            (unsigned long long)room->total);
     }
-    if (is_in_reserve(room) && (!owned || room->held > room->share / SMALL_PART)) {
+    if (is_in_reserve(room) && (!owned || room->held > room->per_client / SMALL_PART)) {
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
                            "topic %s: the last eighth of broker.%s_max = %llu is reserved for "
                            "clients that have few",
@@ -59,12 +59,12 @@ int cat_check_limits(const struct cat_image *image, const struct cat_limits *lim
 {
     struct room of_topics = {.what = "topics",
                              .total = limits->topics,
-                             .share = limits->topics_share,
+                             .per_client = limits->topics_share,
                              .used = (uint64_t)image->topic_count + topics,
                              .held = topics};
     struct room of_partitions = {.what = "partitions",
                                  .total = limits->partitions,
-                                 .share = limits->partitions_share,
+                                 .per_client = limits->partitions_share,
                                  .used = (uint64_t)image->partition_count + partitions,
                                  .held = partitions};
     struct cat_cursor at = {0};

@@ -547,7 +547,7 @@ int grp_admit_query(struct broker *broker, const struct sti_request *request, si
     }
     /* A query of any size is possible, and leaves room for smaller ones. */
     uint64_t amount = bytes;
-    amount = pool->limits.share == 0 ? amount : MIN(amount, pool->limits.share / 2 + 1);
+    amount = pool->limits.per_client == 0 ? amount : MIN(amount, pool->limits.per_client / 2 + 1);
     amount = pool->limits.total == 0 ? amount : MIN(amount, pool->limits.total / 2 + 1);
     enum pool_verdict verdict = pool_take(charge->account, amount);
     if (verdict != POOL_OK) {

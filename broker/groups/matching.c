@@ -225,11 +225,11 @@ static int authorize_again(struct grp_shard *shard, struct grp_member *member, s
 static bool may_exceed_share(const struct grp_member *member, const struct cat_image *image)
 {
     const struct pool_account *account = member->charge.account;
-    if (!member->restored || account == NULL || account->pool->limits.share == 0) {
+    if (!member->restored || account == NULL || account->pool->limits.per_client == 0) {
         return member->restored;
     }
     uint64_t shares = (image->nodes == NULL ? 1 : MAX(image->nodes->count, 1u)) + 1;
-    return pool_held(account) / shares <= account->pool->limits.share;
+    return pool_held(account) / shares <= account->pool->limits.per_client;
 }
 
 int grp_match_topics(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,

@@ -44,7 +44,7 @@ static inline bool claim_open(struct brk_budget *budget, const struct sti_reques
 {
     uint64_t owner = client_key_of(request);
     size_t slot = client_key_slot(budget->keys, BRK_CACHED_ACCOUNTS, owner);
-    *claim = (struct brk_claim){.amount = MIN(amount, (budget->pool.limits.share + 1) / 2),
+    *claim = (struct brk_claim){.amount = MIN(amount, (budget->pool.limits.per_client + 1) / 2),
                                 .connection = request == NULL ? 0 : request->connection,
                                 .owner = owner,
                                 .account = budget->accounts[slot]};
@@ -64,15 +64,15 @@ static void claim_close(const struct brk_claim *claim)
 /* True if so little is in flight that `amount` fits for every client. */
 static bool fits_anybody(const struct resource_pool *pool, uint64_t amount)
 {
-    return atomic_load(&pool->used) + amount <= pool->limits.share / 2;
+    return atomic_load(&pool->used) + amount <= pool->limits.per_client / 2;
 }
 
 static enum pool_verdict verdict_of(const struct brk_claim *claim)
 {
-    uint64_t limit = claim->account->pool->limits.share;
+    uint64_t limit = claim->account->pool->limits.per_client;
     uint64_t spare = MIN(claim->amount, limit / POOL_SMALL_PART);
     return pool_held(claim->account) + claim->amount + spare > limit
-               ? POOL_OVER_SHARE
+               ? POOL_OVER_CLIENT
                : pool_fits(claim->account, claim->amount);
 }
 

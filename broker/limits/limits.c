@@ -13,14 +13,14 @@ static void budgets_register(struct broker *broker)
     in->refused[POOL_OVER_TOTAL] =
         brk_metric(broker, STI_METRIC_COUNTER, "streamit_produce_throttled_total",
                    "limit=\"inflight_bytes\"", produce);
-    in->refused[POOL_OVER_SHARE] = brk_metric(
+    in->refused[POOL_OVER_CLIENT] = brk_metric(
         broker, STI_METRIC_COUNTER, "streamit_produce_throttled_total", "limit=\"share\"", produce);
     out->gauge = brk_metric(broker, STI_METRIC_GAUGE, "streamit_fetch_partitions_in_flight", NULL,
                             "Partitions of fetch requests in flight");
     out->refused[POOL_OVER_TOTAL] =
         brk_metric(broker, STI_METRIC_COUNTER, "streamit_fetch_throttled_total",
                    "limit=\"fetch_partitions_max\"", fetch);
-    out->refused[POOL_OVER_SHARE] = brk_metric(
+    out->refused[POOL_OVER_CLIENT] = brk_metric(
         broker, STI_METRIC_COUNTER, "streamit_fetch_throttled_total", "limit=\"share\"", fetch);
 }
 

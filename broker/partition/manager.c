@@ -23,8 +23,8 @@ void brk_partitions_init(struct broker *broker, const struct brk_partitions_conf
                                            .total = pool_total(broker->host, POOL_PRODUCERS,
                                                                conf->producer_bytes_max)});
     struct pool_limits spans = parts->producer_bytes.limits;
-    spans.total = spans.share;
-    spans.share /= 4;
+    spans.total = spans.per_client;
+    spans.per_client /= 4;
     pool_init(&parts->span_bytes, &spans);
     pthread_mutex_init(&parts->reports.mu, NULL);
     fair_queue_init(&parts->syncing, broker->host, FAIR_SLOTS_MAX, SYNCS_PER_OWNER_MAX);

@@ -55,7 +55,7 @@ static struct copy *copy_new(const struct brk_fetch *f, size_t len, size_t capac
     enum pool_verdict verdict = account == NULL ? POOL_OK : pool_check(account, len, 0);
     /* A response that has records ends here, and leaves the rest to the client's other fetches. */
     if (account != NULL && verdict == POOL_OK && f->bytes > 0 && pool_is_tight(account)) {
-        verdict = pool_report(account, POOL_OVER_SHARE);
+        verdict = pool_report(account, POOL_OVER_CLIENT);
     }
     struct copy *copy =
         account != NULL && verdict == POOL_OK ? malloc(sizeof *copy + capacity) : NULL;

@@ -58,7 +58,7 @@ void fix_restart(struct fixture *fix);
 static inline void fix_budget(struct brk_budget *budget, uint64_t total)
 {
     budget->pool.limits.total = total;
-    budget->pool.limits.share = (total + 1) / 2;
+    budget->pool.limits.per_client = (total + 1) / 2;
 }
 void fix_free(struct fixture *fix);
 /* The options' own defaults as the kernel would fill them. */

@@ -164,7 +164,7 @@ static void a_join_without_room_for_its_topics_does_not_change_the_group(void **
     reader_await(fix, &r, 1);
     int32_t epoch = group_g(fix)->epoch;
     const struct broker *broker = fix->self;
-    broker->groups->state.limits.share =
+    broker->groups->state.limits.per_client =
         held(fix, &eve) + group_g(fix)->members[0]->charge.bytes - 1;
     assert_int_equal(join_as(fix, &refused, &eve, "g", "t"), STI_E_RESOURCE_EXHAUSTED);
     assert_int_equal(group_g(fix)->epoch, epoch);

@@ -384,9 +384,9 @@ static struct producers_limits generous_topic(struct resource_pool *pool)
 {
     pool_init(pool, &(struct pool_limits){.what = "bytes",
                                           .total_option = "total",
-                                          .share_option = "share",
+                                          .per_client_option = "share",
                                           .total = TOTAL,
-                                          .share = SHARE});
+                                          .per_client = SHARE});
     return (struct producers_limits){.max = 10000000, .idle_max_s = 86400, .pool = pool};
 }
 

@@ -875,7 +875,7 @@ static void aborted_transactions_have_a_share_and_give_it_back(void **state)
                                   .shares = &parts->span_bytes,
                                   .high_watermark = INT64_MAX};
     struct txlog logs[2] = {{.account = NULL}, {.account = NULL}};
-    parts->span_bytes.limits.share = 3000;
+    parts->span_bytes.limits.per_client = 3000;
     for (limits.owner = 0; limits.owner < 2; limits.owner++) {
         struct txlog *log = &logs[limits.owner];
         for (int64_t offset = 0; offset < 400; offset++) {

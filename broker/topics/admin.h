@@ -105,7 +105,7 @@ void brk_owner_recount(void *ctx, const struct cat_topic *before, const struct c
 /* Check that an owner has room for more topics and partitions.
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY
  * @locks admin_mu held */
-int brk_owner_shares_check(struct broker *broker, const char *owner, int32_t topics,
+int brk_owner_limits_check(struct broker *broker, const char *owner, int32_t topics,
                            int32_t partitions, struct sti_err *err);
 /* Count new or deleted partitions, but at least one, for controller_mutation_rate.
  * @return STI_OK, STI_E_THROTTLED (call->retry_after_ms is set) */

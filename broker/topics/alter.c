@@ -199,7 +199,7 @@ static int growth_check(struct broker *broker, const struct sti_topic_change *ca
     int rc =
         brk_topic_limits_check(broker, call, foreign ? "" : cat->owner, target->more, false, err);
     if (rc == STI_OK && foreign &&
-        (rc = brk_owner_shares_check(broker, cat->owner, 0, target->more, err)) ==
+        (rc = brk_owner_limits_check(broker, cat->owner, 0, target->more, err)) ==
             STI_E_RESOURCE_EXHAUSTED) {
         return sti_err_set(err, rc,
                            "the owner of the topic has no room for more partitions "

@@ -29,16 +29,16 @@ void brk_owners_init(struct broker *broker)
               &(struct pool_limits){.resource = "topics",
                                     .what = "topics",
                                     .total_option = "broker.topics_max",
-                                    .share_option = "broker.topics_per_client_max",
+                                    .per_client_option = "broker.topics_per_client_max",
                                     .total = (uint64_t)conf->topics_max,
-                                    .share = (uint64_t)conf->topics_per_client_max});
+                                    .per_client = (uint64_t)conf->topics_per_client_max});
     pool_init(&owners->partitions,
               &(struct pool_limits){.resource = "partitions",
                                     .what = "partitions",
                                     .total_option = "broker.partitions_max",
-                                    .share_option = "broker.partitions_per_client_max",
+                                    .per_client_option = "broker.partitions_per_client_max",
                                     .total = (uint64_t)conf->partitions_max,
-                                    .share = (uint64_t)conf->partitions_per_client_max});
+                                    .per_client = (uint64_t)conf->partitions_per_client_max});
     pool_publish(&owners->topics, broker->host);
     pool_publish(&owners->partitions, broker->host);
 }
@@ -131,7 +131,7 @@ static int room_check(struct resource_pool *pool, const char *owner, int32_t amo
     return rc;
 }
 
-int brk_owner_shares_check(struct broker *broker, const char *owner, int32_t topics,
+int brk_owner_limits_check(struct broker *broker, const char *owner, int32_t topics,
                            int32_t partitions, struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);

@@ -181,5 +181,5 @@ int brk_topic_limits_check(struct broker *broker, const struct sti_topic_change 
                            "topic %s would exceed broker.topics_max = %lld", name,
                            (long long)conf->topics_max);
     }
-    return brk_owner_shares_check(broker, owner, new_topic ? 1 : 0, more, err);
+    return brk_owner_limits_check(broker, owner, new_topic ? 1 : 0, more, err);
 }

@@ -33,9 +33,9 @@ static void publish(struct resource_pool *counted, struct sti_host *host, const 
     static const struct pool_limits limits = {.resource = "seats",
                                               .what = "seats",
                                               .total_option = "seats_max",
-                                              .share_option = "seats_per_client_max",
+                                              .per_client_option = "seats_per_client_max",
                                               .total = 200,
-                                              .share = 100};
+                                              .per_client = 100};
     static struct krn_instance owners[8];
     static size_t owner_count;
     assert_in_range(owner_count, 0, 7);
@@ -97,7 +97,7 @@ static void test_families_span_instances(void **state)
     publish(&pools[1], &hosts[1], "b");
     struct pool_account *eve = pool_open(&pools[1], "Cert:\"e\\\n\x1b\xff");
     assert_int_equal(pool_take(eve, 7), POOL_OK);
-    assert_int_equal(pool_take(eve, 99), POOL_OVER_SHARE);
+    assert_int_equal(pool_take(eve, 99), POOL_OVER_CLIENT);
     assert_string_equal(
         metrics(),
         "used{plugin=\"a\",resource=\"seats\"} 0\n"
@@ -154,12 +154,12 @@ static void test_a_limit_that_acts_is_visible(void **state)
     publish(&counted, &host, "a");
     host.limit_reached = on_limit;
     struct pool_account *bob = pool_open(&counted, "bob"), *eve = pool_open(&counted, "eve\n");
-    assert_int_equal(pool_take(bob, 101), POOL_OVER_SHARE);
-    assert_int_equal(pool_take(eve, 101), POOL_OVER_SHARE);
+    assert_int_equal(pool_take(bob, 101), POOL_OVER_CLIENT);
+    assert_int_equal(pool_take(eve, 101), POOL_OVER_CLIENT);
     now_us += 1000000;
-    assert_int_equal(pool_take(bob, 101), POOL_OVER_SHARE);
+    assert_int_equal(pool_take(bob, 101), POOL_OVER_CLIENT);
     assert_int_equal(logged, 1);
-    assert_int_equal(pool_take(eve, 101), POOL_OVER_SHARE);
+    assert_int_equal(pool_take(eve, 101), POOL_OVER_CLIENT);
     assert_int_equal(logged, 2);
     assert_string_equal(health(), "a limit_reached -1: eve%0A was limited by seats_per_client_max "
                                   "(a; count for all clients: 4)");

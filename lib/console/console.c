@@ -398,10 +398,10 @@ struct con *con_new(const struct sti_host *host, uint64_t total, uint64_t share)
                   &(struct pool_limits){.resource = "console_queries",
                                         .what = "queries of the console",
                                         .total_option = "metrics_prom.queries_max",
-                                        .share_option =
+                                        .per_client_option =
                                             "node.client_share_percent of metrics_prom.queries_max",
                                         .total = total,
-                                        .share = share});
+                                        .per_client = share});
         fair_queue_init(&con->readers, host, CON_READERS_MAX, 1);
         pthread_mutex_init(&con->mu, NULL);
         pthread_cond_init(&con->idle, NULL);

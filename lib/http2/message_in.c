@@ -111,7 +111,7 @@ static void refuse_message(struct h2_call *call, unsigned exceeded)
     struct sti_err err;
     if (call->account != NULL && exceeded != NET_LIMIT_CONN) {
         (void)pool_refusal(call->account,
-                           exceeded == NET_LIMIT_SHARE ? POOL_OVER_SHARE : POOL_OVER_TOTAL,
+                           exceeded == NET_LIMIT_SHARE ? POOL_OVER_CLIENT : POOL_OVER_TOTAL,
                            STI_E_THROTTLED, &err);
     } else {
         (void)sti_err_set(&err, STI_E_THROTTLED, "%s",

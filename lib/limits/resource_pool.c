@@ -12,14 +12,14 @@
 
 static bool has_reserve(const struct pool_limits *limits)
 {
-    return limits->share != 0 && limits->share < limits->total;
+    return limits->per_client != 0 && limits->per_client < limits->total;
 }
 
 void pool_init(struct resource_pool *pool, const struct pool_limits *limits)
 {
     *pool = (struct resource_pool){.limits = *limits, .small_max = UINT64_MAX};
     if (limits->firm_reserve && has_reserve(limits)) {
-        pool->small_max = limits->share / POOL_SMALL_PART;
+        pool->small_max = limits->per_client / POOL_SMALL_PART;
     }
     pthread_mutex_init(&pool->mu, NULL);
 }
@@ -28,10 +28,11 @@ void pool_init_shared(struct resource_pool *pool, const struct sti_host *host,
                       const struct pool_limits *limits)
 {
     struct pool_limits shared = *limits;
-    shared.share = limits->share != 0 ? limits->share : pool_client_limit(host, limits->total);
-    shared.share_option = pool->share_option;
+    shared.per_client =
+        limits->per_client != 0 ? limits->per_client : pool_client_limit(host, limits->total);
+    shared.per_client_option = pool->per_client_option;
     pool_init(pool, &shared);
-    (void)snprintf(pool->share_option, sizeof pool->share_option,
+    (void)snprintf(pool->per_client_option, sizeof pool->per_client_option,
                    "node.client_share_percent of %.128s", limits->total_option);
 }
 
@@ -191,20 +192,20 @@ static bool fits_firm_reserve(const struct resource_pool *pool, uint64_t held, u
 /* The part of the total that a client with `held` may help to fill. */
 static uint64_t total_for(const struct pool_limits *limits, uint64_t held)
 {
-    return has_reserve(limits) && held > limits->share / POOL_SMALL_PART
+    return has_reserve(limits) && held > limits->per_client / POOL_SMALL_PART
                ? limits->total - limits->total / POOL_RESERVE_PART
                : limits->total;
 }
 
-static enum pool_verdict take(struct pool_account *account, uint64_t amount, uint64_t share)
+static enum pool_verdict take(struct pool_account *account, uint64_t amount, uint64_t per_client)
 {
     struct resource_pool *pool = account->pool;
-    enum pool_verdict verdict = POOL_OVER_SHARE;
+    enum pool_verdict verdict = POOL_OVER_CLIENT;
     if (amount == 0) {
         return POOL_OK;
     }
     uint64_t held, used;
-    if (add_within(&account->used, amount, share, &held)) {
+    if (add_within(&account->used, amount, per_client, &held)) {
         excess_add(pool, held, amount);
         if (add_within(&pool->used, amount, total_for(&pool->limits, held), &used)) {
             return POOL_OK;
@@ -221,7 +222,7 @@ static enum pool_verdict take(struct pool_account *account, uint64_t amount, uin
 
 enum pool_verdict pool_take(struct pool_account *account, uint64_t amount)
 {
-    return take(account, amount, account->pool->limits.share);
+    return take(account, amount, account->pool->limits.per_client);
 }
 
 enum pool_verdict pool_overdraw(struct pool_account *account, uint64_t amount)
@@ -232,29 +233,30 @@ enum pool_verdict pool_overdraw(struct pool_account *account, uint64_t amount)
 enum pool_verdict pool_check(struct pool_account *account, uint64_t amount, uint64_t own)
 {
     struct resource_pool *pool = account->pool;
-    uint64_t share = pool->limits.share, total = pool->limits.total;
+    uint64_t per_client = pool->limits.per_client, total = pool->limits.total;
     uint64_t held = pool_held(account);
     uint64_t used = atomic_load_explicit(&pool->used, memory_order_relaxed);
     uint64_t wanted = held + amount;
     held = held > own ? held - own : 0;
-    if ((share == 0 || held <= share / 4) && (total == 0 || used <= own + total - total / 4)) {
+    if ((per_client == 0 || held <= per_client / 4) &&
+        (total == 0 || used <= own + total - total / 4)) {
         return POOL_OK;
     }
     /* Here `own` counts for the total, or a request that grows in steps could take the reserve. */
-    bool over_share = share != 0 && held + amount > share;
-    if (!over_share && (total == 0 || used + amount <= total_for(&pool->limits, wanted) ||
-                        fits_firm_reserve(pool, wanted, amount))) {
+    bool over_client = per_client != 0 && held + amount > per_client;
+    if (!over_client && (total == 0 || used + amount <= total_for(&pool->limits, wanted) ||
+                         fits_firm_reserve(pool, wanted, amount))) {
         return POOL_OK;
     }
-    return pool_report(account, over_share ? POOL_OVER_SHARE : POOL_OVER_TOTAL);
+    return pool_report(account, over_client ? POOL_OVER_CLIENT : POOL_OVER_TOTAL);
 }
 
 enum pool_verdict pool_fits(const struct pool_account *account, uint64_t amount)
 {
     const struct pool_limits *limits = &account->pool->limits;
     uint64_t held = pool_held(account) + amount;
-    if (limits->share != 0 && held > limits->share) {
-        return POOL_OVER_SHARE;
+    if (limits->per_client != 0 && held > limits->per_client) {
+        return POOL_OVER_CLIENT;
     }
     uint64_t used = atomic_load(&account->pool->used) + amount;
     return used <= limits->total / 2 || limits->total == 0 || used <= total_for(limits, held)
@@ -282,7 +284,8 @@ static inline uint64_t grant_within(const struct pool_account *account, enum poo
 uint64_t pool_grant(const struct pool_account *account, uint64_t wanted)
 {
     const struct resource_pool *pool = account->pool;
-    wanted = grant_within(account, POOL_OVER_SHARE, pool->limits.share, pool_held(account), wanted);
+    wanted = grant_within(account, POOL_OVER_CLIENT, pool->limits.per_client, pool_held(account),
+                          wanted);
     return grant_within(account, POOL_OVER_TOTAL, pool->limits.total, atomic_load(&pool->used),
                         wanted);
 }
@@ -305,9 +308,9 @@ bool pool_is_crowded(const struct pool_account *account)
 {
     const struct pool_limits *limits = &account->pool->limits;
     uint64_t held = pool_held(account), used = atomic_load(&account->pool->used);
-    return (limits->share != 0 && held > limits->share / 2) ||
+    return (limits->per_client != 0 && held > limits->per_client / 2) ||
            (limits->total != 0 && used > limits->total - limits->total / 4 &&
-            held > limits->share / POOL_SMALL_PART);
+            held > limits->per_client / POOL_SMALL_PART);
 }
 
 enum pool_verdict pool_report(const struct pool_account *account, enum pool_verdict verdict)
@@ -315,9 +318,9 @@ enum pool_verdict pool_report(const struct pool_account *account, enum pool_verd
     struct resource_pool *pool = account->pool;
     const struct pool_limits *limits = &pool->limits;
     atomic_fetch_add_explicit(&pool->refusals, 1, memory_order_relaxed);
-    sti_limit_reached(pool->host,
-                      verdict == POOL_OVER_SHARE ? limits->share_option : limits->total_option,
-                      account->owner);
+    sti_limit_reached(
+        pool->host, verdict == POOL_OVER_CLIENT ? limits->per_client_option : limits->total_option,
+        account->owner);
     return verdict;
 }
 
@@ -326,9 +329,10 @@ int pool_refusal(const struct pool_account *account, enum pool_verdict verdict, 
 {
     const struct pool_limits *limits = &account->pool->limits;
     STI_ASSERT(verdict != POOL_OK);
-    if (verdict == POOL_OVER_SHARE) {
+    if (verdict == POOL_OVER_CLIENT) {
         return sti_err_set(err, code, "%.80s would exceed its share of %s (%s = %" PRIu64 ")",
-                           account->owner, limits->what, limits->share_option, limits->share);
+                           account->owner, limits->what, limits->per_client_option,
+                           limits->per_client);
     }
     return sti_err_set(err, code, "the node has no room for more %s of %.80s (%s = %" PRIu64 ")",
                        limits->what, account->owner, limits->total_option, limits->total);
@@ -359,9 +363,9 @@ static void measure(struct sti_meter *resource, struct sti_meter_reading *out)
     out->name = pool->limits.resource;
     out->what = pool->limits.what;
     out->total_option = pool->limits.total_option;
-    out->share_option = pool->limits.share_option;
+    out->share_option = pool->limits.per_client_option;
     out->total = pool->limits.total;
-    out->share = pool->limits.share;
+    out->share = pool->limits.per_client;
     out->used = usage.used;
     out->refusals = usage.refusals;
     out->top_used = usage.top_used;

@@ -1,11 +1,11 @@
-/* resource_pool.h -- counts how much of one resource each client holds, against a share and a total.
+/* resource_pool.h -- counts how much of one resource each client holds, against the limit per client and a total.
  *
  * A client is a principal, or an address if the client is not authenticated. Whatever a client can
  * make grow is charged to its client's account before it is spent, and given back when it is freed.
  *
- * A charge is refused if the client would exceed its share, or all clients the total. The last eighth
+ * A charge is refused if the client would exceed its limit, or all clients the total. The last eighth
  * of the total is a reserve for clients that hold little, so that a few clients who have used their
- * whole shares do not stop the others. Forced charges can fill it too, unless it is a firm reserve.
+ * whole limits do not stop the others. Forced charges can fill it too, unless it is a firm reserve.
  *
  * Threads. Any thread may call any function, except pool_init and pool_fini. Opening, closing
  * and pool_usage take one leaf lock. Charges use only atomic operations, unless they are refused.
@@ -29,16 +29,17 @@ enum {
     POOL_BUCKETS = 512,
     POOL_GRANT_PART = 32,  /* see pool_grant */
     POOL_RESERVE_PART = 8, /* the reserve is this fraction of the total */
-    POOL_SMALL_PART = 16   /* a client with at most this fraction of a share may use it */
+    POOL_SMALL_PART =
+        16 /* a client with at most this fraction of the limit per client may use it */
 };
 
 /* What a pool counts. The strings are borrowed until pool_fini. */
 struct pool_limits {
-    const char *resource;     /* for metrics: "group_bytes" */
-    const char *what;         /* for sentences: "bytes of consumer groups" */
-    const char *total_option; /* "broker.group_bytes_max" */
-    const char *share_option; /* "broker.topics_per_client_max" */
-    uint64_t total, share;    /* 0: no limit */
+    const char *resource;          /* for metrics: "group_bytes" */
+    const char *what;              /* for sentences: "bytes of consumer groups" */
+    const char *total_option;      /* "broker.group_bytes_max" */
+    const char *per_client_option; /* "broker.topics_per_client_max" */
+    uint64_t total, per_client;    /* 0: no limit */
     /* Forced charges of large clients do not fill the reserve, so small clients may exceed the total.
      * Each large client still uses as much of the reserve as one small client can. */
     bool firm_reserve;
@@ -54,7 +55,7 @@ struct resource_pool {
     struct list buckets[POOL_BUCKETS];   /* of struct pool_account. @locks mu */
     const struct sti_host *_Atomic host; /* NULL unless the pool is published */
     struct sti_meter resource;
-    char share_option[160]; /* for pool_init_shared */
+    char per_client_option[160]; /* for pool_init_shared */
 };
 
 /* What one client holds. The caller may read `pool` and `owner`, and may use `large`. */
@@ -67,7 +68,7 @@ struct pool_account {
     char owner[];
 };
 
-enum pool_verdict { POOL_OK = 0, POOL_OVER_SHARE = 1, POOL_OVER_TOTAL = 2 };
+enum pool_verdict { POOL_OK = 0, POOL_OVER_CLIENT = 1, POOL_OVER_TOTAL = 2 };
 
 /* The state of a pool at one moment. */
 struct pool_usage {
@@ -78,7 +79,7 @@ struct pool_usage {
 
 void pool_init(struct resource_pool *pool, const struct pool_limits *limits);
 
-/* Like pool_init, but node.client_share_percent gives `share_option`, and `share` if it is 0. */
+/* Like pool_init, but node.client_share_percent gives `per_client_option`, and `per_client` if it is 0. */
 void pool_init_shared(struct resource_pool *pool, const struct sti_host *host,
                       const struct pool_limits *limits);
 
@@ -110,9 +111,9 @@ enum pool_verdict pool_take(struct pool_account *account, uint64_t amount);
 enum pool_verdict pool_overdraw(struct pool_account *account, uint64_t amount);
 
 /* Decide whether a request may spend `amount` more, and charge nothing. The `own` part, which the
- * request already holds, does not count against the share. Any amount is allowed while, apart from
- * `own`, the client holds at most a quarter of its share and a quarter of the total is free. So a
- * request that is larger than a share is served alone. Otherwise `own` counts for the total. */
+ * request already holds, does not count against the limit per client. Any amount is allowed while, apart from
+ * `own`, the client holds at most a quarter of its limit and a quarter of the total is free. So a
+ * request that is larger than the limit per client is served alone. Otherwise `own` counts for the total. */
 enum pool_verdict pool_check(struct pool_account *account, uint64_t amount, uint64_t own);
 
 /* The limit that `amount` more would exceed, if any. Nothing is charged or reported, and a firm
@@ -125,12 +126,13 @@ enum pool_verdict pool_fits(const struct pool_account *account, uint64_t amount)
  * charged. */
 uint64_t pool_grant(const struct pool_account *account, uint64_t wanted);
 
-/* True if the client holds more than half of its share. What can wait should then wait, so that the
+/* True if the client holds more than half of its limit. What can wait should then wait, so that the
  * other half is left for what cannot. */
 static inline bool pool_is_tight(const struct pool_account *account)
 {
-    uint64_t share = account->pool->limits.share;
-    return share != 0 && atomic_load_explicit(&account->used, memory_order_relaxed) > share / 2;
+    uint64_t per_client = account->pool->limits.per_client;
+    return per_client != 0 &&
+           atomic_load_explicit(&account->used, memory_order_relaxed) > per_client / 2;
 }
 
 /* Charge `amount` even beyond the limits, for example for state that is loaded from a log. */
@@ -144,7 +146,7 @@ static inline uint64_t pool_held(const struct pool_account *account)
     return atomic_load_explicit(&account->used, memory_order_relaxed);
 }
 
-/* True if the client should free what it can spare: it holds more than half of its share, or it is
+/* True if the client should free what it can spare: it holds more than half of its limit, or it is
  * not small and the total is three quarters used. */
 bool pool_is_crowded(const struct pool_account *account);
 

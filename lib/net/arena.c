@@ -28,7 +28,7 @@ void net_arena_share(const struct net_arena *arena, struct sti_slice *batch,
         return;
     }
     const struct pool_limits *limits = &arena->account->pool->limits;
-    uint64_t limit = limits->share != 0 ? limits->share : limits->total;
+    uint64_t limit = limits->per_client != 0 ? limits->per_client : limits->total;
     if (limit == 0 || limit >= LIMIT_MIN) {
         batch->owner = message->owner;
     }

@@ -46,7 +46,9 @@ static unsigned account_take(struct pool_account *account, uint64_t bytes, unsig
         pool_force(account, bytes);
         return 0;
     }
-    return verdict == POOL_OK ? 0u : verdict == POOL_OVER_SHARE ? NET_LIMIT_SHARE : NET_LIMIT_TOTAL;
+    return verdict == POOL_OK            ? 0u
+           : verdict == POOL_OVER_CLIENT ? NET_LIMIT_SHARE
+                                         : NET_LIMIT_TOTAL;
 }
 
 unsigned net_budget_take(struct net_conn *conn, struct pool_account *account, uint64_t bytes,
@@ -117,7 +119,7 @@ static unsigned try_fund(struct net_buffer *buffer)
         if (account != NULL && atomic_load(&account->large) == 0) {
             ignore |= NET_LIMIT_SHARE;
         } else if (account != NULL && pool_is_tight(account)) {
-            (void)pool_report(account, POOL_OVER_SHARE);
+            (void)pool_report(account, POOL_OVER_CLIENT);
             return NET_LIMIT_SHARE;
         }
         unsigned exceeded = net_budget_take(conn, account, missing, ignore);

@@ -39,8 +39,8 @@ void net_unread_init(struct net_named_pool *pool, const struct sti_host *host, u
                    host->instance);
     pool_init(&pool->pool, &(struct pool_limits){.resource = "unread_bytes",
                                                  .what = "bytes of unread responses",
-                                                 .share_option = pool->option,
-                                                 .share = client_max});
+                                                 .per_client_option = pool->option,
+                                                 .per_client = client_max});
 }
 
 static bool keeps_file(const struct sti_slice *slice)
@@ -67,7 +67,7 @@ struct net_fetched net_unread_measure(const struct pool_account *account,
                                       const struct sti_fetch *call)
 {
     struct net_fetched out = {0};
-    uint64_t limit = account->pool->limits.share;
+    uint64_t limit = account->pool->limits.per_client;
     for (uint32_t i = 0; i < call->row_count; i++) {
         const struct sti_fetch_row *row = call->rows[i];
         out.bytes += sti_slices_len(row->slices, row->slice_count);
@@ -92,13 +92,13 @@ int net_unread_charge(struct net_unread *unread, uint64_t bytes, uint64_t max_by
     if (bytes <= unread->bytes) {
         return STI_OK;
     }
-    uint64_t limit = account->pool->limits.share, others = pool_held(account) - unread->bytes;
+    uint64_t limit = account->pool->limits.per_client, others = pool_held(account) - unread->bytes;
     uint64_t asked = MIN(bytes, max_bytes);
     uint64_t full = bytes <= limit / TINY_PART ? limit + limit / 4 : limit;
     if (others > 0 && limit != 0 &&
         (others >= full ||
          (asked > limit / POOL_GRANT_PART && others + asked > limit - limit / 4))) {
-        return pool_refusal(account, pool_report(account, POOL_OVER_SHARE), STI_E_THROTTLED, err);
+        return pool_refusal(account, pool_report(account, POOL_OVER_CLIENT), STI_E_THROTTLED, err);
     }
     pool_force(account, bytes - unread->bytes);
     unread->bytes = bytes;
@@ -276,10 +276,10 @@ static int make_room(struct net_client *client, struct net_arrival *arrival,
 {
     const struct resource_pool *pool = client->calls->pool;
     uint64_t total = pool->limits.total,
-             limit = pool->limits.share != 0 ? pool->limits.share : total;
+             limit = pool->limits.per_client != 0 ? pool->limits.per_client : total;
     struct net_share *idle = NULL;
     if (client->closed_count > CLOSED_MAX && client->refs >= limit) {
-        verdict = pool->limits.share != 0 ? POOL_OVER_SHARE : POOL_OVER_TOTAL;
+        verdict = pool->limits.per_client != 0 ? POOL_OVER_CLIENT : POOL_OVER_TOTAL;
     } else if (verdict == POOL_OK) {
         return STI_OK;
     } else if (arrival->is_public) {

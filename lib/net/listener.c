@@ -30,13 +30,13 @@ void net_memory_init(struct net_memory *memory, const struct sti_host *host, int
                                            .what = "bytes of memory for calls",
                                            .total_option = memory->total_option,
                                            .total = total,
-                                           .share = share,
+                                           .per_client = share,
                                            .firm_reserve = true});
     pool_init(&memory->unauthenticated,
               &(struct pool_limits){.resource = "unauthenticated_call_bytes",
                                     .what = "bytes of memory for calls without credentials",
-                                    .share_option = memory->unauthenticated_option,
-                                    .share = part != 0 ? MAX(part, SHARE_BYTES_MIN) : 0});
+                                    .per_client_option = memory->unauthenticated_option,
+                                    .per_client = part != 0 ? MAX(part, SHARE_BYTES_MIN) : 0});
 }
 
 void net_memory_fini(struct net_memory *memory)

@@ -72,20 +72,20 @@ static uint64_t rank_of(const struct mpr_connections *all, const struct mpr_conn
 /* If a limit is exceeded, cut the longest idle connection of those with the highest rank. */
 static void enforce_limits(struct mpr_connections *all, const struct mpr_connection *newest)
 {
-    bool over_share = pool_held(newest->address) > all->pool.limits.share;
-    if (!over_share && all->count <= all->pool.limits.total) {
+    bool over_client = pool_held(newest->address) > all->pool.limits.per_client;
+    if (!over_client && all->count <= all->pool.limits.total) {
         return;
     }
     struct mpr_connection *victim = longest_idle(all);
     uint64_t highest = 0;
     LIST_FOR_EACH (at, &all->list, struct mpr_connection, node) {
-        uint64_t rank = over_share ? at->address == newest->address : rank_of(all, at);
+        uint64_t rank = over_client ? at->address == newest->address : rank_of(all, at);
         if (rank > highest) {
             victim = at;
             highest = rank;
         }
     }
-    (void)pool_report(victim->address, over_share ? POOL_OVER_SHARE : POOL_OVER_TOTAL);
+    (void)pool_report(victim->address, over_client ? POOL_OVER_CLIENT : POOL_OVER_TOTAL);
     cut(all, victim);
 }
 
@@ -235,9 +235,9 @@ void mpr_connections_init(struct mpr_connections *all, const struct sti_host *ho
               &(struct pool_limits){.resource = "http_connections",
                                     .what = "HTTP connections",
                                     .total_option = "metrics_prom.connections_max",
-                                    .share_option = "metrics_prom.connections_per_address_max",
+                                    .per_client_option = "metrics_prom.connections_per_address_max",
                                     .total = (uint64_t)conf->connections_max,
-                                    .share = (uint64_t)conf->connections_per_address_max});
+                                    .per_client = (uint64_t)conf->connections_per_address_max});
     pool_publish(&all->pool, host);
     pthread_mutex_init(&all->mu, NULL);
     pthread_cond_init(&all->idle, NULL);

@@ -217,7 +217,7 @@ static int charge(struct mpr_server *server, struct MHD_Connection *connection,
     if (request->account == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
-    uint64_t amount = MIN(len, MIN(limits->share, limits->total / 2));
+    uint64_t amount = MIN(len, MIN(limits->per_client, limits->total / 2));
     enum pool_verdict verdict = pool_take(request->account, amount);
     if (verdict != POOL_OK) {
         return pool_refusal(request->account, verdict, STI_E_THROTTLED, err);

@@ -561,7 +561,7 @@ static bool is_too_large_for(const struct producer_table *t, const char *owner)
         return false;
     }
     struct pool_account *to = pool_open(t->account->pool, owner);
-    uint64_t share = t->account->pool->limits.share;
+    uint64_t share = t->account->pool->limits.per_client;
     bool large =
         to != NULL && to != t->account && share != 0 && pool_held(to) + table_bytes(t) > share / 4;
     pool_close(to);

@@ -780,8 +780,8 @@ static void test_share_of_a_client(void **state)
     struct resource_pool pool;
     int fds[3];
     (void)state;
-    pool_init(&pool,
-              &(struct pool_limits){.what = "bytes", .share_option = "share", .share = 2500000});
+    pool_init(&pool, &(struct pool_limits){
+                         .what = "bytes", .per_client_option = "share", .per_client = 2500000});
     struct pool_account *a = pool_open(&pool, "a"), *b = pool_open(&pool, "b");
     service_defaults(&conf);
     service_start(&s, &conf);
@@ -818,7 +818,7 @@ static void test_tight_client_is_slowed_down(void **state)
     uint8_t *data = calloc(1, BYTES);
     (void)state;
     assert_non_null(data);
-    pool_init(&pool, &(struct pool_limits){.share = 10 << 20});
+    pool_init(&pool, &(struct pool_limits){.per_client = 10 << 20});
     struct pool_account *account = pool_open(&pool, "a");
     pool_force(account, 6 << 20);
     service_defaults(&conf);

@@ -263,8 +263,8 @@ static uint64_t cancel_response(size_t len, int socket_bytes)
     static uint8_t bytes[1 << 20];
     struct resource_pool pool;
     struct sti_slice slice = sti_slice_borrow(bytes, len);
-    pool_init(&pool,
-              &(struct pool_limits){.what = "bytes", .share_option = "share", .share = 500000});
+    pool_init(&pool, &(struct pool_limits){
+                         .what = "bytes", .per_client_option = "share", .per_client = 500000});
     struct pool_account *account = pool_open(&pool, "a");
     h2_call_set_account(last_call, account, 0);
     assert_int_equal(setsockopt(pair[0], SOL_SOCKET, SO_SNDBUF, &socket_bytes, sizeof(int)), 0);
@@ -316,9 +316,9 @@ static void test_a_large_client_evicts_no_message_of_another(void **state)
     (void)state;
     pool_init(&pool, &(struct pool_limits){.what = "bytes",
                                            .total_option = "total",
-                                           .share_option = "share",
+                                           .per_client_option = "share",
                                            .total = TOTAL,
-                                           .share = TOTAL / 2});
+                                           .per_client = TOTAL / 2});
     struct pool_account *slow = pool_open(&pool, "slow");
     struct pool_account *large[] = {pool_open(&pool, "a"), pool_open(&pool, "b")};
     start_message(3, slow);

@@ -12,9 +12,9 @@
 static const struct pool_limits limits = {.resource = "seats",
                                           .what = "seats",
                                           .total_option = "seats_max",
-                                          .share_option = "seats_per_client_max",
+                                          .per_client_option = "seats_per_client_max",
                                           .total = 320,
-                                          .share = 160};
+                                          .per_client = 160};
 
 static void give_all_and_close(struct pool_account *account)
 {
@@ -31,10 +31,10 @@ static void test_share(void **state)
     struct pool_account *a = pool_open(&pool, "User:a");
     assert_ptr_equal(pool_open(&pool, "User:a"), a);
     pool_close(a);
-    assert_int_equal(pool_take(a, UINT64_MAX), POOL_OVER_SHARE);
+    assert_int_equal(pool_take(a, UINT64_MAX), POOL_OVER_CLIENT);
     assert_int_equal(pool_take(a, 160), POOL_OK);
-    assert_int_equal(pool_take(a, 1), POOL_OVER_SHARE);
-    assert_int_equal(pool_refusal(a, POOL_OVER_SHARE, STI_E_THROTTLED, &err), STI_E_THROTTLED);
+    assert_int_equal(pool_take(a, 1), POOL_OVER_CLIENT);
+    assert_int_equal(pool_refusal(a, POOL_OVER_CLIENT, STI_E_THROTTLED, &err), STI_E_THROTTLED);
     assert_string_equal(err.msg,
                         "User:a would exceed its share of seats (seats_per_client_max = 160)");
     pool_force(a, 10);
@@ -54,7 +54,7 @@ static void test_request_above_a_share(void **state)
     pool_force(a, 40);
     assert_int_equal(pool_check(a, 1000, 0), POOL_OK);
     pool_force(a, 1);
-    assert_int_equal(pool_check(a, 1000, 0), POOL_OVER_SHARE);
+    assert_int_equal(pool_check(a, 1000, 0), POOL_OVER_CLIENT);
     assert_int_equal(pool_check(a, 1000, 1), POOL_OK);
     assert_int_equal(pool_check(a, 119, 0), POOL_OK);
     assert_false(pool_is_tight(a));

@@ -450,7 +450,7 @@ static void test_share_holds_back_only_its_client(void **state)
 {
     static const uint8_t large[12000] = {'h'};
     struct resource_pool pool;
-    pool_init(&pool, &(struct pool_limits){.total = 100000, .share = 10000});
+    pool_init(&pool, &(struct pool_limits){.total = 100000, .per_client = 10000});
     frames.pool = &pool;
     serve((struct net_conf){0});
     struct client *a = connect_from(1), *also_a = connect_from(1), *b = connect_from(2);

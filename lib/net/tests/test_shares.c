@@ -30,9 +30,9 @@ static int setup(void **state)
     for (int i = 0; i < NET_SHARE_KINDS; i++) {
         pool_init(&shares.pools[i].pool, &(struct pool_limits){.what = "",
                                                                .total_option = "",
-                                                               .share_option = "",
+                                                               .per_client_option = "",
                                                                .total = totals[i],
-                                                               .share = limits[i]});
+                                                               .per_client = limits[i]});
     }
     return 0;
 }

@@ -302,7 +302,7 @@ static void test_waiting_buffers_cost_no_memory_and_little_time(void **state)
     struct net_buffer *buffers[MANY];
     struct resource_pool counted;
     (void)state;
-    pool_init(&counted, &(struct pool_limits){.share = LEN});
+    pool_init(&counted, &(struct pool_limits){.per_client = LEN});
     struct pool_account *account = pool_open(&counted, "eve");
     struct net_buffer *used = net_buffer_new(conn, account, LEN, 0);
     memset(used->data, 1, LEN);

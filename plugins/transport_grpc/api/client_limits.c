@@ -28,7 +28,7 @@ uint64_t gsv_memory_bytes(const struct gsv *gsv)
 static int64_t public_calls_max(const struct gsv *gsv)
 {
     int64_t calls = gsv->conf->calls_in_flight_max / GSV_PUBLIC_CALLS_PART;
-    int64_t fit = (int64_t)gsv->memory.unauthenticated.limits.share / GSV_PUBLIC_CALL_BYTES;
+    int64_t fit = (int64_t)gsv->memory.unauthenticated.limits.per_client / GSV_PUBLIC_CALL_BYTES;
     return (fit > 0 ? MIN(calls, fit) : calls) + 1;
 }
 
@@ -54,7 +54,7 @@ void gsv_clients_init(struct gsv *gsv)
                      &(struct pool_limits){.resource = "waiting_fetches",
                                            .what = "waiting fetches",
                                            .total_option = waiting->option,
-                                           .share = (calls->pool.limits.share + 1) / 2});
+                                           .per_client = (calls->pool.limits.per_client + 1) / 2});
     pool_init(&public->pool, &(struct pool_limits){.resource = "unauthenticated_calls",
                                                    .what = "calls without credentials",
                                                    .total_option = public->option,

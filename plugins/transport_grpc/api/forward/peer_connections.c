@@ -553,13 +553,14 @@ static void resource_pools_init(struct gsv_links *links)
                                            .what = "forwarded calls",
                                            .total_option = "forwarded_calls_max",
                                            .total = calls});
-    pool_init_shared(&links->pools[BYTES], host,
-                     &(struct pool_limits){.resource = "forwarded_bytes",
-                                           .what = "bytes of forwarded requests",
-                                           .total_option = "forwarded_bytes_max",
-                                           .total = bytes,
-                                           .share = MAX(pool_client_limit(host, bytes),
-                                                        2 * (uint64_t)conf->max_message_bytes)});
+    pool_init_shared(
+        &links->pools[BYTES], host,
+        &(struct pool_limits){.resource = "forwarded_bytes",
+                              .what = "bytes of forwarded requests",
+                              .total_option = "forwarded_bytes_max",
+                              .total = bytes,
+                              .per_client = MAX(pool_client_limit(host, bytes),
+                                                2 * (uint64_t)conf->max_message_bytes)});
 }
 
 static int links_open(struct gsv_links *links, struct sti_err *err)

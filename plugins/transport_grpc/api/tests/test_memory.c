@@ -105,7 +105,7 @@ static int setup(void **state)
     fake_broker_topic(fb, "t", 1);
     test_host_provide(th, "broker", fake_broker_iface(), fb);
     assert_int_equal(gsv_new(test_host_for(th, "grpc"), &conf, &wire, &gsv, NULL), STI_OK);
-    gsv->shares.pools[NET_SHARE_WAITING].pool.limits.share = 0; /* every call may wait */
+    gsv->shares.pools[NET_SHARE_WAITING].pool.limits.per_client = 0; /* every call may wait */
     assert_int_equal(gsv_start(gsv, NULL), STI_OK);
     return 0;
 }
@@ -589,7 +589,7 @@ static void test_files_of_a_waiting_fetch_are_charged(void **state)
     struct sti_fetch_row row = {.slices = {file}, .slice_count = 1}, *rows = &row;
     struct sti_err err;
     (void)state;
-    gsv->shares.pools[NET_SHARE_UNREAD].pool.limits.share = 4 << 16;
+    gsv->shares.pools[NET_SHARE_UNREAD].pool.limits.per_client = 4 << 16;
     ADD("\x08\xe0\xa7\x12\x2a\x03\x0a\x01t", 1); /* wait for 300 s */
     for (int i = 0; i < 5; i++) {
         struct gsv_fetch fetch = {.rpc = &start("10.0.0.1:1", "Fetch")->rpc,
@@ -724,12 +724,12 @@ static bool is_shared(struct pool_limits limits, size_t batch_len, size_t messag
 
 static void test_followers_can_keep_only_a_small_part_of_a_share(void **state)
 {
-    const struct pool_limits usual = {.total = 1 << 30, .share = 512 << 20};
+    const struct pool_limits usual = {.total = 1 << 30, .per_client = 512 << 20};
     (void)state;
     assert_true(is_shared(usual, BYTES_MAX - 100, BYTES_MAX));
     assert_false(is_shared(usual, BYTES_MAX / 2, BYTES_MAX));
     assert_false(is_shared(usual, 50 << 20, 50 << 20));
-    assert_false(is_shared((struct pool_limits){.share = SHARE}, BYTES_MAX, BYTES_MAX));
+    assert_false(is_shared((struct pool_limits){.per_client = SHARE}, BYTES_MAX, BYTES_MAX));
     assert_false(is_shared((struct pool_limits){.total = SHARE}, BYTES_MAX, BYTES_MAX));
 }
 
