@@ -1,4 +1,4 @@
-/* propose.c -- passes a command to the metadata plugin, and frees it when the result is known. */
+/* propose.c -- passes commands to the metadata plugin, and collects rows into commands. */
 #include "broker/common/propose.h"
 
 #include <stdlib.h>
@@ -30,4 +30,103 @@ void brk_propose(struct broker *broker, struct brk_proposal *op, uint32_t flags,
     if (rc != STI_OK) {
         proposal_done(&op->proposal, rc, &err);
     }
+}
+
+/* Propose the waiting rows that fit. A proposal can end at once, so `sending` avoids recursion.
+ * @locks queue->mu held; it is released for each command */
+static void queue_send(struct brk_proposal_queue *queue, bool is_tick)
+{
+    const struct brk_proposal_kind *kind = queue->kind;
+    STI_ASSERT_LOCKED(&queue->mu);
+    while (!queue->sending && !list_is_empty(&queue->idle) && !list_is_empty(&queue->waiting)) {
+        if (kind->interval_us > 0) {
+            uint64_t now_us = sti_now_us(queue->broker->host);
+            if (!is_tick || now_us < queue->next_us) {
+                brk_ticker_schedule(&queue->ticker, queue->next_us);
+                return;
+            }
+            queue->next_us = now_us + kind->interval_us;
+        }
+        struct brk_command *command =
+            STI_CONTAINER_OF(list_pop_front(&queue->idle), struct brk_command, node);
+        uint32_t count = 0;
+        size_t len = 0;
+        for (; count < kind->rows_max && !list_is_empty(&queue->waiting); count++) {
+            list_push_back(&command->rows, list_pop_front(&queue->waiting));
+        }
+        queue->sending = true;
+        pthread_mutex_unlock(&queue->mu);
+        uint8_t *data = kind->encode(&command->rows, count, &len);
+        bool dropped = list_is_empty(&command->rows);
+        if (!dropped) {
+            brk_propose(queue->broker, &command->proposal, kind->flags, data, len);
+        }
+        pthread_mutex_lock(&queue->mu);
+        queue->sending = false;
+        if (dropped) {
+            list_push_back(&queue->idle, &command->node);
+        }
+    }
+}
+
+static void command_done(struct brk_proposal *proposal, int status, const struct sti_err *err)
+{
+    struct brk_command *command = STI_CONTAINER_OF(proposal, struct brk_command, proposal);
+    struct brk_proposal_queue *queue = command->queue;
+    queue->kind->done(queue->broker, &command->rows, status, err);
+    STI_ASSERT(list_is_empty(&command->rows));
+    pthread_mutex_lock(&queue->mu);
+    list_push_back(&queue->idle, &command->node);
+    queue_send(queue, false);
+    pthread_mutex_unlock(&queue->mu);
+}
+
+static uint64_t queue_tick(void *ctx)
+{
+    struct brk_proposal_queue *queue = ctx;
+    pthread_mutex_lock(&queue->mu);
+    queue_send(queue, true);
+    pthread_mutex_unlock(&queue->mu);
+    return BRK_NEVER;
+}
+
+void brk_proposals_init(struct brk_proposal_queue *queue, struct broker *broker,
+                        const struct brk_proposal_kind *kind)
+{
+    STI_ASSERT(kind->in_flight_max <= BRK_COMMANDS_MAX);
+    queue->broker = broker;
+    queue->kind = kind;
+    pthread_mutex_init(&queue->mu, NULL);
+    brk_ticker_init(&queue->ticker, broker->host, queue_tick, queue);
+    for (uint32_t i = 0; i < kind->in_flight_max; i++) {
+        queue->commands[i] = (struct brk_command){.proposal.done = command_done, .queue = queue};
+        list_push_back(&queue->idle, &queue->commands[i].node);
+    }
+}
+
+void brk_proposals_fini(struct brk_proposal_queue *queue)
+{
+    brk_ticker_fini(&queue->ticker);
+    pthread_mutex_destroy(&queue->mu);
+}
+
+bool brk_proposals_add(struct brk_proposal_queue *queue, struct list_node *row, bool urgent)
+{
+    pthread_mutex_lock(&queue->mu);
+    bool accepted = !queue->stopped;
+    if (accepted) {
+        (urgent ? list_push_front : list_push_back)(&queue->waiting, row);
+        queue_send(queue, false);
+    }
+    pthread_mutex_unlock(&queue->mu);
+    return accepted;
+}
+
+void brk_proposals_stop(struct brk_proposal_queue *queue, struct list *unsent)
+{
+    brk_ticker_stop(&queue->ticker);
+    pthread_mutex_lock(&queue->mu);
+    queue->stopped = true;
+    list_move_all(unsent, &queue->waiting);
+    pthread_mutex_unlock(&queue->mu);
 }

@@ -395,6 +395,7 @@ void brk_replication_notify(struct brk_partition *part);
 bool brk_failure_is_unreported(const struct brk_partition *part);
 /* Post a task that reports a failure of this replica, if necessary. @locks part->mu held */
 void brk_failure_report(struct brk_partition *part);
+extern const struct brk_proposal_kind brk_failure_proposals;
 /* Encode the command that reports a failure. Returns NULL if memory has run out.
  * @param lost  true: records are missing (doubtful); false: appends are refused (faulty) */
 uint8_t *brk_failure_encode(const struct brk_partition *part, int32_t epoch, bool lost,
@@ -453,6 +454,7 @@ uint64_t brk_retention_tick(void *ctx);
 
 /* Implements change_isr of struct sti_replication_ops. */
 int brk_isr_change(void *ctx, struct sti_isr_change *op);
+extern const struct brk_proposal_kind brk_isr_proposals;
 /* Implements digest of struct sti_replication_ops. */
 int brk_verify_digest(void *ctx, int32_t leader_epoch, struct sti_replica_part *op);
 /* The ticker function that compares the next range with its leader. */

@@ -12,9 +12,6 @@
 #include "broker/catalog/catalog.h"
 #include "broker/partition/internal.h"
 
-/* The most changes in one command. */
-enum { ROWS_MAX = 4000 };
-
 struct brk_isr_change {
     struct list_node node;
     struct sti_isr_change *op;  /* borrowed from the plugin until `done` */
@@ -70,15 +67,12 @@ static void change_refused(struct brk_partition *part, int32_t partition_epoch)
     pthread_mutex_unlock(&part->mu);
 }
 
-static void changes_send(struct broker *broker);
-
-static void changes_done(struct brk_proposal *proposal, int status, const struct sti_err *err)
+static void changes_done(struct broker *broker, struct list *changes, int status,
+                         const struct sti_err *err)
 {
-    struct broker *broker = proposal->broker;
-    struct brk_isr_changes *all = &broker->partitions->isr;
     const struct cat_image *image = cat_get(broker->catalog);
-    bool single = list_first(&all->sent) == list_last(&all->sent);
-    LIST_FOR_EACH_SAFE (change, &all->sent, struct brk_isr_change, node) {
+    bool single = list_first(changes) == list_last(changes);
+    LIST_FOR_EACH_SAFE (change, changes, struct brk_isr_change, node) {
         struct sti_err reason = *err;
         int rc = status == STI_OK || single ? status : change_status(image, change, status);
         list_remove(&change->node);
@@ -94,10 +88,9 @@ static void changes_done(struct brk_proposal *proposal, int status, const struct
         free(change);
     }
     cat_unref(image);
-    changes_send(broker);
 }
 
-static uint8_t *changes_encode(const struct list *changes, uint32_t count, size_t *len)
+static uint8_t *changes_encode(struct list *changes, uint32_t count, size_t *len)
 {
     struct cat_isr *rows = calloc(count, sizeof *rows), *row = rows;
     if (rows == NULL) {
@@ -119,30 +112,12 @@ static uint8_t *changes_encode(const struct list *changes, uint32_t count, size_
     return command;
 }
 
-/* Propose the waiting changes, if there are any. No other command is in flight. */
-static void changes_send(struct broker *broker)
-{
-    struct brk_isr_changes *all = &broker->partitions->isr;
-    uint32_t count = 0;
-    pthread_mutex_lock(&all->mu);
-    for (; !list_is_empty(&all->waiting) && count < ROWS_MAX; count++) {
-        list_push_back(&all->sent, list_pop_front(&all->waiting));
-    }
-    all->busy = count > 0;
-    pthread_mutex_unlock(&all->mu);
-    if (count > 0) {
-        size_t len = 0;
-        uint8_t *command = changes_encode(&all->sent, count, &len);
-        all->proposal.done = changes_done;
-        brk_propose(broker, &all->proposal, 0, command, len);
-    }
-}
+const struct brk_proposal_kind brk_isr_proposals = {
+    .rows_max = 4000, .in_flight_max = 1, .encode = changes_encode, .done = changes_done};
 
 int brk_isr_change(void *ctx, struct sti_isr_change *op)
 {
     struct brk_partition *part = ctx;
-    struct broker *broker = part->broker;
-    struct brk_isr_changes *all = &broker->partitions->isr;
     struct brk_isr_change *change = calloc(1, sizeof *change);
     int rc = change == NULL ? STI_E_NO_MEMORY : change_begin(part, op, &change->leader_epoch);
     if (rc != STI_OK) {
@@ -152,13 +127,6 @@ int brk_isr_change(void *ctx, struct sti_isr_change *op)
     change->op = op;
     change->part = part;
     brk_partition_ref(part);
-    pthread_mutex_lock(&all->mu);
-    bool send = !all->busy;
-    all->busy = true;
-    list_push_back(&all->waiting, &change->node);
-    pthread_mutex_unlock(&all->mu);
-    if (send) {
-        changes_send(broker);
-    }
+    (void)brk_proposals_add(&part->broker->partitions->isr, &change->node, false);
     return STI_OK;
 }

@@ -14,7 +14,7 @@ void brk_partitions_init(struct broker *broker, const struct brk_partitions_conf
     }
     pthread_mutex_init(&parts->offline_mu, NULL);
     pthread_mutex_init(&parts->epoch_bump.mu, NULL);
-    pthread_mutex_init(&parts->isr.mu, NULL);
+    brk_proposals_init(&parts->isr, broker, &brk_isr_proposals);
     pthread_mutex_init(&parts->refusals.mu, NULL);
     pool_init_shared(&parts->producer_bytes, broker->host,
                      &(struct pool_limits){.resource = "producer_state_bytes",
@@ -26,7 +26,7 @@ void brk_partitions_init(struct broker *broker, const struct brk_partitions_conf
     spans.total = spans.per_client;
     spans.per_client /= 4;
     pool_init(&parts->span_bytes, &spans);
-    pthread_mutex_init(&parts->reports.mu, NULL);
+    brk_proposals_init(&parts->reports, broker, &brk_failure_proposals);
     fair_queue_init(&parts->syncing, broker->host, FAIR_SLOTS_MAX, SYNCS_PER_OWNER_MAX);
     brk_open_queue_init(broker);
     brk_clock_init(broker);
@@ -50,13 +50,13 @@ void brk_partitions_fini(struct broker *broker)
     brk_ticker_fini(&parts->moves.ticker);
     brk_places_fini(&parts->moves.places);
     brk_open_queue_fini(broker);
-    pthread_mutex_destroy(&parts->reports.mu);
+    brk_proposals_fini(&parts->reports);
     fair_queue_fini(&parts->syncing);
     pool_fini(&parts->producer_bytes);
     pool_fini(&parts->span_bytes);
     pthread_mutex_destroy(&parts->clock.mu);
     pthread_mutex_destroy(&parts->refusals.mu);
-    pthread_mutex_destroy(&parts->isr.mu);
+    brk_proposals_fini(&parts->isr);
     pthread_mutex_destroy(&parts->epoch_bump.mu);
     pthread_mutex_destroy(&parts->offline_mu);
     for (int i = 0; i < BRK_SHARDS; i++) {

@@ -57,15 +57,6 @@ struct brk_counts {
     uint64_t fetched;        /* bytes returned to consumers */
 };
 
-/* The proposed changes of in-sync replicas: isr.c. */
-struct brk_isr_changes {
-    pthread_mutex_t mu;  /* a leaf */
-    bool busy;           /* a command is in flight. @locks mu */
-    struct list waiting; /* changes for the next command. @locks mu */
-    struct list sent;    /* changes in the command that is in flight */
-    struct brk_proposal proposal;
-};
-
 /* The checkpoint of high watermarks: watermark_checkpoint.c. */
 struct brk_watermarks {
     struct brk_ticker ticker;
@@ -110,14 +101,6 @@ struct brk_open_queue {
     _Atomic uint32_t total, pending, failed; /* counts of the partitions found at startup */
     _Atomic uint64_t bytes, cut_bytes;       /* bytes that recovery has read and truncated */
     _Atomic uint64_t progress_us, health_us; /* the times of the last reports */
-};
-
-/* Reports of failed replicas that wait to be proposed: replica_failure.c. */
-struct brk_reports {
-    pthread_mutex_t mu; /* a leaf lock for the fields below */
-    struct list waiting;
-    uint32_t in_flight;
-    bool sending; /* a thread is proposing them */
 };
 
 /* Why fetches that wait at a partition are woken. */
@@ -177,7 +160,7 @@ struct brk_partitions {
     struct brk_table_shard table[BRK_SHARDS];
     struct brk_open_queue open_queue;
     struct brk_ticker reopening, retention;
-    struct brk_isr_changes isr;
+    struct brk_proposal_queue isr; /* changes of in-sync replicas: isr.c */
     struct brk_watermarks checkpoint;
     struct brk_verify verify;
     struct brk_moves moves;
@@ -189,7 +172,7 @@ struct brk_partitions {
     struct resource_pool
         span_bytes;            /* the part of it for transactions, by the owner of the topic */
     struct fair_queue syncing; /* the syncs of transactions, by the owner of the topic: acks.c */
-    struct brk_reports reports;
+    struct brk_proposal_queue reports;    /* of failed replicas: replica_failure.c */
     _Atomic uint64_t checks_without_read; /* runs of stall.c since a follower last read */
     _Atomic bool progressed;              /* some work on a disk has ended since stall.c last ran */
     _Atomic bool has_transactions;        /* see brk_has_transactions */

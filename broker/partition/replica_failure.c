@@ -29,8 +29,7 @@ enum { IN_FLIGHT_MAX = 64, FULL_PAUSE_US = 10000000, FULL_DOUBLINGS = 4 };
 
 struct report {
     struct sti_task task;
-    struct list_node node; /* in reports.waiting */
-    struct brk_proposal proposal;
+    struct list_node node;      /* in the queue `reports` */
     struct brk_partition *part; /* holds a reference */
     int32_t epoch;              /* the partition epoch of the report */
     bool lost;
@@ -59,13 +58,11 @@ static void report_free(struct report *report)
     brk_partition_unref(part);
 }
 
-static void reports_send(struct broker *broker, uint32_t ended);
-
-static void report_done(struct brk_proposal *proposal, int status, const struct sti_err *err)
+static void report_done(struct broker *broker, struct list *rows, int status,
+                        const struct sti_err *err)
 {
-    struct report *report = STI_CONTAINER_OF(proposal, struct report, proposal);
+    struct report *report = STI_CONTAINER_OF(list_pop_front(rows), struct report, node);
     struct brk_partition *part = report->part;
-    struct broker *broker = part->broker;
     pthread_mutex_lock(&part->mu);
     part->health.report_posted = false;
     bool newer = part->next_role != NULL || part->role->partition_epoch != report->epoch;
@@ -91,43 +88,26 @@ static void report_done(struct brk_proposal *proposal, int status, const struct 
         brk_reopen_schedule(broker); /* the ticker retries the report */
     }
     report_free(report);
-    reports_send(broker, 1);
 }
 
-/* @return false if the partition has been closed, and the report is freed instead */
-static bool report_propose(struct report *report)
+/* Encode a report, or drop it if its partition has been closed. */
+static uint8_t *report_encode(struct list *rows, uint32_t count, size_t *len)
 {
-    struct brk_partition *part = report->part;
-    size_t len = 0;
-    if (brk_partition_snapshot(part).closing) {
+    STI_ASSERT(count == 1);
+    struct report *report = STI_CONTAINER_OF(list_first(rows), struct report, node);
+    if (brk_partition_snapshot(report->part).closing) {
+        list_remove(&report->node);
         report_free(report);
-        return false;
+        return NULL;
     }
-    uint8_t *command = brk_failure_encode(part, report->epoch, report->lost, &len);
-    report->proposal.done = report_done;
-    brk_propose(part->broker, &report->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
-    return true;
+    return brk_failure_encode(report->part, report->epoch, report->lost, len);
 }
 
-/* Propose the waiting reports that fit. A proposal can end at once, so `sending` avoids recursion.
- * @param ended  the number of reports that are no longer in flight */
-static void reports_send(struct broker *broker, uint32_t ended)
-{
-    struct brk_reports *all = &broker->partitions->reports;
-    pthread_mutex_lock(&all->mu);
-    all->in_flight -= ended;
-    while (!all->sending && all->in_flight < IN_FLIGHT_MAX && !list_is_empty(&all->waiting)) {
-        struct report *report = LIST_OBJECT(list_pop_front(&all->waiting), struct report, node);
-        all->sending = true;
-        all->in_flight++;
-        pthread_mutex_unlock(&all->mu);
-        bool proposed = report_propose(report);
-        pthread_mutex_lock(&all->mu);
-        all->sending = false;
-        all->in_flight -= proposed ? 0 : 1;
-    }
-    pthread_mutex_unlock(&all->mu);
-}
+const struct brk_proposal_kind brk_failure_proposals = {.rows_max = 1,
+                                                        .in_flight_max = IN_FLIGHT_MAX,
+                                                        .flags = STI_PROPOSAL_FREES_SPACE,
+                                                        .encode = report_encode,
+                                                        .done = report_done};
 
 static void report_run(struct sti_task *task)
 {
@@ -152,16 +132,7 @@ static void report_run(struct sti_task *task)
         report_free(report);
         return;
     }
-    struct broker *broker = part->broker;
-    struct brk_reports *all = &broker->partitions->reports;
-    pthread_mutex_lock(&all->mu);
-    if (part->create) {
-        list_push_back(&all->waiting, &report->node);
-    } else {
-        list_push_front(&all->waiting, &report->node);
-    }
-    pthread_mutex_unlock(&all->mu);
-    reports_send(broker, 0);
+    (void)brk_proposals_add(&part->broker->partitions->reports, &report->node, !part->create);
 }
 
 bool brk_failure_is_unreported(const struct brk_partition *part)

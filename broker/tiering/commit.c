@@ -29,99 +29,65 @@ static int verdict_of(const struct cat_image *image, const struct cat_commit *co
 
 static void commit_end(struct tier_commit *commit, int status)
 {
-    list_remove(&commit->node);
     sti_err_set(&commit->io->err, status, "the upload was not committed: %s",
                 sti_status_text(status));
     tier_continue(commit->io, status, commit->next);
 }
 
-/* End the waiting rows if the node stops, and otherwise plan the next command. @locks mu held */
-static void commits_plan(struct tier_commits *commits)
+static void commits_done(struct broker *broker, struct list *commits, int status,
+                         const struct sti_err *err)
 {
-    STI_ASSERT_LOCKED(&commits->mu);
-    while (commits->stopping && !list_is_empty(&commits->waiting)) {
-        commit_end(STI_CONTAINER_OF(list_first(&commits->waiting), struct tier_commit, node),
-                   STI_E_CANCELLED);
-    }
-    if (!commits->busy && !list_is_empty(&commits->waiting)) {
-        brk_ticker_schedule(&commits->ticker, commits->next_us);
-    }
-}
-
-static void proposal_done(struct brk_proposal *proposal, int status, const struct sti_err *err)
-{
-    struct brk_tiering *tiering = proposal->broker->tiering;
-    struct tier_commits *commits = &tiering->commits;
-    const struct cat_image *image = cat_get(proposal->broker->catalog);
+    const struct cat_image *image = cat_get(broker->catalog);
     (void)status;
     (void)err;
-    pthread_mutex_lock(&commits->mu);
-    LIST_FOR_EACH_SAFE (commit, &commits->sent, struct tier_commit, node) {
+    LIST_FOR_EACH_SAFE (commit, commits, struct tier_commit, node) {
         int verdict = verdict_of(image, &commit->value);
-        if (verdict != STI_E_WOULD_BLOCK) {
+        list_remove(&commit->node);
+        if (verdict == STI_E_WOULD_BLOCK) {
+            tier_commit(commit->io, commit, commit->next);
+        } else {
             commit_end(commit, verdict);
         }
     }
-    list_move_all(&commits->waiting, &commits->sent);
-    commits->busy = false;
-    commits_plan(commits);
-    pthread_mutex_unlock(&commits->mu);
     cat_unref(image);
-    sti_work_end(tiering->work);
 }
 
-uint64_t tier_commits_tick(void *ctx)
+static uint8_t *commits_encode(struct list *commits, uint32_t count, size_t *len)
 {
-    struct brk_tiering *tiering = ctx;
-    struct tier_commits *commits = &tiering->commits;
-    struct buffer rows = {0};
-    uint64_t now_us = sti_now_us(tiering->broker->host);
-    uint32_t count = 0;
-    size_t len = 0;
-    pthread_mutex_lock(&commits->mu);
-    bool due = !commits->busy && now_us >= commits->next_us;
-    for (; due && count < ROWS_MAX && !list_is_empty(&commits->waiting); count++) {
-        struct list_node *node = list_pop_front(&commits->waiting);
-        const struct cat_commit *value = &STI_CONTAINER_OF(node, struct tier_commit, node)->value;
-        list_push_back(&commits->sent, node);
-        buffer_put(&rows, (const void *)&value, sizeof(void *));
+    const struct cat_commit **rows = calloc(count, sizeof(void *)), **row = rows;
+    if (rows == NULL) {
+        return NULL;
     }
-    if (count > 0) {
-        commits->busy = true;
-        commits->next_us = now_us + TIER_SECOND_US;
+    LIST_FOR_EACH (commit, commits, struct tier_commit, node) {
+        *row++ = &commit->value;
     }
-    commits_plan(commits);
-    pthread_mutex_unlock(&commits->mu);
-    if (count > 0) {
-        uint8_t *command =
-            rows.failed ? NULL
-                        : cat_encode_commit((const struct cat_commit *const *)(void *)rows.data,
-                                            count, &len);
-        sti_work_begin(tiering->work);
-        commits->proposal.done = proposal_done;
-        brk_propose(tiering->broker, &commits->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
-    }
-    free(rows.data);
-    return BRK_NEVER;
+    uint8_t *command = cat_encode_commit(rows, count, len);
+    free((void *)rows);
+    return command;
 }
+
+const struct brk_proposal_kind tier_commit_proposals = {.rows_max = ROWS_MAX,
+                                                        .in_flight_max = 1,
+                                                        .interval_us = TIER_SECOND_US,
+                                                        .flags = STI_PROPOSAL_FREES_SPACE,
+                                                        .encode = commits_encode,
+                                                        .done = commits_done};
 
 void tier_commit(struct tier_io *io, struct tier_commit *commit, tier_step *next)
 {
-    struct tier_commits *commits = &io->tiering->commits;
     commit->io = io;
     commit->next = next;
-    pthread_mutex_lock(&commits->mu);
-    list_push_back(&commits->waiting, &commit->node);
-    commits_plan(commits);
-    pthread_mutex_unlock(&commits->mu);
+    if (!brk_proposals_add(&io->tiering->commits, &commit->node, false)) {
+        commit_end(commit, STI_E_CANCELLED);
+    }
 }
 
 void tier_commits_stop(struct brk_tiering *tiering)
 {
-    struct tier_commits *commits = &tiering->commits;
-    brk_ticker_stop(&commits->ticker);
-    pthread_mutex_lock(&commits->mu);
-    commits->stopping = true;
-    commits_plan(commits);
-    pthread_mutex_unlock(&commits->mu);
+    struct list unsent = {0};
+    brk_proposals_stop(&tiering->commits, &unsent);
+    while (!list_is_empty(&unsent)) {
+        commit_end(STI_CONTAINER_OF(list_pop_front(&unsent), struct tier_commit, node),
+                   STI_E_CANCELLED);
+    }
 }

@@ -357,20 +357,11 @@ struct tier_commit {
     tier_step *next;
 };
 
-struct tier_commits {
-    pthread_mutex_t mu;  /* a leaf */
-    struct list waiting; /* @locks mu, like the next three */
-    bool busy, stopping;
-    uint64_t next_us;
-    struct list sent;
-    struct brk_proposal proposal;
-    struct brk_ticker ticker;
-};
-
+extern const struct brk_proposal_kind tier_commit_proposals;
 /* Propose a row until the cluster state has decided. Statuses: STI_OK, STI_E_STALE_EPOCH (it can
  * never be committed), STI_E_CANCELLED (the node stops). */
 void tier_commit(struct tier_io *io, struct tier_commit *commit, tier_step *next);
-uint64_t tier_commits_tick(void *ctx);
+/* Cancel the rows that wait, and all later ones. */
 void tier_commits_stop(struct brk_tiering *tiering);
 
 /* ---- upload.c, publish.c ---------------------------------------------------------------------- */
@@ -560,7 +551,7 @@ struct brk_tiering {
     struct tier_metrics metrics;
     struct tier_store store;
     struct tier_cache cache;
-    struct tier_commits commits;
+    struct brk_proposal_queue commits;
     struct brk_ticker ticker;
     _Atomic bool started;
     _Atomic uint32_t log_count, uploads, loads, calls;

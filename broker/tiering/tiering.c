@@ -579,10 +579,9 @@ bool brk_tiering_init(struct broker *broker, const struct brk_tiering_conf *conf
     pthread_mutex_init(&tiering->mu, NULL);
     pthread_mutex_init(&tiering->store.mu, NULL);
     pthread_mutex_init(&tiering->cache.mu, NULL);
-    pthread_mutex_init(&tiering->commits.mu, NULL);
     brk_ticker_init(&tiering->ticker, broker->host, tick, tiering);
     brk_ticker_init(&tiering->cache.ticker, broker->host, tier_cache_tick, tiering);
-    brk_ticker_init(&tiering->commits.ticker, broker->host, tier_commits_tick, tiering);
+    brk_proposals_init(&tiering->commits, broker, &tier_commit_proposals);
     tiering->work = sti_work_new();
     return tiering->work != NULL;
 }
@@ -599,10 +598,9 @@ void brk_tiering_fini(struct broker *broker)
     }
     emptied_clear(tiering);
     free(tiering->removal);
-    brk_ticker_fini(&tiering->commits.ticker);
+    brk_proposals_fini(&tiering->commits);
     brk_ticker_fini(&tiering->cache.ticker);
     brk_ticker_fini(&tiering->ticker);
-    pthread_mutex_destroy(&tiering->commits.mu);
     pthread_mutex_destroy(&tiering->cache.mu);
     pthread_mutex_destroy(&tiering->store.mu);
     pthread_mutex_destroy(&tiering->mu);
