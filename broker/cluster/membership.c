@@ -29,6 +29,7 @@
 #include <unistd.h>
 
 #include "broker/cluster/cluster.h"
+#include "broker/common/note.h"
 #include "lib/base/address.h"
 #include "streamit/internal/control.pb-c.h"
 #include "streamit/transport.h"
@@ -58,32 +59,18 @@ static int note_write(struct broker *broker, const uint64_t *incarnations, uint3
     note.power_lost = power_lost;
     size_t len;
     uint8_t *data = cat_pack(&note.base, &len);
-    if (data == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-    }
-    int rc = sti_metadata_of(&broker->metadata)
-                 ->note_put(broker->metadata.self, note_name, data, len, err);
-    free(data);
-    return rc;
+    return brk_note_save(broker, note_name, data, len, err);
 }
 
 /* Add this process's incarnation to the note. */
 static int note_add(struct broker *broker, struct sti_err *err)
 {
     struct brk_membership *m = &broker->cluster->membership;
-    void *data = NULL;
-    size_t len = 0;
-    int rc = sti_metadata_of(&broker->metadata)
-                 ->note_get(broker->metadata.self, note_name, &data, &len, err);
-    if (rc != STI_OK && rc != STI_E_NOT_FOUND) {
-        return rc;
-    }
+    int rc;
     Streamit__Internal__Registration *old =
-        streamit__internal__registration__unpack(NULL, len, data);
-    free(data);
+        brk_note_load(broker, note_name, &streamit__internal__registration__descriptor, &rc, err);
     if (old == NULL) {
-        return sti_err_set(err, STI_E_DATA_LOSS, "the stored metadata \"%s\" is corrupted",
-                           note_name);
+        return rc;
     }
     /* The oldest incarnation was registered, so it is always kept. The newer ones may have been. */
     size_t count = old->n_incarnations;

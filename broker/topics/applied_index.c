@@ -18,6 +18,7 @@
 #include <string.h>
 
 #include "broker/catalog/catalog.h"
+#include "broker/common/note.h"
 #include "broker/topics/admin.h"
 #include "streamit/fault.h"
 #include "streamit/internal/cluster.pb-c.h"
@@ -28,39 +29,16 @@ static const char note_name[] = "done";
 
 /* ---- after a start -------------------------------------------------------------------------- */
 
-/* Order pointers to the rows of a note by topic and partition. */
-static int rows_compare(const void *a, const void *b)
-{
-    const Streamit__Internal__Undone *left = *(Streamit__Internal__Undone *const *)a;
-    const Streamit__Internal__Undone *right = *(Streamit__Internal__Undone *const *)b;
-    if (left->topic_id.len != 16 || right->topic_id.len != 16) { /* such a row names no topic */
-        return (left->topic_id.len == 16) - (right->topic_id.len == 16);
-    }
-    int order = memcmp(left->topic_id.data, right->topic_id.data, 16);
-    return order != 0 ? order
-                      : (left->partition > right->partition) - (left->partition < right->partition);
-}
-
 int brk_applied_index_load(struct broker *broker, struct sti_err *err)
 {
-    void *data = NULL;
-    size_t len = 0;
-    int rc = sti_metadata_of(&broker->metadata)
-                 ->note_get(broker->metadata.self, note_name, &data, &len, err);
-    if (rc != STI_OK && rc != STI_E_NOT_FOUND) {
-        return rc;
-    }
-    Streamit__Internal__Done *done = streamit__internal__done__unpack(NULL, len, data);
-    free(data);
-    if (done == NULL) {
-        return sti_err_set(err, STI_E_DATA_LOSS, "the stored metadata \"%s\" is corrupted",
-                           note_name);
-    }
-    if (done->n_undone > 0) { /* for brk_was_applied, which runs for each partition */
-        qsort((void *)done->undone, done->n_undone, sizeof *done->undone, rows_compare);
+    int rc;
+    Streamit__Internal__Done *done =
+        brk_note_load(broker, note_name, &streamit__internal__done__descriptor, &rc, err);
+    if (done != NULL) {
+        brk_note_sort(done->undone, done->n_undone);
     }
     broker->topics->stored_note = done;
-    return STI_OK;
+    return rc;
 }
 
 void brk_applied_index_unload(struct broker *broker)
@@ -87,12 +65,8 @@ bool brk_was_applied(const struct broker *broker, uint64_t index, const uint8_t 
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
     const Streamit__Internal__Done *done = broker->topics->stored_note;
-    Streamit__Internal__Undone row = {.topic_id = {.len = 16, .data = (uint8_t *)(uintptr_t)id},
-                                      .partition = partition};
-    Streamit__Internal__Undone *key = &row;
     return brk_was_noted(broker, index) &&
-           (done->n_undone == 0 || bsearch((const void *)&key, (const void *)done->undone,
-                                           done->n_undone, sizeof key, rows_compare) == NULL);
+           brk_note_find(done->undone, done->n_undone, id, partition) == NULL;
 }
 
 /* ---- pending changes of files --------------------------------------------------------------- */
@@ -218,10 +192,7 @@ static bool note_write(struct broker *broker)
         return true;
     }
     STI_CRASH_POINT("topics.before_note");
-    int rc = data == NULL ? sti_err_set(&err, STI_E_NO_MEMORY, "out of memory")
-                          : sti_metadata_of(&broker->metadata)
-                                ->note_put(broker->metadata.self, note_name, data, len, &err);
-    free(data);
+    int rc = brk_note_save(broker, note_name, data, len, &err);
     STI_CRASH_POINT("topics.after_note");
     if (rc != STI_OK) {
         sti_log(broker->host, STI_LOG_WARN, "topic_note_failed", err.msg,

@@ -17,6 +17,7 @@
 #include <stdlib.h>
 
 #include "broker/catalog/catalog.h"
+#include "broker/common/note.h"
 #include "broker/partition/internal.h"
 #include "streamit/internal/cluster.pb-c.h"
 
@@ -181,16 +182,12 @@ bool brk_places_name(struct broker *broker, const char *storage)
 int brk_places_load(struct broker *broker, struct sti_err *err)
 {
     struct brk_places *places = places_of(broker);
-    void *data = NULL;
-    size_t len = 0;
-    int rc = sti_metadata_of(&broker->metadata)
-                 ->note_get(broker->metadata.self, note_name, &data, &len, err);
-    if (rc != STI_OK) {
-        return rc == STI_E_NOT_FOUND ? STI_OK : rc;
+    int rc;
+    Streamit__Internal__Places *note =
+        brk_note_load(broker, note_name, &streamit__internal__places__descriptor, &rc, err);
+    if (note == NULL) {
+        return rc;
     }
-    Streamit__Internal__Places *note = streamit__internal__places__unpack(NULL, len, data);
-    free(data);
-    rc = note == NULL ? STI_E_DATA_LOSS : STI_OK;
     pthread_mutex_lock(&places->mu);
     for (size_t i = 0; rc == STI_OK && i < note->n_rows; i++) {
         const Streamit__Internal__Place *from = note->rows[i];
@@ -248,11 +245,7 @@ int brk_places_save(struct broker *broker, struct sti_err *err)
     bool changed = version != places->saved;
     uint8_t *data = changed ? note_make(places, &len) : NULL;
     pthread_mutex_unlock(&places->mu);
-    int rc = !changed       ? STI_OK
-             : data == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory")
-                            : sti_metadata_of(&broker->metadata)
-                                  ->note_put(broker->metadata.self, note_name, data, len, err);
-    free(data);
+    int rc = changed ? brk_note_save(broker, note_name, data, len, err) : STI_OK;
     if (changed && rc == STI_OK) {
         pthread_mutex_lock(&places->mu);
         places->saved = version;

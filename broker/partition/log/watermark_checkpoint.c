@@ -14,21 +14,13 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "broker/catalog/catalog.h"
+#include "broker/common/note.h"
 #include "broker/partition/internal.h"
 #include "lib/base/buffer.h"
 #include "streamit/internal/cluster.pb-c.h"
 
 static const char note_name[] = "watermarks";
-
-static int compare_marks(const void *a, const void *b)
-{
-    const Streamit__Internal__Mark *left = *(Streamit__Internal__Mark *const *)a;
-    const Streamit__Internal__Mark *right = *(Streamit__Internal__Mark *const *)b;
-    int differ = memcmp(left->topic_id.data, right->topic_id.data, 16);
-    return differ != 0
-               ? differ
-               : (left->partition > right->partition) - (left->partition < right->partition);
-}
 
 static bool is_valid(const Streamit__Internal__Marks *marks)
 {
@@ -42,22 +34,15 @@ static bool is_valid(const Streamit__Internal__Marks *marks)
 void brk_watermarks_load(struct broker *broker)
 {
     struct brk_watermarks *all = &broker->partitions->checkpoint;
-    const struct sti_metadata *metadata = sti_metadata_of(&broker->metadata);
     struct sti_err err;
-    void *data = NULL;
-    size_t len = 0;
     if (!broker->clustered) {
         return; /* `scheduled` stays true, so no write is ever scheduled */
     }
     all->enabled = true;
     atomic_store(&all->scheduled, false);
-    int rc = metadata->note_get(broker->metadata.self, note_name, &data, &len, &err);
-    if (rc == STI_E_NOT_FOUND) {
-        return;
-    }
+    int rc;
     Streamit__Internal__Marks *marks =
-        rc == STI_OK ? streamit__internal__marks__unpack(NULL, len, data) : NULL;
-    free(data);
+        brk_note_load(broker, note_name, &streamit__internal__marks__descriptor, &rc, &err);
     if (!is_valid(marks)) {
         sti_log(broker->host, STI_LOG_WARN, "watermarks_lost",
                 "the stored high watermarks cannot be read: replicas start without them",
@@ -65,9 +50,7 @@ void brk_watermarks_load(struct broker *broker)
         streamit__internal__marks__free_unpacked(marks, NULL);
         return;
     }
-    if (marks->n_rows > 0) {
-        qsort(marks->rows, marks->n_rows, sizeof(void *), compare_marks);
-    }
+    brk_note_sort(marks->rows, marks->n_rows);
     all->loaded = marks;
 }
 
@@ -75,16 +58,12 @@ bool brk_watermarks_find(const struct broker *broker, const uint8_t id[16], int3
                          struct brk_watermarks_entry *out)
 {
     const Streamit__Internal__Marks *marks = broker->partitions->checkpoint.loaded;
-    Streamit__Internal__Mark key = STREAMIT__INTERNAL__MARK__INIT, *at = &key, **found = NULL;
-    key.topic_id.data = (uint8_t *)(uintptr_t)id;
-    key.partition = partition;
-    if (marks != NULL && marks->n_rows > 0) {
-        found = bsearch(&at, marks->rows, marks->n_rows, sizeof(void *), compare_marks);
-    }
+    const Streamit__Internal__Mark *found =
+        marks == NULL ? NULL : brk_note_find(marks->rows, marks->n_rows, id, partition);
     if (found != NULL) {
-        *out = (struct brk_watermarks_entry){.high_watermark = (*found)->high_watermark,
-                                             .partition_epoch = (*found)->partition_epoch,
-                                             .last_epoch = (*found)->last_epoch};
+        *out = (struct brk_watermarks_entry){.high_watermark = found->high_watermark,
+                                             .partition_epoch = found->partition_epoch,
+                                             .last_epoch = found->last_epoch};
     }
     return found != NULL;
 }
@@ -117,7 +96,6 @@ static int checkpoint_write(struct broker *broker, struct sti_err *err)
 {
     Streamit__Internal__Marks note = STREAMIT__INTERNAL__MARKS__INIT;
     struct buffer marks = {0};
-    uint8_t *data = NULL;
     size_t len = 0;
     brk_table_visit(broker, mark_add, &marks);
     size_t count = marks.len / sizeof(struct mark);
@@ -127,20 +105,10 @@ static int checkpoint_write(struct broker *broker, struct sti_err *err)
         mark->row.topic_id = (ProtobufCBinaryData){.len = sizeof mark->id, .data = mark->id};
         note.rows[note.n_rows] = &mark->row;
     }
-    if (note.rows != NULL) {
-        len = streamit__internal__marks__get_packed_size(&note);
-        data = malloc(len + 1);
-    }
-    int rc = data == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory") : STI_OK;
-    if (rc == STI_OK) {
-        (void)streamit__internal__marks__pack(&note, data);
-        rc = sti_metadata_of(&broker->metadata)
-                 ->note_put(broker->metadata.self, note_name, data, len, err);
-    }
-    free(data);
+    uint8_t *data = note.rows == NULL ? NULL : cat_pack(&note.base, &len);
     free(note.rows);
     free(marks.data);
-    return rc;
+    return brk_note_save(broker, note_name, data, len, err);
 }
 
 uint64_t brk_watermarks_run(void *ctx)
