@@ -64,7 +64,7 @@ FILE_ORDER = {
                          "open_queue", "acks", "replica_failure", "stall", "append", "log/discarded", "log/reset", "remote/remote retention", "role", "isr", "replica_verify", "follower_read_buffer", "replication_ops", "repair", "epoch_bump", "open", "reopen",
                          "move", "move_queue", "lifecycle", "manager"],
 
-    "broker/cluster": ["state", "impairment", "peer_service", "controller", "membership", "watchdog", "restart_election", "unclean_recovery",
+    "broker/cluster": ["state", "impairment", "peer_service", "controller", "replica_ends", "membership", "watchdog", "restart_election", "unclean_recovery",
                        "maintenance", "describe", "producer_ids", "cluster"],
 
     "broker/groups": ["memory", "churn", "pattern", "regex", "member_index", "topics", "group", "assign", "classic", "classic_records", "records", "state", "topic_changes", "admission", "reply",

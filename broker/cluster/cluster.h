@@ -335,6 +335,28 @@ bool brk_any_peer_connected(struct broker *broker);
 /* True if this node is the controller. `term` receives the term. */
 bool brk_is_controller(struct broker *broker, uint64_t *term);
 
+/* ---- replica_ends.c ------------------------------------------------------------------------- */
+
+struct brk_replica_id {
+    const uint8_t *topic_id;
+    int32_t partition;
+};
+
+/* The peer call "ends". The caller sets all fields but `call`. */
+struct brk_ends_query {
+    struct sti_peer_call call;
+    int32_t node;
+    uint32_t timeout_ms;
+    uint32_t count; /* of replicas; at least 1 */
+    bool urgent;    /* use the connection of the pings: see brk_controller_call */
+    /* Runs once, on any thread, possibly inside brk_replica_ends_query, and may free the query.
+     * `ends` is borrowed and has `count` rows. It is NULL after any failure. */
+    void (*done)(struct brk_ends_query *query, const struct brk_replica_end *ends);
+};
+/* Ask another node for the state of some of its replicas. `ids` is borrowed. */
+void brk_replica_ends_query(struct broker *broker, struct brk_ends_query *query,
+                            const struct brk_replica_id *ids);
+
 /* ---- watchdog.c ----------------------------------------------------------------------------- */
 
 /* Ticker function: check the partitions of this node for stalls. @thread urgent */

@@ -21,7 +21,6 @@
 #include <sys/param.h>
 
 #include "broker/cluster/cluster.h"
-#include "streamit/internal/control.pb-c.h"
 
 enum { ROWS_MAX = 1000, RETRY_US = 200000, REQUEST_TIMEOUT_MS = 2000 };
 
@@ -41,9 +40,8 @@ struct undecided {
 struct round;
 
 struct query {
-    struct sti_peer_call call;
+    struct brk_ends_query ends;
     struct round *round;
-    int32_t node;
 };
 
 struct round {
@@ -166,51 +164,19 @@ static void record_end(struct round *round, struct undecided *undecided, int32_t
     pthread_mutex_unlock(&round->mu);
 }
 
-static void on_response(struct sti_peer_call *call, int status, const struct sti_err *err)
+static void on_ends(struct brk_ends_query *query, const struct brk_replica_end *ends)
 {
-    struct query *query = STI_CONTAINER_OF(call, struct query, call);
-    struct round *round = query->round;
-    Streamit__Internal__EndsAnswer *m = NULL;
-    (void)err;
-    if (status == STI_OK) {
-        m = brk_peer_unpack(&streamit__internal__ends_answer__descriptor, call->response,
-                            call->response_count);
+    struct round *round = STI_CONTAINER_OF(query, struct query, ends)->round;
+    for (uint32_t i = 0; ends != NULL && i < round->count; i++) {
+        record_end(round, &round->partitions[i], query->node, &ends[i]);
     }
-    for (size_t i = 0; m != NULL && i < m->n_rows && i < round->count; i++) {
-        const struct brk_replica_end end = {.known = m->rows[i]->known,
-                                            .failed = m->rows[i]->failed,
-                                            .damaged = m->rows[i]->damaged,
-                                            .epoch = m->rows[i]->epoch,
-                                            .start = m->rows[i]->start,
-                                            .end = m->rows[i]->end,
-                                            .high_watermark = m->rows[i]->high_watermark};
-        record_end(round, &round->partitions[i], query->node, &end);
-    }
-    streamit__internal__ends_answer__free_unpacked(m, NULL);
     query_end(round);
 }
 
 /* ---- queries -------------------------------------------------------------------------------- */
 
-/* Encode the request, which is the same for every node. Returns NULL if out of memory. */
-static uint8_t *query_pack(const struct round *round, size_t *len)
-{
-    Streamit__Internal__EndsRequest m = STREAMIT__INTERNAL__ENDS_REQUEST__INIT;
-    m.n_rows = round->count;
-    m.rows = cat_alloc_rows(round->count, sizeof **m.rows);
-    for (uint32_t i = 0; m.rows != NULL && i < round->count; i++) {
-        streamit__internal__replica_of__init(m.rows[i]);
-        m.rows[i]->topic_id = (ProtobufCBinaryData){
-            .len = 16, .data = (uint8_t *)(uintptr_t)round->partitions[i].topic->id};
-        m.rows[i]->partition = round->partitions[i].elect->partition;
-    }
-    uint8_t *data = m.rows == NULL ? NULL : cat_pack(&m.base, len);
-    free(m.rows);
-    return data;
-}
-
 /* Query another node, or read the local replicas if `node` is this node. */
-static void query_send(struct round *round, int32_t node, const struct sti_slice *request)
+static void query_send(struct round *round, int32_t node, const struct brk_replica_id *ids)
 {
     struct broker *broker = round->broker;
     struct query *query = &round->queries[round->query_count++];
@@ -223,19 +189,14 @@ static void query_send(struct round *round, int32_t node, const struct sti_slice
         }
         return;
     }
-    *query = (struct query){.round = round,
-                            .node = node,
-                            .call = {.struct_size = sizeof query->call,
-                                     .timeout_ms = REQUEST_TIMEOUT_MS,
-                                     .service = BRK_CLUSTER_SERVICE,
-                                     .method = "ends",
-                                     .request = request,
-                                     .request_count = 1,
-                                     .done = on_response}};
+    query->round = round;
+    query->ends = (struct brk_ends_query){.node = node,
+                                          .timeout_ms = REQUEST_TIMEOUT_MS,
+                                          .count = round->count,
+                                          .urgent = true,
+                                          .done = on_ends};
     atomic_fetch_add(&round->pending, 1);
-    if (brk_controller_call(broker, node, &query->call) != STI_OK) {
-        query_end(round); /* never the last one, because the sender still holds a count */
-    }
+    brk_replica_ends_query(broker, &query->ends, ids);
 }
 
 uint32_t brk_replicas_up(const struct cat_image *image, const struct cat_partition *p)
@@ -273,22 +234,19 @@ void brk_find_longest_logs(struct broker *broker, struct brk_log_search *search)
     const struct cat_image *image = search->image;
     struct round *round = calloc(1, sizeof *round + search->count * sizeof round->partitions[0]);
     struct query *queries = calloc(image->nodes->count + 1u, sizeof *queries);
-    size_t len = 0;
-    for (uint32_t i = 0; round != NULL && i < search->count; i++) {
-        round_add(round, search, &search->rows[i]);
-    }
-    uint8_t *data = round == NULL || queries == NULL ? NULL : query_pack(round, &len);
-    if (data == NULL) {
+    struct brk_replica_id *ids = calloc(search->count + 1u, sizeof *ids);
+    if (round == NULL || queries == NULL || ids == NULL) {
         struct sti_err err;
-        for (uint32_t i = 0; round != NULL && i < round->count; i++) {
-            free(round->partitions[i].ends);
-        }
+        free(ids);
         free(queries);
         free(round);
         search->done(search, sti_err_set(&err, STI_E_NO_MEMORY, "out of memory"), &err);
         return;
     }
-    const struct sti_slice request = sti_slice_borrow(data, len);
+    for (uint32_t i = 0; i < search->count; i++) {
+        ids[round->count] = (struct brk_replica_id){search->rows[i].id, search->rows[i].partition};
+        round_add(round, search, &search->rows[i]);
+    }
     round->broker = broker;
     round->search = search;
     round->queries = queries;
@@ -296,10 +254,10 @@ void brk_find_longest_logs(struct broker *broker, struct brk_log_search *search)
     atomic_init(&round->pending, 1);
     for (uint32_t i = 0; round->count > 0 && i < image->nodes->count; i++) {
         if (!image->nodes->rows[i]->fenced) {
-            query_send(round, image->nodes->rows[i]->id, &request);
+            query_send(round, image->nodes->rows[i]->id, ids);
         }
     }
-    free(data);
+    free(ids);
     query_end(round);
 }
 

@@ -4,6 +4,7 @@
 #define STREAMIT_BROKER_COMPACTION_COMPACTION_H
 
 #include "broker/catalog/image.h"
+#include "broker/cluster/cluster.h"
 #include "broker/common/ticker.h"
 #include "broker/compaction/filter.h"
 #include "broker/compaction/output.h"
@@ -73,9 +74,8 @@ struct brk_horizon {
         end;
     _Atomic uint32_t pending; /* open requests, plus one while they are being sent */
     int32_t partition_epoch;
-    uint32_t count;
     struct brk_horizon_request {
-        struct sti_peer_call call;
+        struct brk_ends_query query;
         struct brk_horizon *horizon;
     } requests[CAT_REPLICATION_MAX];
 };

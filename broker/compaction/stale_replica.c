@@ -17,7 +17,6 @@
 #include "broker/catalog/catalog.h"
 #include "broker/cluster/cluster.h"
 #include "broker/compaction/compaction.h"
-#include "streamit/internal/control.pb-c.h"
 
 enum {
     DELAY_US = 5000, /* lets a burst of new roles pass first */
@@ -37,8 +36,7 @@ struct check {
 
 /* One call to a leader. */
 struct query {
-    struct sti_peer_call call;
-    size_t count;
+    struct brk_ends_query ends;
     struct check *checks[QUERY_ROWS_MAX];
 };
 
@@ -58,7 +56,7 @@ static void check_run(struct sti_task *task)
 }
 
 /* Continue with the leader's answer. Without one, the next tick asks again. */
-static void check_end(struct check *check, const Streamit__Internal__ReplicaEnd *answer)
+static void check_end(struct check *check, const struct brk_replica_end *answer)
 {
     bool answered = answer != NULL && (answer->known || answer->failed);
     check->purged_end = answered ? answer->purged_end : 0;
@@ -67,53 +65,36 @@ static void check_end(struct check *check, const Streamit__Internal__ReplicaEnd 
     }
 }
 
-/* @thread any thread of the peer plugin; the ticker if the call was not sent */
-static void on_response(struct sti_peer_call *call, int status, const struct sti_err *err)
+static void on_ends(struct brk_ends_query *asked, const struct brk_replica_end *ends)
 {
-    struct query *query = STI_CONTAINER_OF(call, struct query, call);
-    Streamit__Internal__EndsAnswer *m = NULL;
-    (void)err;
-    if (status == STI_OK) {
-        m = brk_peer_unpack(&streamit__internal__ends_answer__descriptor, call->response,
-                            call->response_count);
+    struct query *query = STI_CONTAINER_OF(asked, struct query, ends);
+    for (uint32_t i = 0; i < asked->count; i++) {
+        check_end(query->checks[i], ends != NULL ? &ends[i] : NULL);
     }
-    for (size_t i = 0; i < query->count; i++) {
-        check_end(query->checks[i], m != NULL && m->n_rows == query->count ? m->rows[i] : NULL);
-    }
-    streamit__internal__ends_answer__free_unpacked(m, NULL);
     free(query);
 }
 
 /* Send the first check of a list, with others that have the same leader, and remove them from it. */
 static void query_send(struct broker *broker, struct list *checks)
 {
-    Streamit__Internal__EndsRequest m = STREAMIT__INTERNAL__ENDS_REQUEST__INIT;
+    struct brk_replica_id ids[QUERY_ROWS_MAX];
+    uint32_t count = 0;
     struct query *query = calloc(1, sizeof *query);
-    m.rows = query == NULL ? NULL : cat_alloc_rows(QUERY_ROWS_MAX, sizeof **m.rows);
-    if (m.rows == NULL) {
+    if (query == NULL) {
         check_free(LIST_OBJECT(list_pop_front(checks), struct check, node));
-        free(query);
         return;
     }
     int32_t leader = LIST_OBJECT(list_first(checks), struct check, node)->leader;
     LIST_FOR_EACH_SAFE (check, checks, struct check, node) {
-        if (check->leader == leader && query->count < QUERY_ROWS_MAX) {
-            Streamit__Internal__ReplicaOf *row = m.rows[m.n_rows++];
-            streamit__internal__replica_of__init(row);
-            row->topic_id = (ProtobufCBinaryData){.len = sizeof check->part->topic_id,
-                                                  .data = check->part->topic_id};
-            row->partition = check->part->index;
+        if (check->leader == leader && count < QUERY_ROWS_MAX) {
+            ids[count] = (struct brk_replica_id){check->part->topic_id, check->part->index};
             list_remove(&check->node);
-            query->checks[query->count++] = check;
+            query->checks[count++] = check;
         }
     }
-    query->call =
-        (struct sti_peer_call){.timeout_ms = TIMEOUT_MS, .method = "ends", .done = on_response};
-    int rc = brk_query_send(broker, leader, &query->call, &m.base);
-    if (rc != STI_OK) {
-        on_response(&query->call, rc, NULL);
-    }
-    free(m.rows);
+    query->ends = (struct brk_ends_query){
+        .node = leader, .timeout_ms = TIMEOUT_MS, .count = count, .done = on_ends};
+    brk_replica_ends_query(broker, &query->ends, ids);
 }
 
 static bool needs_check(const struct brk_partition_snapshot *snapshot)
