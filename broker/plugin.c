@@ -4,13 +4,17 @@
  * node is ready before they are open. A clustered node is ready before it has joined; it opens
  * partitions and serves requests once it is registered (cluster/membership.c).
  *
- * Drain. A clustered node hands over what it leads. Then new calls are refused, and waiting fetches
- * are answered.
- *
- * Stop. The partitions are closed, and then the metadata.
+ * Stop. Modules start in the order of `modules`, and drain and stop in the reverse order. There are
+ * four exceptions:
+ *   - cluster/ starts after all notes are loaded, because a node that has joined opens partitions.
+ *     It leaves and stops first, so the node still serves while it hands over its partitions.
+ *   - topics/ drains last: it answers the waiting requests when no module adds more.
+ *   - The partitions close between `stop` and `wait`, because that ends the writes of coordinators.
+ *   - tiering/ is awaited after the metadata is closed, because only that ends its proposals.
  */
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "broker/broker_plugin.h"
 #include "broker/cluster/cluster.h"
@@ -21,30 +25,160 @@
 #include "broker/users/users.h"
 
 enum {
+    PEER_METHODS_MAX = 4,                /* of one module */
     STOP_MS = 10000,                     /* the time to close the partitions after a failed start */
     COORDINATOR_LOG_BYTES_MIN = 64 << 20 /* four segments of an internal topic */
 };
 
-/* The state of all folders, in one allocation. */
-struct broker_block {
-    struct broker broker; /* must be first */
-    struct catalog catalog;
-    struct brk_limits limits;
-    struct brk_partitions partitions;
-    struct brk_cluster cluster;
-    struct brk_users users;
-    struct brk_compaction compaction;
-    struct brk_topics topics;
-    struct brk_requests requests;
-    struct brk_groups groups;
-    struct brk_transactions transactions;
+/* ---- modules ------------------------------------------------------------------------------- */
+
+/* A part of the broker that has a lifecycle. Each function is optional. */
+struct brk_module {
+    size_t state_at, state_size; /* its pointer in struct broker, which gets zeroed memory */
+    size_t conf_at;              /* its options in struct brk_conf, which outlive it */
+    /* Returns false if memory has run out. `fini` runs then too. */
+    bool (*init)(struct broker *broker, const void *conf);
+    int (*check)(struct broker *broker, struct sti_err *err); /* validates the configuration */
+    int (*bind)(struct broker *broker, struct sti_err *err);  /* looks up plugins */
+    void (*start)(struct broker *broker);                     /* the metadata is open */
+    void (*serve)(struct broker *broker); /* the node has joined; any thread, and perhaps never */
+    void (*drain)(struct broker *broker); /* ends background work; may run twice */
+    void (*stop)(struct broker *broker);  /* undoes `start` */
+    bool (*wait)(struct broker *broker, uint32_t deadline_ms); /* for the stop; false: timeout */
+    void (*fini)(struct broker *broker);
+    void (*on_role)(
+        struct brk_partition *part); /* see `role_changed` in brk_partitions_callbacks */
+    struct brk_peer_method {
+        const char *name;
+        void (*serve)(struct broker *broker, struct sti_peer_incoming *incoming);
+    } peer_methods[PEER_METHODS_MAX];
 };
+
+static const struct brk_conf *conf_of(const struct broker *broker)
+{
+    return STI_CONTAINER_OF(broker->defaults, struct brk_conf, defaults);
+}
+
+static int partitions_check(struct broker *broker, struct sti_err *err)
+{
+    int64_t log_max = conf_of(broker)->partitions.coordinator_log_bytes_max;
+    if (log_max > 0 && log_max < COORDINATOR_LOG_BYTES_MIN) {
+        return sti_err_set(
+            err, STI_E_CONFIG,
+            "broker.coordinator_log_bytes_max must be at least 64M, or 0 for no limit");
+    }
+    return STI_OK;
+}
+
+static void partitions_start(struct broker *broker)
+{
+    pool_publish(&broker->partitions->producer_bytes, broker->host);
+}
+
+static void partitions_stop(struct broker *broker)
+{
+    pool_unpublish(&broker->partitions->producer_bytes);
+}
+
+static void caps_note(void *caps, const struct sti_binding *binding)
+{
+    *(uint64_t *)caps |= binding->vtable->caps;
+}
+
+/* A node of a cluster needs plugins that work with other nodes. */
+static int cluster_plugins_check(struct broker *broker, struct sti_err *err)
+{
+    const struct sti_host *host = broker->host;
+    uint64_t metadata = 0, replication = 0;
+    if (host->node->cluster_count == 0) {
+        return STI_OK;
+    }
+    host->each(host->ctx, STI_METADATA_ID, caps_note, &metadata);
+    host->each(host->ctx, STI_REPLICATION_ID, caps_note, &replication);
+    const char *lacks = (metadata & STI_METADATA_REPLICATED) == 0   ? "metadata_raft"
+                        : (replication & STI_REPLICATION_MANY) == 0 ? "replication_isr"
+                                                                    : NULL;
+    return lacks == NULL ? STI_OK
+                         : sti_err_set(err, STI_E_CONFIG,
+                                       "node.cluster is set, and a cluster needs a plugin such as "
+                                       "%s: add it, or remove node.cluster",
+                                       lacks);
+}
+
+static int topics_check(struct broker *broker, struct sti_err *err)
+{
+    return brk_declared_check(broker->host, broker->defaults, broker->topics->conf, err);
+}
+
+static int tiering_bind(struct broker *broker, struct sti_err *err)
+{
+    return brk_tiering_bind(broker, conf_of(broker)->tiering.objects, err);
+}
+
+static int groups_bind(struct broker *broker, struct sti_err *err)
+{
+    return brk_groups_bind(broker, conf_of(broker)->groups.assignment, err);
+}
+
+#define STATE(name)                                                                                \
+    .state_at = offsetof(struct broker, name), .state_size = sizeof(struct brk_##name)
+#define CONF(name) .conf_at = offsetof(struct brk_conf, name)
+
+static const struct brk_module modules[] = {
+    {STATE(limits), CONF(limits), .init = brk_limits_init, .check = brk_limits_check,
+     .bind = brk_limits_bind, .drain = brk_disk_stop, .stop = brk_limits_stop,
+     .fini = brk_limits_fini},
+    {STATE(partitions), CONF(partitions), .init = brk_partitions_init, .check = partitions_check,
+     .start = partitions_start, .serve = brk_retention_start, .drain = brk_retention_stop,
+     .stop = partitions_stop, .fini = brk_partitions_fini},
+    {.serve = brk_verify_start, .drain = brk_verify_stop},
+    {STATE(cluster), CONF(cluster), .init = brk_cluster_init, .check = cluster_plugins_check,
+     .bind = brk_cluster_bind, .fini = brk_cluster_fini},
+    {STATE(users), .init = brk_users_init, .serve = brk_users_start, .drain = brk_users_stop,
+     .fini = brk_users_fini},
+    {STATE(compaction), CONF(compaction), .init = brk_compaction_init,
+     .serve = brk_compaction_start, .drain = brk_compaction_stop, .fini = brk_compaction_fini,
+     .on_role = brk_stale_on_role},
+    {STATE(topics), CONF(topics), .init = brk_topics_init, .check = topics_check,
+     .start = brk_topic_metrics_start, .serve = brk_orphans_start, .stop = brk_topic_metrics_stop,
+     .fini = brk_topics_fini},
+    {.serve = brk_moves_start, .drain = brk_moves_stop},
+    {.drain = brk_reopen_stop},
+    {CONF(tiering), .init = brk_tiering_init, .bind = tiering_bind, .serve = brk_tiering_start,
+     .drain = brk_tiering_stop, .fini = brk_tiering_fini},
+    {STATE(requests), CONF(requests), .init = brk_requests_init, .start = brk_requests_start,
+     .stop = brk_requests_stop, .fini = brk_requests_fini},
+    {STATE(groups), CONF(groups), .init = brk_groups_init, .bind = groups_bind,
+     .start = brk_groups_start, .drain = brk_groups_drain, .stop = brk_groups_stop,
+     .wait = brk_groups_stopped, .fini = brk_groups_fini, .on_role = brk_groups_on_role,
+     .peer_methods = {{"positions", brk_groups_serve_log_offsets},
+                      {"lags", brk_groups_serve_lags}}},
+    {STATE(transactions), CONF(transactions), .init = brk_transactions_init,
+     .start = brk_transactions_start, .drain = brk_transactions_drain,
+     .stop = brk_transactions_stop, .wait = brk_transactions_stopped, .fini = brk_transactions_fini,
+     .on_role = brk_transactions_on_role,
+     .peer_methods = {{"question", brk_transactions_serve_question},
+                      {"markers", brk_transactions_serve_markers}}},
+};
+
+enum { MODULES = sizeof modules / sizeof modules[0] };
+enum direction { FORWARD, REVERSE };
+
+/* Call a function without a result in each module that has it. */
+#define MODULES_CALL(direction, function, arg)                                                     \
+    for (int at = 0; at < MODULES; at++) {                                                         \
+        const struct brk_module *module =                                                          \
+            &modules[(direction) == FORWARD ? at : MODULES - 1 - at];                              \
+        if (module->function != NULL) {                                                            \
+            module->function(arg);                                                                 \
+        }                                                                                          \
+    }
+
+/* ---- callbacks from earlier folders into later ones ---------------------------------------- */
 
 static void on_role(struct brk_partition *part)
 {
-    brk_stale_on_role(part);
-    brk_groups_on_role(part);
-    brk_transactions_on_role(part);
+    MODULES_CALL(FORWARD, on_role, part);
 }
 
 static const struct brk_partitions_callbacks partition_callbacks = {
@@ -61,13 +195,7 @@ static const struct brk_partitions_callbacks partition_callbacks = {
 static void begin_serving(struct broker *broker)
 {
     int created = BRK_CREATED;
-    brk_retention_start(broker);
-    brk_verify_start(broker);
-    brk_compaction_start(broker);
-    brk_orphans_start(broker);
-    brk_moves_start(broker);
-    brk_tiering_start(broker);
-    brk_users_start(broker);
+    MODULES_CALL(FORWARD, serve, broker);
     (void)atomic_compare_exchange_strong(&broker->state, &created, BRK_SERVING);
 }
 
@@ -79,60 +207,22 @@ static void on_joined(struct broker *broker)
     brk_declared_start_background(broker);
 }
 
-static const struct brk_cluster_callbacks cluster_callbacks = {
-    .joined = on_joined,
-    .log_offsets = brk_groups_serve_log_offsets,
-    .lags = brk_groups_serve_lags,
-    .question = brk_transactions_serve_question,
-    .markers = brk_transactions_serve_markers};
-
-/* ---- lifecycle ----------------------------------------------------------------------------- */
-
-static void broker_destroy(void *self)
+static bool serve_peer(struct broker *broker, struct sti_peer_incoming *incoming)
 {
-    struct broker *broker = self;
-    brk_transactions_fini(broker);
-    brk_groups_fini(broker);
-    brk_requests_fini(broker);
-    brk_tiering_fini(broker);
-    brk_topics_fini(broker);
-    brk_compaction_fini(broker);
-    brk_users_fini(broker);
-    brk_cluster_fini(broker);
-    brk_partitions_fini(broker);
-    brk_limits_fini(broker);
-    cat_unref(broker->catalog->image);
-    pthread_mutex_destroy(&broker->catalog->mu);
-    pthread_mutex_destroy(&broker->admin_mu);
-    sti_work_free(broker->pending);
-    brk_queues_fini(&broker->queues);
-    brk_timeouts_fini(&broker->timeouts);
-    free(broker);
-}
-
-static void caps_note(void *caps, const struct sti_binding *binding)
-{
-    *(uint64_t *)caps |= binding->vtable->caps;
-}
-
-/* A node of a cluster needs plugins that work with other nodes. */
-static int cluster_plugins_check(const struct sti_host *host, struct sti_err *err)
-{
-    uint64_t metadata = 0, replication = 0;
-    if (host->node->cluster_count == 0) {
-        return STI_OK;
+    for (int i = 0; i < MODULES; i++) {
+        const struct brk_peer_method *methods = modules[i].peer_methods;
+        for (int k = 0; k < PEER_METHODS_MAX && methods[k].name != NULL; k++) {
+            if (strcmp(methods[k].name, incoming->method) == 0) {
+                methods[k].serve(broker, incoming);
+                return true;
+            }
+        }
     }
-    host->each(host->ctx, STI_METADATA_ID, caps_note, &metadata);
-    host->each(host->ctx, STI_REPLICATION_ID, caps_note, &replication);
-    const char *lacks = (metadata & STI_METADATA_REPLICATED) == 0   ? "metadata_raft"
-                        : (replication & STI_REPLICATION_MANY) == 0 ? "replication_isr"
-                                                                    : NULL;
-    return lacks == NULL ? STI_OK
-                         : sti_err_set(err, STI_E_CONFIG,
-                                       "node.cluster is set, and a cluster needs a plugin such as "
-                                       "%s: add it, or remove node.cluster",
-                                       lacks);
+    return false;
 }
+
+static const struct brk_cluster_callbacks cluster_callbacks = {.joined = on_joined,
+                                                               .serve = serve_peer};
 
 static bool create_internal_topic(struct broker *broker, const char *name)
 {
@@ -152,62 +242,72 @@ static bool create_internal_topic(struct broker *broker, const char *name)
     return journal != NULL;
 }
 
+/* ---- lifecycle ----------------------------------------------------------------------------- */
+
+/* Allocate the broker, its catalog and the state of all modules as one zeroed block, or return NULL. */
+static struct broker *broker_alloc(void)
+{
+    size_t pos[MODULES], len = sizeof(struct broker) + sizeof(struct catalog);
+    for (int i = 0; i < MODULES; i++) {
+        pos[i] = roundup(len, _Alignof(max_align_t));
+        len = pos[i] + modules[i].state_size;
+    }
+    struct broker *broker = calloc(1, len);
+    if (broker == NULL) {
+        return NULL;
+    }
+    broker->catalog = (void *)(broker + 1);
+    for (int i = 0; i < MODULES; i++) {
+        void *state = (char *)broker + pos[i];
+        if (modules[i].state_size > 0) {
+            memcpy((char *)broker + modules[i].state_at, (const void *)&state, sizeof state);
+        }
+    }
+    return broker;
+}
+
+static void broker_destroy(void *self)
+{
+    struct broker *broker = self;
+    MODULES_CALL(REVERSE, fini, broker);
+    cat_unref(broker->catalog->image);
+    pthread_mutex_destroy(&broker->catalog->mu);
+    pthread_mutex_destroy(&broker->admin_mu);
+    sti_work_free(broker->pending);
+    brk_queues_fini(&broker->queues);
+    brk_timeouts_fini(&broker->timeouts);
+    free(broker);
+}
+
 static int broker_create(const struct sti_host *host, const void *options, void **self,
                          struct sti_err *err)
 {
     const struct brk_conf *conf = options;
-    struct broker_block *block = calloc(1, sizeof *block);
+    struct broker *broker = broker_alloc();
     *self = NULL;
-    if (block == NULL || (block->catalog.image = cat_image_copy(NULL, 0)) == NULL) {
-        free(block);
+    if (broker == NULL || (broker->catalog->image = cat_image_copy(NULL, 0)) == NULL) {
+        free(broker);
         return sti_err_set(err, STI_E_NO_MEMORY, "broker: out of memory");
     }
-    struct broker *broker = &block->broker;
-    *broker = (struct broker){.host = host,
-                              .defaults = &conf->defaults,
-                              .catalog = &block->catalog,
-                              .limits = &block->limits,
-                              .partitions = &block->partitions,
-                              .cluster = &block->cluster,
-                              .users = &block->users,
-                              .compaction = &block->compaction,
-                              .topics = &block->topics,
-                              .requests = &block->requests,
-                              .groups = &block->groups,
-                              .transactions = &block->transactions};
+    broker->host = host;
+    broker->defaults = &conf->defaults;
     brk_queues_init(&broker->queues, host);
     brk_timeouts_init(&broker->timeouts, host);
     broker->pending = sti_work_new();
     pthread_mutex_init(&broker->admin_mu, NULL);
     pthread_mutex_init(&broker->catalog->mu, NULL);
-    int rc = brk_limits_init(broker, &conf->limits, err);
-    brk_partitions_init(broker, &conf->partitions, &partition_callbacks);
-    bool has_cluster = brk_cluster_init(broker, &conf->cluster, &cluster_callbacks);
-    brk_users_init(broker);
-    brk_compaction_init(broker, &conf->compaction);
-    brk_topics_init(broker, &conf->topics);
-    bool has_tiering = brk_tiering_init(broker, &conf->tiering);
-    brk_requests_init(broker, &conf->requests);
-    bool has_groups = brk_groups_init(broker, &conf->groups);
-    bool has_transactions = brk_transactions_init(broker, &conf->transactions);
-    block->topics.removals_changed = brk_tiering_on_removals;
-    block->topics.create_internal = create_internal_topic;
-    block->limits.run_retention = brk_retention_check_now;
-    if (broker->pending == NULL || !has_cluster || !has_tiering || !has_groups ||
-        !has_transactions) {
-        rc = sti_err_set(err, STI_E_NO_MEMORY, "broker: out of memory");
+    broker->limits->run_retention = brk_retention_check_now;
+    broker->partitions->callbacks = &partition_callbacks;
+    broker->cluster->callbacks = &cluster_callbacks;
+    broker->topics->removals_changed = brk_tiering_on_removals;
+    broker->topics->create_internal = create_internal_topic;
+    bool ok = broker->pending != NULL;
+    for (const struct brk_module *m = modules; m < modules + MODULES; m++) {
+        ok = (m->init == NULL || m->init(broker, (const char *)conf + m->conf_at)) && ok;
     }
-    int64_t log_max = conf->partitions.coordinator_log_bytes_max;
-    if (rc == STI_OK && log_max > 0 && log_max < COORDINATOR_LOG_BYTES_MIN) {
-        rc =
-            sti_err_set(err, STI_E_CONFIG,
-                        "broker.coordinator_log_bytes_max must be at least 64M, or 0 for no limit");
-    }
-    if (rc == STI_OK) {
-        rc = cluster_plugins_check(host, err);
-    }
-    if (rc == STI_OK) {
-        rc = brk_declared_check(host, &conf->defaults, &conf->topics, err);
+    int rc = ok ? STI_OK : sti_err_set(err, STI_E_NO_MEMORY, "broker: out of memory");
+    for (int i = 0; rc == STI_OK && i < MODULES; i++) {
+        rc = modules[i].check == NULL ? STI_OK : modules[i].check(broker, err);
     }
     if (rc != STI_OK) {
         broker_destroy(broker);
@@ -220,7 +320,7 @@ static int broker_create(const struct sti_host *host, const void *options, void 
 static int broker_bind(struct broker *broker, struct sti_err *err)
 {
     const struct sti_host *host = broker->host;
-    const struct brk_conf *conf = STI_CONTAINER_OF(broker->defaults, struct brk_conf, defaults);
+    const struct brk_conf *conf = conf_of(broker);
     int rc = host->bind(host->ctx, STI_METADATA_ID, conf->metadata, STI_METADATA_MAJOR, 0,
                         &broker->metadata, err);
     if (rc == STI_OK) {
@@ -229,16 +329,9 @@ static int broker_bind(struct broker *broker, struct sti_err *err)
     }
     if (rc == STI_OK) {
         broker->clustered = (broker->metadata.vtable->caps & STI_METADATA_REPLICATED) != 0;
-        rc = brk_cluster_bind(broker, err);
     }
-    if (rc == STI_OK) {
-        rc = brk_groups_bind(broker, conf->groups.assignment, err);
-    }
-    if (rc == STI_OK) {
-        rc = brk_tiering_bind(broker, conf->tiering.objects, err);
-    }
-    if (rc == STI_OK) {
-        rc = brk_limits_start(broker, err);
+    for (int i = 0; rc == STI_OK && i < MODULES; i++) {
+        rc = modules[i].bind == NULL ? STI_OK : modules[i].bind(broker, err);
     }
     return rc;
 }
@@ -256,16 +349,7 @@ static int broker_reload(void *self, const void *conf, struct sti_err *err)
 static void quiesce(struct broker *broker)
 {
     atomic_store(&broker->state, BRK_DRAINING);
-    brk_users_stop(broker);
-    brk_retention_stop(broker);
-    brk_verify_stop(broker);
-    brk_compaction_stop(broker);
-    brk_tiering_stop(broker);
-    brk_reopen_stop(broker);
-    brk_moves_stop(broker);
-    brk_disk_stop(broker);
-    brk_groups_drain(broker);
-    brk_transactions_drain(broker);
+    MODULES_CALL(REVERSE, drain, broker);
     brk_topics_drain(broker);
 }
 
@@ -283,20 +367,15 @@ static int broker_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     struct broker *broker = self;
     brk_cluster_stop(broker);
     quiesce(broker);
-    brk_topic_metrics_stop(broker);
-    pool_unpublish(&broker->partitions->producer_bytes);
-    pool_unpublish(&broker->requests->copies);
-    pool_unpublish(&broker->limits->produce_budget.pool);
-    pool_unpublish(&broker->limits->fetch_budget.pool);
     atomic_store(&broker->state, BRK_STOPPED);
-    brk_groups_stop(broker);
-    brk_transactions_stop(broker);
+    MODULES_CALL(REVERSE, stop, broker);
     bool all = brk_topics_close_all(broker, deadline_ms);
-    all = brk_groups_stopped(broker, deadline_ms) && all;
-    all = brk_transactions_stopped(broker, deadline_ms) && all;
+    for (int i = MODULES - 1; i >= 0; i--) {
+        all = (modules[i].wait == NULL || modules[i].wait(broker, deadline_ms)) && all;
+    }
     brk_timeouts_stop(&broker->timeouts);
     sti_metadata_of(&broker->metadata)->close(broker->metadata.self);
-    all = brk_tiering_stopped(broker, deadline_ms) && all; /* the close ends its proposals */
+    all = brk_tiering_stopped(broker, deadline_ms) && all;
     if (!all) {
         return sti_err_set(err, STI_E_TIMED_OUT, "partitions were still being closed after %u ms",
                            deadline_ms);
@@ -339,11 +418,7 @@ static int broker_start(void *self, struct sti_err *err)
         sti_metadata_of(&broker->metadata)->close(broker->metadata.self);
         return rc;
     }
-    brk_topic_metrics_start(broker);
-    pool_publish(&broker->partitions->producer_bytes, broker->host);
-    pool_publish(&broker->requests->copies, broker->host);
-    brk_groups_start(broker);
-    brk_transactions_start(broker);
+    MODULES_CALL(FORWARD, start, broker);
     if (broker->clustered) {
         return STI_OK; /* on_joined continues the start */
     }

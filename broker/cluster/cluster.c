@@ -7,11 +7,9 @@
 
 enum { RECOVERY_DELAY_US = 20000 /* lets a burst of images pass first */ };
 
-bool brk_cluster_init(struct broker *broker, const struct brk_cluster_conf *conf,
-                      const struct brk_cluster_callbacks *callbacks)
+bool brk_cluster_init(struct broker *broker, const void *conf)
 {
     broker->cluster->conf = conf;
-    broker->cluster->callbacks = callbacks;
     brk_producer_ids_init(broker);
     brk_controller_init(broker);
     brk_ticker_init(&broker->cluster->watchdog.ticker, broker->host, brk_watchdog_run, broker);

@@ -29,14 +29,8 @@ struct brk_cluster_conf {
 struct brk_cluster_callbacks {
     /* The node has registered, and may take roles. Runs once, on an executor thread. */
     void (*joined)(struct broker *broker);
-    /* Answer the peer call "positions", which looks up offsets. Runs on a thread of the peer
-     * plugin. */
-    void (*log_offsets)(struct broker *broker, struct sti_peer_incoming *incoming);
-    /* Likewise for "lags", which reads the lag of groups. */
-    void (*lags)(struct broker *broker, struct sti_peer_incoming *incoming);
-    /* Likewise for "question" and "markers", the calls about transactions. */
-    void (*question)(struct broker *broker, struct sti_peer_incoming *incoming);
-    void (*markers)(struct broker *broker, struct sti_peer_incoming *incoming);
+    /* Answer a peer call of another folder, on the peer plugin's thread. False: unknown method. */
+    bool (*serve)(struct broker *broker, struct sti_peer_incoming *incoming);
 };
 
 struct brk_id_range {
@@ -187,10 +181,8 @@ struct brk_cluster {
 
 /* ---- cluster.c ------------------------------------------------------------------------------ */
 
-/* Initialize the state of this folder. `conf` and `callbacks` are borrowed until
- * brk_cluster_fini. Returns false if memory has run out; call brk_cluster_fini then too. */
-bool brk_cluster_init(struct broker *broker, const struct brk_cluster_conf *conf,
-                      const struct brk_cluster_callbacks *callbacks);
+/* The lifecycle of this folder: see struct brk_module in plugin.c. */
+bool brk_cluster_init(struct broker *broker, const void *conf);
 void brk_cluster_fini(struct broker *broker);
 /* Bind the peer plugin of a clustered node. Call this before the metadata is opened.
  * @return STI_OK, or an error of sti_host.bind */

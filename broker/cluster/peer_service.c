@@ -1,7 +1,7 @@
 /* peer_service.c -- the peer service "cluster", which answers calls from other nodes.
  *
  * "ping", "ends" and "heavy" are answered at once from memory, so they never wait for a disk. The
- * other calls are passed to callbacks.
+ * other calls go to the modules that plugin.c lists.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -131,15 +131,7 @@ static void handle(void *ctx, struct sti_peer_incoming *incoming)
         serve_ends(broker, peer, incoming);
     } else if (strcmp(incoming->method, "heavy") == 0) {
         peer->respond(incoming, STI_OK, NULL, NULL, 0); /* only version 0.2.0 sends it */
-    } else if (strcmp(incoming->method, "positions") == 0) {
-        broker->cluster->callbacks->log_offsets(broker, incoming);
-    } else if (strcmp(incoming->method, "lags") == 0) {
-        broker->cluster->callbacks->lags(broker, incoming);
-    } else if (strcmp(incoming->method, "question") == 0) {
-        broker->cluster->callbacks->question(broker, incoming);
-    } else if (strcmp(incoming->method, "markers") == 0) {
-        broker->cluster->callbacks->markers(broker, incoming);
-    } else {
+    } else if (!broker->cluster->callbacks->serve(broker, incoming)) {
         peer->respond(incoming, STI_E_UNSUPPORTED, NULL, NULL, 0);
     }
 }

@@ -254,12 +254,13 @@ static uint64_t tick(void *ctx)
     return next;
 }
 
-void brk_compaction_init(struct broker *broker, const struct brk_compaction_conf *conf)
+bool brk_compaction_init(struct broker *broker, const void *conf)
 {
     broker->compaction->conf = conf;
     pthread_mutex_init(&broker->compaction->large_mu, NULL);
     brk_ticker_init(&broker->compaction->ticker, broker->host, tick, broker);
     brk_ticker_init(&broker->compaction->stale, broker->host, brk_stale_run, broker);
+    return true;
 }
 
 void brk_compaction_fini(struct broker *broker)

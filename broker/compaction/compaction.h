@@ -49,8 +49,8 @@ struct brk_compaction {
     struct brk_compact_place places[BRK_COMPACTION_PARALLEL_MAX + 1];
 };
 
-/* Initialize and free broker->compaction. `conf` is borrowed until brk_compaction_fini. */
-void brk_compaction_init(struct broker *broker, const struct brk_compaction_conf *conf);
+/* The lifecycle of this folder: see struct brk_module in plugin.c. */
+bool brk_compaction_init(struct broker *broker, const void *conf);
 void brk_compaction_fini(struct broker *broker);
 /* Start the ticker that chooses partitions to compact. */
 void brk_compaction_start(struct broker *broker);

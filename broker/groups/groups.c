@@ -7,8 +7,9 @@
 
 enum { LISTINGS_MAX = 4 /* that run at the same time */ };
 
-bool brk_groups_init(struct broker *broker, const struct brk_groups_conf *conf)
+bool brk_groups_init(struct broker *broker, const void *options)
 {
+    const struct brk_groups_conf *conf = options;
     struct brk_groups *groups = broker->groups;
     groups->conf = conf;
     groups->broker = broker;

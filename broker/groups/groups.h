@@ -62,9 +62,8 @@ struct brk_groups {
     struct sti_histogram *rebalance_us;
 };
 
-/* Initialize and free broker->groups. `conf` is borrowed until brk_groups_fini. Returns false if
- * memory has run out; call brk_groups_fini then too. */
-bool brk_groups_init(struct broker *broker, const struct brk_groups_conf *conf);
+/* The lifecycle of this folder: see struct brk_module in plugin.c. */
+bool brk_groups_init(struct broker *broker, const void *options);
 void brk_groups_fini(struct broker *broker);
 /* Bind the assignment plugins, at the start and after a reload. Groups use them from their next
  * assignment on. @param name  the default instance; NULL: the only one, if there is one

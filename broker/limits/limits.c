@@ -45,8 +45,9 @@ static int bind_auth(struct broker *broker, struct sti_err *err)
     return rc == STI_OK ? rc : sti_err_wrap(err, rc, "broker.auth = \"%s\"", wanted);
 }
 
-int brk_limits_init(struct broker *broker, const struct brk_limits_conf *conf, struct sti_err *err)
+bool brk_limits_init(struct broker *broker, const void *options)
 {
+    const struct brk_limits_conf *conf = options;
     struct brk_limits *limits = broker->limits;
     limits->conf = conf;
     limits->secured_node = -1;
@@ -64,6 +65,12 @@ int brk_limits_init(struct broker *broker, const struct brk_limits_conf *conf, s
     pthread_mutex_init(&limits->admit_mu, NULL);
     quota_init(&limits->quota, broker->host);
     brk_disk_init(broker);
+    return true;
+}
+
+int brk_limits_check(struct broker *broker, struct sti_err *err)
+{
+    const struct brk_limits_conf *conf = broker->limits->conf;
     const char *plugin = NULL;
     broker->host->each(broker->host->ctx, STI_AUTH_ID, remember_name, (void *)&plugin);
     if (plugin != NULL && !auth_is_configured(conf)) { /* the plugin would protect nothing */
@@ -72,14 +79,20 @@ int brk_limits_init(struct broker *broker, const struct brk_limits_conf *conf, s
                            "\"%s\", or remove the plugin",
                            plugin, plugin);
     }
-    return quota_set(&limits->quota, &conf->quota, err);
+    return quota_set(&broker->limits->quota, &conf->quota, err);
 }
 
-int brk_limits_start(struct broker *broker, struct sti_err *err)
+int brk_limits_bind(struct broker *broker, struct sti_err *err)
 {
     budgets_register(broker);
     quota_metrics(&broker->limits->quota);
     return auth_is_configured(broker->limits->conf) ? bind_auth(broker, err) : STI_OK;
+}
+
+void brk_limits_stop(struct broker *broker)
+{
+    pool_unpublish(&broker->limits->produce_budget.pool);
+    pool_unpublish(&broker->limits->fetch_budget.pool);
 }
 
 void brk_limits_fini(struct broker *broker)

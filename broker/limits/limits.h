@@ -55,12 +55,14 @@ struct brk_limits {
     void (*run_retention)(struct broker *broker, const struct brk_disk *disk);
 };
 
-/* Initialize the state. The caller must call brk_limits_fini even after an error.
- * @return STI_OK, STI_E_CONFIG (a quota, or an auth plugin without broker.auth), STI_E_NO_MEMORY */
-int brk_limits_init(struct broker *broker, const struct brk_limits_conf *conf, struct sti_err *err);
+/* The lifecycle of this folder: see struct brk_module in plugin.c. */
+bool brk_limits_init(struct broker *broker, const void *options);
 void brk_limits_fini(struct broker *broker);
+void brk_limits_stop(struct broker *broker);
+/* Set the quotas. @return STI_OK, STI_E_CONFIG (a quota, or an unused auth plugin), STI_E_NO_MEMORY */
+int brk_limits_check(struct broker *broker, struct sti_err *err);
 /* Bind the auth plugin, and register the metrics. @return STI_OK, or an error of sti_host.bind */
-int brk_limits_start(struct broker *broker, struct sti_err *err);
+int brk_limits_bind(struct broker *broker, struct sti_err *err);
 
 /* ---- admission.c ---------------------------------------------------------------------------- */
 

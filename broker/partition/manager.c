@@ -3,12 +3,11 @@
 
 enum { SYNCS_PER_OWNER_MAX = 16 };
 
-void brk_partitions_init(struct broker *broker, const struct brk_partitions_conf *conf,
-                         const struct brk_partitions_callbacks *callbacks)
+bool brk_partitions_init(struct broker *broker, const void *options)
 {
+    const struct brk_partitions_conf *conf = options;
     struct brk_partitions *parts = broker->partitions;
     parts->conf = conf;
-    parts->callbacks = callbacks;
     for (int i = 0; i < BRK_SHARDS; i++) {
         pthread_rwlock_init(&parts->table[i].lock, NULL);
     }
@@ -37,6 +36,7 @@ void brk_partitions_init(struct broker *broker, const struct brk_partitions_conf
     atomic_init(&parts->checkpoint.scheduled, true);
     brk_ticker_init(&parts->verify.ticker, broker->host, brk_verify_run, broker);
     brk_ticker_init(&parts->retention, broker->host, brk_retention_tick, broker);
+    return true;
 }
 
 void brk_partitions_fini(struct broker *broker)

@@ -612,9 +612,8 @@ struct brk_watermarks_entry {
 
 /* ---- startup and shutdown -------------------------------------------------------------------- */
 
-/* Initialize and destroy the state of this folder. Both arguments of init must outlive it. */
-void brk_partitions_init(struct broker *broker, const struct brk_partitions_conf *conf,
-                         const struct brk_partitions_callbacks *callbacks);
+/* The lifecycle of this folder: see struct brk_module in plugin.c. */
+bool brk_partitions_init(struct broker *broker, const void *options);
 void brk_partitions_fini(struct broker *broker);
 /* Pause and resume the opening of partitions while startup loads the topics. Pauses nest. */
 void brk_open_queue_pause(struct broker *broker);

@@ -1,8 +1,9 @@
 /* requests.c -- initializes and destroys the state of this folder. */
 #include "broker/requests/requests.h"
 
-void brk_requests_init(struct broker *broker, const struct brk_requests_conf *conf)
+bool brk_requests_init(struct broker *broker, const void *options)
 {
+    const struct brk_requests_conf *conf = options;
     struct brk_requests *requests = broker->requests;
     requests->conf = conf;
     pool_init_shared(&requests->copies, broker->host,
@@ -15,6 +16,17 @@ void brk_requests_init(struct broker *broker, const struct brk_requests_conf *co
         pthread_mutex_init(&requests->parked_mu[i], NULL);
         pthread_mutex_init(&requests->queues[i].mu, NULL);
     }
+    return true;
+}
+
+void brk_requests_start(struct broker *broker)
+{
+    pool_publish(&broker->requests->copies, broker->host);
+}
+
+void brk_requests_stop(struct broker *broker)
+{
+    pool_unpublish(&broker->requests->copies);
 }
 
 void brk_requests_fini(struct broker *broker)

@@ -41,7 +41,10 @@ struct brk_requests {
     _Atomic uint32_t paused_counts[BRK_AWAIT_SLOTS];
 };
 
-void brk_requests_init(struct broker *broker, const struct brk_requests_conf *conf);
+/* The lifecycle of this folder: see struct brk_module in plugin.c. */
+bool brk_requests_init(struct broker *broker, const void *options);
+void brk_requests_start(struct broker *broker);
+void brk_requests_stop(struct broker *broker);
 void brk_requests_fini(struct broker *broker);
 /* Wake the fetches that are parked at a partition. This is a callback of broker/partition. */
 void brk_fetch_wake(struct brk_partition *part, enum brk_wake reason);

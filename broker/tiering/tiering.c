@@ -564,8 +564,9 @@ void brk_tiering_on_removals(struct broker *broker)
     tier_wake(broker->tiering);
 }
 
-bool brk_tiering_init(struct broker *broker, const struct brk_tiering_conf *conf)
+bool brk_tiering_init(struct broker *broker, const void *options)
 {
+    const struct brk_tiering_conf *conf = options;
     struct brk_tiering *tiering = broker->tiering = calloc(1, sizeof *tiering);
     if (tiering == NULL) {
         return false;

@@ -23,9 +23,8 @@ struct brk_remote_read {
     bool has_empty; /* the slice may have batches without records */
 };
 
-/* Allocate the state of this folder. `conf` must outlive it.
- * @return false if memory has run out; brk_tiering_fini must be called all the same */
-bool brk_tiering_init(struct broker *broker, const struct brk_tiering_conf *conf);
+/* The lifecycle of this folder: see struct brk_module in plugin.c. */
+bool brk_tiering_init(struct broker *broker, const void *options);
 void brk_tiering_fini(struct broker *broker);
 /* Bind an objects instance, at the start and after a reload.
  * @param name  NULL: the only one, if there is one @return STI_OK, or an error of sti_host.bind */

@@ -779,7 +779,7 @@ bool brk_topics_close_all(struct broker *broker, uint32_t deadline_ms)
     return all;
 }
 
-void brk_topics_init(struct broker *broker, const struct brk_topics_conf *conf)
+bool brk_topics_init(struct broker *broker, const void *conf)
 {
     struct brk_topics *topics = broker->topics;
     topics->conf = conf;
@@ -789,6 +789,7 @@ void brk_topics_init(struct broker *broker, const struct brk_topics_conf *conf)
     brk_ticker_init(&topics->recheck, broker->host, recheck_run, broker);
     brk_ticker_init(&topics->note_ticker, broker->host, brk_applied_index_run, broker);
     brk_owners_init(broker);
+    return true;
 }
 
 void brk_topics_fini(struct broker *broker)

@@ -93,8 +93,8 @@ struct brk_topics {
 
 extern const struct sti_metadata_fsm brk_fsm;
 
-/* Initialize the state of this folder. `conf` is borrowed until brk_topics_fini. */
-void brk_topics_init(struct broker *broker, const struct brk_topics_conf *conf);
+/* The lifecycle of this folder: see struct brk_module in plugin.c. */
+bool brk_topics_init(struct broker *broker, const void *conf);
 void brk_topics_fini(struct broker *broker);
 /* Callback of struct brk_partitions_callbacks: a partition has finished opening or closing. */
 void brk_topic_settled(struct brk_partition *part, bool closed, int status,

@@ -5,8 +5,9 @@
 
 enum { INQUIRIES_MAX = 8 };
 
-bool brk_transactions_init(struct broker *broker, const struct brk_transactions_conf *conf)
+bool brk_transactions_init(struct broker *broker, const void *options)
 {
+    const struct brk_transactions_conf *conf = options;
     struct brk_transactions *all = broker->transactions;
     all->conf = conf;
     all->broker = broker;

@@ -32,9 +32,8 @@ struct brk_transactions {
     struct sti_work *pending; /* running shards, inquiries, and calls to other nodes */
 };
 
-/* Initialize and free broker->transactions. `conf` is borrowed until brk_transactions_fini. Returns
- * false if memory has run out; call brk_transactions_fini then too. */
-bool brk_transactions_init(struct broker *broker, const struct brk_transactions_conf *conf);
+/* The lifecycle of this folder: see struct brk_module in plugin.c. */
+bool brk_transactions_init(struct broker *broker, const void *options);
 void brk_transactions_fini(struct broker *broker);
 void brk_transactions_start(struct broker *broker);
 /* Unload all shards. Waiting and later calls fail with STI_E_UNAVAILABLE. */

@@ -469,8 +469,9 @@ static void count_one(void *arg, const struct sti_binding *binding)
     ++*(uint32_t *)arg;
 }
 
-void brk_users_init(struct broker *broker)
+bool brk_users_init(struct broker *broker, const void *conf)
 {
+    (void)conf;
     struct brk_users *users = broker->users;
     users->proposal.done = on_committed;
     broker->host->each(broker->host->ctx, STI_TRANSPORT_ID, count_one, &users->transports);
@@ -479,6 +480,7 @@ void brk_users_init(struct broker *broker)
     broker->host->random(broker->host->ctx, users->logins.secret, sizeof users->logins.secret);
     brk_ticker_init(&users->ticker, broker->host, queue_run, broker);
     brk_ticker_init(&users->logins.ticker, broker->host, brk_logins_run, broker);
+    return true;
 }
 
 void brk_users_fini(struct broker *broker)

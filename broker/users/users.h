@@ -87,8 +87,8 @@ static inline bool brk_has_scram(const struct broker *broker)
 
 /* ---- users.c ---- */
 
-/* Initialize and free broker->users. */
-void brk_users_init(struct broker *broker);
+/* The lifecycle of this folder: see struct brk_module in plugin.c. */
+bool brk_users_init(struct broker *broker, const void *conf);
 void brk_users_fini(struct broker *broker);
 /* Load the users, rules and quotas of the current image, if they have changed.
  * @return STI_OK, or the error of the plugin's `load`  @thread state machine */
