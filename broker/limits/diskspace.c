@@ -25,11 +25,11 @@
 #include "lib/limits/resource_pool.h"
 
 enum {
-    CHECK_SHARE = 8,
+    CHECK_PART = 8,
     CHECK_BYTES_MIN = 64 * 1024,
     FAST_CHECKS = 4,
     RESERVE_FLOOR_MAX = 4 << 20, /* see brk_disk_has_reserve */
-    RESERVE_SHARE = 16,          /* each client may write at least this part of a low reserve */
+    RESERVE_PART = 16,           /* each client may write at least this part of a low reserve */
     RESERVE_RETRY_MS = 1000,
     RETRY_MS_MIN = 20,
     RETRY_MS_MAX = 5000,
@@ -124,7 +124,7 @@ static bool level_update(struct brk_disk *disk, const struct sti_storage_space *
     int level = disk->enforced ? brk_disk_next_level(previous, space->free_bytes, &limits)
                                : (int)BRK_DISK_NORMAL;
     uint64_t next = level == BRK_DISK_NORMAL ? limits.throttle_below : limits.refuse_below;
-    uint64_t distance = space->free_bytes > next ? (space->free_bytes - next) / CHECK_SHARE : 0;
+    uint64_t distance = space->free_bytes > next ? (space->free_bytes - next) / CHECK_PART : 0;
     atomic_store(&disk->total_bytes, space->total_bytes);
     atomic_store(&disk->free_bytes, space->free_bytes);
     atomic_store(&disk->refuse_below, limits.refuse_below);
@@ -525,7 +525,7 @@ int brk_reserve_check(struct broker *broker, const struct sti_request *request,
         return STI_OK;
     }
     uint64_t used = atomic_load(reserve_used_by(disk, request));
-    if (used <= atomic_load(&disk->refuse_below) / RESERVE_SHARE ||
+    if (used <= atomic_load(&disk->refuse_below) / RESERVE_PART ||
         brk_disk_has_reserve(disk, used)) {
         return STI_OK;
     }

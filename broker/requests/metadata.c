@@ -19,7 +19,7 @@ enum {
     CREATIONS_MAX = 64 /* the most creations that one call tries to start, or logs as missing */
 };
 
-struct topology {
+struct metadata_call {
     struct fair_task turn;
     struct broker *broker;
     struct sti_topology *call;
@@ -38,19 +38,19 @@ struct topology {
     uint32_t slots[];
 };
 
-static bool has_flag(const struct topology *t, uint32_t flag)
+static bool has_flag(const struct metadata_call *m, uint32_t flag)
 {
-    return (t->call->flags & flag) != 0;
+    return (m->call->flags & flag) != 0;
 }
 
 /* Returns those of `operations` that the client may do. */
-static uint32_t permitted(const struct topology *t, uint32_t operations, int resource,
+static uint32_t permitted(const struct metadata_call *m, uint32_t operations, int resource,
                           const char *name)
 {
     uint32_t set = 0;
     for (; operations != 0; operations &= operations - 1) {
         int operation = __builtin_ctz(operations);
-        if (brk_is_authorized(t->broker, t->call->request, operation, resource, name)) {
+        if (brk_is_authorized(m->broker, m->call->request, operation, resource, name)) {
             set |= 1u << operation;
         }
     }
@@ -59,10 +59,10 @@ static uint32_t permitted(const struct topology *t, uint32_t operations, int res
 
 /* ---- the cluster ---------------------------------------------------------------------------- */
 
-static bool is_listed(const struct topology *t, int32_t node_id)
+static bool is_listed(const struct metadata_call *m, int32_t node_id)
 {
-    for (uint32_t i = 0; i < t->listed_count; i++) {
-        if (t->listed[i] == node_id) {
+    for (uint32_t i = 0; i < m->listed_count; i++) {
+        if (m->listed[i] == node_id) {
             return true;
         }
     }
@@ -70,20 +70,20 @@ static bool is_listed(const struct topology *t, int32_t node_id)
 }
 
 /* Fill in the nodes that clients can use. A standalone node is not registered. */
-static void list_nodes(struct topology *t, struct sti_topology_node *nodes)
+static void list_nodes(struct metadata_call *m, struct sti_topology_node *nodes)
 {
-    const struct cat_nodes *all = t->image->nodes;
-    const struct cat_node alone = {.id = t->broker->host->node->node_id,
-                                   .rack = t->broker->cluster->conf->rack};
+    const struct cat_nodes *all = m->image->nodes;
+    const struct cat_node alone = {.id = m->broker->host->node->node_id,
+                                   .rack = m->broker->cluster->conf->rack};
     for (uint32_t i = 0; i < (all == NULL ? 1 : all->count); i++) {
         const struct cat_node *node = all == NULL ? &alone : all->rows[i];
-        const struct cat_listener *listener = brk_listener_of(node, t->call->request);
-        if ((!node->fenced || has_flag(t, STI_TOPOLOGY_FENCED)) && !node->controller_only &&
+        const struct cat_listener *listener = brk_listener_of(node, m->call->request);
+        if ((!node->fenced || has_flag(m, STI_TOPOLOGY_FENCED)) && !node->controller_only &&
             (listener != NULL || node->id == alone.id)) {
             if (!node->fenced) {
-                t->listed[t->listed_count++] = node->id;
+                m->listed[m->listed_count++] = node->id;
             }
-            nodes[t->cluster.node_count++] =
+            nodes[m->cluster.node_count++] =
                 (struct sti_topology_node){.struct_size = sizeof *nodes,
                                            .node_id = node->id,
                                            .host = listener == NULL ? "" : listener->host,
@@ -95,13 +95,13 @@ static void list_nodes(struct topology *t, struct sti_topology_node *nodes)
 }
 
 /* Clients send their changes to the controller, so it must be a node that they can reach. */
-static int32_t listed_controller(const struct topology *t)
+static int32_t listed_controller(const struct metadata_call *m)
 {
-    const struct sti_binding *metadata = &t->broker->metadata;
-    int32_t controller = -1, self = t->broker->host->node->node_id;
+    const struct sti_binding *metadata = &m->broker->metadata;
+    int32_t controller = -1, self = m->broker->host->node->node_id;
     uint64_t term;
     (void)sti_metadata_of(metadata)->is_leader(metadata->self, &term, &controller);
-    return is_listed(t, controller) ? controller : is_listed(t, self) ? self : t->listed[0];
+    return is_listed(m, controller) ? controller : is_listed(m, self) ? self : m->listed[0];
 }
 
 static struct sti_topology_disk disk_of(const struct brk_disk *disk)
@@ -113,56 +113,56 @@ static struct sti_topology_disk disk_of(const struct brk_disk *disk)
         .free_bytes = disk->measured ? (int64_t)atomic_load(&disk->free_bytes) : -1};
 }
 
-/* Complete t->cluster, whose nodes are listed, and pass it to the caller. */
-static int show_cluster(struct topology *t)
+/* Complete m->cluster, whose nodes are listed, and pass it to the caller. */
+static int show_cluster(struct metadata_call *m)
 {
-    struct sti_topology *call = t->call;
-    const struct sti_host *host = t->broker->host;
+    struct sti_topology *call = m->call;
+    const struct sti_host *host = m->broker->host;
     char cluster_id[STI_CLUSTER_ID_LEN + 1] = "";
-    if (t->listed_count == 0) {
+    if (m->listed_count == 0) {
         return sti_err_set(&call->err, STI_E_UNAVAILABLE, "no node can serve clients now");
     }
     host->cluster_id(host->ctx, cluster_id);
-    struct sti_topology_cluster cluster = t->cluster;
+    struct sti_topology_cluster cluster = m->cluster;
     cluster.struct_size = sizeof cluster;
     cluster.cluster_id = cluster_id;
-    cluster.controller = listed_controller(t);
+    cluster.controller = listed_controller(m);
     if (call->cluster_operations != 0 &&
-        brk_is_authorized(t->broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_CLUSTER, "")) {
-        cluster.operations = permitted(t, call->cluster_operations, STI_RESOURCE_CLUSTER, "");
+        brk_is_authorized(m->broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_CLUSTER, "")) {
+        cluster.operations = permitted(m, call->cluster_operations, STI_RESOURCE_CLUSTER, "");
     }
     return call->begin(call, &cluster)
                ? STI_OK
                : sti_err_set(&call->err, STI_E_RESOURCE_EXHAUSTED, "the answer is too large");
 }
 
-static int begin(struct topology *t)
+static int begin(struct metadata_call *m)
 {
-    t->disks = t->broker->limits->disks;
-    size_t node_count = t->image->nodes == NULL ? 1 : t->image->nodes->count;
-    uint32_t disk_count = has_flag(t, STI_TOPOLOGY_STORAGE) ? t->disks->count : 0;
+    m->disks = m->broker->limits->disks;
+    size_t node_count = m->image->nodes == NULL ? 1 : m->image->nodes->count;
+    uint32_t disk_count = has_flag(m, STI_TOPOLOGY_STORAGE) ? m->disks->count : 0;
     struct sti_topology_node *nodes = calloc(node_count + 1, sizeof *nodes);
     struct sti_topology_disk *disks = calloc(disk_count + 1u, sizeof *disks);
     const struct sti_topology_node **node_rows = calloc(node_count + 1, sizeof(void *));
     const struct sti_topology_disk **disk_rows = calloc(disk_count + 1u, sizeof(void *));
     int rc;
-    t->listed = calloc(node_count + 1, sizeof *t->listed);
+    m->listed = calloc(node_count + 1, sizeof *m->listed);
     if (nodes == NULL || disks == NULL || node_rows == NULL || disk_rows == NULL ||
-        t->listed == NULL) {
-        rc = sti_err_set(&t->call->err, STI_E_NO_MEMORY, "metadata: out of memory");
+        m->listed == NULL) {
+        rc = sti_err_set(&m->call->err, STI_E_NO_MEMORY, "metadata: out of memory");
     } else {
-        list_nodes(t, nodes);
-        for (uint32_t i = 0; i < t->cluster.node_count; i++) {
+        list_nodes(m, nodes);
+        for (uint32_t i = 0; i < m->cluster.node_count; i++) {
             node_rows[i] = &nodes[i];
         }
         for (uint32_t i = 0; i < disk_count; i++) {
-            disks[i] = disk_of(t->disks->rows[i]);
+            disks[i] = disk_of(m->disks->rows[i]);
             disk_rows[i] = &disks[i];
         }
-        t->cluster.nodes = node_rows;
-        t->cluster.disks = disk_rows;
-        t->cluster.disk_count = disk_count;
-        rc = show_cluster(t);
+        m->cluster.nodes = node_rows;
+        m->cluster.disks = disk_rows;
+        m->cluster.disk_count = disk_count;
+        rc = show_cluster(m);
     }
     free((void *)disk_rows);
     free((void *)node_rows);
@@ -174,19 +174,19 @@ static int begin(struct topology *t)
 /* ---- topics --------------------------------------------------------------------------------- */
 
 /* Fill in the disk and the size of the local replica, if there is one. */
-static void describe_replica(const struct topology *t, const struct cat_topic *topic,
+static void describe_replica(const struct metadata_call *m, const struct cat_topic *topic,
                              struct sti_topology_partition *out)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
     struct brk_partition *part;
-    if (brk_lookup(t->broker, topic->name, topic->id, out->partition, &part, NULL) != STI_OK) {
+    if (brk_lookup(m->broker, topic->name, topic->id, out->partition, &part, NULL) != STI_OK) {
         return;
     }
     struct sti_storage_partition *store = brk_partition_read_begin(part);
     if (store != NULL) {
         brk_storage_of(part, store)->state(store, &state);
-        out->disk = (int32_t)t->disks->count - 1;
-        while (out->disk >= 0 && t->disks->rows[out->disk] != part->disk) {
+        out->disk = (int32_t)m->disks->count - 1;
+        while (out->disk >= 0 && m->disks->rows[out->disk] != part->disk) {
             out->disk--;
         }
         out->bytes = state.bytes;
@@ -195,13 +195,14 @@ static void describe_replica(const struct topology *t, const struct cat_topic *t
     brk_partition_unref(part);
 }
 
-static void show_partition(const struct topology *t, const struct cat_topic *topic, int32_t index)
+static void show_partition(const struct metadata_call *m, const struct cat_topic *topic,
+                           int32_t index)
 {
     const struct cat_partition *p = &topic->partitions[index];
     uint32_t staying = cat_replica_mask(cat_final_replica_count(p));
     struct sti_topology_partition out = {.struct_size = sizeof out,
                                          .partition = index,
-                                         .leader = is_listed(t, p->leader) ? p->leader : -1,
+                                         .leader = is_listed(m, p->leader) ? p->leader : -1,
                                          .leader_epoch = p->leader_epoch,
                                          .replicas = p->replicas,
                                          .replica_count = p->replica_count,
@@ -213,198 +214,198 @@ static void show_partition(const struct topology *t, const struct cat_topic *top
                                          .moving = p->target > 0,
                                          .disk = -1};
     for (uint32_t i = 0; i < p->replica_count; i++) {
-        out.offline |= is_listed(t, p->replicas[i]) ? 0 : 1u << i;
+        out.offline |= is_listed(m, p->replicas[i]) ? 0 : 1u << i;
     }
-    if (has_flag(t, STI_TOPOLOGY_STORAGE)) {
-        describe_replica(t, topic, &out);
+    if (has_flag(m, STI_TOPOLOGY_STORAGE)) {
+        describe_replica(m, topic, &out);
     }
-    t->call->partition(t->call, &out);
+    m->call->partition(m->call, &out);
 }
 
-static void show_topic(const struct topology *t, const struct cat_topic *topic)
+static void show_topic(const struct metadata_call *m, const struct cat_topic *topic)
 {
     struct sti_topology_topic out = {
         .struct_size = sizeof out,
         .name = topic->name,
         .partition_count = (uint32_t)topic->partition_count,
-        .operations = permitted(t, t->call->topic_operations, STI_RESOURCE_TOPIC, topic->name)};
+        .operations = permitted(m, m->call->topic_operations, STI_RESOURCE_TOPIC, topic->name)};
     memcpy(out.topic_id, topic->id, sizeof out.topic_id);
-    t->call->topic(t->call, &out);
+    m->call->topic(m->call, &out);
     for (int32_t i = 0; i < topic->partition_count; i++) {
-        show_partition(t, topic, i);
+        show_partition(m, topic, i);
     }
 }
 
 /* True unless an earlier entry of the call names the same topic. */
-static bool is_first(struct topology *t, uint32_t index)
+static bool is_first(struct metadata_call *m, uint32_t index)
 {
-    const char *const *names = t->call->names;
-    const uint8_t *const *ids = t->call->ids;
+    const char *const *names = m->call->names;
+    const uint8_t *const *ids = m->call->ids;
     uint64_t hash = names != NULL ? siphash_slot(0, names[index], strlen(names[index]))
                                   : siphash_slot(0, ids[index], 16);
-    size_t at = hash % t->slot_count;
-    for (; t->slots[at] != 0; at = (at + 1) % t->slot_count) {
-        uint32_t other = t->slots[at] - 1;
+    size_t at = hash % m->slot_count;
+    for (; m->slots[at] != 0; at = (at + 1) % m->slot_count) {
+        uint32_t other = m->slots[at] - 1;
         if (names != NULL ? strcmp(names[other], names[index]) == 0
                           : memcmp(ids[other], ids[index], 16) == 0) {
             return other == index;
         }
     }
-    t->slots[at] = index + 1;
+    m->slots[at] = index + 1;
     return true;
 }
 
-static const struct cat_topic *find_named(const struct topology *t, uint32_t index)
+static const struct cat_topic *find_named(const struct metadata_call *m, uint32_t index)
 {
-    return t->call->names != NULL ? cat_find(t->image, t->call->names[index])
-                                  : cat_find_id(t->image, t->call->ids[index]);
+    return m->call->names != NULL ? cat_find(m->image, m->call->names[index])
+                                  : cat_find_id(m->image, m->call->ids[index]);
 }
 
 /* Returns the status of a topic that does not exist, and may start its creation. */
-static int missing_status(struct topology *t, const char *name)
+static int missing_status(struct metadata_call *m, const char *name)
 {
     struct sti_err err;
     int rc = brk_topic_name_check(name, NULL);
-    if (rc != STI_OK || !has_flag(t, STI_TOPOLOGY_CREATE)) {
+    if (rc != STI_OK || !has_flag(m, STI_TOPOLOGY_CREATE)) {
         return rc != STI_OK ? rc : STI_E_UNKNOWN_TOPIC;
     }
-    if (t->creations == CREATIONS_MAX) {
+    if (m->creations == CREATIONS_MAX) {
         return STI_E_UNAVAILABLE; /* the client asks again */
     }
-    if (!t->broker->topics->conf->auto_create_topics && t->call->request != NULL &&
-        t->logged++ < CREATIONS_MAX) {
-        brk_topic_log_missing(t->broker, t->call->request, name);
+    if (!m->broker->topics->conf->auto_create_topics && m->call->request != NULL &&
+        m->logged++ < CREATIONS_MAX) {
+        brk_topic_log_missing(m->broker, m->call->request, name);
     }
-    rc = brk_auto_create_asked(t->broker, t->call->request, name, &err);
-    t->creations += rc != STI_E_UNKNOWN_TOPIC && rc != STI_E_PERMISSION_DENIED;
+    rc = brk_auto_create_asked(m->broker, m->call->request, name, &err);
+    m->creations += rc != STI_E_UNKNOWN_TOPIC && rc != STI_E_PERMISSION_DENIED;
     return rc;
 }
 
-static void show_named(struct topology *t, uint32_t index)
+static void show_named(struct metadata_call *m, uint32_t index)
 {
-    struct sti_topology *call = t->call;
-    const struct cat_topic *topic = find_named(t, index);
+    struct sti_topology *call = m->call;
+    const struct cat_topic *topic = find_named(m, index);
     const char *given = call->names == NULL ? NULL : call->names[index];
     const char *name = topic == NULL ? given : topic->name;
     struct sti_topology_topic out = {.struct_size = sizeof out, .name = given};
     if (name == NULL) {
         out.status = STI_E_UNKNOWN_TOPIC;
-    } else if (!has_flag(t, STI_TOPOLOGY_OPERATOR)) {
-        out.status = brk_authorize_action(t->broker, call->request, STI_OP_DESCRIBE,
+    } else if (!has_flag(m, STI_TOPOLOGY_OPERATOR)) {
+        out.status = brk_authorize_action(m->broker, call->request, STI_OP_DESCRIBE,
                                           STI_RESOURCE_TOPIC, name, NULL, NULL);
     }
     if (out.status == STI_OK && topic != NULL) {
-        show_topic(t, topic);
+        show_topic(m, topic);
         return;
     }
     if (given == NULL) {
         memcpy(out.topic_id, call->ids[index], sizeof out.topic_id);
     } else if (out.status == STI_OK) {
-        out.status = missing_status(t, given);
-        out.operations = permitted(t, call->topic_operations, STI_RESOURCE_TOPIC, given);
+        out.status = missing_status(m, given);
+        out.operations = permitted(m, call->topic_operations, STI_RESOURCE_TOPIC, given);
     }
     call->topic(call, &out);
 }
 
 /* ---- the call ------------------------------------------------------------------------------- */
 
-static bool may_describe(const struct topology *t, const struct cat_topic *topic)
+static bool may_describe(const struct metadata_call *m, const struct cat_topic *topic)
 {
-    return has_flag(t, STI_TOPOLOGY_OPERATOR) ||
-           permitted(t, 1u << STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, topic->name) != 0;
+    return has_flag(m, STI_TOPOLOGY_OPERATOR) ||
+           permitted(m, 1u << STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, topic->name) != 0;
 }
 
 /* As `step`, for a call for all topics. */
-static bool step_all(struct topology *t)
+static bool step_all(struct metadata_call *m)
 {
-    const struct cat_topic *topic = cat_next(t->image, &t->cursor);
+    const struct cat_topic *topic = cat_next(m->image, &m->cursor);
     if (topic == NULL) {
         return false;
     }
-    uint32_t *slot = &t->slots[t->next / SLOT_BITS], bit = 1u << t->next % SLOT_BITS;
-    t->next++;
-    if (t->begun && (*slot & bit) != 0) {
-        show_topic(t, topic);
-    } else if (!t->begun && may_describe(t, topic)) {
+    uint32_t *slot = &m->slots[m->next / SLOT_BITS], bit = 1u << m->next % SLOT_BITS;
+    m->next++;
+    if (m->begun && (*slot & bit) != 0) {
+        show_topic(m, topic);
+    } else if (!m->begun && may_describe(m, topic)) {
         *slot |= bit;
-        t->cluster.topic_count++;
-        t->cluster.partition_count += (uint64_t)topic->partition_count;
+        m->cluster.topic_count++;
+        m->cluster.partition_count += (uint64_t)topic->partition_count;
     }
     return true;
 }
 
 /* Measure or show one topic. Returns false if none was left. */
-static bool step(struct topology *t)
+static bool step(struct metadata_call *m)
 {
-    if (has_flag(t, STI_TOPOLOGY_ALL)) {
-        return step_all(t);
+    if (has_flag(m, STI_TOPOLOGY_ALL)) {
+        return step_all(m);
     }
-    if (t->next == t->call->count) {
+    if (m->next == m->call->count) {
         return false;
     }
-    uint32_t index = t->next++;
-    if (!is_first(t, index)) {
+    uint32_t index = m->next++;
+    if (!is_first(m, index)) {
         return true;
     }
-    if (t->begun) {
-        show_named(t, index);
+    if (m->begun) {
+        show_named(m, index);
     } else {
-        const struct cat_topic *topic = find_named(t, index);
-        t->cluster.topic_count++;
+        const struct cat_topic *topic = find_named(m, index);
+        m->cluster.topic_count++;
         /* The size must not reveal a topic that the client may not see. */
-        if (topic != NULL && may_describe(t, topic)) {
-            t->cluster.partition_count += (uint64_t)topic->partition_count;
+        if (topic != NULL && may_describe(m, topic)) {
+            m->cluster.partition_count += (uint64_t)topic->partition_count;
         }
     }
     return true;
 }
 
 /* Charge and audit a call whose size the transport has accepted. */
-static int admit(struct topology *t)
+static int admit(struct metadata_call *m)
 {
-    struct broker *broker = t->broker;
-    struct sti_topology *call = t->call;
+    struct broker *broker = m->broker;
+    struct sti_topology *call = m->call;
     uint32_t retry_after_ms;
     int rc = brk_request_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms,
                                &call->err);
-    return rc == STI_OK && has_flag(t, STI_TOPOLOGY_ALL) && !has_flag(t, STI_TOPOLOGY_OPERATOR)
+    return rc == STI_OK && has_flag(m, STI_TOPOLOGY_ALL) && !has_flag(m, STI_TOPOLOGY_OPERATOR)
                ? brk_audit_unrestricted(broker, call->request, "list", STI_RESOURCE_TOPIC,
                                         &call->err)
                : rc;
 }
 
-static bool is_large(const struct topology *t)
+static bool is_large(const struct metadata_call *m)
 {
-    uint64_t topics = has_flag(t, STI_TOPOLOGY_ALL) ? t->image->topic_count : t->call->count;
+    uint64_t topics = has_flag(m, STI_TOPOLOGY_ALL) ? m->image->topic_count : m->call->count;
     return topics > BRK_QUICK_ROWS_MAX ||
-           (t->begun && t->cluster.partition_count > QUICK_PARTITIONS_MAX);
+           (m->begun && m->cluster.partition_count > QUICK_PARTITIONS_MAX);
 }
 
 /* Continue the call. Returns false if it needs a new turn, and true if it has its status. */
-static bool advance(struct topology *t)
+static bool advance(struct metadata_call *m)
 {
-    struct sti_topology *call = t->call;
-    uint64_t ends_us = sti_now_us(t->broker->host) + FAIR_SLICE_US;
-    int rc = brk_request_check_alive(t->broker, call->request);
+    struct sti_topology *call = m->call;
+    uint64_t ends_us = sti_now_us(m->broker->host) + FAIR_SLICE_US;
+    int rc = brk_request_check_alive(m->broker, call->request);
     if (rc != STI_OK) {
         (void)sti_err_set(&call->err, rc, "metadata: %s", sti_status_text(rc));
     }
     while (rc == STI_OK) {
-        if (!t->in_turn && is_large(t)) {
+        if (!m->in_turn && is_large(m)) {
             return false;
         }
-        if (step(t)) {
-            if (t->in_turn && sti_now_us(t->broker->host) >= ends_us) {
+        if (step(m)) {
+            if (m->in_turn && sti_now_us(m->broker->host) >= ends_us) {
                 return false;
             }
-        } else if (t->begun) {
+        } else if (m->begun) {
             break;
         } else {
-            rc = begin(t);
-            rc = rc == STI_OK ? admit(t) : rc;
-            t->begun = true;
-            t->next = 0;
-            t->cursor = (struct cat_cursor){0};
+            rc = begin(m);
+            rc = rc == STI_OK ? admit(m) : rc;
+            m->begun = true;
+            m->next = 0;
+            m->cursor = (struct cat_cursor){0};
         }
     }
     call->status = rc;
@@ -413,22 +414,22 @@ static bool advance(struct topology *t)
 
 static void run(struct sti_task *task)
 {
-    struct topology *t = STI_CONTAINER_OF(task, struct topology, turn.task);
-    struct broker *broker = t->broker;
-    struct sti_topology *call = t->call;
-    uint64_t owner = t->turn.owner;
-    bool had_turn = t->in_turn;
+    struct metadata_call *m = STI_CONTAINER_OF(task, struct metadata_call, turn.task);
+    struct broker *broker = m->broker;
+    struct sti_topology *call = m->call;
+    uint64_t owner = m->turn.owner;
+    bool had_turn = m->in_turn;
     struct quota_timer timer;
     quota_timer_start(&timer, &broker->limits->quota, had_turn ? call->request : NULL);
-    if (advance(t)) {
-        cat_unref(t->image);
-        free(t->listed);
-        free(t);
+    if (advance(m)) {
+        cat_unref(m->image);
+        free(m->listed);
+        free(m);
         call->done(call); /* within the turn, because the transport encodes the answer here */
     } else {
-        t->in_turn = true;
+        m->in_turn = true;
         sti_work_begin(broker->pending);
-        fair_queue_enter(&broker->queues.cpu, &t->turn);
+        fair_queue_enter(&broker->queues.cpu, &m->turn);
     }
     if (had_turn) {
         quota_timer_stop(&timer);
@@ -458,18 +459,18 @@ int brk_metadata(void *self, struct sti_topology *call, struct sti_err *err)
     }
     const struct cat_image *image = cat_get(broker->catalog);
     size_t slot_count = all ? image->topic_count / SLOT_BITS + 1u : 2 * (size_t)call->count;
-    struct topology *t = calloc(1, sizeof *t + slot_count * sizeof t->slots[0]);
-    if (t == NULL) {
+    struct metadata_call *m = calloc(1, sizeof *m + slot_count * sizeof m->slots[0]);
+    if (m == NULL) {
         cat_unref(image);
         return sti_err_set(err, STI_E_NO_MEMORY, "metadata: out of memory");
     }
-    t->turn.task.run = run;
-    t->turn.owner = client_key_of(call->request);
-    t->broker = broker;
-    t->call = call;
-    t->image = image;
-    t->slot_count = slot_count;
+    m->turn.task.run = run;
+    m->turn.owner = client_key_of(call->request);
+    m->broker = broker;
+    m->call = call;
+    m->image = image;
+    m->slot_count = slot_count;
     sti_err_clear(&call->err);
-    run(&t->turn.task);
+    run(&m->turn.task);
     return STI_OK;
 }

@@ -1,18 +1,18 @@
-/* cache.c -- keeps manifests, pages, indexes and blocks in memory, and loads the missing ones.
+/* cache.c -- keeps manifests, pages, indexes and blocks in memory, and downloads the missing ones.
  *
  * Each entry serves a range of offsets. The remote log is final, so an entry never gets outdated,
- * and a reader needs only the most specific one. Every load is therefore progress, even if all
+ * and a reader needs only the most specific one. Every download is therefore progress, even if all
  * other entries are evicted meanwhile.
  *
- * An entry is *pinned* from the start of its load until it was read, or for PIN_US. Only other
- * entries are evicted. A load that finds no room waits, so readers cannot evict each other's
+ * An entry is *pinned* from the start of its download until it was read, or for PIN_US. Only other
+ * entries are evicted. A download that finds no room waits, so readers cannot evict each other's
  * blocks before they are used. A client may pin three quarters of what the others have left.
  *
- * A fetch may end before its load, and come back much later. So the end of a load starts the next
- * one for each reader that has waited, down to the blocks. What a client has waited for is
+ * A fetch may end before its download, and come back much later. So the end of a download starts the
+ * next one for each reader that has waited, down to the blocks. What a client has waited for is
  * *awaited* until it is read: it does not expire, and is evicted last.
  *
- * A failed load stays for FAILURE_US and while it is awaited, so that its fetches find the error.
+ * A failed download stays for FAILURE_US and while it is awaited, so that its fetches find the error.
  */
 #include <search.h>
 #include <stdlib.h>
@@ -158,11 +158,11 @@ static void entry_account(struct tier_entry *entry, uint64_t cost, bool pinned)
 static void entry_place(struct tier_entry *entry, uint64_t cost, uint64_t now_us)
 {
     bool pinned = !entry->consumed && now_us < entry->used_us + PIN_US;
-    enum tier_rank rank = entry->state == TIER_LOADING ? TIER_RANK_LOADING
-                          : pinned                     ? TIER_RANK_PINNED
-                          : entry->awaited             ? TIER_RANK_AWAITED
-                          : entry->kind == TIER_BLOCKS ? TIER_RANK_BLOCKS
-                                                       : TIER_RANK_METADATA;
+    enum tier_rank rank = entry->state == TIER_DOWNLOADING ? TIER_RANK_DOWNLOADING
+                          : pinned                         ? TIER_RANK_PINNED
+                          : entry->awaited                 ? TIER_RANK_AWAITED
+                          : entry->kind == TIER_BLOCKS     ? TIER_RANK_BLOCKS
+                                                           : TIER_RANK_METADATA;
     entry_account(entry, cost, rank >= TIER_RANK_PINNED);
     list_remove(&entry->node);
     list_push_back(&entry->io.tiering->cache.entries[rank], &entry->node);
@@ -181,7 +181,7 @@ static bool entry_is_expired(const struct tier_entry *entry, uint64_t now_us)
     uint64_t keep_us = entry->state == TIER_FAILED                     ? FAILURE_US
                        : entry->kind == TIER_BLOCKS && entry->consumed ? IDLE_US
                                                                        : KEEP_US;
-    return entry->state != TIER_LOADING && !entry->awaited && now_us > entry->used_us + keep_us;
+    return entry->state != TIER_DOWNLOADING && !entry->awaited && now_us > entry->used_us + keep_us;
 }
 
 void tier_cache_use(const struct tier_lookup *lookup, struct tier_entry *entry, bool consumed)
@@ -232,7 +232,7 @@ struct tier_entry *tier_cache_find(struct tier_lookup *lookup, int64_t offset,
     if (best != NULL && best->state == TIER_READY) {
         best->used_us = lookup->now_us;
         entry_place(best, best->cost, lookup->now_us);
-    } else if (best != NULL && best->state == TIER_LOADING) {
+    } else if (best != NULL && best->state == TIER_DOWNLOADING) {
         best->awaited |= !lookup->ahead;
     }
     return best;
@@ -245,7 +245,7 @@ static struct tier_entry *oldest_of(struct tier_cache *cache, enum tier_rank ran
     return LIST_OBJECT(list_first(&cache->entries[rank]), struct tier_entry, node);
 }
 
-/* Evict entries until `cost` more bytes of a client fit. Returns false if the load must wait. */
+/* Evict entries until `cost` more bytes of a client fit. Returns false if the download must wait. */
 static bool make_room(const struct tier_lookup *lookup, size_t slot, uint64_t cost)
 {
     struct tier_cache *cache = &lookup->tiering->cache;
@@ -287,7 +287,7 @@ void tier_cache_wake_one(struct tier_cache *cache)
     }
 }
 
-/* ---- loading --------------------------------------------------------------------------------- */
+/* ---- downloading ----------------------------------------------------------------------------- */
 
 static const struct tier_entry *manifest_of(const struct tier_entry *entry)
 {
@@ -297,8 +297,8 @@ static const struct tier_entry *manifest_of(const struct tier_entry *entry)
     return entry;
 }
 
-/* Give a failed load the error for its readers. Returns true if its manifest is outdated. */
-static bool load_failed(struct tier_entry *entry)
+/* Give a failed download the error for its readers. Returns true if its manifest is outdated. */
+static bool download_failed(struct tier_entry *entry)
 {
     struct tier_io *io = &entry->io;
     struct brk_partition *part = entry->part;
@@ -311,7 +311,7 @@ static bool load_failed(struct tier_entry *entry)
                       : range->end;
     /* A sweep removes the manifests and pages that later manifests do not name. */
     bool outdated = entry->kind <= TIER_PAGE && manifest_of(entry)->object.nonce != view.row.nonce;
-    /* A deposed leader and an old cluster state name swept manifests too. A change finds out. */
+    /* A deposed leader and an old cluster state name swept manifests too. A publish finds out. */
     bool unchecked = io->status == STI_E_DATA_LOSS && entry->kind == TIER_MANIFEST && io->missing;
     if (unchecked) {
         brk_remote_doubt(part, entry->object.nonce, true);
@@ -327,7 +327,7 @@ static bool load_failed(struct tier_entry *entry)
     return outdated;
 }
 
-/* Start the next load for each reader that has waited for `entry`. This may evict the entry. */
+/* Start the next download for each reader that has waited for `entry`. This may evict the entry. */
 static void readers_continue(struct tier_lookup *lookup, const struct tier_entry *entry)
 {
     LIST_FOR_EACH (reader, &lookup->cached->readers, struct tier_reader, partition_node) {
@@ -339,7 +339,7 @@ static void readers_continue(struct tier_lookup *lookup, const struct tier_entry
         const struct tier_entry *next = entry->state == TIER_READY && entry->kind != TIER_BLOCKS
                                             ? tier_cache_blocks(lookup, reader->wanted, reader)
                                             : NULL;
-        if (next == NULL || next->state != TIER_LOADING) {
+        if (next == NULL || next->state != TIER_DOWNLOADING) {
             reader->wanted = -1;
         }
     }
@@ -379,7 +379,7 @@ static uint64_t decoded_bytes(const struct tier_io *io)
     return bytes;
 }
 
-static void load_done(struct tier_io *io)
+static void download_done(struct tier_io *io)
 {
     struct tier_entry *entry = STI_CONTAINER_OF(io, struct tier_entry, io);
     struct brk_tiering *tiering = io->tiering;
@@ -387,14 +387,14 @@ static void load_done(struct tier_io *io)
         !list_shrink(&io->manifest, entry->kind)) {
         io->status = sti_err_set(&io->err, STI_E_NO_MEMORY, "out of memory");
     }
-    bool outdated = io->status != STI_OK && load_failed(entry);
+    bool outdated = io->status != STI_OK && download_failed(entry);
     struct tier_lookup lookup = {.tiering = tiering, .part = entry->part};
     bool tiered = brk_remote_view(entry->part, false, &lookup.view);
     pthread_mutex_lock(&tiering->cache.mu);
     lookup.cached = partition_find(&tiering->cache, entry->part);
     entry->state = io->status == STI_OK ? TIER_READY : TIER_FAILED;
     entry->used_us = lookup.now_us = sti_now_us(tiering->broker->host);
-    if (entry->kind == TIER_BLOCKS) { /* the blocks behind a corrupted one are loaded again */
+    if (entry->kind == TIER_BLOCKS) { /* the blocks behind a corrupted one are downloaded again */
         entry->block_count = io->status == STI_OK ? io->intact : 1;
         entry->end = entry->parent->io.index->ends[entry->block + entry->block_count - 1];
     }
@@ -461,17 +461,18 @@ static void entry_start(struct tier_entry *entry)
     const struct tier_entry *parent = entry->parent;
     int32_t partition = entry->part->index;
     if (tier_store_failure(entry->io.tiering, &entry->io.err) != STI_OK) {
-        tier_continue(&entry->io, STI_E_UNAVAILABLE, load_done);
+        tier_continue(&entry->io, STI_E_UNAVAILABLE, download_done);
     } else if (entry->kind == TIER_BLOCKS) {
         tier_fetch_blocks(&entry->io, parent->folder, partition, &parent->object, parent->io.index,
-                          entry->block, entry->block_count, load_done);
+                          entry->block, entry->block_count, download_done);
     } else {
-        tier_fetch(&entry->io, entry->kind, entry->folder, partition, &entry->object, load_done);
+        tier_fetch(&entry->io, entry->kind, entry->folder, partition, &entry->object,
+                   download_done);
     }
 }
 
-struct tier_entry *tier_cache_load(struct tier_lookup *lookup, struct tier_entry *parent,
-                                   int64_t offset, uint64_t bytes)
+struct tier_entry *tier_cache_download(struct tier_lookup *lookup, struct tier_entry *parent,
+                                       int64_t offset, uint64_t bytes)
 {
     struct brk_tiering *tiering = lookup->tiering;
     struct tier_cache *cache = &tiering->cache;
@@ -494,7 +495,7 @@ struct tier_entry *tier_cache_load(struct tier_lookup *lookup, struct tier_entry
         if (make_room(lookup, entry->client_key_slot, cost)) {
             list_push_back(&lookup->cached->entries, &entry->partition_node);
             entry_place(entry, cost, lookup->now_us);
-            sti_shared_ref(&entry->shared); /* for the load */
+            sti_shared_ref(&entry->shared); /* for the download */
             sti_work_begin(tiering->work);
             entry_start(entry);
             return entry;
@@ -513,21 +514,21 @@ struct tier_entry *tier_cache_blocks(struct tier_lookup *lookup, int64_t offset,
 {
     struct tier_entry *entry = tier_cache_find(lookup, offset, TIER_BLOCKS);
     bool is_last = entry != NULL && (entry->state != TIER_READY || entry->kind == TIER_BLOCKS);
-    return is_last ? entry : tier_cache_load(lookup, entry, offset, tier_reader_piece(reader));
+    return is_last ? entry : tier_cache_download(lookup, entry, offset, tier_reader_piece(reader));
 }
 
 /* ---- expiry ---------------------------------------------------------------------------------- */
 
-/* Free the entries and readers of a partition that have expired, or `all` that are not loading.
- * Returns true if a load has not ended, or has just failed. */
+/* Free the entries and readers of a partition that have expired, or `all` that are not downloading.
+ * Returns true if a download has not ended, or has just failed. */
 static bool partition_expire(struct tier_cache *cache, struct tier_partition *cached,
                              uint64_t now_us, bool all)
 {
     bool busy = false;
     LIST_FOR_EACH_SAFE (entry, &cached->entries, struct tier_entry, partition_node) {
-        busy = busy || entry->state == TIER_LOADING ||
+        busy = busy || entry->state == TIER_DOWNLOADING ||
                (entry->state == TIER_FAILED && now_us <= entry->used_us + FAILURE_US);
-        if (all ? entry->state != TIER_LOADING : entry_is_expired(entry, now_us)) {
+        if (all ? entry->state != TIER_DOWNLOADING : entry_is_expired(entry, now_us)) {
             entry_evict(entry);
         }
     }

@@ -1,6 +1,6 @@
 /* compare_listing.c -- compares a manifest with the objects that the store has for its partition.
  *
- *     load each page -> list each folder -> look for a named object that was not listed
+ *     download each page -> list each folder -> look for a named object that was not listed
  *
  * A sweep, a verification and a restore all begin with this. It reads no records.
  */
@@ -8,13 +8,13 @@
 
 #include "broker/tiering/internal.h"
 
-void tier_survey_clear(struct tier_survey *survey)
+void tier_listing_clear(struct tier_listing *listing)
 {
-    tier_io_clear(&survey->io);
-    tier_manifest_clear(&survey->manifest);
-    free(survey->found);
-    survey->found = NULL;
-    survey->lost = NULL;
+    tier_io_clear(&listing->io);
+    tier_manifest_clear(&listing->manifest);
+    free(listing->found);
+    listing->found = NULL;
+    listing->lost = NULL;
 }
 
 /* Return the entry of the manifest that a listed key belongs to, or NULL. */
@@ -48,7 +48,7 @@ static const struct tier_object *object_find(const struct tier_manifest *manifes
 
 static void key_listed(struct sti_objects_call *call, const char *key, uint64_t len)
 {
-    struct tier_survey *survey = STI_CONTAINER_OF(call, struct tier_survey, io.call);
+    struct tier_listing *listing = STI_CONTAINER_OF(call, struct tier_listing, io.call);
     char folder[CAT_FOLDER_SIZE];
     struct tier_object name;
     enum tier_kind kind;
@@ -56,25 +56,25 @@ static void key_listed(struct sti_objects_call *call, const char *key, uint64_t 
     if (!tier_key_parse(key, &kind, folder, &partition, &name)) {
         return;
     }
-    const struct tier_object *object = object_find(&survey->manifest, kind, folder, &name);
-    if (object == NULL && survey->unnamed != NULL) {
-        survey->unnamed(survey, key, folder, &name);
+    const struct tier_object *object = object_find(&listing->manifest, kind, folder, &name);
+    if (object == NULL && listing->unnamed != NULL) {
+        listing->unnamed(listing, key, folder, &name);
     } else if (object != NULL && (kind != TIER_BLOCKS || len == object->bytes)) {
-        survey->found[object - survey->manifest.objects] |= (uint8_t)(1u << kind);
+        listing->found[object - listing->manifest.objects] |= (uint8_t)(1u << kind);
     }
 }
 
-static void lost_find(struct tier_survey *survey)
+static void lost_find(struct tier_listing *listing)
 {
-    const struct tier_manifest *manifest = &survey->manifest;
-    for (uint32_t i = 0; i < manifest->count && survey->lost == NULL; i++) {
+    const struct tier_manifest *manifest = &listing->manifest;
+    for (uint32_t i = 0; i < manifest->count && listing->lost == NULL; i++) {
         const struct tier_object *object = &manifest->objects[i];
-        bool has_index = (survey->found[i] >> TIER_INDEX & 1u) != 0;
-        bool has_blocks = (survey->found[i] >> TIER_BLOCKS & 1u) != 0;
+        bool has_index = (listing->found[i] >> TIER_INDEX & 1u) != 0;
+        bool has_blocks = (listing->found[i] >> TIER_BLOCKS & 1u) != 0;
         if (object->page_objects == 0 && !(has_index && has_blocks)) {
-            survey->lost = object;
-            survey->io.missing = true; /* or it has another size */
-            tier_key(survey->io.key, has_blocks ? TIER_INDEX : TIER_BLOCKS,
+            listing->lost = object;
+            listing->io.missing = true; /* or it has another size */
+            tier_key(listing->io.key, has_blocks ? TIER_INDEX : TIER_BLOCKS,
                      tier_object_folder(manifest, object), manifest->message->partition, object);
         }
     }
@@ -82,72 +82,72 @@ static void lost_find(struct tier_survey *survey)
 
 static void marker_checked(struct tier_io *io)
 {
-    struct tier_survey *survey = STI_CONTAINER_OF(io, struct tier_survey, io);
+    struct tier_listing *listing = STI_CONTAINER_OF(io, struct tier_listing, io);
     if (io->status == STI_OK) {
-        lost_find(survey);
+        lost_find(listing);
     }
-    survey->done(io);
+    listing->done(io);
 }
 
 static void folder_next(struct tier_io *io)
 {
-    struct tier_survey *survey = STI_CONTAINER_OF(io, struct tier_survey, io);
-    const Streamit__Internal__Manifest *m = survey->manifest.message;
+    struct tier_listing *listing = STI_CONTAINER_OF(io, struct tier_listing, io);
+    const Streamit__Internal__Manifest *m = listing->manifest.message;
     if (io->status != STI_OK) {
-        survey->done(io);
-    } else if (survey->next < m->n_folders) {
-        tier_key(io->key, TIER_BLOCKS, m->folders[survey->next++], m->partition, NULL);
+        listing->done(io);
+    } else if (listing->next < m->n_folders) {
+        tier_key(io->key, TIER_BLOCKS, m->folders[listing->next++], m->partition, NULL);
         tier_list(io, key_listed, folder_next);
     } else {
         tier_confirm(io, marker_checked);
     }
 }
 
-static void page_next(struct tier_survey *survey);
+static void page_next(struct tier_listing *listing);
 
-static void page_loaded(struct tier_io *io)
+static void page_downloaded(struct tier_io *io)
 {
-    struct tier_survey *survey = STI_CONTAINER_OF(io, struct tier_survey, io);
+    struct tier_listing *listing = STI_CONTAINER_OF(io, struct tier_listing, io);
     if (io->status == STI_OK &&
-        !tier_manifest_expand(&survey->manifest, survey->next, &io->manifest)) {
+        !tier_manifest_expand(&listing->manifest, listing->next, &io->manifest)) {
         io->status = sti_err_set(&io->err, STI_E_NO_MEMORY, "out of memory");
     }
     if (io->status == STI_OK) {
-        survey->next += io->manifest.count + 1;
-        page_next(survey);
+        listing->next += io->manifest.count + 1;
+        page_next(listing);
         return;
     }
     if (io->status == STI_E_DATA_LOSS) {
-        survey->lost = &survey->manifest.objects[survey->next];
+        listing->lost = &listing->manifest.objects[listing->next];
         io->status = STI_OK;
     }
-    survey->done(io);
+    listing->done(io);
 }
 
-static void page_next(struct tier_survey *survey)
+static void page_next(struct tier_listing *listing)
 {
-    const struct tier_manifest *manifest = &survey->manifest;
-    struct tier_io *io = &survey->io;
-    while (survey->next < manifest->count && manifest->objects[survey->next].page_objects == 0) {
-        survey->next++;
+    const struct tier_manifest *manifest = &listing->manifest;
+    struct tier_io *io = &listing->io;
+    while (listing->next < manifest->count && manifest->objects[listing->next].page_objects == 0) {
+        listing->next++;
     }
-    if (survey->next < manifest->count) {
-        const struct tier_object *page = &manifest->objects[survey->next];
+    if (listing->next < manifest->count) {
+        const struct tier_object *page = &manifest->objects[listing->next];
         tier_fetch(io, TIER_PAGE, tier_object_folder(manifest, page), manifest->message->partition,
-                   page, page_loaded);
+                   page, page_downloaded);
         return;
     }
-    survey->next = 0;
-    survey->found = calloc(manifest->count + 1u, 1);
+    listing->next = 0;
+    listing->found = calloc(manifest->count + 1u, 1);
     io->status =
-        survey->found != NULL ? STI_OK : sti_err_set(&io->err, STI_E_NO_MEMORY, "out of memory");
+        listing->found != NULL ? STI_OK : sti_err_set(&io->err, STI_E_NO_MEMORY, "out of memory");
     folder_next(io);
 }
 
-void tier_survey(struct tier_survey *survey, tier_step *done)
+void tier_compare_listing(struct tier_listing *listing, tier_step *done)
 {
-    STI_ASSERT(survey->found == NULL && survey->lost == NULL);
-    survey->done = done;
-    survey->next = 0;
-    page_next(survey);
+    STI_ASSERT(listing->found == NULL && listing->lost == NULL);
+    listing->done = done;
+    listing->next = 0;
+    page_next(listing);
 }

@@ -1,6 +1,6 @@
 /* format.c -- the keys of objects, and the encoding of manifests, pages and indexes (FORMAT.md).
  *
- * A key has the version and the leader epoch of the change that wrote it, and a random number. So
+ * A key has the version and the leader epoch of the publish that wrote it, and a random number. So
  * no key is written twice, and a request that arrives late replaces nothing.
  *
  * What is decoded comes from outside the node. It is checked here, so that other files can rely on

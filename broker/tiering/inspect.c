@@ -16,7 +16,7 @@ static struct tier_call *job_of(struct tier_io *io)
 
 static struct tier_worker *worker_of(struct tier_io *io)
 {
-    return STI_CONTAINER_OF(io, struct tier_worker, survey.io);
+    return STI_CONTAINER_OF(io, struct tier_worker, listing.io);
 }
 
 /* ---- listing --------------------------------------------------------------------------------- */
@@ -47,13 +47,13 @@ static struct tier_found *found_of(const struct tier_worker *worker)
     return tier_found_all(worker->job, &count)[worker->item];
 }
 
-static void summary_load(struct tier_worker *worker);
+static void summary_download(struct tier_worker *worker);
 
-static void summary_loaded(struct tier_io *io)
+static void summary_downloaded(struct tier_io *io)
 {
     struct tier_worker *worker = worker_of(io);
     if (io->status == STI_E_DATA_LOSS) {
-        summary_load(worker);
+        summary_download(worker);
         return;
     }
     Streamit__Internal__Manifest *m = io->status == STI_OK ? malloc(sizeof *m) : NULL;
@@ -69,13 +69,13 @@ static void summary_loaded(struct tier_io *io)
     tier_work_done(worker, io->status);
 }
 
-/* Load the newest manifest that can be read. A partition without one is still listed. */
-static void summary_load(struct tier_worker *worker)
+/* Download the newest manifest that can be read. A partition without one is still listed. */
+static void summary_download(struct tier_worker *worker)
 {
     const struct tier_found *found = found_of(worker);
     if (worker->step < found->count) {
-        tier_fetch(&worker->survey.io, TIER_MANIFEST, found->folder, found->partition,
-                   &found->names[worker->step++], summary_loaded);
+        tier_fetch(&worker->listing.io, TIER_MANIFEST, found->folder, found->partition,
+                   &found->names[worker->step++], summary_downloaded);
     } else {
         tier_work_done(worker, STI_OK);
     }
@@ -85,7 +85,7 @@ static void logs_found(struct tier_io *io)
 {
     uint32_t count;
     (void)tier_found_all(job_of(io), &count);
-    tier_fan_out(job_of(io), count, TIER_PARALLEL, summary_load, logs_visit);
+    tier_fan_out(job_of(io), count, TIER_PARALLEL, summary_download, logs_visit);
 }
 
 /* ---- verifying ------------------------------------------------------------------------------- */
@@ -103,7 +103,7 @@ static int row_get(struct tier_worker *worker, struct cat_remote *row, char *fol
     }
     cat_unref(image);
     return exists ? STI_OK
-                  : sti_err_set(&worker->survey.io.err, STI_E_UNKNOWN_TOPIC,
+                  : sti_err_set(&worker->listing.io.err, STI_E_UNKNOWN_TOPIC,
                                 "the remote log of %.150s was deleted meanwhile",
                                 worker->job->call->topic);
 }
@@ -124,12 +124,12 @@ static void partition_begin(struct tier_worker *worker);
 /* End a partition with damage. It is verified again if a sweep may have removed the object. */
 static void partition_damaged(struct tier_worker *worker, int64_t from, int64_t to, bool is_list)
 {
-    struct tier_io *io = &worker->survey.io;
+    struct tier_io *io = &worker->listing.io;
     struct cat_remote row;
     int rc = row_get(worker, &row, NULL);
     bool has_changed = row.nonce != worker->nonce && io->missing;
     if (rc == STI_OK && has_changed && (to <= row.start || (is_list && worker->repeats++ < 2))) {
-        tier_survey_clear(&worker->survey);
+        tier_listing_clear(&worker->listing);
         partition_begin(worker);
         return;
     }
@@ -145,7 +145,7 @@ static void partition_damaged(struct tier_worker *worker, int64_t from, int64_t 
 static void records_next(struct tier_io *io)
 {
     struct tier_worker *worker = worker_of(io);
-    const struct tier_manifest *manifest = &worker->survey.manifest;
+    const struct tier_manifest *manifest = &worker->listing.manifest;
     const struct tier_object *object = &manifest->objects[worker->step];
     tier_index *index = worker->index;
     if (io->status == STI_E_DATA_LOSS) {
@@ -181,10 +181,10 @@ static void records_next(struct tier_io *io)
     }
 }
 
-static void partition_surveyed(struct tier_io *io)
+static void partition_compared(struct tier_io *io)
 {
     struct tier_worker *worker = worker_of(io);
-    const struct tier_object *lost = worker->survey.lost;
+    const struct tier_object *lost = worker->listing.lost;
     if (lost != NULL) {
         partition_damaged(worker, lost->start, lost->end, lost->page_objects > 0);
     } else if ((worker->job->call->flags & STI_REMOTE_RECORDS) != 0) {
@@ -194,7 +194,7 @@ static void partition_surveyed(struct tier_io *io)
     }
 }
 
-static void manifest_loaded(struct tier_io *io)
+static void manifest_downloaded(struct tier_io *io)
 {
     struct tier_worker *worker = worker_of(io);
     if (io->status == STI_E_DATA_LOSS) {
@@ -203,12 +203,12 @@ static void manifest_loaded(struct tier_io *io)
         partition_end(worker, io->status);
     } else {
         tier_manifest_drop_producers(&io->manifest);
-        worker->survey.manifest = io->manifest;
+        worker->listing.manifest = io->manifest;
         io->manifest = (struct tier_manifest){.count = 0};
-        for (uint32_t i = 0; i < worker->survey.manifest.count; i++) {
-            worker->info.objects += MAX(worker->survey.manifest.objects[i].page_objects, 1);
+        for (uint32_t i = 0; i < worker->listing.manifest.count; i++) {
+            worker->info.objects += MAX(worker->listing.manifest.objects[i].page_objects, 1);
         }
-        tier_survey(&worker->survey, partition_surveyed);
+        tier_compare_listing(&worker->listing, partition_compared);
     }
 }
 
@@ -232,8 +232,8 @@ static void partition_begin(struct tier_worker *worker)
     if (rc != STI_OK || row.version == 0) {
         partition_end(worker, rc);
     } else {
-        tier_fetch(&worker->survey.io, TIER_MANIFEST, folder, worker->info.partition, &name,
-                   manifest_loaded);
+        tier_fetch(&worker->listing.io, TIER_MANIFEST, folder, worker->info.partition, &name,
+                   manifest_downloaded);
     }
 }
 

@@ -130,7 +130,7 @@ struct tier_io {
     /* The rest belongs to store.c. */
     struct sti_task task;
     struct list_node node;
-    struct sti_binding objects; /* that has got the call */
+    struct sti_binding objects; /* the instance that runs the call */
     tier_step *next, *after_fetch, *after_marker;
     enum tier_kind kind;
     struct tier_object object;
@@ -139,7 +139,7 @@ struct tier_io {
     uint64_t marker_id;
     uint64_t large_len; /* of a large get that waits for its turn, or has it */
     uint8_t tries, byte;
-    bool is_hurried; /* the deadline of a client has shortened the timeout */
+    bool has_short_timeout; /* the deadline of a client has shortened the timeout */
     struct sti_slice slice;
     char key[TIER_KEY_SIZE], marker[32];
 };
@@ -204,7 +204,7 @@ bool tier_alarms_expire(struct brk_tiering *tiering, uint64_t now_us);
  * @return STI_OK if jobs may start; STI_E_WOULD_BLOCK; or the error of the last probe */
 int tier_store_check(struct brk_tiering *tiering, bool needed, struct sti_err *err);
 /* End the pause between two probes, because a client waits. */
-void tier_store_hurry(struct brk_tiering *tiering);
+void tier_store_probe_now(struct brk_tiering *tiering);
 /* Return the error of the last probe, or STI_OK. */
 int tier_store_failure(struct brk_tiering *tiering, struct sti_err *err);
 /* Cancel all requests, and refuse new ones. */
@@ -214,7 +214,7 @@ void tier_wake(struct brk_tiering *tiering);
 
 /* ---- cache.c, read.c ------------------------------------------------------------------------- */
 
-enum tier_state { TIER_LOADING, TIER_READY, TIER_FAILED };
+enum tier_state { TIER_DOWNLOADING, TIER_READY, TIER_FAILED };
 
 /* The lists of entries, in the order of eviction. Those from TIER_RANK_PINNED on are not evicted. */
 enum tier_rank {
@@ -222,7 +222,7 @@ enum tier_rank {
     TIER_RANK_METADATA, /* manifests, pages and indexes */
     TIER_RANK_AWAITED,
     TIER_RANK_PINNED,
-    TIER_RANK_LOADING,
+    TIER_RANK_DOWNLOADING,
     TIER_RANKS
 };
 
@@ -240,9 +240,10 @@ struct tier_entry {
     int64_t first, end;
     uint64_t cost, pinned, used_us; /* `pinned`: the bytes that count for its client */
     size_t client_key_slot;
-    bool awaited;              /* a client has asked for it, and has not come back for it yet */
-    bool consumed;             /* it was used; blocks: up to their end */
-    struct tier_entry *parent; /* that led to it, referenced; NULL: a manifest, a loaded index */
+    bool awaited;  /* a client has asked for it, and has not come back for it yet */
+    bool consumed; /* it was used; blocks: up to their end */
+    struct tier_entry
+        *parent; /* that led to it, referenced; NULL: a manifest, a downloaded index */
     struct tier_object object;
     char folder[CAT_FOLDER_SIZE];
     size_t block, block_count;
@@ -277,7 +278,7 @@ struct tier_reader {
     int64_t from, next; /* the offsets of its last read */
     int64_t wanted;     /* the offset of that read if it had to wait; else -1 */
     uint64_t owner, window, used_us;
-    bool active; /* it has read recently, and has a share of the cache */
+    bool active; /* it has read recently, and has a part of the cache */
 };
 
 /* One use of the cache. */
@@ -297,13 +298,13 @@ bool tier_cache_lock(struct tier_lookup *lookup);
  * @locks cache.mu held, also for the next four */
 struct tier_entry *tier_cache_find(struct tier_lookup *lookup, int64_t offset,
                                    enum tier_kind kind_max);
-/* Start to load what follows `parent` at `offset`; the manifest if `parent` is NULL.
+/* Start to download what follows `parent` at `offset`; the manifest if `parent` is NULL.
  * @param bytes  of blocks
  * @return the new entry; NULL if there is no room: the partition's fetches are woken later */
-struct tier_entry *tier_cache_load(struct tier_lookup *lookup, struct tier_entry *parent,
-                                   int64_t offset, uint64_t bytes);
-/* Return the blocks that have `offset`, or the entry that must be loaded first; NULL: no room.
- * @param reader  decides how many blocks are loaded; NULL: one */
+struct tier_entry *tier_cache_download(struct tier_lookup *lookup, struct tier_entry *parent,
+                                       int64_t offset, uint64_t bytes);
+/* Return the blocks that have `offset`, or the entry that must be downloaded first; NULL: no room.
+ * @param reader  decides how many blocks are downloaded; NULL: one */
 struct tier_entry *tier_cache_blocks(struct tier_lookup *lookup, int64_t offset,
                                      const struct tier_reader *reader);
 /* Note that a client has got the content or the error of an entry. A failed entry may be freed.
@@ -325,15 +326,15 @@ void tier_cache_wake_one(struct tier_cache *cache);
 /* The function of the ticker. It frees what is idle; after the stop, everything. */
 uint64_t tier_cache_tick(void *ctx);
 
-/* ---- compare_listing.c -------------------------------------------------------------------------------- */
+/* ---- compare_listing.c ----------------------------------------------------------------------- */
 
 /* A comparison of a manifest with the objects that the store has for its partition. */
-struct tier_survey {
+struct tier_listing {
     struct tier_io io; /* must be first */
     /* The input. Afterwards the list has the objects of each page in front of that page. */
     struct tier_manifest manifest;
     /* Optional: gets each listed key that the manifest does not name. It must not block. */
-    void (*unnamed)(struct tier_survey *survey, const char *key, const char *folder,
+    void (*unnamed)(struct tier_listing *listing, const char *key, const char *folder,
                     const struct tier_object *object);
     const struct tier_object *lost; /* the result: the first object that is missing, or NULL */
     /* The rest belongs to compare_listing.c. */
@@ -342,11 +343,11 @@ struct tier_survey {
     uint8_t *found; /* for each object, a bit for each kind */
 };
 
-/* Run a survey. The status is that of a request; an unreadable page is reported in `lost`, and
+/* Run the comparison. The status is that of a request; an unreadable page is reported in `lost`, and
  * nothing is listed then. */
-void tier_survey(struct tier_survey *survey, tier_step *done);
+void tier_compare_listing(struct tier_listing *listing, tier_step *done);
 /* Free the manifest and the results. */
-void tier_survey_clear(struct tier_survey *survey);
+void tier_listing_clear(struct tier_listing *listing);
 
 /* ---- commit.c -------------------------------------------------------------------------------- */
 
@@ -364,7 +365,7 @@ void tier_commit(struct tier_io *io, struct tier_commit *commit, tier_step *next
 /* Cancel the rows that wait, and all later ones. */
 void tier_commits_stop(struct brk_tiering *tiering);
 
-/* ---- upload.c, publish.c ---------------------------------------------------------------------- */
+/* ---- upload.c, publish.c --------------------------------------------------------------------- */
 
 /* The object that is being uploaded. The buffers hold the arrays of its index. */
 struct tier_upload {
@@ -378,15 +379,15 @@ struct tier_upload {
     tier_step *done;
 };
 
-/* The next version of a remote log; on a follower, only the load of its base. */
-struct tier_change {
+/* The next version of a remote log; on a follower, only the download of its base. */
+struct tier_publish {
     struct tier_io io;          /* must be first */
     struct brk_partition *part; /* borrowed from its struct tier_log */
     struct brk_remote_view view;
     /* Inputs. */
     bool checked;           /* the last listing of the manifests is still valid; also a result */
     int64_t upload_end;     /* upload closed segments up to here; -1: nothing */
-    uint16_t attempt;       /* grows with each change of this leader from the same version */
+    uint16_t attempt;       /* grows with each publish of this leader from the same version */
     bool uploads_all;       /* also the active segment */
     int64_t now_ms;         /* for retention by time; -1: the clock is not trusted */
     _Atomic uint32_t *slot; /* counts the job while it uses the store */
@@ -422,23 +423,23 @@ struct tier_change {
 /* Upload one object with the batches from the new row's end on that begin below `limit`, and add it
  * to the manifest. It ends with their local segment at the latest.
  * Statuses: those of a request and of storage's `read`. */
-void tier_upload(struct tier_change *change, int64_t limit, tier_step *done);
+void tier_upload(struct tier_publish *publish, int64_t limit, tier_step *done);
 /* Advance the new row over the batches that end at or below `offset`, without an upload. Blocks.
  * @return STI_OK, or an error of storage's `headers` */
-int tier_skip(struct tier_change *change, int64_t offset, struct sti_err *err);
+int tier_skip(struct tier_publish *publish, int64_t offset, struct sti_err *err);
 /* True if the local segment that has `offset` is closed, and ends at or below `limit`. */
 bool tier_segment_is_closed(struct brk_partition *part, int64_t offset, int64_t limit);
 /* True if retention drops the first object of a row. */
 bool tier_is_expired(const struct brk_remote_view *view, const struct cat_remote *row,
                      int64_t now_ms);
 /* Start a job whose inputs are set. It sets `ended` and io.status last; then the caller frees it. */
-void tier_change_start(struct tier_change *change);
+void tier_publish_start(struct tier_publish *publish);
 
 /* ---- sweep.c --------------------------------------------------------------------------------- */
 
 /* The removal of objects that a partition no longer needs, or of a deleted remote log. */
 struct tier_sweep {
-    struct tier_survey survey;   /* must be first */
+    struct tier_listing listing; /* must be first */
     struct brk_partition *part;  /* borrowed; NULL for a deleted log */
     struct brk_remote_view view; /* its row names the manifest to go by */
     char folder[CAT_FOLDER_SIZE];
@@ -457,7 +458,7 @@ struct tier_sweep {
     struct brk_proposal proposal;
 };
 
-/* Start a job whose inputs are set. It ends like that of tier_change_start. */
+/* Start a job whose inputs are set. It ends like that of tier_publish_start. */
 void tier_sweep_start(struct tier_sweep *sweep);
 
 /* ---- scan.c, restore.c ----------------------------------------------------------------------- */
@@ -481,7 +482,7 @@ struct tier_call;
 
 /* One of the jobs that share the items of a call. */
 struct tier_worker {
-    struct tier_survey survey; /* must be first */
+    struct tier_listing listing; /* must be first */
     struct tier_call *job;
     uint32_t item;
     uint32_t step;    /* 0 at the start of an item */
@@ -554,7 +555,7 @@ struct brk_tiering {
     struct brk_proposal_queue commits;
     struct brk_ticker ticker;
     _Atomic bool started;
-    _Atomic uint32_t log_count, uploads, loads, calls;
+    _Atomic uint32_t log_count, uploads, downloads, calls;
     _Atomic uint64_t alarm_until_us[TIER_ALARMS]; /* /ready shows it until then; 0: not shown */
     pthread_mutex_t mu;                           /* a leaf, for `arrivals` */
     struct list arrivals;

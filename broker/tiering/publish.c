@@ -1,15 +1,16 @@
-/* publish.c -- writes and commits the next version of a remote log, or loads the base of a replica.
+/* publish.c -- writes and commits the next version of a remote log, or downloads the base of a
+ * replica.
  *
- *     list the manifests -> load the manifest -> drop objects -> upload -> write a page
+ *     list the manifests -> download the manifest -> drop objects -> upload -> write a page
  *         -> write the manifest -> check the marker -> commit -> take it as the base
  *
- * A follower only loads the manifest, and takes its state. A leader first lists the manifests, unless
- * its own commit was the last thing that it did. A newer one may be a change that was never
+ * A follower only downloads the manifest, and takes its state. A leader first lists the manifests,
+ * unless its own commit was the last thing that it did. A newer one may be a publish that was never
  * committed, or the cluster state may be old; nothing tells these apart. If the local log continues
  * that manifest, the leader *adopts* it. Otherwise the store may have the only copy of its records.
  * The leader then *sets it aside* as a log of its own, and goes on with a higher version.
  *
- * A change deletes nothing in the store, even after a failure. sweep.c removes what no committed
+ * A publish deletes nothing in the store, even after a failure. sweep.c removes what no committed
  * manifest names.
  */
 #include <inttypes.h>
@@ -18,42 +19,42 @@
 #include "broker/tiering/internal.h"
 #include "streamit/fault.h"
 
-/* The limits of one change, so that replicas can trim while a backlog is uploaded. */
+/* The limits of one publish, so that replicas can trim while a backlog is uploaded. */
 enum { OBJECTS_MAX = 64, BYTES_MAX = 3 * TIER_OBJECT_BYTES, TIGHT_BYTES_MAX = 64 << 20 };
 enum { KEPT_MAX = 1000 /* ranges of versions in a manifest; beyond it, the last range grows */ };
 
-static struct tier_change *change_of(struct tier_io *io)
+static struct tier_publish *publish_of(struct tier_io *io)
 {
-    return STI_CONTAINER_OF(io, struct tier_change, io);
+    return STI_CONTAINER_OF(io, struct tier_publish, io);
 }
 
-static struct cat_remote *row_of(struct tier_change *change)
+static struct cat_remote *row_of(struct tier_publish *publish)
 {
-    return &change->commit.value.row;
+    return &publish->commit.value.row;
 }
 
 /* Let the next job use the store. */
-static void slot_leave(struct tier_change *change)
+static void slot_leave(struct tier_publish *publish)
 {
-    if (change->slot != NULL) {
-        atomic_fetch_sub(change->slot, 1);
-        change->slot = NULL;
+    if (publish->slot != NULL) {
+        atomic_fetch_sub(publish->slot, 1);
+        publish->slot = NULL;
     }
 }
 
-static void change_end(struct tier_io *io)
+static void publish_end(struct tier_io *io)
 {
-    struct tier_change *change = change_of(io);
+    struct tier_publish *publish = publish_of(io);
     struct brk_tiering *tiering = io->tiering;
     tier_io_clear(io);
-    tier_manifest_clear(&change->manifest);
-    tier_manifest_clear(&change->left);
-    producers_clear(&change->producers);
-    free(change->epochs.data);
-    free(change->epoch_starts.data);
-    free(change->state.producers.data);
-    slot_leave(change);
-    atomic_store(&change->ended, true);
+    tier_manifest_clear(&publish->manifest);
+    tier_manifest_clear(&publish->left);
+    producers_clear(&publish->producers);
+    free(publish->epochs.data);
+    free(publish->epoch_starts.data);
+    free(publish->state.producers.data);
+    slot_leave(publish);
+    atomic_store(&publish->ended, true);
     tier_wake(tiering);
     sti_work_end(tiering->work);
 }
@@ -63,7 +64,7 @@ static bool has_failed(struct tier_io *io)
 {
     bool failed = io->status != STI_OK;
     if (failed) {
-        change_end(io);
+        publish_end(io);
     }
     return failed;
 }
@@ -72,29 +73,29 @@ static bool has_failed(struct tier_io *io)
 
 static void offer_done(struct brk_base_offer *offer, bool taken)
 {
-    struct tier_change *change = STI_CONTAINER_OF(offer, struct tier_change, offer);
+    struct tier_publish *publish = STI_CONTAINER_OF(offer, struct tier_publish, offer);
     /* This only delays the next attempt; nothing is wrong with the store. */
-    sti_err_set(&change->io.err, STI_E_WOULD_BLOCK,
+    sti_err_set(&publish->io.err, STI_E_WOULD_BLOCK,
                 "%.80s-%d: its last uploaded batch is corrupted in the local log",
-                change->part->topic, change->part->index);
-    tier_continue(&change->io, taken ? STI_OK : STI_E_WOULD_BLOCK, change_end);
+                publish->part->topic, publish->part->index);
+    tier_continue(&publish->io, taken ? STI_OK : STI_E_WOULD_BLOCK, publish_end);
 }
 
-static void base_offer(struct tier_change *change, const Streamit__Internal__RemoteState *state)
+static void base_offer(struct tier_publish *publish, const Streamit__Internal__RemoteState *state)
 {
-    change->offer =
-        (struct brk_base_offer){.part = change->part, .state = state, .done = offer_done};
-    if (!brk_base_offer(&change->offer)) {
-        offer_done(&change->offer, false);
+    publish->offer =
+        (struct brk_base_offer){.part = publish->part, .state = state, .done = offer_done};
+    if (!brk_base_offer(&publish->offer)) {
+        offer_done(&publish->offer, false);
     }
 }
 
 /* ---- writing and committing ------------------------------------------------------------------ */
 
-static void kept_report(const struct tier_change *change)
+static void kept_report(const struct tier_publish *publish)
 {
-    const struct brk_partition *part = change->part;
-    const char *id = strrchr(change->aside, '.');
+    const struct brk_partition *part = publish->part;
+    const char *id = strrchr(publish->aside, '.');
     char message[320];
     (void)snprintf(
         message, sizeof message,
@@ -103,47 +104,47 @@ static void kept_report(const struct tier_change *change)
         part->topic, part->index, id != NULL ? " under the id " : "", id != NULL ? id + 1 : "");
     sti_log(part->broker->host, STI_LOG_ERROR | STI_LOG_EVERY, "remote_log_set_aside", message,
             STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
-            STI_F_UINT("first_version", change->kept.after + 1),
-            STI_F_UINT("last_version", change->kept.last));
-    tier_alarm(change->io.tiering, TIER_ALARM_SET_ASIDE, message);
+            STI_F_UINT("first_version", publish->kept.after + 1),
+            STI_F_UINT("last_version", publish->kept.last));
+    tier_alarm(publish->io.tiering, TIER_ALARM_SET_ASIDE, message);
 }
 
 static void committed(struct tier_io *io)
 {
-    struct tier_change *change = change_of(io);
-    const struct cat_remote *row = row_of(change);
+    struct tier_publish *publish = publish_of(io);
+    const struct cat_remote *row = row_of(publish);
     if (has_failed(io)) {
         return;
     }
     STI_CRASH_POINT("tiering.after_commit");
-    change->checked = true;
-    if (change->rebuilt) {
+    publish->checked = true;
+    if (publish->rebuilt) {
         sti_log(io->tiering->broker->host, STI_LOG_WARN | STI_LOG_EVERY, "remote_log_rebuilt",
                 "a manifest was missing or corrupted: the local log had all records, and they were "
                 "uploaded again. The old objects stay in the store",
-                STI_F_STR("topic", change->part->topic),
-                STI_F_INT("partition", change->part->index));
-    } else if (change->kept.last > 0) {
-        kept_report(change);
+                STI_F_STR("topic", publish->part->topic),
+                STI_F_INT("partition", publish->part->index));
+    } else if (publish->kept.last > 0) {
+        kept_report(publish);
     }
-    sti_log(io->tiering->broker->host, change->adopted ? STI_LOG_INFO : STI_LOG_DEBUG,
-            change->adopted ? "remote_log_adopted" : "remote_log_changed",
-            change->adopted ? "the object store had a newer manifest than the cluster state: the "
-                              "remote log continues from it"
-                            : "committed a new version of the remote log",
-            STI_F_STR("topic", change->part->topic), STI_F_INT("partition", change->part->index),
+    sti_log(io->tiering->broker->host, publish->adopted ? STI_LOG_INFO : STI_LOG_DEBUG,
+            publish->adopted ? "remote_log_adopted" : "remote_log_changed",
+            publish->adopted ? "the object store had a newer manifest than the cluster state: the "
+                               "remote log continues from it"
+                             : "committed a new version of the remote log",
+            STI_F_STR("topic", publish->part->topic), STI_F_INT("partition", publish->part->index),
             STI_F_UINT("version", row->version), STI_F_INT("log_start", row->start),
             STI_F_INT("remote_end", row->end));
-    base_offer(change, &change->state);
+    base_offer(publish, &publish->state);
 }
 
 static void store_confirmed(struct tier_io *io)
 {
-    struct tier_change *change = change_of(io);
+    struct tier_publish *publish = publish_of(io);
     if (!has_failed(io)) {
-        slot_leave(change);
+        slot_leave(publish);
         tier_wake(io->tiering);
-        tier_commit(io, &change->commit, committed);
+        tier_commit(io, &publish->commit, committed);
     }
 }
 
@@ -152,7 +153,7 @@ static void manifest_written(struct tier_io *io)
     if (!has_failed(io)) {
         STI_CRASH_POINT("tiering.after_manifest");
         tier_io_clear(io);
-        tier_manifest_clear(&change_of(io)->manifest);
+        tier_manifest_clear(&publish_of(io)->manifest);
         tier_confirm(io, store_confirmed); /* a folder may have been unmounted meanwhile */
     }
 }
@@ -164,10 +165,10 @@ static int64_t age_timestamp(const struct tier_object *object)
 }
 
 /* Set the fields of the new row that are derived from its objects. */
-static void row_summarize(struct tier_change *change)
+static void row_summarize(struct tier_publish *publish)
 {
-    const struct tier_manifest *manifest = &change->manifest;
-    struct cat_remote *row = row_of(change);
+    const struct tier_manifest *manifest = &publish->manifest;
+    struct cat_remote *row = row_of(publish);
     row->bytes = 0;
     row->max_timestamp = -1;
     for (uint32_t i = 0; i < manifest->count; i++) {
@@ -178,28 +179,28 @@ static void row_summarize(struct tier_change *change)
     row->first_timestamp = manifest->count > 0 ? age_timestamp(&manifest->objects[0]) : -1;
 }
 
-/* Complete change->state, without what has expired or was deleted. Returns false if out of memory. */
-static bool state_finish(struct tier_change *change)
+/* Complete publish->state, without what has expired or was deleted. Returns false if out of memory. */
+static bool state_finish(struct tier_publish *publish)
 {
-    Streamit__Internal__RemoteState *state = &change->state;
-    const struct cat_remote *row = row_of(change);
+    Streamit__Internal__RemoteState *state = &publish->state;
+    const struct cat_remote *row = row_of(publish);
     const struct producers_end end = {row->end, row->last_epoch, state->last_crc};
-    int64_t idle_ms = (int64_t)change->limits.idle_max_s * 1000, idle_end = 0;
-    for (uint32_t i = 0; change->now_ms >= 0 && i < change->manifest.count &&
-                         change->manifest.objects[i].time_ms < change->now_ms - idle_ms;
+    int64_t idle_ms = (int64_t)publish->limits.idle_max_s * 1000, idle_end = 0;
+    for (uint32_t i = 0; publish->now_ms >= 0 && i < publish->manifest.count &&
+                         publish->manifest.objects[i].time_ms < publish->now_ms - idle_ms;
          i++) {
-        idle_end = change->manifest.objects[i].end;
+        idle_end = publish->manifest.objects[i].end;
     }
-    producers_forget(&change->producers, &change->limits, idle_end);
-    state->producers.data = producers_save(&change->producers, &end, &state->producers.len);
-    producers_clear(&change->producers);
+    producers_forget(&publish->producers, &publish->limits, idle_end);
+    state->producers.data = producers_save(&publish->producers, &end, &state->producers.len);
+    producers_clear(&publish->producers);
     state->end = row->end;
-    state->generation = change->view.generation;
+    state->generation = publish->view.generation;
     state->nonce = row->nonce;
-    state->epochs = (int32_t *)(void *)change->epochs.data;
-    state->epoch_starts = (int64_t *)(void *)change->epoch_starts.data;
-    state->n_epochs = change->epochs.len / sizeof *state->epochs;
-    if (state->producers.data == NULL || change->epochs.failed || change->epoch_starts.failed) {
+    state->epochs = (int32_t *)(void *)publish->epochs.data;
+    state->epoch_starts = (int64_t *)(void *)publish->epoch_starts.data;
+    state->n_epochs = publish->epochs.len / sizeof *state->epochs;
+    if (state->producers.data == NULL || publish->epochs.failed || publish->epoch_starts.failed) {
         return false;
     }
     for (; state->n_epochs > 1 && state->epoch_starts[1] < row->start; state->n_epochs--) {
@@ -210,10 +211,10 @@ static bool state_finish(struct tier_change *change)
     return true;
 }
 
-/* The newest manifest that the change has read, or NULL. It lists all versions kept so far. */
-static const Streamit__Internal__Manifest *newest_read(const struct tier_change *change)
+/* The newest manifest that the publish has read, or NULL. It lists all versions kept so far. */
+static const Streamit__Internal__Manifest *newest_read(const struct tier_publish *publish)
 {
-    return change->left.message != NULL ? change->left.message : change->manifest.message;
+    return publish->left.message != NULL ? publish->left.message : publish->manifest.message;
 }
 
 /* Keep all versions of the folders that the topic has taken over. Only an earlier manifest could
@@ -240,9 +241,9 @@ static void taken_keep(Streamit__Internal__Manifest *m)
 }
 
 /* Set m->kept, which the caller frees. It is NULL if memory has run out. */
-static void kept_fill(struct tier_change *change, Streamit__Internal__Manifest *m)
+static void kept_fill(struct tier_publish *publish, Streamit__Internal__Manifest *m)
 {
-    const Streamit__Internal__Manifest *old = newest_read(change);
+    const Streamit__Internal__Manifest *old = newest_read(publish);
     size_t count = old != NULL ? old->n_kept : 0;
     if (old == NULL) {
         taken_keep(m);
@@ -252,32 +253,32 @@ static void kept_fill(struct tier_change *change, Streamit__Internal__Manifest *
     for (; m->kept != NULL && m->n_kept < count; m->n_kept++) {
         m->kept[m->n_kept] = old->kept[m->n_kept];
     }
-    if (m->kept == NULL || change->kept.last == 0) {
+    if (m->kept == NULL || publish->kept.last == 0) {
         return;
     }
-    if (count >= KEPT_MAX && strcmp(m->kept[count - 1]->folder, change->folder) == 0) {
+    if (count >= KEPT_MAX && strcmp(m->kept[count - 1]->folder, publish->folder) == 0) {
         m->n_kept--;
-        change->kept.after = MIN(change->kept.after, m->kept[m->n_kept]->after);
+        publish->kept.after = MIN(publish->kept.after, m->kept[m->n_kept]->after);
     }
-    m->kept[m->n_kept++] = &change->kept;
+    m->kept[m->n_kept++] = &publish->kept;
 }
 
 /* Encode the manifest with the settings of the topic. Returns NULL if out of memory. */
-static uint8_t *manifest_encode(struct tier_change *change, const struct cat_topic *topic,
+static uint8_t *manifest_encode(struct tier_publish *publish, const struct cat_topic *topic,
                                 size_t *len)
 {
     static const char *const keys[] = {"retention.ms", "retention.bytes"};
-    const int64_t values[] = {change->view.retention_ms, change->view.retention_bytes};
-    char texts[2][UNITS_TEXT_MAX], *folder = change->folder;
-    const Streamit__Internal__Manifest *old = change->manifest.message;
+    const int64_t values[] = {publish->view.retention_ms, publish->view.retention_bytes};
+    char texts[2][UNITS_TEXT_MAX], *folder = publish->folder;
+    const Streamit__Internal__Manifest *old = publish->manifest.message;
     Streamit__Internal__Manifest m = STREAMIT__INTERNAL__MANIFEST__INIT;
-    m.topic = change->part->topic;
-    m.partition = change->part->index;
+    m.topic = publish->part->topic;
+    m.partition = publish->part->index;
     m.partition_count = topic->partition_count;
     m.n_folders = old != NULL ? old->n_folders : 1;
     m.folders = old != NULL ? old->folders : &folder;
     m.taken = (char *)(uintptr_t)topic->taken;
-    m.state = &change->state;
+    m.state = &publish->state;
     m.state->settings_crc = cat_settings_crc(topic);
     m.settings = cat_alloc_rows(topic->setting_count + 2u, sizeof **m.settings);
     for (uint32_t i = 0; m.settings != NULL && i < topic->setting_count + 2u; i++) {
@@ -293,11 +294,11 @@ static uint8_t *manifest_encode(struct tier_change *change, const struct cat_top
         to->key = (char *)(uintptr_t)setting.key;
         to->value = (char *)(uintptr_t)setting.value;
     }
-    kept_fill(change, &m);
-    uint8_t *data = m.settings == NULL || m.kept == NULL || !state_finish(change)
+    kept_fill(publish, &m);
+    uint8_t *data = m.settings == NULL || m.kept == NULL || !state_finish(publish)
                         ? NULL
-                        : tier_manifest_encode(&m, row_of(change), change->manifest.objects,
-                                               change->manifest.count, len);
+                        : tier_manifest_encode(&m, row_of(publish), publish->manifest.objects,
+                                               publish->manifest.count, len);
     free(m.settings);
     free((void *)m.kept);
     return data;
@@ -305,50 +306,50 @@ static uint8_t *manifest_encode(struct tier_change *change, const struct cat_top
 
 /* True if the log that was read is still the leader's. A restore may use even a manifest that was
  * never committed. */
-static bool is_current(const struct tier_change *change)
+static bool is_current(const struct tier_publish *publish)
 {
     struct brk_remote_view now;
-    return brk_remote_view(change->part, false, &now) && now.leads &&
-           now.generation == change->view.generation &&
-           now.log_generation == change->view.log_generation &&
-           (now.row.version > 0 || now.local_start == change->view.local_start);
+    return brk_remote_view(publish->part, false, &now) && now.leads &&
+           now.generation == publish->view.generation &&
+           now.log_generation == publish->view.log_generation &&
+           (now.row.version > 0 || now.local_start == publish->view.local_start);
 }
 
-/* Write a copy of change->left into change->aside, where a restore finds it as a log of its own. */
-static void aside_write(struct tier_change *change, tier_step *next)
+/* Write a copy of publish->left into publish->aside, where a restore finds it as a log of its own. */
+static void aside_write(struct tier_publish *publish, tier_step *next)
 {
-    Streamit__Internal__Manifest m = *change->left.message;
+    Streamit__Internal__Manifest m = *publish->left.message;
     Streamit__Internal__RemoteState state = *m.state;
-    struct cat_remote row = change->left.row;
+    struct cat_remote row = publish->left.row;
     char **folders = (char **)calloc(m.n_folders + 1, sizeof *folders), nothing[] = "";
     uint8_t *data = NULL;
     size_t len = 0;
-    state.nonce = row.nonce = row_of(change)->nonce; /* no key is written twice */
+    state.nonce = row.nonce = row_of(publish)->nonce; /* no key is written twice */
     m.state = &state;
     m.taken = nothing;
     if (folders != NULL) {
         memcpy((void *)folders, (const void *)m.folders, m.n_folders * sizeof *folders);
-        folders[m.n_folders++] = change->aside;
+        folders[m.n_folders++] = publish->aside;
         m.folders = folders;
-        data = tier_manifest_encode(&m, &row, change->left.objects, change->left.count, &len);
+        data = tier_manifest_encode(&m, &row, publish->left.objects, publish->left.count, &len);
     }
     free((void *)folders);
     const struct tier_object name = tier_name_of(&row);
-    tier_key(change->io.key, TIER_MANIFEST, change->aside, change->part->index, &name);
-    tier_put_data(&change->io, data, len, next);
+    tier_key(publish->io.key, TIER_MANIFEST, publish->aside, publish->part->index, &name);
+    tier_put_data(&publish->io, data, len, next);
 }
 
 static void aside_listed(struct sti_objects_call *call, const char *key, uint64_t len)
 {
-    struct tier_change *change = STI_CONTAINER_OF(call, struct tier_change, io.call);
+    struct tier_publish *publish = STI_CONTAINER_OF(call, struct tier_publish, io.call);
     char folder[CAT_FOLDER_SIZE];
     struct tier_object name;
     enum tier_kind kind;
     int32_t partition;
     (void)len;
     if (tier_key_parse(key, &kind, folder, &partition, &name) &&
-        name.version != change->left.row.version) {
-        change->aside_is_used = true;
+        name.version != publish->left.row.version) {
+        publish->aside_is_used = true;
     }
 }
 
@@ -358,45 +359,45 @@ static void manifest_write(struct tier_io *io);
  * the numbers have no gap, which the removal of a deleted log relies on. */
 static void aside_find(struct tier_io *io)
 {
-    struct tier_change *change = change_of(io);
+    struct tier_publish *publish = publish_of(io);
     if (has_failed(io)) {
         return;
     }
-    if (change->aside_number > 0 && !change->aside_is_used) {
-        aside_write(change, manifest_write);
+    if (publish->aside_number > 0 && !publish->aside_is_used) {
+        aside_write(publish, manifest_write);
         return;
     }
-    change->aside_is_used = false;
-    tier_aside_folder(change->folder, ++change->aside_number, change->aside);
-    tier_key(io->key, TIER_MANIFEST, change->aside, change->part->index, NULL);
+    publish->aside_is_used = false;
+    tier_aside_folder(publish->folder, ++publish->aside_number, publish->aside);
+    tier_key(io->key, TIER_MANIFEST, publish->aside, publish->part->index, NULL);
     tier_list(io, aside_listed, aside_find);
 }
 
 static void manifest_write(struct tier_io *io)
 {
-    struct tier_change *change = change_of(io);
-    const struct tier_object name = tier_name_of(row_of(change));
+    struct tier_publish *publish = publish_of(io);
+    const struct tier_object name = tier_name_of(row_of(publish));
     size_t len = 0;
     if (has_failed(io)) {
         return;
     }
-    if (change->left.message != NULL && change->aside[0] == '\0') {
+    if (publish->left.message != NULL && publish->aside[0] == '\0') {
         aside_find(io);
         return;
     }
-    change->checked = false; /* the put may take effect even if the change fails */
-    row_summarize(change);
+    publish->checked = false; /* the put may take effect even if the publish fails */
+    row_summarize(publish);
     const struct cat_image *image = cat_get(io->tiering->broker->catalog);
-    const struct cat_topic *topic = cat_find_id(image, change->part->topic_id);
-    bool current = topic != NULL && is_current(change);
-    uint8_t *data = current ? manifest_encode(change, topic, &len) : NULL;
+    const struct cat_topic *topic = cat_find_id(image, publish->part->topic_id);
+    bool current = topic != NULL && is_current(publish);
+    uint8_t *data = current ? manifest_encode(publish, topic, &len) : NULL;
     cat_unref(image);
     if (!current) {
-        tier_continue(io, STI_E_STALE_EPOCH, change_end);
+        tier_continue(io, STI_E_STALE_EPOCH, publish_end);
         return;
     }
     STI_CRASH_POINT("tiering.after_index");
-    tier_key(io->key, TIER_MANIFEST, change->folder, change->part->index, &name);
+    tier_key(io->key, TIER_MANIFEST, publish->folder, publish->part->index, &name);
     /* The replicas delete their records after the commit, so the manifest must be readable. */
     struct tier_manifest decoded = {.count = 0};
     if (data != NULL && (len > TIER_MANIFEST_BYTES ||
@@ -404,7 +405,7 @@ static void manifest_write(struct tier_io *io)
         free(data);
         sti_err_set(&io->err, STI_E_RESOURCE_EXHAUSTED,
                     "%.200s is not written, because it could not be decoded", io->key);
-        tier_continue(io, STI_E_RESOURCE_EXHAUSTED, change_end);
+        tier_continue(io, STI_E_RESOURCE_EXHAUSTED, publish_end);
         return;
     }
     tier_manifest_clear(&decoded);
@@ -413,20 +414,20 @@ static void manifest_write(struct tier_io *io)
 
 /* Move the newest objects into a page if the manifest has twice as many as a page takes. The older
  * ones stay, because retention needs them next. */
-static void page_write(struct tier_change *change)
+static void page_write(struct tier_publish *publish)
 {
-    struct tier_manifest *manifest = &change->manifest;
-    struct tier_io *io = &change->io;
+    struct tier_manifest *manifest = &publish->manifest;
+    struct tier_io *io = &publish->io;
     uint32_t size = io->tiering->page_objects, plain = 0, run = 0;
     for (uint32_t i = 0; i < manifest->count; i++) {
         plain += manifest->objects[i].page_objects == 0;
         run = manifest->objects[i].page_objects == 0 ? run + 1 : 0;
     }
-    if (run < size || plain < 2 * size || change->object_count == 0) {
+    if (run < size || plain < 2 * size || publish->object_count == 0) {
         manifest_write(io);
         return;
     }
-    /* A change adds several objects, so the run may be longer than a page. */
+    /* A publish adds several objects, so the run may be longer than a page. */
     uint32_t count = run == plain ? size : run;
     struct tier_object *first = &manifest->objects[manifest->count - count];
     struct tier_object page = first[count - 1];
@@ -442,42 +443,42 @@ static void page_write(struct tier_change *change)
         tier_manifest_encode(&head, &(struct cat_remote){.nonce = page.nonce}, first, count, &len);
     *first = page;
     manifest->count -= count - 1;
-    tier_key(io->key, TIER_PAGE, change->folder, change->part->index, &page);
+    tier_key(io->key, TIER_PAGE, publish->folder, publish->part->index, &page);
     tier_put_data(io, data, len, manifest_write);
 }
 
 /* ---- uploading and dropping ------------------------------------------------------------------ */
 
-/* True if the change may upload one more object. A failure loses all of them, so each further
+/* True if the publish may upload one more object. A failure loses all of them, so each further
  * attempt takes fewer. */
-static bool has_room(const struct tier_change *change)
+static bool has_room(const struct tier_publish *publish)
 {
-    uint32_t objects_max = (uint32_t)OBJECTS_MAX >> 2 * MIN(change->attempt, 3);
-    uint64_t bytes_max = brk_disk_is_tight(change->part->disk) ? TIGHT_BYTES_MAX : BYTES_MAX;
-    return change->object_count < objects_max && change->object_bytes < bytes_max;
+    uint32_t objects_max = (uint32_t)OBJECTS_MAX >> 2 * MIN(publish->attempt, 3);
+    uint64_t bytes_max = brk_disk_is_tight(publish->part->disk) ? TIGHT_BYTES_MAX : BYTES_MAX;
+    return publish->object_count < objects_max && publish->object_bytes < bytes_max;
 }
 
 static void upload_next(struct tier_io *io)
 {
-    struct tier_change *change = change_of(io);
-    const struct cat_remote *row = row_of(change);
+    struct tier_publish *publish = publish_of(io);
+    const struct cat_remote *row = row_of(publish);
     if (has_failed(io)) {
         return;
     }
     if (row->end < row->start) { /* a deletion has split this batch */
-        tier_upload(change, row->start, upload_next);
-    } else if (row->end < change->view.row.end) { /* the remote end never moves back */
-        tier_upload(change, change->view.row.end, upload_next);
-    } else if (row->end < change->upload_end && has_room(change) &&
-               (change->uploads_all ||
-                tier_segment_is_closed(change->part, row->end, change->upload_end))) {
-        tier_upload(change, change->upload_end, upload_next);
-    } else if (row->start != change->old_start || row->end != change->old_end ||
-               (change->epochs.len > 0 &&
-                (change->adopted || change->kept.last > 0 || change->view.outdated))) {
-        page_write(change);
+        tier_upload(publish, row->start, upload_next);
+    } else if (row->end < publish->view.row.end) { /* the remote end never moves back */
+        tier_upload(publish, publish->view.row.end, upload_next);
+    } else if (row->end < publish->upload_end && has_room(publish) &&
+               (publish->uploads_all ||
+                tier_segment_is_closed(publish->part, row->end, publish->upload_end))) {
+        tier_upload(publish, publish->upload_end, upload_next);
+    } else if (row->start != publish->old_start || row->end != publish->old_end ||
+               (publish->epochs.len > 0 &&
+                (publish->adopted || publish->kept.last > 0 || publish->view.outdated))) {
+        page_write(publish);
     } else {
-        change_end(io);
+        publish_end(io);
     }
 }
 
@@ -490,21 +491,21 @@ bool tier_is_expired(const struct brk_remote_view *view, const struct cat_remote
                                now_ms - row->first_timestamp > view->retention_ms));
 }
 
-static bool needs_page(const struct tier_change *change, const struct tier_object *object)
+static bool needs_page(const struct tier_publish *publish, const struct tier_object *object)
 {
-    return object->page_objects > 0 && object->end != change->lost_page_end;
+    return object->page_objects > 0 && object->end != publish->lost_page_end;
 }
 
 static void objects_drop(struct tier_io *io);
 
-static void first_page_loaded(struct tier_io *io)
+static void first_page_downloaded(struct tier_io *io)
 {
-    struct tier_change *change = change_of(io);
-    struct tier_manifest *manifest = &change->manifest;
+    struct tier_publish *publish = publish_of(io);
+    struct tier_manifest *manifest = &publish->manifest;
     if (io->status == STI_E_DATA_LOSS) {
-        tier_report_damage(io, change->part->topic, change->part->index, row_of(change)->start,
+        tier_report_damage(io, publish->part->topic, publish->part->index, row_of(publish)->start,
                            manifest->objects[0].end);
-        change->lost_page_end = manifest->objects[0].end;
+        publish->lost_page_end = manifest->objects[0].end;
         io->status = STI_OK;
     } else if (io->status == STI_OK) {
         memmove(manifest->objects, manifest->objects + 1,
@@ -520,19 +521,19 @@ static void first_page_loaded(struct tier_io *io)
  * replaced by its objects. If it cannot be read, it stays, and expires like one object. */
 static void objects_drop(struct tier_io *io)
 {
-    struct tier_change *change = change_of(io);
-    struct tier_manifest *manifest = &change->manifest;
-    struct cat_remote *row = row_of(change);
+    struct tier_publish *publish = publish_of(io);
+    struct tier_manifest *manifest = &publish->manifest;
+    struct cat_remote *row = row_of(publish);
     uint32_t dropped = 0;
     if (has_failed(io)) {
         return;
     }
-    for (row_summarize(change); dropped < manifest->count; dropped++) {
+    for (row_summarize(publish); dropped < manifest->count; dropped++) {
         const struct tier_object *object = &manifest->objects[dropped];
         row->first_bytes = object->bytes;
         row->first_timestamp = age_timestamp(object);
-        if (object->end > row->start &&
-            (needs_page(change, object) || !tier_is_expired(&change->view, row, change->now_ms))) {
+        if (object->end > row->start && (needs_page(publish, object) ||
+                                         !tier_is_expired(&publish->view, row, publish->now_ms))) {
             break;
         }
         row->start = MAX(row->start, object->end);
@@ -543,72 +544,72 @@ static void objects_drop(struct tier_io *io)
         memmove(manifest->objects, manifest->objects + dropped,
                 manifest->count * sizeof *manifest->objects);
     }
-    if (manifest->count > 0 && needs_page(change, &manifest->objects[0])) {
+    if (manifest->count > 0 && needs_page(publish, &manifest->objects[0])) {
         tier_fetch(io, TIER_PAGE, tier_object_folder(manifest, &manifest->objects[0]),
-                   change->part->index, &manifest->objects[0], first_page_loaded);
+                   publish->part->index, &manifest->objects[0], first_page_downloaded);
     } else {
         upload_next(io);
     }
 }
 
-/* Begin the next version from change->manifest, which is empty if the remote log begins. */
-static int version_begin(struct tier_change *change, struct sti_err *err)
+/* Begin the next version from publish->manifest, which is empty if the remote log begins. */
+static int version_begin(struct tier_publish *publish, struct sti_err *err)
 {
-    const struct sti_host *host = change->io.tiering->broker->host;
-    const Streamit__Internal__Manifest *old = change->manifest.message;
-    const struct brk_remote_view *view = &change->view;
-    struct cat_commit *commit = &change->commit.value;
+    const struct sti_host *host = publish->io.tiering->broker->host;
+    const Streamit__Internal__Manifest *old = publish->manifest.message;
+    const struct brk_remote_view *view = &publish->view;
+    struct cat_commit *commit = &publish->commit.value;
     struct producers_end end;
-    *commit = (struct cat_commit){.partition = change->part->index,
+    *commit = (struct cat_commit){.partition = publish->part->index,
                                   .generation = view->generation,
                                   .replaces = view->row.version,
-                                  .row = change->manifest.row};
-    memcpy(commit->id, change->part->topic_id, sizeof commit->id);
+                                  .row = publish->manifest.row};
+    memcpy(commit->id, publish->part->topic_id, sizeof commit->id);
     if (old == NULL) {
         commit->row.start = commit->row.end = view->local_start;
         commit->row.last_epoch = -1;
     }
-    change->old_start = commit->row.start;
-    change->old_end = commit->row.end;
+    publish->old_start = commit->row.start;
+    publish->old_end = commit->row.end;
     commit->row.start = MAX(commit->row.start, view->row.start);
-    commit->row.version = MAX(commit->row.version, change->kept.last) + 1;
+    commit->row.version = MAX(commit->row.version, publish->kept.last) + 1;
     commit->row.epoch = view->leader_epoch;
-    commit->row.time_ms = brk_clock_stamp(change->part->broker);
+    commit->row.time_ms = brk_clock_stamp(publish->part->broker);
     host->random(host->ctx, &commit->row.nonce, sizeof commit->row.nonce);
     /* Only the last manifest of one version and epoch can be committed, so it must be the newest. */
-    commit->row.nonce = (uint64_t)change->attempt << 48 | commit->row.nonce >> 16;
+    commit->row.nonce = (uint64_t)publish->attempt << 48 | commit->row.nonce >> 16;
     if (old == NULL && view->row.version > 0 && view->local_start == view->row.end) {
         const int64_t last = view->row.end - 1; /* the log begins again, and may get no batch */
         commit->row.last_epoch = view->row.last_epoch;
-        buffer_put(&change->epochs, &view->row.last_epoch, sizeof view->row.last_epoch);
-        buffer_put(&change->epoch_starts, &last, sizeof last);
+        buffer_put(&publish->epochs, &view->row.last_epoch, sizeof view->row.last_epoch);
+        buffer_put(&publish->epoch_starts, &last, sizeof last);
     }
     if (old == NULL) {
         return STI_OK;
     }
     const Streamit__Internal__RemoteState *state = old->state;
-    change->state.last_crc = state->last_crc;
-    buffer_put(&change->epochs, state->epochs, state->n_epochs * sizeof *state->epochs);
-    buffer_put(&change->epoch_starts, state->epoch_starts,
+    publish->state.last_crc = state->last_crc;
+    buffer_put(&publish->epochs, state->epochs, state->n_epochs * sizeof *state->epochs);
+    buffer_put(&publish->epoch_starts, state->epoch_starts,
                state->n_epochs * sizeof *state->epoch_starts);
     int rc = state->producers.len == 0
                  ? STI_OK
-                 : producers_load(&change->producers, &change->limits, state->producers.data,
+                 : producers_load(&publish->producers, &publish->limits, state->producers.data,
                                   state->producers.len, 0, &end);
     /* Like a replica, go on without producers that cannot be decoded. */
     return rc == STI_E_NO_MEMORY ? sti_err_set(err, rc, "out of memory") : STI_OK;
 }
 
 /* Refuse a version that no node can read, or whose kept versions an older leader would sweep. */
-static int version_check(struct tier_change *change, struct sti_err *err)
+static int version_check(struct tier_publish *publish, struct sti_err *err)
 {
-    const struct brk_partition *part = change->part;
-    if (row_of(change)->version > TIER_VERSION_MAX) {
+    const struct brk_partition *part = publish->part;
+    if (row_of(publish)->version > TIER_VERSION_MAX) {
         return sti_err_set(err, STI_E_PRECONDITION,
                            "%.80s-%d: its remote log has reached the highest version", part->topic,
                            part->index);
     }
-    if (change->kept.last == 0) {
+    if (publish->kept.last == 0) {
         return STI_OK;
     }
     const struct cat_image *image = cat_get(part->broker->catalog);
@@ -622,21 +623,21 @@ static int version_check(struct tier_change *change, struct sti_err *err)
 
 static void version_plan(struct tier_io *io)
 {
-    struct tier_change *change = change_of(io);
-    struct cat_remote *row = row_of(change);
-    int64_t deleted = MAX(change->view.goals[BRK_GOAL_DELETE], change->view.row.start);
-    io->status = version_begin(change, &io->err);
+    struct tier_publish *publish = publish_of(io);
+    struct cat_remote *row = row_of(publish);
+    int64_t deleted = MAX(publish->view.goals[BRK_GOAL_DELETE], publish->view.row.start);
+    io->status = version_begin(publish, &io->err);
     if (io->status == STI_OK) {
-        io->status = version_check(change, &io->err);
+        io->status = version_check(publish, &io->err);
     }
     if (io->status == STI_OK && deleted > row->end) {
-        io->status = tier_skip(change, deleted, &io->err);
+        io->status = tier_skip(publish, deleted, &io->err);
     }
     row->start = MAX(row->start, deleted);
     objects_drop(io);
 }
 
-/* ---- loading --------------------------------------------------------------------------------- */
+/* ---- downloading ----------------------------------------------------------------------------- */
 
 /* Read the header of the local batch before `end`. Its epoch is -1 if there is none.
  * @return false if the log is not open */
@@ -652,20 +653,20 @@ static bool header_before(struct brk_partition *part, int64_t end, struct sti_ba
 }
 
 /* Keep the versions above `after` that the store has now. The next version is higher. */
-static void versions_keep(struct tier_change *change, uint64_t after)
+static void versions_keep(struct tier_publish *publish, uint64_t after)
 {
-    streamit__internal__kept_versions__init(&change->kept);
-    change->kept.folder = change->folder;
-    change->kept.after = after;
-    change->kept.last = MAX(change->newest.version, change->view.row.version);
+    streamit__internal__kept_versions__init(&publish->kept);
+    publish->kept.folder = publish->folder;
+    publish->kept.after = after;
+    publish->kept.last = MAX(publish->newest.version, publish->view.row.version);
 }
 
 /* Begin the remote log again at the local start, and keep all that the store has. */
-static void log_restart(struct tier_change *change)
+static void log_restart(struct tier_publish *publish)
 {
-    versions_keep(change, 0);
-    tier_manifest_clear(&change->manifest);
-    version_plan(&change->io);
+    versions_keep(publish, 0);
+    tier_manifest_clear(&publish->manifest);
+    version_plan(&publish->io);
 }
 
 static void manifests_list(struct tier_io *io);
@@ -674,42 +675,42 @@ static void manifests_list(struct tier_io *io);
  * given up only on request, because somebody may still put the manifest back. */
 static void manifest_lost(struct tier_io *io)
 {
-    struct tier_change *change = change_of(io);
-    const struct brk_remote_view *view = &change->view;
+    struct tier_publish *publish = publish_of(io);
+    const struct brk_remote_view *view = &publish->view;
     int64_t deleted = view->goals[BRK_GOAL_DELETE];
     struct brk_remote_view now;
-    change->checked = false;
+    publish->checked = false;
     bool is_local = view->leads && view->local_start <= MAX(view->row.start, deleted);
     bool deletes_all = deleted >= view->row.end && deleted > view->row.start;
-    if (is_local && !change->has_listed) {
+    if (is_local && !publish->has_listed) {
         manifests_list(io);
         return;
     }
-    if (is_local && !deletes_all && brk_stable_offset_load(change->part) < view->row.end) {
-        tier_continue(io, STI_E_WOULD_BLOCK, change_end); /* a new leader cannot upload them yet */
+    if (is_local && !deletes_all && brk_stable_offset_load(publish->part) < view->row.end) {
+        tier_continue(io, STI_E_WOULD_BLOCK, publish_end); /* a new leader cannot upload them yet */
         return;
     }
-    if (change->has_listed && (is_local || deletes_all)) {
-        change->rebuilt = view->local_start <= view->row.start && change->kept.last == 0;
-        log_restart(change);
+    if (publish->has_listed && (is_local || deletes_all)) {
+        publish->rebuilt = view->local_start <= view->row.start && publish->kept.last == 0;
+        log_restart(publish);
         return;
     }
-    if (brk_remote_view(change->part, false, &now) && now.row.nonce == view->row.nonce &&
+    if (brk_remote_view(publish->part, false, &now) && now.row.nonce == view->row.nonce &&
         now.generation == view->generation && view->leads &&
-        (change->has_listed || !io->missing)) { /* another leader may have swept it */
-        tier_report_damage(io, change->part->topic, change->part->index, view->row.start,
+        (publish->has_listed || !io->missing)) { /* another leader may have swept it */
+        tier_report_damage(io, publish->part->topic, publish->part->index, view->row.start,
                            view->row.end);
     }
-    change_end(io);
+    publish_end(io);
 }
 
 /* Make the manifest of the row from a later one, by cutting that at the remote end. It has no
  * producers. io->manifest is the later one, or the page in it that spans the remote end. */
 static void manifest_cut(struct tier_io *io)
 {
-    struct tier_change *change = change_of(io);
-    struct tier_manifest *manifest = &change->manifest;
-    const struct cat_remote *row = &change->view.row;
+    struct tier_publish *publish = publish_of(io);
+    struct tier_manifest *manifest = &publish->manifest;
+    const struct cat_remote *row = &publish->view.row;
     if (io->status == STI_OK && manifest->message == NULL) {
         *manifest = io->manifest;
         io->manifest = (struct tier_manifest){.count = 0};
@@ -718,7 +719,7 @@ static void manifest_cut(struct tier_io *io)
         io->status = sti_err_set(&io->err, STI_E_NO_MEMORY, "out of memory");
     }
     if (io->status != STI_OK) {
-        (io->status == STI_E_DATA_LOSS ? manifest_lost : change_end)(io);
+        (io->status == STI_E_DATA_LOSS ? manifest_lost : publish_end)(io);
         return;
     }
     while (manifest->count > 0 && (manifest->row.start >= row->end ||
@@ -728,7 +729,7 @@ static void manifest_cut(struct tier_io *io)
     const struct tier_object *last =
         manifest->count > 0 ? &manifest->objects[manifest->count - 1] : NULL;
     if (last != NULL && last->end > row->end && last->page_objects > 0) {
-        tier_fetch(io, TIER_PAGE, tier_object_folder(manifest, last), change->part->index, last,
+        tier_fetch(io, TIER_PAGE, tier_object_folder(manifest, last), publish->part->index, last,
                    manifest_cut);
         return;
     }
@@ -742,14 +743,14 @@ static void manifest_cut(struct tier_io *io)
         state->epoch_starts[0] = row->end - 1;
     } else if (last->end != row->end || state->epochs[state->n_epochs - 1] != row->last_epoch) {
         const struct tier_object name = tier_name_of(row);
-        tier_key(io->key, TIER_MANIFEST, change->folder, change->part->index, &name);
+        tier_key(io->key, TIER_MANIFEST, publish->folder, publish->part->index, &name);
         io->missing = true;
         io->status = sti_err_set(&io->err, STI_E_DATA_LOSS, "missing: %.200s", io->key);
         manifest_lost(io);
         return;
     }
     struct sti_batch_header header;
-    (void)header_before(change->part, row->end, &header);
+    (void)header_before(publish->part, row->end, &header);
     state->last_crc = header.crc;
     state->producers.len = 0;
     int64_t start = last == NULL ? row->end : manifest->row.start;
@@ -758,37 +759,38 @@ static void manifest_cut(struct tier_io *io)
     version_plan(io);
 }
 
-static void manifest_loaded(struct tier_io *io)
+static void manifest_downloaded(struct tier_io *io)
 {
-    struct tier_change *change = change_of(io);
-    const struct brk_remote_view *view = &change->view;
-    if (io->status == STI_E_DATA_LOSS && change->next.version > 0) { /* it was swept since */
-        tier_fetch(io, TIER_MANIFEST, change->folder, change->part->index, &change->next,
+    struct tier_publish *publish = publish_of(io);
+    const struct brk_remote_view *view = &publish->view;
+    if (io->status == STI_E_DATA_LOSS && publish->next.version > 0) { /* it was swept since */
+        tier_fetch(io, TIER_MANIFEST, publish->folder, publish->part->index, &publish->next,
                    manifest_cut);
         return;
     }
     if (io->status != STI_OK) {
-        (io->status == STI_E_DATA_LOSS ? manifest_lost : change_end)(io);
+        (io->status == STI_E_DATA_LOSS ? manifest_lost : publish_end)(io);
         return;
     }
-    brk_remote_doubt(change->part, view->row.nonce, false);
-    change->manifest = io->manifest;
+    brk_remote_doubt(publish->part, view->row.nonce, false);
+    publish->manifest = io->manifest;
     io->manifest = (struct tier_manifest){.count = 0};
     if (!view->leads || view->wants_base) {
-        base_offer(change, change->manifest.message->state);
+        base_offer(publish, publish->manifest.message->state);
     } else {
         version_plan(io);
     }
 }
 
-static void manifest_load(struct tier_io *io)
+static void manifest_download(struct tier_io *io)
 {
-    struct tier_change *change = change_of(io);
-    const struct tier_object name = tier_name_of(&change->view.row);
+    struct tier_publish *publish = publish_of(io);
+    const struct tier_object name = tier_name_of(&publish->view.row);
     if (name.version == 0) {
         version_plan(io);
     } else {
-        tier_fetch(io, TIER_MANIFEST, change->folder, change->part->index, &name, manifest_loaded);
+        tier_fetch(io, TIER_MANIFEST, publish->folder, publish->part->index, &name,
+                   manifest_downloaded);
     }
 }
 
@@ -801,12 +803,12 @@ static bool has_gap(const struct brk_remote_view *view)
 /* True if the local log has the last batch of a manifest, or begins behind it. That batch was below
  * a high watermark once. The present one may be lower until the followers have a base again.
  * @param header  of the local batch before the end of the manifest */
-static bool log_continues(const struct tier_change *change, const struct tier_manifest *manifest,
+static bool log_continues(const struct tier_publish *publish, const struct tier_manifest *manifest,
                           const struct sti_batch_header *header)
 {
     /* The epochs of an old cluster state may have been used for other records. */
-    return manifest->row.end >= change->view.row.end &&
-           (manifest->row.end == change->view.local_start ||
+    return manifest->row.end >= publish->view.row.end &&
+           (manifest->row.end == publish->view.local_start ||
             (header->leader_epoch == manifest->row.last_epoch &&
              header->crc == manifest->message->state->last_crc));
 }
@@ -828,99 +830,99 @@ static bool retention_is_old(const struct brk_remote_view *view, const struct ti
     return false;
 }
 
-static void adopted_loaded(struct tier_io *io)
+static void adopted_downloaded(struct tier_io *io)
 {
-    struct tier_change *change = change_of(io);
+    struct tier_publish *publish = publish_of(io);
     if (!has_failed(io)) {
-        change->adopted = true;
-        change->manifest = io->manifest;
+        publish->adopted = true;
+        publish->manifest = io->manifest;
         io->manifest = (struct tier_manifest){.count = 0};
         version_plan(io);
     }
 }
 
-static void newest_loaded(struct tier_io *io)
+static void newest_downloaded(struct tier_io *io)
 {
-    struct tier_change *change = change_of(io);
-    const struct brk_remote_view *view = &change->view;
+    struct tier_publish *publish = publish_of(io);
+    const struct brk_remote_view *view = &publish->view;
     struct sti_batch_header header;
-    if (io->status == STI_OK && !header_before(change->part, io->manifest.row.end, &header)) {
+    if (io->status == STI_OK && !header_before(publish->part, io->manifest.row.end, &header)) {
         io->status = STI_E_STALE_EPOCH;
     }
     if (io->status != STI_E_DATA_LOSS && has_failed(io)) {
         return;
     }
-    bool adopts = io->status == STI_OK && log_continues(change, &io->manifest, &header);
+    bool adopts = io->status == STI_OK && log_continues(publish, &io->manifest, &header);
     bool keeps_all = retention_is_old(view, &io->manifest);
     if (adopts && !keeps_all) {
-        adopted_loaded(io);
+        adopted_downloaded(io);
         return;
     }
-    change->left = io->manifest;
+    publish->left = io->manifest;
     io->manifest = (struct tier_manifest){.count = 0};
-    versions_keep(change, keeps_all ? 0 : view->row.version);
+    versions_keep(publish, keeps_all ? 0 : view->row.version);
     if (adopts) {
-        tier_fetch(io, TIER_MANIFEST, change->folder, change->part->index, &change->newest,
-                   adopted_loaded);
+        tier_fetch(io, TIER_MANIFEST, publish->folder, publish->part->index, &publish->newest,
+                   adopted_downloaded);
     } else if (!has_gap(view)) {
-        change->checked = view->row.version == 0; /* there may be nothing to commit yet */
-        manifest_load(io);
+        publish->checked = view->row.version == 0; /* there may be nothing to commit yet */
+        manifest_download(io);
     } else {
         /* A manifest needs the epoch of its last batch, so this cannot wait for a full segment. */
-        change->upload_end = view->stopped ? -1 : brk_stable_offset_load(change->part);
-        change->uploads_all = true;
-        if (MAX(change->upload_end, view->goals[BRK_GOAL_DELETE]) > view->local_start) {
-            log_restart(change);
+        publish->upload_end = view->stopped ? -1 : brk_stable_offset_load(publish->part);
+        publish->uploads_all = true;
+        if (MAX(publish->upload_end, view->goals[BRK_GOAL_DELETE]) > view->local_start) {
+            log_restart(publish);
             return;
         }
         io->status = sti_err_set(&io->err, STI_E_PRECONDITION,
                                  "%.80s-%d: its log begins above the remote end; the remote log "
                                  "begins again with the next upload",
-                                 change->part->topic, change->part->index);
-        change_end(io);
+                                 publish->part->topic, publish->part->index);
+        publish_end(io);
     }
 }
 
 /* The cluster state of this node is now newer than the listing. */
 static void state_confirmed(struct tier_io *io)
 {
-    struct tier_change *change = change_of(io);
+    struct tier_publish *publish = publish_of(io);
     const struct cat_image *image = cat_get(io->tiering->broker->catalog);
-    const struct cat_topic *topic = cat_find_id(image, change->part->topic_id);
-    int32_t index = change->part->index;
+    const struct cat_topic *topic = cat_find_id(image, publish->part->topic_id);
+    int32_t index = publish->part->index;
     bool leads = io->status == STI_OK && topic != NULL && topic->remotes != NULL &&
-                 topic->remote_generation == change->view.generation &&
-                 topic->remotes[index].version == change->view.row.version &&
-                 topic->partitions[index].leader_epoch == change->view.leader_epoch;
+                 topic->remote_generation == publish->view.generation &&
+                 topic->remotes[index].version == publish->view.row.version &&
+                 topic->partitions[index].leader_epoch == publish->view.leader_epoch;
     cat_unref(image);
     if (leads) {
-        tier_fetch(io, TIER_MANIFEST, change->folder, index, &change->newest, newest_loaded);
+        tier_fetch(io, TIER_MANIFEST, publish->folder, index, &publish->newest, newest_downloaded);
     } else {
-        tier_continue(io, STI_E_STALE_EPOCH, change_end);
+        tier_continue(io, STI_E_STALE_EPOCH, publish_end);
     }
 }
 
 static void state_proposed(struct brk_proposal *proposal, int status, const struct sti_err *err)
 {
     (void)err;
-    tier_continue(&STI_CONTAINER_OF(proposal, struct tier_change, proposal)->io, status,
+    tier_continue(&STI_CONTAINER_OF(proposal, struct tier_publish, proposal)->io, status,
                   state_confirmed);
 }
 
 /* A leader that was replaced would take the manifests of its successor for those of a lost history.
  * So it first commits a command without effect: the end of a removal that does not exist. */
-static void state_confirm(struct tier_change *change)
+static void state_confirm(struct tier_publish *publish)
 {
     size_t len = 0;
     uint8_t *command = cat_encode_store(0, "-", &len);
-    change->proposal.done = state_proposed;
-    brk_propose(change->io.tiering->broker, &change->proposal, STI_PROPOSAL_FREES_SPACE, command,
+    publish->proposal.done = state_proposed;
+    brk_propose(publish->io.tiering->broker, &publish->proposal, STI_PROPOSAL_FREES_SPACE, command,
                 len);
 }
 
 static void manifest_listed(struct sti_objects_call *call, const char *key, uint64_t len)
 {
-    struct tier_change *change = STI_CONTAINER_OF(call, struct tier_change, io.call);
+    struct tier_publish *publish = STI_CONTAINER_OF(call, struct tier_publish, io.call);
     char folder[CAT_FOLDER_SIZE];
     struct tier_object name;
     enum tier_kind kind;
@@ -928,30 +930,30 @@ static void manifest_listed(struct sti_objects_call *call, const char *key, uint
     (void)len;
     /* A stray key must not use up the versions. Those that may follow the row always count. */
     if (tier_key_parse(key, &kind, folder, &partition, &name) &&
-        name.version <= MAX(TIER_VERSION_MAX / 2, change->view.row.version + UINT32_MAX)) {
-        change->newest = tier_is_newer(&name, &change->newest) ? name : change->newest;
-        if (name.version > change->view.row.version &&
-            (change->next.version == 0 || tier_is_newer(&change->next, &name))) {
-            change->next = name;
+        name.version <= MAX(TIER_VERSION_MAX / 2, publish->view.row.version + UINT32_MAX)) {
+        publish->newest = tier_is_newer(&name, &publish->newest) ? name : publish->newest;
+        if (name.version > publish->view.row.version &&
+            (publish->next.version == 0 || tier_is_newer(&publish->next, &name))) {
+            publish->next = name;
         }
     }
 }
 
 static void manifests_listed(struct tier_io *io)
 {
-    struct tier_change *change = change_of(io);
-    const struct cat_remote *row = &change->view.row;
+    struct tier_publish *publish = publish_of(io);
+    const struct cat_remote *row = &publish->view.row;
     if (has_failed(io)) {
         return;
     }
-    change->has_listed = true;
-    bool is_ahead = change->newest.version > row->version;
-    change->newest = is_ahead ? change->newest : tier_name_of(row);
-    change->checked = !is_ahead && !has_gap(&change->view);
-    if (change->checked) {
-        manifest_load(io);
+    publish->has_listed = true;
+    bool is_ahead = publish->newest.version > row->version;
+    publish->newest = is_ahead ? publish->newest : tier_name_of(row);
+    publish->checked = !is_ahead && !has_gap(&publish->view);
+    if (publish->checked) {
+        manifest_download(io);
     } else {
-        state_confirm(change);
+        state_confirm(publish);
     }
 }
 
@@ -965,24 +967,24 @@ static void listing_confirm(struct tier_io *io)
 
 static void manifests_list(struct tier_io *io)
 {
-    struct tier_change *change = change_of(io);
-    tier_key(io->key, TIER_MANIFEST, change->folder, change->part->index, NULL);
+    struct tier_publish *publish = publish_of(io);
+    tier_key(io->key, TIER_MANIFEST, publish->folder, publish->part->index, NULL);
     tier_list(io, manifest_listed, listing_confirm);
 }
 
-void tier_change_start(struct tier_change *change)
+void tier_publish_start(struct tier_publish *publish)
 {
-    struct brk_partition *part = change->part;
-    tier_folder_of(part, change->view.generation, change->folder);
-    streamit__internal__remote_state__init(&change->state);
-    change->limits =
+    struct brk_partition *part = publish->part;
+    tier_folder_of(part, publish->view.generation, publish->folder);
+    streamit__internal__remote_state__init(&publish->state);
+    publish->limits =
         (struct producers_limits){.max = atomic_load(&part->config.producers_max),
                                   .idle_max_s = atomic_load(&part->config.producer_idle_max_s)};
-    atomic_fetch_add(change->slot, 1);
-    sti_work_begin(change->io.tiering->work);
+    atomic_fetch_add(publish->slot, 1);
+    sti_work_begin(publish->io.tiering->work);
     /* Until this leader has committed, a manifest of the one before it may still arrive. */
-    const struct brk_remote_view *view = &change->view;
+    const struct brk_remote_view *view = &publish->view;
     bool lists =
-        !change->checked || view->row.version == 0 || view->row.epoch != view->leader_epoch;
-    tier_continue(&change->io, STI_OK, view->leads && lists ? manifests_list : manifest_load);
+        !publish->checked || view->row.version == 0 || view->row.epoch != view->leader_epoch;
+    tier_continue(&publish->io, STI_OK, view->leads && lists ? manifests_list : manifest_download);
 }

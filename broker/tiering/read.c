@@ -71,7 +71,7 @@ static void read_ahead(struct tier_lookup *lookup, const struct tier_reader *rea
     if (entry->kind == TIER_BLOCKS && entry->parent->end < end && piece > TIER_BLOCK_BYTES) {
         struct tier_entry *next = tier_cache_find(lookup, entry->parent->end, TIER_INDEX);
         if (next == NULL || (next->state == TIER_READY && next->kind < TIER_INDEX)) {
-            (void)tier_cache_load(lookup, next, entry->parent->end, 0);
+            (void)tier_cache_download(lookup, next, entry->parent->end, 0);
         }
     }
 }
@@ -92,7 +92,7 @@ static void reader_advance(const struct tier_lookup *lookup, struct tier_reader 
 
 /* ---- reading --------------------------------------------------------------------------------- */
 
-/* Fill `op` from blocks, whose batches were checked when they were loaded. */
+/* Fill `op` from blocks, whose batches were checked when they were downloaded. */
 static void blocks_read(struct tier_entry *entry, struct sti_storage_read *op,
                         const struct brk_remote_read *more)
 {
@@ -153,7 +153,7 @@ static int range_check(const struct tier_lookup *lookup, bool tiered, int64_t of
                              part->topic, part->index, (long long)offset);
 }
 
-/* Find the blocks that have `offset`, or start to load them. *out has a reference with STI_OK. */
+/* Find the blocks that have `offset`, or start to download them. *out has a reference with STI_OK. */
 static int blocks_acquire(struct tier_lookup *lookup, int64_t offset, bool searches,
                           struct tier_entry **out, struct sti_err *err)
 {
@@ -257,7 +257,7 @@ int brk_remote_find_time(struct brk_partition *part, uint64_t owner, int64_t tim
             break;
         }
         if (*offset == before) {
-            rc = entry_status(&lookup, tier_cache_load(&lookup, entry, *offset, 0), err);
+            rc = entry_status(&lookup, tier_cache_download(&lookup, entry, *offset, 0), err);
         }
     }
     pthread_mutex_unlock(&lookup.tiering->cache.mu);

@@ -34,7 +34,7 @@ static struct tier_call *job_of(struct tier_io *io)
 
 static struct tier_worker *worker_of(struct tier_io *io)
 {
-    return STI_CONTAINER_OF(io, struct tier_worker, survey.io);
+    return STI_CONTAINER_OF(io, struct tier_worker, listing.io);
 }
 
 static struct tier_found *found_of(const struct tier_worker *worker)
@@ -54,9 +54,9 @@ static void manifest_remove(struct tier_worker *worker)
     const struct tier_restore *restore = worker->job->restore;
     int32_t partition = found_of(worker)->partition;
     const struct tier_object name = tier_name_of(&restore->rows[partition]);
-    worker->survey.io.request = NULL;
-    tier_key(worker->survey.io.key, TIER_MANIFEST, restore->folder, partition, &name);
-    tier_remove(&worker->survey.io, work_end);
+    worker->listing.io.request = NULL;
+    tier_key(worker->listing.io.key, TIER_MANIFEST, restore->folder, partition, &name);
+    tier_remove(&worker->listing.io, work_end);
 }
 
 static void undone(struct tier_io *io)
@@ -154,8 +154,8 @@ static void manifest_write(struct tier_worker *worker)
     }
     free((void *)folders);
     free((void *)kept);
-    tier_key(worker->survey.io.key, TIER_MANIFEST, restore->folder, found->partition, &name);
-    tier_put_data(&worker->survey.io, data, len, work_end);
+    tier_key(worker->listing.io.key, TIER_MANIFEST, restore->folder, found->partition, &name);
+    tier_put_data(&worker->listing.io, data, len, work_end);
 }
 
 /* The manifest that was written last; it has the newest settings. */
@@ -411,15 +411,15 @@ static void manifests_chosen(struct tier_io *io)
 
 static void candidate_next(struct tier_worker *worker);
 
-/* Take the surveyed manifest for its partition. The objects of its pages are removed again. */
+/* Take the listing_compared manifest for its partition. The objects of its pages are removed again. */
 static void candidate_take(struct tier_worker *worker)
 {
     struct tier_found *found = found_of(worker);
-    struct tier_manifest *manifest = &worker->survey.manifest;
+    struct tier_manifest *manifest = &worker->listing.manifest;
     uint32_t kept = 0, objects = 0;
     for (uint32_t i = 0; i < manifest->count; i++) {
         const struct tier_object *object = &manifest->objects[i];
-        /* A page follows its objects, unless the survey has ended at it or before it. */
+        /* A page follows its objects, unless the comparison has ended at it or before it. */
         bool expanded =
             object->page_objects > 0 && i > 0 && manifest->objects[i - 1].end == object->end;
         objects += expanded ? 0 : MAX(object->page_objects, 1);
@@ -445,11 +445,11 @@ static void candidate_take(struct tier_worker *worker)
     }
 }
 
-static void candidate_surveyed(struct tier_io *io)
+static void candidate_compared(struct tier_io *io)
 {
     struct tier_worker *worker = worker_of(io);
     struct tier_found *found = found_of(worker);
-    const struct tier_object *lost = worker->survey.lost;
+    const struct tier_object *lost = worker->listing.lost;
     if (io->status != STI_OK || lost == NULL) {
         if (io->status == STI_OK) {
             candidate_take(worker);
@@ -462,18 +462,18 @@ static void candidate_surveyed(struct tier_io *io)
         candidate_take(worker);
         found->info.err = worker->step > 1 ? found->info.err : io->err;
     }
-    tier_survey_clear(&worker->survey);
+    tier_listing_clear(&worker->listing);
     candidate_next(worker);
 }
 
-static void candidate_loaded(struct tier_io *io)
+static void candidate_downloaded(struct tier_io *io)
 {
     struct tier_worker *worker = worker_of(io);
     if (io->status == STI_OK && io->manifest.message->partition == found_of(worker)->partition) {
         tier_manifest_drop_producers(&io->manifest);
-        worker->survey.manifest = io->manifest;
+        worker->listing.manifest = io->manifest;
         io->manifest = (struct tier_manifest){.count = 0};
-        tier_survey(&worker->survey, candidate_surveyed);
+        tier_compare_listing(&worker->listing, candidate_compared);
     } else if (io->status == STI_OK || io->status == STI_E_DATA_LOSS) {
         candidate_next(worker);
     } else {
@@ -484,10 +484,10 @@ static void candidate_loaded(struct tier_io *io)
 static void candidate_next(struct tier_worker *worker)
 {
     const struct tier_found *found = found_of(worker);
-    struct tier_io *io = &worker->survey.io;
+    struct tier_io *io = &worker->listing.io;
     if (worker->step < found->count) {
         tier_fetch(io, TIER_MANIFEST, found->folder, found->partition,
-                   &found->names[worker->step++], candidate_loaded);
+                   &found->names[worker->step++], candidate_downloaded);
     } else if (found->manifest.message != NULL) {
         tier_work_done(worker, STI_OK);
     } else {

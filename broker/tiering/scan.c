@@ -181,7 +181,7 @@ void tier_describe(struct broker *broker, struct tier_found *const *found, uint3
 
 static void item_next(struct tier_io *io)
 {
-    struct tier_worker *worker = STI_CONTAINER_OF(io, struct tier_worker, survey.io);
+    struct tier_worker *worker = STI_CONTAINER_OF(io, struct tier_worker, listing.io);
     struct tier_call *job = worker->job;
     pthread_mutex_lock(&job->mu);
     if (io->status != STI_OK && job->io.status == STI_OK) {
@@ -206,10 +206,10 @@ static void item_next(struct tier_io *io)
 
 void tier_work_done(struct tier_worker *worker, int status)
 {
-    tier_survey_clear(&worker->survey);
+    tier_listing_clear(&worker->listing);
     streamit__internal__remote_index__free_unpacked(worker->index, NULL);
     worker->index = NULL;
-    tier_continue(&worker->survey.io, status, item_next);
+    tier_continue(&worker->listing.io, status, item_next);
 }
 
 void tier_fan_out(struct tier_call *job, uint32_t count, uint32_t parallel,
@@ -232,8 +232,8 @@ void tier_fan_out(struct tier_call *job, uint32_t count, uint32_t parallel,
     }
     for (uint32_t i = 0; i < made; i++) { /* the job lives until its last worker has started */
         workers[i]->job = job;
-        workers[i]->survey.io.tiering = job->io.tiering;
-        workers[i]->survey.io.request = job->io.request;
-        tier_continue(&workers[i]->survey.io, STI_OK, item_next);
+        workers[i]->listing.io.tiering = job->io.tiering;
+        workers[i]->listing.io.request = job->io.request;
+        tier_continue(&workers[i]->listing.io, STI_OK, item_next);
     }
 }

@@ -60,7 +60,8 @@ static void call_done(struct sti_objects_call *call, int status, const struct st
 {
     struct tier_io *io = STI_CONTAINER_OF(call, struct tier_io, call);
     struct brk_tiering *tiering = io->tiering;
-    bool failed = status == STI_E_UNAVAILABLE || (status == STI_E_TIMED_OUT && !io->is_hurried);
+    bool failed =
+        status == STI_E_UNAVAILABLE || (status == STI_E_TIMED_OUT && !io->has_short_timeout);
     pthread_mutex_lock(&tiering->store.mu);
     list_remove(&io->node);
     tiering->store.ready = tiering->store.ready && !failed;
@@ -84,7 +85,7 @@ static void call_start(struct tier_io *io, enum operation operation, tier_step *
     int rc = io->request == NULL ? STI_OK : brk_request_status_at(io->request, now_us);
     if (rc == STI_OK) {
         uint64_t left_ms = (brk_deadline_us(io->request) - now_us) / 1000 + 1;
-        io->is_hurried = left_ms < io->call.timeout_ms;
+        io->has_short_timeout = left_ms < io->call.timeout_ms;
         io->call.timeout_ms = (uint32_t)MIN(io->call.timeout_ms, left_ms);
     }
     io->call.struct_size = sizeof io->call;
@@ -238,7 +239,7 @@ void tier_confirm(struct tier_io *io, tier_step *next)
     io->marker_id = store_id(io->tiering);
     io->after_marker = next;
     marker_key(io->marker, sizeof io->marker, io->marker_id);
-    /* It may wait behind the loads of the cache, which must not make an upload fail. */
+    /* It may wait behind the downloads of the cache, which must not make an upload fail. */
     bool is_quick = io == &io->tiering->store.probe || io->request != NULL;
     uint64_t cache_bytes = MIN(io->tiering->cache_bytes_max, TIER_OBJECT_BYTES);
     io->call =
@@ -539,7 +540,7 @@ static void marker_create(struct tier_io *io)
     tier_put_data(io, (uint8_t *)strdup(text), strlen(text), marker_written);
 }
 
-void tier_store_hurry(struct brk_tiering *tiering)
+void tier_store_probe_now(struct brk_tiering *tiering)
 {
     pthread_mutex_lock(&tiering->store.mu);
     tiering->store.retry_us = 0;

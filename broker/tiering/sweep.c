@@ -15,18 +15,18 @@
 #include "broker/tiering/internal.h"
 #include "streamit/fault.h"
 
-enum { KEYS_MAX = 20000 /* that one job removes */ };
+enum { KEYS_MAX = 20000 /* the most keys that one sweep removes */ };
 
 static struct tier_sweep *sweep_of(struct tier_io *io)
 {
-    return STI_CONTAINER_OF(io, struct tier_sweep, survey.io);
+    return STI_CONTAINER_OF(io, struct tier_sweep, listing.io);
 }
 
 static void sweep_end(struct tier_io *io)
 {
     struct tier_sweep *sweep = sweep_of(io);
     struct brk_tiering *tiering = io->tiering;
-    tier_survey_clear(&sweep->survey);
+    tier_listing_clear(&sweep->listing);
     free(sweep->keys.data);
     free(sweep->taken);
     atomic_store(&sweep->ended, true);
@@ -71,15 +71,15 @@ static bool is_kept(const Streamit__Internal__Manifest *m, const char *folder, u
     return false;
 }
 
-static void object_unnamed(struct tier_survey *survey, const char *key, const char *folder,
+static void object_unnamed(struct tier_listing *listing, const char *key, const char *folder,
                            const struct tier_object *object)
 {
-    struct tier_sweep *sweep = sweep_of(&survey->io);
+    struct tier_sweep *sweep = sweep_of(&listing->io);
     bool is_manifest = key[0] == 'm';
     bool is_ours = strcmp(folder, sweep->folder) == 0 ? object->version <= sweep->view.row.version
                                                       : cat_folders_have(sweep->taken, folder);
     bool is_copied = !is_manifest && object->start < sweep->copied_end;
-    if (is_ours && (is_copied || is_kept(survey->manifest.message, folder, object->version))) {
+    if (is_ours && (is_copied || is_kept(listing->manifest.message, folder, object->version))) {
         sweep->kept += !is_manifest && strcmp(strrchr(key, '.'), ".log") == 0;
     } else if (is_ours) {
         key_add(sweep, key);
@@ -88,7 +88,7 @@ static void object_unnamed(struct tier_survey *survey, const char *key, const ch
 
 static void manifest_listed(struct sti_objects_call *call, const char *key, uint64_t len)
 {
-    struct tier_sweep *sweep = STI_CONTAINER_OF(call, struct tier_sweep, survey.io.call);
+    struct tier_sweep *sweep = STI_CONTAINER_OF(call, struct tier_sweep, listing.io.call);
     char folder[CAT_FOLDER_SIZE];
     struct tier_object name;
     enum tier_kind kind;
@@ -96,11 +96,12 @@ static void manifest_listed(struct sti_objects_call *call, const char *key, uint
     (void)len;
     if (tier_key_parse(key, &kind, folder, &partition, &name) &&
         name.nonce != sweep->view.row.nonce) {
-        object_unnamed(&sweep->survey, key, folder, &name);
+        object_unnamed(&sweep->listing, key, folder, &name);
     }
 }
 
-/* Report a range as damaged, unless it was deleted, or another node may have swept by a newer manifest.
+/* Report a range as damaged, unless it was deleted, or another node may have swept by a newer
+ * manifest.
  * @param is_list  a manifest or a page is lost: a later version replaces it if it comes first */
 static void damage_report(struct tier_sweep *sweep, int64_t from, int64_t to, bool is_list)
 {
@@ -108,15 +109,15 @@ static void damage_report(struct tier_sweep *sweep, int64_t from, int64_t to, bo
     if (brk_remote_view(sweep->part, false, &now) && now.generation == sweep->view.generation &&
         now.leader_epoch == sweep->view.leader_epoch && to > now.row.start &&
         (!is_list || from > now.row.start || now.row.nonce == sweep->view.row.nonce)) {
-        tier_report_damage(&sweep->survey.io, sweep->part->topic, sweep->part->index,
+        tier_report_damage(&sweep->listing.io, sweep->part->topic, sweep->part->index,
                            MAX(from, now.row.start), to);
     }
 }
 
-static void surveyed(struct tier_io *io)
+static void listing_compared(struct tier_io *io)
 {
     struct tier_sweep *sweep = sweep_of(io);
-    const struct tier_object *lost = sweep->survey.lost;
+    const struct tier_object *lost = sweep->listing.lost;
     if (lost != NULL) { /* an operator may want the older manifests and objects then */
         damage_report(sweep, lost->start, lost->end, lost->page_objects > 0);
         io->status = STI_E_DATA_LOSS;
@@ -137,12 +138,12 @@ static void manifests_list(struct tier_io *io)
         tier_key(io->key, TIER_MANIFEST, folder, sweep->part->index, NULL);
         tier_list(io, manifest_listed, manifests_list);
     } else {
-        sweep->survey.unnamed = object_unnamed;
-        tier_survey(&sweep->survey, surveyed);
+        sweep->listing.unnamed = object_unnamed;
+        tier_compare_listing(&sweep->listing, listing_compared);
     }
 }
 
-static void manifest_loaded(struct tier_io *io)
+static void manifest_downloaded(struct tier_io *io)
 {
     struct tier_sweep *sweep = sweep_of(io);
     if (io->status == STI_E_DATA_LOSS && io->missing) {
@@ -154,7 +155,7 @@ static void manifest_loaded(struct tier_io *io)
         sweep_end(io);
         return;
     }
-    sweep->survey.manifest = io->manifest;
+    sweep->listing.manifest = io->manifest;
     io->manifest = (struct tier_manifest){.count = 0};
     tier_key(io->key, TIER_MANIFEST, sweep->folder, sweep->part->index, NULL);
     tier_list(io, manifest_listed, manifests_list);
@@ -190,7 +191,8 @@ static void partition_begin(struct tier_io *io)
     if (sweep->taken == NULL) {
         tier_continue(io, STI_E_NO_MEMORY, sweep_end);
     } else {
-        tier_fetch(io, TIER_MANIFEST, sweep->folder, sweep->part->index, &name, manifest_loaded);
+        tier_fetch(io, TIER_MANIFEST, sweep->folder, sweep->part->index, &name,
+                   manifest_downloaded);
     }
 }
 
@@ -199,14 +201,14 @@ static void partition_begin(struct tier_io *io)
 static void deleted_listed(struct sti_objects_call *call, const char *key, uint64_t len)
 {
     (void)len;
-    key_add(STI_CONTAINER_OF(call, struct tier_sweep, survey.io.call), key);
+    key_add(STI_CONTAINER_OF(call, struct tier_sweep, listing.io.call), key);
 }
 
 static void forgotten(struct brk_proposal *proposal, int status, const struct sti_err *err)
 {
     struct tier_sweep *sweep = STI_CONTAINER_OF(proposal, struct tier_sweep, proposal);
-    sweep->survey.io.err = *err;
-    tier_continue(&sweep->survey.io, status, sweep_end);
+    sweep->listing.io.err = *err;
+    tier_continue(&sweep->listing.io, status, sweep_end);
 }
 
 static void deleted_confirmed(struct tier_io *io)
@@ -269,7 +271,7 @@ static void deleted_list_manifests(struct tier_io *io)
 
 void tier_sweep_start(struct tier_sweep *sweep)
 {
-    sti_work_begin(sweep->survey.io.tiering->work);
-    tier_continue(&sweep->survey.io, STI_OK,
+    sti_work_begin(sweep->listing.io.tiering->work);
+    tier_continue(&sweep->listing.io, STI_OK,
                   sweep->part != NULL ? partition_begin : deleted_list_manifests);
 }

@@ -2,7 +2,7 @@
  *
  * The ticker owns the list of the tiered partitions of this node. It looks at each of them up to
  * four times a second, which needs no request to the store, and starts the job that is due. A
- * partition has at most one change and one sweep at a time. A partition that has started a job
+ * partition has at most one publish and one sweep at a time. A partition that has started a job
  * moves to the end of the list, so all get their turns.
  *
  * The controller also removes the objects of deleted topics. It forgets a topic when it has found
@@ -15,12 +15,12 @@
 
 enum {
     ACTIVE_TICK_US = 250000,
-    LOADS_MAX = 16, /* changes at a time that upload nothing */
+    DOWNLOADS_MAX = 16, /* the most jobs at a time that upload nothing */
     SWEEPS_MAX = 4,
     LATE_MS = 1800000, /* an upload that is overdue by this much counts as failing */
     RETRY_US = 250000,
     RETRY_DOUBLINGS = 6,
-    REFUSALS_MAX = 4,        /* of its base by a leader, before that counts as a failure */
+    REFUSALS_MAX = 4,        /* a leader that refuses its base this often has failed */
     TIGHT_TRIM_US = 5000000, /* between two trims of an idle partition on a low disk */
     DELAYS_PER_HOUR = 6,     /* as multiples of the default remote_delete_delay_ms */
     DELAYS_PER_DAY = 144
@@ -30,19 +30,19 @@ enum {
 struct tier_log {
     struct list_node node;
     struct brk_partition *part; /* holds a reference */
-    struct tier_change *change;
+    struct tier_publish *publish;
     struct tier_sweep *sweep;
     uint32_t failures;
     uint64_t retry_us, trim_us;
     bool tight;
-    struct sti_err *failure; /* of the last change, or NULL */
+    struct sti_err *failure; /* of the last publish, or NULL */
     struct tier_term {       /* valid for one generation and leader epoch */
         uint32_t generation;
         int32_t leader_epoch;
-        uint16_t attempt;    /* see struct tier_change */
-        uint64_t attempted;  /* the version from which the last change has started */
-        bool checked;        /* see struct tier_change */
-        bool has_looked;     /* at the records that it had when it began */
+        uint16_t attempt;    /* see struct tier_publish */
+        uint64_t attempted;  /* the version from which the last publish has started */
+        bool checked;        /* see struct tier_publish */
+        bool has_looked;     /* it has checked the age of the records of earlier epochs */
         int64_t quiet_high;  /* no segment was closed when the high watermark was this */
         uint64_t waiting_us; /* since when the oldest record has waited for its upload; 0: none */
         int64_t mark;        /* the records from this offset on are newer than mark_us; 0: none */
@@ -68,7 +68,7 @@ struct round {
     int64_t now_ms; /* -1 if the clock is not trusted */
     int store;      /* the result of tier_store_check */
     struct sti_err store_err;
-    struct list started; /* the logs that have started a change */
+    struct list started; /* the logs that have started a publish */
     bool active;         /* something may be due soon */
     uint64_t bytes, lag_us;
     uint32_t failing;
@@ -76,7 +76,7 @@ struct round {
     struct sti_err late;           /* names one whose uploads are late */
 };
 
-/* ---- changes --------------------------------------------------------------------------------- */
+/* ---- publishing ------------------------------------------------------------------------------ */
 
 static uint32_t goals_of(const struct brk_remote_view *view)
 {
@@ -86,22 +86,22 @@ static uint32_t goals_of(const struct brk_remote_view *view)
            (view->goals[BRK_GOAL_DELETE] > view->row.start ? 1u << BRK_GOAL_DELETE : 0);
 }
 
-static void change_collect(struct round *round, struct tier_log *log)
+static void publish_collect(struct round *round, struct tier_log *log)
 {
-    const struct tier_change *change = log->change;
-    int status = change->io.status;
+    const struct tier_publish *publish = log->publish;
+    int status = publish->io.status;
     bool is_error =
         status == STI_E_WOULD_BLOCK
-            ? change->view.leads && log->failures >= REFUSALS_MAX
+            ? publish->view.leads && log->failures >= REFUSALS_MAX
             : status != STI_OK && status != STI_E_STALE_EPOCH && status != STI_E_CANCELLED;
-    if (change->view.leader_epoch == log->term.leader_epoch &&
-        change->view.generation == log->term.generation) {
-        log->term.checked = change->checked;
+    if (publish->view.leader_epoch == log->term.leader_epoch &&
+        publish->view.generation == log->term.generation) {
+        log->term.checked = publish->checked;
         log->term.quiet_high = -1;
-        log->term.sweep_us = change->adopted ? 0 : log->term.sweep_us;
+        log->term.sweep_us = publish->adopted ? 0 : log->term.sweep_us;
     }
-    if ((change->checked && !change->adopted) || status == STI_E_PRECONDITION) {
-        brk_remote_absent(log->part, change->view.generation);
+    if ((publish->checked && !publish->adopted) || status == STI_E_PRECONDITION) {
+        brk_remote_absent(log->part, publish->view.generation);
     }
     log->failures = status == STI_OK ? 0 : MIN(log->failures + 1, RETRY_DOUBLINGS);
     log->retry_us = status == STI_OK ? 0 : round->now_us + ((uint64_t)RETRY_US << log->failures);
@@ -110,16 +110,16 @@ static void change_collect(struct round *round, struct tier_log *log)
     if (log->failure != NULL) {
         /* For a client, TIMED_OUT would mean that its upload goes on. */
         bool is_final = status == STI_E_DATA_LOSS || status == STI_E_PRECONDITION;
-        sti_err_set(log->failure, is_final ? status : STI_E_UNAVAILABLE, "%s", change->io.err.msg);
-        brk_goals_fail(log->part, goals_of(&change->view), log->failure,
+        sti_err_set(log->failure, is_final ? status : STI_E_UNAVAILABLE, "%s", publish->io.err.msg);
+        brk_goals_fail(log->part, goals_of(&publish->view), log->failure,
                        round->now_us + TIER_SECOND_US);
         sti_log(round->tiering->broker->host, STI_LOG_ERROR, "remote_change_failed",
                 log->failure->msg, STI_F_STR("topic", log->part->topic),
                 STI_F_INT("partition", log->part->index),
                 STI_F_STR("code", sti_status_name(status)));
     }
-    free(log->change);
-    log->change = NULL;
+    free(log->publish);
+    log->publish = NULL;
 }
 
 /* The offset at which the next upload begins. */
@@ -183,8 +183,8 @@ static int64_t upload_plan(struct round *round, struct tier_log *log,
     return due ? stable : -1;
 }
 
-static void change_consider(struct round *round, struct tier_log *log,
-                            const struct brk_remote_view *view)
+static void publish_consider(struct round *round, struct tier_log *log,
+                             const struct brk_remote_view *view)
 {
     struct brk_tiering *tiering = round->tiering;
     bool leads = view->leads && view->online, all = false;
@@ -204,16 +204,16 @@ static void change_consider(struct round *round, struct tier_log *log,
         round->failing++;
         round->failure = &round->store_err;
         if (goals != 0) {
-            tier_store_hurry(tiering); /* the client's retry must not get an old error */
+            tier_store_probe_now(tiering); /* the client's retry must not get an old error */
             brk_goals_fail(log->part, goals, &round->store_err, round->now_us + TIER_SECOND_US);
         }
     }
-    _Atomic uint32_t *slot = upload_end >= 0 ? &tiering->uploads : &tiering->loads;
+    _Atomic uint32_t *slot = upload_end >= 0 ? &tiering->uploads : &tiering->downloads;
     /* A failure drops the goals, so one that is there now is new, and gets an attempt at once. */
     bool pauses = round->now_us < log->retry_us && (goals == 0 || log->failure == NULL);
     if (round->store != STI_OK || pauses ||
-        atomic_load(slot) >= (upload_end >= 0 ? tiering->conf->uploads_max : LOADS_MAX) ||
-        (log->change = malloc(sizeof *log->change)) == NULL) {
+        atomic_load(slot) >= (upload_end >= 0 ? tiering->conf->uploads_max : DOWNLOADS_MAX) ||
+        (log->publish = malloc(sizeof *log->publish)) == NULL) {
         return;
     }
     log->term.attempt = log->term.attempted == view->row.version
@@ -221,31 +221,31 @@ static void change_consider(struct round *round, struct tier_log *log,
                             : 0;
     log->term.attempted = view->row.version;
     /* A deletion comes alone: it may be the way around what makes the upload fail. */
-    *log->change =
-        (struct tier_change){.io.tiering = tiering,
-                             .part = log->part,
-                             .view = *view,
-                             .checked = log->term.checked,
-                             .attempt = log->term.attempt,
-                             .upload_end = (goals & 1u << BRK_GOAL_DELETE) != 0 ? -1 : upload_end,
-                             .uploads_all = all,
-                             .now_ms = round->now_ms,
-                             .slot = slot};
-    log->change->view.leads = leads;
+    *log->publish =
+        (struct tier_publish){.io.tiering = tiering,
+                              .part = log->part,
+                              .view = *view,
+                              .checked = log->term.checked,
+                              .attempt = log->term.attempt,
+                              .upload_end = (goals & 1u << BRK_GOAL_DELETE) != 0 ? -1 : upload_end,
+                              .uploads_all = all,
+                              .now_ms = round->now_ms,
+                              .slot = slot};
+    log->publish->view.leads = leads;
     if (upload_end >= 0 && log->term.mark == 0) {
         log->term.mark = upload_end;
         log->term.mark_us = round->now_us;
     }
     list_remove(&log->node);
     list_push_back(&round->started, &log->node);
-    tier_change_start(log->change);
+    tier_publish_start(log->publish);
 }
 
 /* ---- sweeps ---------------------------------------------------------------------------------- */
 
 static void sweep_log(const struct tier_sweep *sweep)
 {
-    const struct tier_io *io = &sweep->survey.io;
+    const struct tier_io *io = &sweep->listing.io;
     bool failed =
         io->status != STI_OK && io->status != STI_E_DATA_LOSS && io->status != STI_E_CANCELLED;
     if (sweep->kept > 0) {
@@ -270,7 +270,7 @@ static void sweep_collect(struct round *round, struct tier_log *log)
 {
     struct tier_term *term = &log->term;
     const struct tier_sweep *sweep = log->sweep;
-    int status = sweep->survey.io.status;
+    int status = sweep->listing.io.status;
     if (sweep->view.row.nonce == term->swept.nonce && term->sweep_us != 0) {
         term->is_daily = status == STI_E_DATA_LOSS || (status == STI_OK && !sweep->has_more);
         term->sweep_us = round->now_us + (term->is_daily     ? round->delay_us * DELAYS_PER_DAY
@@ -305,7 +305,7 @@ static void sweep_consider(struct round *round, struct tier_log *log,
         log->failure != NULL || (log->sweep = calloc(1, sizeof *log->sweep)) == NULL) {
         return;
     }
-    log->sweep->survey.io.tiering = tiering;
+    log->sweep->listing.io.tiering = tiering;
     log->sweep->part = log->part;
     log->sweep->view = *view;
     log->sweep->view.row = term->swept;
@@ -343,7 +343,7 @@ static void removal_collect(struct round *round)
     struct brk_tiering *tiering = round->tiering;
     struct tier_sweep *sweep = tiering->removal;
     struct emptied *emptied = emptied_get(tiering, sweep->folder);
-    bool ok = sweep->survey.io.status == STI_OK;
+    bool ok = sweep->listing.io.status == STI_OK;
     if (emptied != NULL) {
         emptied->was_empty = ok && sweep->count == 0;
         emptied->due_us = round->now_us + (emptied->was_empty ? round->delay_us * DELAYS_PER_HOUR
@@ -377,7 +377,7 @@ static void removal_consider(struct round *round, const struct cat_image *image)
             emptied->due_us = round->now_us + round->delay_us;
         } else if (emptied->due_us <= round->now_us &&
                    (tiering->removal = calloc(1, sizeof *tiering->removal)) != NULL) {
-            tiering->removal->survey.io.tiering = tiering;
+            tiering->removal->listing.io.tiering = tiering;
             tiering->removal->forgets = emptied->was_empty;
             memcpy(tiering->removal->folder, emptied->folder, sizeof emptied->folder);
             tier_sweep_start(tiering->removal);
@@ -392,7 +392,7 @@ static void log_free(struct brk_tiering *tiering, struct tier_log *log)
 {
     list_remove(&log->node);
     brk_partition_unref(log->part);
-    free(log->change);
+    free(log->publish);
     free(log->sweep);
     free(log->failure);
     free(log);
@@ -419,13 +419,13 @@ static void trim_consider(const struct round *round, struct tier_log *log,
 static void log_visit(struct round *round, struct tier_log *log)
 {
     struct brk_remote_view view;
-    if (log->change != NULL && atomic_load(&log->change->ended)) {
-        change_collect(round, log);
+    if (log->publish != NULL && atomic_load(&log->publish->ended)) {
+        publish_collect(round, log);
     }
     if (log->sweep != NULL && atomic_load(&log->sweep->ended)) {
         sweep_collect(round, log);
     }
-    bool idle = log->change == NULL && log->sweep == NULL;
+    bool idle = log->publish == NULL && log->sweep == NULL;
     if (!brk_remote_view(log->part, idle, &view)) {
         if (idle) {
             tier_cache_drop(&round->tiering->cache, log->part);
@@ -447,8 +447,8 @@ static void log_visit(struct round *round, struct tier_log *log)
     uint64_t lag_us = leads && log->term.waiting_us != 0 ? round->now_us - log->term.waiting_us : 0;
     round->lag_us = MAX(round->lag_us, lag_us);
     uint32_t failing = round->failing;
-    if (log->change == NULL) {
-        change_consider(round, log, &view);
+    if (log->publish == NULL) {
+        publish_consider(round, log, &view);
     }
     if (log->failure != NULL && round->failing == failing) {
         round->failing++;

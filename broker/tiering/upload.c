@@ -20,9 +20,9 @@ enum {
     MARKERS_MAX = 10000 /* an object ends after this many, so that its index stays small */
 };
 
-static struct tier_change *change_of(struct tier_io *io)
+static struct tier_publish *publish_of(struct tier_io *io)
 {
-    return STI_CONTAINER_OF(io, struct tier_change, io);
+    return STI_CONTAINER_OF(io, struct tier_publish, io);
 }
 
 /* The end of the local segment that has `offset`; INT64_MAX unless that segment is closed. */
@@ -47,21 +47,21 @@ bool tier_segment_is_closed(struct brk_partition *part, int64_t offset, int64_t 
 /* ---- the state at the remote end ------------------------------------------------------------- */
 
 /* Move the new row over one batch, and note its epoch and its producer. */
-static int batch_note(struct tier_change *change, const struct sti_batch_header *header)
+static int batch_note(struct tier_publish *publish, const struct sti_batch_header *header)
 {
-    struct cat_remote *row = &change->commit.value.row;
+    struct cat_remote *row = &publish->commit.value.row;
     if (header->leader_epoch > row->last_epoch) {
-        buffer_put(&change->epochs, &header->leader_epoch, sizeof header->leader_epoch);
-        buffer_put(&change->epoch_starts, &header->base_offset, sizeof header->base_offset);
+        buffer_put(&publish->epochs, &header->leader_epoch, sizeof header->leader_epoch);
+        buffer_put(&publish->epoch_starts, &header->base_offset, sizeof header->base_offset);
     }
     row->last_epoch = header->leader_epoch;
     row->end = sti_batch_last_offset(header) + 1;
-    change->state.last_crc = header->crc;
-    return producers_note(&change->producers, &change->limits, header, header->base_offset, 0);
+    publish->state.last_crc = header->crc;
+    return producers_note(&publish->producers, &publish->limits, header, header->base_offset, 0);
 }
 
 struct skip {
-    struct tier_change *change;
+    struct tier_publish *publish;
     int64_t offset;
 };
 
@@ -69,9 +69,9 @@ static int skip_header(void *arg, const struct sti_batch_header *header)
 {
     const struct skip *skip = arg;
     if (sti_batch_last_offset(header) < skip->offset) {
-        return batch_note(skip->change, header);
+        return batch_note(skip->publish, header);
     }
-    struct cat_remote *row = &skip->change->commit.value.row;
+    struct cat_remote *row = &skip->publish->commit.value.row;
     row->end = MAX(row->end, header->base_offset); /* the caller uploads this batch */
     return STI_OK;
 }
@@ -81,16 +81,16 @@ static int not_open(const struct brk_partition *part, struct sti_err *err)
     return sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is not open", part->topic, part->index);
 }
 
-int tier_skip(struct tier_change *change, int64_t offset, struct sti_err *err)
+int tier_skip(struct tier_publish *publish, int64_t offset, struct sti_err *err)
 {
-    struct brk_partition *part = change->part;
+    struct brk_partition *part = publish->part;
     struct sti_storage_partition *store = brk_partition_read_begin(part);
-    struct skip skip = {change, offset};
+    struct skip skip = {publish, offset};
     if (store == NULL) {
         return not_open(part, err);
     }
     const struct sti_storage *vt = brk_storage_of(part, store);
-    int64_t from = MIN(MAX(change->commit.value.row.end, change->view.local_start), offset - 1);
+    int64_t from = MIN(MAX(publish->commit.value.row.end, publish->view.local_start), offset - 1);
     sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     int rc = vt->headers(store, from, offset, skip_header, &skip, err);
     if (rc == STI_E_DATA_LOSS) { /* a deletion is the way to get rid of corrupted records */
@@ -112,8 +112,8 @@ static void slices_release(struct buffer *slices)
 
 static void upload_end(struct tier_io *io)
 {
-    struct tier_change *change = change_of(io);
-    struct tier_upload *upload = &change->upload;
+    struct tier_publish *publish = publish_of(io);
+    struct tier_upload *upload = &publish->upload;
     struct tier_manifest added = {.objects = &upload->object, .count = 1};
     struct buffer *const buffers[] = {&upload->slices,         &upload->ends, &upload->positions,
                                       &upload->max_timestamps, &upload->crcs, &upload->aborted};
@@ -122,21 +122,21 @@ static void upload_end(struct tier_io *io)
         free(buffers[i]->data);
     }
     if (io->status == STI_OK &&
-        !tier_manifest_expand(&change->manifest, change->manifest.count, &added)) {
+        !tier_manifest_expand(&publish->manifest, publish->manifest.count, &added)) {
         io->status = sti_err_set(&io->err, STI_E_NO_MEMORY, "out of memory");
     }
     if (io->status == STI_OK) {
         sti_metric_add(io->tiering->metrics.uploaded, upload->object.bytes);
-        change->object_count++;
-        change->object_bytes += upload->object.bytes;
+        publish->object_count++;
+        publish->object_bytes += upload->object.bytes;
     }
     upload->done(io);
 }
 
 static void blocks_written(struct tier_io *io)
 {
-    struct tier_change *change = change_of(io);
-    struct tier_upload *upload = &change->upload;
+    struct tier_publish *publish = publish_of(io);
+    struct tier_upload *upload = &publish->upload;
     tier_index index = STREAMIT__INTERNAL__REMOTE_INDEX__INIT;
     size_t len = 0;
     slices_release(&upload->slices);
@@ -158,7 +158,7 @@ static void blocks_written(struct tier_io *io)
     bool failed = upload->ends.failed || upload->positions.failed ||
                   upload->max_timestamps.failed || upload->crcs.failed;
     uint8_t *data = failed ? NULL : brk_frame_pack(&index.base, &len);
-    tier_key(io->key, TIER_INDEX, change->folder, change->part->index, &upload->object);
+    tier_key(io->key, TIER_INDEX, publish->folder, publish->part->index, &upload->object);
     tier_put_data(io, data, len, upload_end);
 }
 
@@ -177,11 +177,11 @@ static void block_end(struct tier_upload *upload)
 }
 
 /* Check the batch at the cursor, and add it to the object. */
-static int batch_add(struct tier_change *change, struct cursor *at)
+static int batch_add(struct tier_publish *publish, struct cursor *at)
 {
-    struct tier_upload *upload = &change->upload;
+    struct tier_upload *upload = &publish->upload;
     struct tier_object *object = &upload->object;
-    const struct cat_remote *row = &change->commit.value.row;
+    const struct cat_remote *row = &publish->commit.value.row;
     struct sti_slice slices[STEP_SLICES];
     struct sti_batch_header header;
     uint8_t head[STI_BATCH_HEADER_LEN];
@@ -210,7 +210,7 @@ static int batch_add(struct tier_change *change, struct cursor *at)
     if (object->bytes - upload->block_pos >= TIER_BLOCK_BYTES) {
         block_end(upload);
     }
-    return batch_note(change, &header);
+    return batch_note(publish, &header);
 }
 
 /* Report the corruption at `offset`. @return STI_E_DATA_LOSS */
@@ -225,11 +225,11 @@ static int damage_report(struct brk_partition *part, struct sti_storage_partitio
 }
 
 /* Read and check the next batches. @return STI_E_END if the object is complete */
-static int batches_read(struct tier_change *change, struct sti_storage_partition *store,
+static int batches_read(struct tier_publish *publish, struct sti_storage_partition *store,
                         struct sti_err *err)
 {
-    struct tier_upload *upload = &change->upload;
-    const struct cat_remote *row = &change->commit.value.row;
+    struct tier_upload *upload = &publish->upload;
+    const struct cat_remote *row = &publish->commit.value.row;
     uint64_t room = TIER_OBJECT_BYTES - MIN(upload->object.bytes, (uint64_t)TIER_OBJECT_BYTES);
     struct sti_slice slices[STEP_SLICES];
     struct sti_storage_read op = {.struct_size = sizeof op,
@@ -242,16 +242,16 @@ static int batches_read(struct tier_change *change, struct sti_storage_partition
     if (row->end >= upload->limit || room == 0 || upload->markers >= MARKERS_MAX) {
         return STI_E_END;
     }
-    sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d: its log has changed", change->part->topic,
-                change->part->index);
-    int rc = sti_storage_read_wait(brk_storage_of(change->part, store)->read, store, &op, err);
+    sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d: its log has changed", publish->part->topic,
+                publish->part->index);
+    int rc = sti_storage_read_wait(brk_storage_of(publish->part, store)->read, store, &op, err);
     if (rc != STI_OK || op.bytes == 0) {
         return rc != STI_OK ? rc : STI_E_UNAVAILABLE;
     }
     rc = upload->object.bytes > 0 && op.bytes > room ? STI_E_END : STI_OK;
     for (struct cursor at = cursor_of_slices(slices, op.slice_count);
          rc == STI_OK && at.left > 0;) {
-        rc = batch_add(change, &at);
+        rc = batch_add(publish, &at);
     }
     if (rc == STI_OK) {
         buffer_put(&upload->slices, slices, op.slice_count * sizeof slices[0]);
@@ -260,17 +260,17 @@ static int batches_read(struct tier_change *change, struct sti_storage_partition
     for (uint32_t i = 0; rc != STI_OK && i < op.slice_count; i++) {
         sti_slice_release(&slices[i]);
     }
-    return rc == STI_E_DATA_LOSS   ? damage_report(change->part, store, row->end, err)
+    return rc == STI_E_DATA_LOSS   ? damage_report(publish->part, store, row->end, err)
            : rc == STI_E_NO_MEMORY ? sti_err_set(err, rc, "out of memory")
                                    : rc;
 }
 
 /* List the aborted transactions that overlap the object. They are final below the LSO. */
-static int aborted_list(struct tier_change *change, struct sti_storage_partition *store,
+static int aborted_list(struct tier_publish *publish, struct sti_storage_partition *store,
                         struct sti_err *err)
 {
-    struct brk_partition *part = change->part;
-    struct tier_upload *upload = &change->upload;
+    struct brk_partition *part = publish->part;
+    struct tier_upload *upload = &publish->upload;
     uint32_t version = atomic_load(&part->transactions.version);
     int rc = brk_aborted_find(part, store,
                               MAX(upload->object.start, atomic_load(&part->offsets.log_start)),
@@ -286,14 +286,14 @@ static int aborted_list(struct tier_change *change, struct sti_storage_partition
 
 static void read_step(struct tier_io *io)
 {
-    struct tier_change *change = change_of(io);
-    struct tier_upload *upload = &change->upload;
-    struct brk_partition *part = change->part;
+    struct tier_publish *publish = publish_of(io);
+    struct tier_upload *upload = &publish->upload;
+    struct brk_partition *part = publish->part;
     struct sti_storage_partition *store = brk_partition_read_begin(part);
-    int rc = store == NULL ? not_open(part, &io->err) : batches_read(change, store, &io->err);
+    int rc = store == NULL ? not_open(part, &io->err) : batches_read(publish, store, &io->err);
     bool complete = rc == STI_E_END;
     if (complete) {
-        rc = aborted_list(change, store, &io->err);
+        rc = aborted_list(publish, store, &io->err);
     }
     if (store != NULL) {
         brk_partition_read_end(part);
@@ -303,22 +303,22 @@ static void read_step(struct tier_io *io)
         return;
     }
     block_end(upload);
-    tier_key(io->key, TIER_BLOCKS, change->folder, part->index, &upload->object);
+    tier_key(io->key, TIER_BLOCKS, publish->folder, part->index, &upload->object);
     tier_put(io, (const struct sti_slice *)(void *)upload->slices.data,
              (uint32_t)(upload->slices.len / sizeof(struct sti_slice)), blocks_written);
 }
 
-void tier_upload(struct tier_change *change, int64_t limit, tier_step *done)
+void tier_upload(struct tier_publish *publish, int64_t limit, tier_step *done)
 {
-    const struct cat_remote *row = &change->commit.value.row;
-    const Streamit__Internal__Manifest *old = change->manifest.message;
-    int64_t end = segment_end(change->part, row->end);
+    const struct cat_remote *row = &publish->commit.value.row;
+    const Streamit__Internal__Manifest *old = publish->manifest.message;
+    int64_t end = segment_end(publish->part, row->end);
     STI_ASSERT(row->end < limit);
-    change->upload = (struct tier_upload){
+    publish->upload = (struct tier_upload){
         .object = tier_name_of(row), .limit = MIN(limit, end), .block_timestamp = -1, .done = done};
-    change->upload.object.nonce += change->object_count; /* two objects may begin in one batch */
-    change->upload.object.max_timestamp = -1;
-    change->upload.object.time_ms = row->time_ms;
-    change->upload.object.folder = old == NULL ? 0 : (uint32_t)old->n_folders - 1;
-    read_step(&change->io);
+    publish->upload.object.nonce += publish->object_count; /* two objects may begin in one batch */
+    publish->upload.object.max_timestamp = -1;
+    publish->upload.object.time_ms = row->time_ms;
+    publish->upload.object.folder = old == NULL ? 0 : (uint32_t)old->n_folders - 1;
+    read_step(&publish->io);
 }

@@ -1,4 +1,5 @@
-/* resource_pool.h -- counts how much of one resource each client holds, against the limit per client and a total.
+/* resource_pool.h -- counts how much of one resource each client holds, against the limit per client
+ * and a total.
  *
  * A client is a principal, or an address if the client is not authenticated. Whatever a client can
  * make grow is charged to its client's account before it is spent, and given back when it is freed.
@@ -29,8 +30,7 @@ enum {
     POOL_BUCKETS = 512,
     POOL_GRANT_PART = 32,  /* see pool_grant */
     POOL_RESERVE_PART = 8, /* the reserve is this fraction of the total */
-    POOL_SMALL_PART =
-        16 /* a client with at most this fraction of the limit per client may use it */
+    POOL_SMALL_PART = 16   /* a client with at most this fraction of its limit may use it */
 };
 
 /* What a pool counts. The strings are borrowed until pool_fini. */
@@ -79,7 +79,8 @@ struct pool_usage {
 
 void pool_init(struct resource_pool *pool, const struct pool_limits *limits);
 
-/* Like pool_init, but node.client_share_percent gives `per_client_option`, and `per_client` if it is 0. */
+/* Like pool_init, but node.client_share_percent gives `per_client_option`, and `per_client` if it is
+ * 0. */
 void pool_init_shared(struct resource_pool *pool, const struct sti_host *host,
                       const struct pool_limits *limits);
 
@@ -111,9 +112,10 @@ enum pool_verdict pool_take(struct pool_account *account, uint64_t amount);
 enum pool_verdict pool_overdraw(struct pool_account *account, uint64_t amount);
 
 /* Decide whether a request may spend `amount` more, and charge nothing. The `own` part, which the
- * request already holds, does not count against the limit per client. Any amount is allowed while, apart from
- * `own`, the client holds at most a quarter of its limit and a quarter of the total is free. So a
- * request that is larger than the limit per client is served alone. Otherwise `own` counts for the total. */
+ * request already holds, does not count against the limit per client. Any amount is allowed while,
+ * apart from `own`, the client holds at most a quarter of its limit and a quarter of the total is
+ * free. So a request that is larger than the limit per client is served alone. Otherwise `own`
+ * counts for the total. */
 enum pool_verdict pool_check(struct pool_account *account, uint64_t amount, uint64_t own);
 
 /* The limit that `amount` more would exceed, if any. Nothing is charged or reported, and a firm

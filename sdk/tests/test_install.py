@@ -47,7 +47,7 @@ class Author(harness.TestCase):
         for name in ("plugins.md", "CONFIGURATION.md", "METRICS.md", "ABI_HISTORY.md", "streamit.1", "streamitd.8",
                      "streamit-conform.1", "libstreamit.3", "streamit-sdk.pc", "streamit-sdk-config.cmake", "engine.h"):
             self.one(name)
-        self.assertEqual(sorted(os.listdir(os.path.join(self.prefix, "share/streamit/examples"))), ["README.md", "tiered.c"])
+        self.assertEqual(sorted(os.listdir(os.path.join(self.prefix, "share/streamit/examples"))), ["README.md", "wrapper.c"])
 
     def test_plugins_in_c(self):
         for interface in INTERFACES:
@@ -109,22 +109,22 @@ class Author(harness.TestCase):
         self.assertEqual(node.stop(), 0)
 
     def test_example_that_wraps_storage(self):
-        self.new("storage", "tiered")
-        self.run_in("tiered", "cp", os.path.join(self.prefix, "share/streamit/examples/tiered.c"), ".")
-        self.run_in("tiered", "make", CPPFLAGS=STRICT)
+        self.new("storage", "wrapper")
+        self.run_in("wrapper", "cp", os.path.join(self.prefix, "share/streamit/examples/wrapper.c"), ".")
+        self.run_in("wrapper", "make", CPPFLAGS=STRICT)
         mmap = os.path.join(self.lib, "streamit", "storage_mmap.so")
         cases = ("append_and_read", "headers", "time", "trim", "truncate", "reset", "reopen", "random_ops", "crash", "beside_appends")
-        out = self.run_in("tiered", os.path.join(self.prefix, "bin", "streamit-conform"), "./tiered.so", "--seed", "1",
+        out = self.run_in("wrapper", os.path.join(self.prefix, "bin", "streamit-conform"), "./wrapper.so", "--seed", "1",
                           "--with", mmap, "--with", mmap, "--set", "fast=with1", "--set", "archive=with2",
                           *(word for case in cases for word in ("--case", case)))
         self.assertIn(" 0 failed", out)
-        with open(self.path("tiered/node.cfg"), "r+", encoding="utf-8") as file:
-            text = re.sub(r"(  tiered: \{.*) \};", r'''\1 fast = "storage_mmap"; archive = "old_records"; };
+        with open(self.path("wrapper/node.cfg"), "r+", encoding="utf-8") as file:
+            text = re.sub(r"(  wrapper: \{.*) \};", r'''\1 fast = "storage_mmap"; archive = "old_records"; };
   storage_mmap: { };
   old_records: { file = "storage_mmap.so"; };''', file.read())
             file.seek(0)
             file.write(text)
-        node = self.node(config=self.path("tiered/node.cfg"), ports=False, sets=["plugins.transport_grpc.port=0"]).start()
+        node = self.node(config=self.path("wrapper/node.cfg"), ports=False, sets=["plugins.transport_grpc.port=0"]).start()
         self.cli(node, "create-topic", "--name", "t", "--config", "segment.bytes=16384")
         self.cli(node, "create-topic", "--name", "inner", "--config", "storage=storage_mmap")
         lines = b"".join(b"%0999d\n" % i for i in range(200))

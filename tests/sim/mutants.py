@@ -48,7 +48,7 @@ REMOTE = "broker/partition/remote/remote.c"
 BASE = "broker/partition/remote/remote_state.c"
 EPOCHS = "broker/partition/epochs.c"
 COMMITS = "broker/catalog/remote_logs.c"
-CHANGE = "broker/tiering/publish.c"
+PUBLISH = "broker/tiering/publish.c"
 UPLOAD = "broker/tiering/upload.c"
 SWEEP = "broker/tiering/sweep.c"
 TIERING = "broker/tiering/tiering.c"
@@ -194,7 +194,7 @@ MUTANTS = [
     # A transaction that is open across a loss of records does not get the outcome of a later one.
     (88, JOINS, "*lost = first.leader_epoch <", "*lost = !MUTANT(88) && first.leader_epoch <"),
     # The following need --tiered. No key is written twice.
-    (90, CHANGE, "commit->row.nonce = (uint64_t)change->attempt", "commit->row.nonce = MUTANT(90) ? commit->row.version : (uint64_t)change->attempt"),
+    (90, PUBLISH, "commit->row.nonce = (uint64_t)publish->attempt", "commit->row.nonce = MUTANT(90) ? commit->row.version : (uint64_t)publish->attempt"),
     # An upload ends at or below the high watermark.
     (91, TIERING, "int64_t stable = brk_stable_offset_load(log->part);",
      "int64_t stable = MUTANT(91) ? atomic_load(&log->part->offsets.written_end) : brk_stable_offset_load(log->part);"),
@@ -216,17 +216,17 @@ MUTANTS = [
     # An index lists the aborted transactions of its object.
     (99, UPLOAD, "index.n_aborted = upload", "index.n_aborted = MUTANT(99) ? 0 : upload"),
     # The following need --backups. A manifest that is one version ahead may be committed, and have the only copy of its records.
-    (100, CHANGE, "bool is_ahead = change->newest.version > row->version;", "bool is_ahead = change->newest.version > row->version + MUTANT(100);"),
+    (100, PUBLISH, "bool is_ahead = publish->newest.version > row->version;", "bool is_ahead = publish->newest.version > row->version + MUTANT(100);"),
     # A manifest that was never committed may be in use by a restored topic, even if the log has its records.
-    (101, CHANGE, "if (adopts && !keeps_all) {",
-     "if (MUTANT(101) && adopts && change->newest.version == view->row.version + 1) { manifest_load(io); return; } if (adopts && !keeps_all) {"),
+    (101, PUBLISH, "if (adopts && !keeps_all) {",
+     "if (MUTANT(101) && adopts && publish->newest.version == view->row.version + 1) { manifest_download(io); return; } if (adopts && !keeps_all) {"),
     # A sweep leaves the versions that are kept.
     (102, SWEEP, "if (version > m->kept[i]->after &&", "if (!MUTANT(102) && version > m->kept[i]->after &&"),
     # Each history that is set aside gets a folder of its own.
-    (103, CHANGE, "change->aside_is_used = true;", "change->aside_is_used = !MUTANT(103);"),
+    (103, PUBLISH, "publish->aside_is_used = true;", "publish->aside_is_used = !MUTANT(103);"),
     # Uploads go on if the manifest of an old cluster state was swept.
-    (104, CHANGE, "&& change->next.version > 0) {", "&& change->next.version > 0 && !MUTANT(104)) {"),
-    (104, CHANGE, "bool is_local = view->leads &&", "bool is_local = !MUTANT(104) && view->leads &&"),
+    (104, PUBLISH, "&& publish->next.version > 0) {", "&& publish->next.version > 0 && !MUTANT(104)) {"),
+    (104, PUBLISH, "bool is_local = view->leads &&", "bool is_local = !MUTANT(104) && view->leads &&"),
 ]
 
 

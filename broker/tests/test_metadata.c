@@ -1,4 +1,4 @@
-/* test_topology.c -- the call `metadata`, and changes of the cluster with a list of partitions. */
+/* test_metadata.c -- the call `metadata`, and changes of the cluster with a list of partitions. */
 #include <stdio.h>
 #include <string.h>
 

@@ -1,9 +1,9 @@
-/* tiered.c -- an example of a storage plugin that wraps two other storage instances. New records go
+/* wrapper.c -- an example of a storage plugin that wraps two other storage instances. New records go
  * to the instance `fast`. Closed segments move to the instance `archive`, in a second folder.
  *
  *     storage_mmap: { };
  *     old_records: { file = "storage_mmap.so"; };      <data_dir>/old_records may be a mount
- *     tiered: { fast = "storage_mmap"; archive = "old_records"; };
+ *     wrapper: { fast = "storage_mmap"; archive = "old_records"; };
  *
  * The log consists of the records in the archive, followed by the records in `fast`. Appends may
  * block, so each append first moves one closed segment: it copies the segment, syncs the archive,
@@ -433,7 +433,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .struct_size = sizeof(struct sti_plugin),
     .abi_major = STI_ABI_MAJOR,
     .abi_minor = 0,
-    .name = "tiered",
+    .name = "wrapper",
     .version = "0.1.0",
     .license = "Apache-2.0",
     .summary = "Moves closed segments from one storage instance to another.",
