@@ -70,6 +70,12 @@ FILE_ORDER = {
     "broker/groups": ["memory", "churn", "pattern", "regex", "member_index", "topics", "group", "assign", "classic", "classic_records", "records", "state", "topic_changes", "admission", "reply",
                       "shard matching writer transactional_offsets log_offsets offset_reset lag cluster_lag classic_shard", "offsets", "consumer_heartbeat", "describe", "requests", "classic_requests", "groups"],
 
+    "broker/topics": ["limits", "validate", "settings", "metrics", "admin", "applied_index", "create", "alter", "delete", "autocreate", "declared",
+                      "describe", "apply", "orphans", "topics"],
+
+    "broker/requests": ["timings", "await", "produce_offload", "produce", "watch", "fetch_checks", "fetch_copies", "fetch", "list_offsets", "metadata",
+                        "requests"],
+
     "broker/tiering": ["format", "store", "cache", "read", "compare_listing", "commit", "upload", "publish", "sweep", "scan", "restore", "inspect", "tiering"],
 
     "broker/transactions": ["records", "ids", "state_machine", "peer_window", "markers shard", "verification", "requests", "transactions"],
@@ -213,7 +219,7 @@ def check_file_order(root, folder, order):
     for name, text in code.items():
         for number, line in enumerate(text.splitlines(), 1):
             errors += [f"{folder}/{name}:{number}: may not use {word}: {defined_in[word]} comes later in FILE_ORDER"
-                       for word in re.findall(r"\w+", line) if word in defined_in and rank[defined_in[word]] > rank[name]]
+                       for word in re.findall(r"(?:struct )?\w+", line) if word in defined_in and rank[defined_in[word]] > rank[name]]
     return errors
 
 

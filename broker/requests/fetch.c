@@ -757,7 +757,9 @@ static void read_rows(struct brk_fetch *f)
     uint32_t memory = (f->call->flags & STI_FETCH_MEMORY) != 0 ? STI_READ_MEMORY : 0u;
     while (f->next_row < f->row_count) {
         if (f->needs_scan) {
-            brk_fetch_post_scan(f);
+            f->may_scan = true; /* a search for aborted transactions can take long */
+            f->needs_scan = false;
+            brk_fetch_post_read(f);
             return;
         }
         if (f->would_block && !f->may_block) {

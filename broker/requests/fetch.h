@@ -167,10 +167,6 @@ int brk_fetch_charge_stored(struct brk_fetch_row *row, struct sti_err *err);
 int brk_fetch_list_aborted(struct brk_fetch_row *row, struct sti_storage_partition *store,
                            struct sti_err *err);
 
-/* Read the current row again in a turn of its client, in which it may read headers to find its
- * aborted transactions. That can take long even for one small batch. */
-void brk_fetch_post_scan(struct brk_fetch *f);
-
 /* Read the remaining rows in a turn of the client, in which it may wait for the disk. */
 void brk_fetch_post_read(struct brk_fetch *f);
 

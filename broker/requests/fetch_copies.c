@@ -231,10 +231,3 @@ int brk_fetch_list_aborted(struct brk_fetch_row *row, struct sti_storage_partiti
     }
     return rc;
 }
-
-void brk_fetch_post_scan(struct brk_fetch *f)
-{
-    f->may_scan = true;
-    f->needs_scan = false;
-    brk_fetch_post_read(f);
-}

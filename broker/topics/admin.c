@@ -46,7 +46,7 @@ struct brk_change {
 /* The broker's use of sti_topic_change.state. */
 struct call_state {
     struct broker *broker;
-    int operation; /* STI_OP_CREATE, STI_OP_ALTER or STI_OP_DELETE */
+    const struct brk_topic_call_kind *kind;
 };
 _Static_assert(sizeof(struct call_state) <= sizeof((struct sti_topic_change *)0)->state,
                "the state must fit into the call");
@@ -96,7 +96,7 @@ void brk_topic_call_answer(struct sti_topic_change *call, int status, const stru
     if (status == STI_E_UNAVAILABLE) {
         call->retry_after_ms = BRK_RETRY_AFTER_MS;
     }
-    brk_log_change(state_of(call)->broker, call, state_of(call)->operation, status, err);
+    brk_log_change(state_of(call)->broker, call, state_of(call)->kind->operation, status, err);
     call->done(call);
 }
 
@@ -108,6 +108,13 @@ static void waiting_answer(struct brk_change *waiting, const struct sti_err *fai
         change_free(waiting);
         waiting = next;
     }
+}
+
+void brk_applied_index_schedule(struct broker *broker)
+{
+    STI_ASSERT_LOCKED(&broker->admin_mu);
+    broker->topics->note_needed = true;
+    brk_ticker_schedule(&broker->topics->note_ticker, sti_now_us(broker->host));
 }
 
 void brk_changes_take(struct brk_topic *topic, struct brk_change **list)
@@ -225,14 +232,13 @@ void brk_change_settled(struct brk_topic *topic, struct brk_change *waiting, boo
 static void call_rejected(const struct brk_change *change, int status, const struct sti_err *err)
 {
     struct sti_topic_change *call = change->call;
-    bool alters = status == STI_E_STALE_EPOCH && state_of(call)->operation == STI_OP_ALTER;
+    bool alters = status == STI_E_STALE_EPOCH && state_of(call)->kind->operation == STI_OP_ALTER;
     bool creates =
         status == STI_E_ALREADY_EXISTS && change->creation && !brk_id_is_zero(call->topic_id);
     struct sti_err cause;
     if (!alters && !creates) {
         brk_topic_call_answer(call, status, err);
-    } else if ((alters ? brk_alter_topic : brk_create_topic)(change->broker, call, &cause) !=
-               STI_OK) {
+    } else if (brk_topic_call_run(change->broker, call, state_of(call)->kind, &cause) != STI_OK) {
         brk_topic_call_answer(call, cause.code, &cause);
     }
 }
@@ -382,15 +388,16 @@ static void proposal_done(struct sti_proposal *proposal, int status, const struc
 
 /* ---- the calls ------------------------------------------------------------------------------ */
 
-void brk_topic_call_init(struct broker *broker, struct sti_topic_change *call, int operation)
+void brk_topic_call_init(struct broker *broker, struct sti_topic_change *call,
+                         const struct brk_topic_call_kind *kind)
 {
     call->flags &= call->request == NULL ? UINT32_MAX : ~BRK_TOPIC_INTERNAL;
-    *state_of(call) = (struct call_state){.broker = broker, .operation = operation};
+    *state_of(call) = (struct call_state){.broker = broker, .kind = kind};
     call->status = STI_OK;
     call->partition_count = 0;
     call->replication_factor = 0;
     call->retry_after_ms = 0;
-    bool takes_id = operation == STI_OP_CREATE || (call->flags & STI_TOPIC_MATCH_ID) != 0;
+    bool takes_id = kind->operation == STI_OP_CREATE || (call->flags & STI_TOPIC_MATCH_ID) != 0;
     if (!takes_id || call->request == NULL) {
         memset(call->topic_id, 0, sizeof call->topic_id);
     }
@@ -576,8 +583,8 @@ static int call_authorize(struct broker *broker, const struct sti_topic_change *
     return brk_authorize(broker, request, operation, call->name, err);
 }
 
-int brk_topic_call_run(struct broker *broker, struct sti_topic_change *call, int operation,
-                       brk_topic_call_fn *run, struct sti_err *err)
+int brk_topic_call_run(struct broker *broker, struct sti_topic_change *call,
+                       const struct brk_topic_call_kind *kind, struct sti_err *err)
 {
     struct sti_err cause;
     int rc = brk_check_serving(broker, err);
@@ -585,22 +592,22 @@ int brk_topic_call_run(struct broker *broker, struct sti_topic_change *call, int
         return rc;
     }
     sti_err_clear(&cause);
-    brk_topic_call_init(broker, call, operation);
+    brk_topic_call_init(broker, call, kind);
     rc = brk_request_enter(broker, call->request, sti_now_us(broker->host), &call->retry_after_ms,
                            &cause);
     if (rc == STI_OK && (call->flags & STI_TOPIC_DEFAULTS) == 0) {
         rc = brk_topic_blame(call, STI_TOPIC_PART_NAME, brk_topic_name_check(call->name, &cause));
-    } else if (rc == STI_OK && (operation != STI_OP_ALTER || call->name[0] != '\0')) {
+    } else if (rc == STI_OK && (kind->operation != STI_OP_ALTER || call->name[0] != '\0')) {
         rc = sti_err_set(&cause, STI_E_INVALID_ARGUMENT,
                          "to change the defaults of all topics, leave out the topic name");
     }
     if (rc == STI_OK) {
-        rc = call_authorize(broker, call, operation, &cause);
+        rc = call_authorize(broker, call, kind->operation, &cause);
     }
     if (rc == STI_OK) {
         char caller[CLIENT_NAME_SIZE];
         brk_owner_of(broker, call->request, caller);
-        rc = run(broker, call, caller, &cause);
+        rc = kind->run(broker, call, caller, &cause);
     }
     if (rc != STI_OK) {
         brk_topic_call_answer(call, rc, &cause);

@@ -4,6 +4,8 @@
 
 #include "broker/topics/topics.h"
 
+enum { BRK_VALUE_SIZE = 96 /* bytes for a formatted value of a setting */ };
+
 struct brk_change;
 
 /* A topic of this node, with the fields that only this folder uses. apply.c explains them.
@@ -29,7 +31,7 @@ static inline int brk_topic_blame(struct sti_topic_change *call, enum sti_topic_
     return rc;
 }
 
-/* ---- settings.c and describe.c -------------------------------------------------------------- */
+/* ---- settings.c ----------------------------------------------------------------------------- */
 
 /* The settings of a call in the form in which they are stored. A NULL value is a reset. */
 struct brk_settings {
@@ -136,19 +138,24 @@ enum brk_change_kind {
     BRK_CHANGE_DELETE
 };
 
+struct brk_topic_call_kind {
+    int operation; /* STI_OP_CREATE, STI_OP_ALTER or STI_OP_DELETE */
+    /* Check and propose the change. After an error the call has not been answered.
+     * @param caller  the result of brk_owner_of */
+    int (*run)(struct broker *broker, struct sti_topic_change *call, const char *caller,
+               struct sti_err *err);
+};
+
 /* Clear the results of a call, and store what brk_topic_call_answer needs in its state. */
-void brk_topic_call_init(struct broker *broker, struct sti_topic_change *call, int operation);
+void brk_topic_call_init(struct broker *broker, struct sti_topic_change *call,
+                         const struct brk_topic_call_kind *kind);
 /* Set the result of a call, log it, and run call->done. `err` may be NULL with STI_OK. */
 void brk_topic_call_answer(struct sti_topic_change *call, int status, const struct sti_err *err);
-/* Checks and proposes one kind of change. After an error the call has not been answered.
- * @param caller  the result of brk_owner_of */
-typedef int brk_topic_call_fn(struct broker *broker, struct sti_topic_change *call,
-                              const char *caller, struct sti_err *err);
 /* Check deadline, quota, topic name and authorization, then call `run`. An error of these steps
  * becomes the answer of the call.
  * @return STI_OK; STI_E_UNAVAILABLE if the node is not serving: call->done does not run */
-int brk_topic_call_run(struct broker *broker, struct sti_topic_change *call, int operation,
-                       brk_topic_call_fn *run, struct sti_err *err);
+int brk_topic_call_run(struct broker *broker, struct sti_topic_change *call,
+                       const struct brk_topic_call_kind *kind, struct sti_err *err);
 /* Propose the command of a call with its bill, in the turn of the caller. After STI_OK, the call is
  * answered when the change is complete.
  * @param command  given; NULL means that the caller ran out of memory while encoding it
@@ -179,6 +186,9 @@ void brk_change_settled(struct brk_topic *topic, struct brk_change *waiting, boo
 /* Record that a deleted topic has no files on this node. Its deletion is answered once committed.
  * @locks admin_mu held */
 void brk_deletion_purged(struct broker *broker, const uint8_t id[16]);
+/* Write the note soon, because files were created or deleted. Waiting calls are answered then.
+ * @locks admin_mu held */
+void brk_applied_index_schedule(struct broker *broker);
 /* Move the calls that wait for a topic to the front of `list`. @locks admin_mu held */
 void brk_changes_take(struct brk_topic *topic, struct brk_change **list);
 /* Answer the calls in a list with STI_OK, and free the list. @locks none */
@@ -200,8 +210,6 @@ bool brk_was_applied(const struct broker *broker, uint64_t index, const uint8_t 
 void brk_applied_index_track(struct brk_topic *topic);
 /* True if a deleted topic of this name still has files on this node. */
 bool brk_is_being_deleted(const struct broker *broker, const char *name);
-/* Write the note soon, because files were created or deleted. Waiting calls are answered then. */
-void brk_applied_index_schedule(struct broker *broker);
 /* Ticker function: write the note if it is needed. */
 uint64_t brk_applied_index_run(void *ctx);
 /* Write the note for the last time, and release the topics. Call this after closing all
@@ -212,6 +220,9 @@ void brk_applied_index_stop(struct broker *broker);
 
 /* Ticker function: search for topics that have files but are not in the metadata (orphans.c). */
 uint64_t brk_orphans_run(void *ctx);
+/* Ticker function: replace unusable replicas, and retry failed removals of files. A new failure
+ * schedules the next run. */
+uint64_t brk_recheck_run(void *ctx);
 
 /* Remove the local files of a partition that has moved to other nodes, if they are older than the
  * move. Any thread.

@@ -326,5 +326,6 @@ static int alter_run(struct broker *broker, struct sti_topic_change *call, const
 
 int brk_alter_topic(void *self, struct sti_topic_change *call, struct sti_err *err)
 {
-    return brk_topic_call_run(self, call, STI_OP_ALTER, alter_run, err);
+    static const struct brk_topic_call_kind kind = {STI_OP_ALTER, alter_run};
+    return brk_topic_call_run(self, call, &kind, err);
 }

@@ -145,13 +145,6 @@ static uint8_t *note_make(struct broker *broker, size_t *len)
 
 /* ---- the note ------------------------------------------------------------------------------- */
 
-void brk_applied_index_schedule(struct broker *broker)
-{
-    STI_ASSERT_LOCKED(&broker->admin_mu);
-    broker->topics->note_needed = true;
-    brk_ticker_schedule(&broker->topics->note_ticker, sti_now_us(broker->host));
-}
-
 /* Answer the calls that waited for the note, and release the topics that have nothing pending. */
 static void note_ended(struct broker *broker)
 {

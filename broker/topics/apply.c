@@ -553,9 +553,7 @@ static void replace_unusable(struct broker *broker)
     }
 }
 
-/* Replace unusable replicas, and retry failed removals of files. A new failure schedules the next
- * run. */
-static uint64_t recheck_run(void *ctx)
+uint64_t brk_recheck_run(void *ctx)
 {
     struct broker *broker = ctx;
     pthread_mutex_lock(&broker->admin_mu);
@@ -777,27 +775,4 @@ bool brk_topics_close_all(struct broker *broker, uint32_t deadline_ms)
     }
     free(topics);
     return all;
-}
-
-bool brk_topics_init(struct broker *broker, const void *conf)
-{
-    struct brk_topics *topics = broker->topics;
-    topics->conf = conf;
-    brk_topic_metrics_init(&topics->series);
-    brk_ticker_init(&topics->orphans.ticker, broker->host, brk_orphans_run, broker);
-    brk_ticker_init(&topics->declared_ticker, broker->host, brk_declared_run, broker);
-    brk_ticker_init(&topics->recheck, broker->host, recheck_run, broker);
-    brk_ticker_init(&topics->note_ticker, broker->host, brk_applied_index_run, broker);
-    brk_owners_init(broker);
-    return true;
-}
-
-void brk_topics_fini(struct broker *broker)
-{
-    brk_ticker_fini(&broker->topics->orphans.ticker);
-    brk_ticker_fini(&broker->topics->declared_ticker);
-    brk_ticker_fini(&broker->topics->recheck);
-    brk_ticker_fini(&broker->topics->note_ticker);
-    brk_topic_metrics_fini(&broker->topics->series);
-    brk_owners_fini(broker);
 }

@@ -256,6 +256,8 @@ static int create_run(struct broker *broker, struct sti_topic_change *call, cons
     return rc;
 }
 
+static const struct brk_topic_call_kind creation = {STI_OP_CREATE, create_run};
+
 void brk_topic_create(struct broker *broker, struct sti_topic_change *call)
 {
     brk_topic_create_for(broker, call, "");
@@ -265,7 +267,7 @@ void brk_topic_create_for(struct broker *broker, struct sti_topic_change *call, 
 {
     struct sti_err cause;
     sti_err_clear(&cause);
-    brk_topic_call_init(broker, call, STI_OP_CREATE);
+    brk_topic_call_init(broker, call, &creation);
     int rc = brk_topic_name_check(call->name, &cause);
     if (rc == STI_OK) {
         rc = create_run(broker, call, owner, &cause);
@@ -284,5 +286,5 @@ void brk_topic_restore(struct broker *broker, struct brk_restoration *restoratio
 
 int brk_create_topic(void *self, struct sti_topic_change *call, struct sti_err *err)
 {
-    return brk_topic_call_run(self, call, STI_OP_CREATE, create_run, err);
+    return brk_topic_call_run(self, call, &creation, err);
 }

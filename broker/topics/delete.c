@@ -39,5 +39,6 @@ static int delete_run(struct broker *broker, struct sti_topic_change *call, cons
 
 int brk_delete_topic(void *self, struct sti_topic_change *call, struct sti_err *err)
 {
-    return brk_topic_call_run(self, call, STI_OP_DELETE, delete_run, err);
+    static const struct brk_topic_call_kind kind = {STI_OP_DELETE, delete_run};
+    return brk_topic_call_run(self, call, &kind, err);
 }

@@ -9,8 +9,6 @@
 #include "broker/cluster/cluster.h"
 #include "broker/topics/admin.h"
 
-enum { VALUE_MAX = 96 };
-
 static int by_name(const void *a, const void *b)
 {
     const struct cat_topic *left = *(const struct cat_topic *const *)a;
@@ -78,7 +76,7 @@ struct description {
     int32_t *isr; /* the ISRs of all partitions, one after another */
     struct sti_topic_config config[TOPIC_CONFIG_TOTAL];
     const struct sti_topic_config *config_rows[TOPIC_CONFIG_TOTAL];
-    char values[TOPIC_CONFIG_TOTAL][VALUE_MAX];
+    char values[TOPIC_CONFIG_TOTAL][BRK_VALUE_SIZE];
 };
 
 /* Fill in the offsets and status of the local replica. `part` is NULL if there is none.
@@ -170,7 +168,8 @@ static int description_fill(struct broker *broker, const struct cat_topic *topic
     partitions_fill(broker, topic, d);
     uint32_t shown = 0;
     for (int i = 0; i < TOPIC_CONFIG_TOTAL; i++) {
-        topic_config_describe(i, broker->defaults, topic, d->values[i], VALUE_MAX, &d->config[i]);
+        topic_config_describe(i, broker->defaults, topic, d->values[i], BRK_VALUE_SIZE,
+                              &d->config[i]);
         if (strcmp(d->config[i].key, "max.message.bytes") == 0 &&
             strtoull(d->values[i], NULL, 10) > brk_replicable_bytes_max(broker)) {
             d->config[i].help = "No effect. message_bytes_max of the peer plugin is lower.";
@@ -239,31 +238,6 @@ int brk_describe_topic(void *self, const struct sti_request *request, const char
     }
     cat_unref(image);
     return rc;
-}
-
-void brk_topic_settings_visit(const struct broker *broker, const struct cat_topic *topic,
-                              void (*visit)(void *arg, const struct sti_topic_config *config),
-                              void *arg)
-{
-    const struct cat_topic shared = {.replication = topic->replication,
-                                     .defaults = topic->defaults};
-    for (int i = 0; i < TOPIC_CONFIG_TOTAL; i++) {
-        char value[VALUE_MAX], of_table[VALUE_MAX], of_node[VALUE_MAX];
-        struct sti_topic_config config;
-        topic_config_describe(i, broker->defaults, topic, value, VALUE_MAX, &config);
-        topic_config_fallbacks(i, broker->defaults, topic, of_table, of_node, VALUE_MAX);
-        config.values[STI_CONFIG_DEFAULT] = of_table;
-        config.values[STI_CONFIG_NODE] = strcmp(of_node, of_table) != 0 ? of_node : NULL;
-        config.values[STI_CONFIG_CLUSTER] = cat_setting(&shared, config.key, NULL);
-        config.values[STI_CONFIG_TOPIC] = config.source == STI_CONFIG_TOPIC ? config.value : NULL;
-        /* A default of min.insync.replicas is shown as it was set, not capped by the replicas. */
-        if (topic->name[0] == '\0' && config.source == STI_CONFIG_CLUSTER) {
-            config.value = config.values[STI_CONFIG_CLUSTER];
-        }
-        if (topic->name[0] == '\0' || !topic_config_is_cluster_wide(config.key)) {
-            visit(arg, &config);
-        }
-    }
 }
 
 int brk_describe_settings(void *self, const struct sti_request *request, const char *name,

@@ -279,3 +279,28 @@ int brk_topic_settings_prepare(const struct broker *broker, const struct cat_ima
     }
     return brk_topic_blame(call, STI_TOPIC_PART_CONFIG, rc);
 }
+
+void brk_topic_settings_visit(const struct broker *broker, const struct cat_topic *topic,
+                              void (*visit)(void *arg, const struct sti_topic_config *config),
+                              void *arg)
+{
+    const struct cat_topic shared = {.replication = topic->replication,
+                                     .defaults = topic->defaults};
+    for (int i = 0; i < TOPIC_CONFIG_TOTAL; i++) {
+        char value[BRK_VALUE_SIZE], of_table[BRK_VALUE_SIZE], of_node[BRK_VALUE_SIZE];
+        struct sti_topic_config config;
+        topic_config_describe(i, broker->defaults, topic, value, BRK_VALUE_SIZE, &config);
+        topic_config_fallbacks(i, broker->defaults, topic, of_table, of_node, BRK_VALUE_SIZE);
+        config.values[STI_CONFIG_DEFAULT] = of_table;
+        config.values[STI_CONFIG_NODE] = strcmp(of_node, of_table) != 0 ? of_node : NULL;
+        config.values[STI_CONFIG_CLUSTER] = cat_setting(&shared, config.key, NULL);
+        config.values[STI_CONFIG_TOPIC] = config.source == STI_CONFIG_TOPIC ? config.value : NULL;
+        /* A default of min.insync.replicas is shown as it was set, not capped by the replicas. */
+        if (topic->name[0] == '\0' && config.source == STI_CONFIG_CLUSTER) {
+            config.value = config.values[STI_CONFIG_CLUSTER];
+        }
+        if (topic->name[0] == '\0' || !topic_config_is_cluster_wide(config.key)) {
+            visit(arg, &config);
+        }
+    }
+}
