@@ -183,18 +183,59 @@ static int64_t upload_plan(struct round *round, struct tier_log *log,
     return due ? stable : -1;
 }
 
-static void publish_consider(struct round *round, struct tier_log *log,
-                             const struct brk_remote_view *view)
+/* True if a leader needs the store although it has nothing to upload. */
+static bool manifest_is_due(const struct round *round, const struct tier_log *log,
+                            const struct brk_remote_view *view)
 {
-    struct brk_tiering *tiering = round->tiering;
-    bool leads = view->leads && view->online, all = false;
-    uint32_t goals = leads ? goals_of(view) : 0;
-    int64_t upload_end = leads && !view->wants_base ? upload_plan(round, log, view, &all) : -1;
     /* An old cluster state may lack the remote log that has the first records. */
     bool looks = view->doubted || brk_start_is_unknown(log->part) ||
                  (view->row.version == 0 && view->local_start > 0 && !log->term.checked);
-    if (upload_end < 0 && !view->wants_base && (goals & 1u << BRK_GOAL_DELETE) == 0 &&
-        !(leads && (looks || view->outdated || tier_is_expired(view, &view->row, round->now_ms)))) {
+    return looks || view->outdated || (goals_of(view) & 1u << BRK_GOAL_DELETE) != 0 ||
+           tier_is_expired(view, &view->row, round->now_ms);
+}
+
+/* Start a job, unless too many run. `upload_end` and `all` are the results of upload_plan. */
+static void publish_try(struct round *round, struct tier_log *log,
+                        const struct brk_remote_view *view, int64_t upload_end, bool all)
+{
+    struct brk_tiering *tiering = round->tiering;
+    _Atomic uint32_t *slot = upload_end >= 0 ? &tiering->uploads : &tiering->downloads;
+    if (atomic_load(slot) >= (upload_end >= 0 ? tiering->conf->uploads_max : DOWNLOADS_MAX) ||
+        (log->publish = malloc(sizeof *log->publish)) == NULL) {
+        return;
+    }
+    log->term.attempt = log->term.attempted == view->row.version
+                            ? (uint16_t)MIN(log->term.attempt + 1, UINT16_MAX)
+                            : 0;
+    log->term.attempted = view->row.version;
+    /* A deletion comes alone: it may be the way around what makes the upload fail. */
+    *log->publish = (struct tier_publish){
+        .io.tiering = tiering,
+        .part = log->part,
+        .view = *view,
+        .checked = log->term.checked,
+        .attempt = log->term.attempt,
+        .upload_end = (goals_of(view) & 1u << BRK_GOAL_DELETE) != 0 ? -1 : upload_end,
+        .uploads_all = all,
+        .now_ms = round->now_ms,
+        .slot = slot};
+    log->publish->view.leads = view->leads && view->online;
+    if (upload_end >= 0 && log->term.mark == 0) {
+        log->term.mark = upload_end;
+        log->term.mark_us = round->now_us;
+    }
+    list_remove(&log->node);
+    list_push_back(&round->started, &log->node);
+    tier_publish_start(log->publish);
+}
+
+static void publish_consider(struct round *round, struct tier_log *log,
+                             const struct brk_remote_view *view)
+{
+    bool leads = view->leads && view->online, all = false;
+    uint32_t goals = leads ? goals_of(view) : 0;
+    int64_t upload_end = leads && !view->wants_base ? upload_plan(round, log, view, &all) : -1;
+    if (upload_end < 0 && !view->wants_base && !(leads && manifest_is_due(round, log, view))) {
         free(log->failure); /* whatever has failed is no longer needed */
         log->failure = NULL;
         return;
@@ -204,41 +245,15 @@ static void publish_consider(struct round *round, struct tier_log *log,
         round->failing++;
         round->failure = &round->store_err;
         if (goals != 0) {
-            tier_store_probe_now(tiering); /* the client's retry must not get an old error */
+            tier_store_probe_now(round->tiering); /* the client's retry must not get an old error */
             brk_goals_fail(log->part, goals, &round->store_err, round->now_us + TIER_SECOND_US);
         }
     }
-    _Atomic uint32_t *slot = upload_end >= 0 ? &tiering->uploads : &tiering->downloads;
     /* A failure drops the goals, so one that is there now is new, and gets an attempt at once. */
     bool pauses = round->now_us < log->retry_us && (goals == 0 || log->failure == NULL);
-    if (round->store != STI_OK || pauses ||
-        atomic_load(slot) >= (upload_end >= 0 ? tiering->conf->uploads_max : DOWNLOADS_MAX) ||
-        (log->publish = malloc(sizeof *log->publish)) == NULL) {
-        return;
+    if (round->store == STI_OK && !pauses) {
+        publish_try(round, log, view, upload_end, all);
     }
-    log->term.attempt = log->term.attempted == view->row.version
-                            ? (uint16_t)MIN(log->term.attempt + 1, UINT16_MAX)
-                            : 0;
-    log->term.attempted = view->row.version;
-    /* A deletion comes alone: it may be the way around what makes the upload fail. */
-    *log->publish =
-        (struct tier_publish){.io.tiering = tiering,
-                              .part = log->part,
-                              .view = *view,
-                              .checked = log->term.checked,
-                              .attempt = log->term.attempt,
-                              .upload_end = (goals & 1u << BRK_GOAL_DELETE) != 0 ? -1 : upload_end,
-                              .uploads_all = all,
-                              .now_ms = round->now_ms,
-                              .slot = slot};
-    log->publish->view.leads = leads;
-    if (upload_end >= 0 && log->term.mark == 0) {
-        log->term.mark = upload_end;
-        log->term.mark_us = round->now_us;
-    }
-    list_remove(&log->node);
-    list_push_back(&round->started, &log->node);
-    tier_publish_start(log->publish);
 }
 
 /* ---- sweeps ---------------------------------------------------------------------------------- */
