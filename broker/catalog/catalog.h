@@ -280,8 +280,6 @@ void cat_remote_message(const struct cat_remote *row, struct Streamit__Internal_
 
 enum { CAT_FOLDER_NAME_MAX = 200, CAT_FOLDER_SIZE = CAT_FOLDER_NAME_MAX + 34 };
 
-/* Write the ID of a topic's remote log. It is the topic's ID until tiering is first turned off. */
-void cat_remote_id(const struct cat_topic *topic, uint8_t id[16]);
 /* Write the name of that log in the store, "TOPIC.ID". A long topic name is cut. */
 void cat_remote_folder(const struct cat_topic *topic, char folder[CAT_FOLDER_SIZE]);
 /* A checksum of the own settings and the partition count of a topic. */

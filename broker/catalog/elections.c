@@ -101,7 +101,9 @@ static int first_up(const struct cat_image *image, const struct cat_partition *p
     return found;
 }
 
-void cat_set_leader(struct cat_partition *p, int replica, bool loss)
+/* Make a replica the leader in a new leader epoch; -1 means no leader. With `loss`, the election is
+ * unclean, and the replica becomes the only member of the ISR. */
+static void set_leader(struct cat_partition *p, int replica, bool loss)
 {
     STI_ASSERT(replica < (int)p->replica_count && (replica >= 0 || !loss));
     p->leader = replica < 0 ? -1 : p->replicas[replica];
@@ -135,7 +137,7 @@ void cat_elect_leader(const struct cat_image *image, struct cat_partition *p, in
         loss = next >= 0;
     }
     if (next < 0 ? p->leader >= 0 : !leads || next != old_leader) {
-        cat_set_leader(p, next, loss);
+        set_leader(p, next, loss);
     }
 }
 
@@ -433,7 +435,7 @@ static void elect_compared(struct cat_partition *p, int replica, uint32_t shorte
     p->isr = bit(replica);
     p->eligible = others & ~doubted;
     p->doubtful = (p->doubtful | doubted) & ~p->isr;
-    cat_set_leader(p, replica, false);
+    set_leader(p, replica, false);
 }
 
 static bool elect_change(void *ctx, const struct cat_image *image, struct cat_topic *topic,
@@ -454,10 +456,10 @@ static bool elect_change(void *ctx, const struct cat_image *image, struct cat_to
         elect_compared(p, replica, row->shorter);
     } else if (replica >= 0 && (p->isr & bit(replica)) != 0) {
         if (p->replicas[replica] != p->leader) {
-            cat_set_leader(p, replica, false);
+            set_leader(p, replica, false);
         }
     } else if (replica >= 0 && p->leader < 0 && row->accept_loss) {
-        cat_set_leader(p, replica, true);
+        set_leader(p, replica, true);
     } else {
         cat_elect_leader(image, p, -1);
     }

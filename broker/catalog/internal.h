@@ -76,9 +76,6 @@ uint32_t cat_min_insync_of(const struct cat_topic *topic, const struct cat_parti
  * if no replica can lead.
  * @param avoid  a node that leads only if no other can; -1: none */
 void cat_elect_leader(const struct cat_image *image, struct cat_partition *p, int32_t avoid);
-/* Make a replica the leader in a new leader epoch; -1 means no leader. With `loss`, the election is
- * unclean, and the replica becomes the only member of the ISR. */
-void cat_set_leader(struct cat_partition *p, int replica, bool loss);
 /* Remove a replica from the ISR, and record in `eligible` and `doubtful` what it still has. The
  * last member stays if it is only behind, or faulty without an eligible replacement. The caller
  * then calls cat_elect_leader. */

@@ -13,7 +13,8 @@
 
 enum { REMOVALS_MAX = 1000 /* beyond it, only an administrator can turn tiering on */ };
 
-void cat_remote_id(const struct cat_topic *topic, uint8_t id[16])
+/* Write the ID of a topic's remote log. It is the topic's ID until tiering is first turned off. */
+static void remote_id(const struct cat_topic *topic, uint8_t id[16])
 {
     memcpy(id, topic->id, 16);
     for (int i = 0; i < 4; i++) {
@@ -25,7 +26,7 @@ void cat_remote_folder(const struct cat_topic *topic, char folder[CAT_FOLDER_SIZ
 {
     uint8_t id[16];
     int len = snprintf(folder, CAT_FOLDER_SIZE, "%.*s.", CAT_FOLDER_NAME_MAX, topic->name);
-    cat_remote_id(topic, id);
+    remote_id(topic, id);
     for (int i = 0; i < 16; i++) {
         len += snprintf(folder + len, 3, "%02x", id[i]);
     }

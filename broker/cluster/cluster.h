@@ -271,11 +271,10 @@ struct brk_surroundings brk_surroundings_get(struct broker *broker, uint64_t now
 
 /* ---- membership.c --------------------------------------------------------------------------- */
 
-/* The lifecycle of struct brk_membership, and the function of its ticker. */
+/* The lifecycle of struct brk_membership. */
 bool brk_membership_init(struct broker *broker); /* false: out of memory */
 void brk_membership_fini(struct broker *broker);
 void brk_membership_start(struct broker *broker);
-uint64_t brk_membership_run(void *ctx);
 /* Encode the command that finalizes a level, with a random key for producer IDs. Returns bytes that
  * the caller frees, or NULL if out of memory. */
 uint8_t *brk_level_command(struct broker *broker, uint32_t level, size_t *len);
@@ -356,10 +355,8 @@ uint64_t brk_watchdog_run(void *ctx);
 
 /* ---- restart_election.c --------------------------------------------------------------------- */
 
-/* Returns a positive number if log `a` is the better one, a negative one if `b` is, else 0. */
-int brk_replica_end_compare(const struct brk_replica_end *a, const struct brk_replica_end *b);
-/* The same for an election: of two logs that end with the same records, the one that has deleted
- * more is the better one. */
+/* Returns a positive number if log `a` is the better one, a negative one if `b` is, else 0. Of two
+ * logs that end with the same records, the one that has deleted more is better. */
 int brk_candidate_compare(const struct cat_partition *p, const struct brk_replica_end *a,
                           const struct brk_replica_end *b);
 

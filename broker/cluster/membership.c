@@ -572,7 +572,7 @@ static void listeners_compare(struct broker *broker, const struct cat_image *ima
     }
 }
 
-uint64_t brk_membership_run(void *ctx)
+static uint64_t membership_run(void *ctx)
 {
     struct broker *broker = ctx;
     struct brk_membership *m = &broker->cluster->membership;
@@ -631,7 +631,7 @@ bool brk_membership_init(struct broker *broker)
 {
     struct brk_membership *m = &broker->cluster->membership;
     pthread_mutex_init(&m->mu, NULL);
-    brk_ticker_init(&m->ticker, broker->host, brk_membership_run, broker);
+    brk_ticker_init(&m->ticker, broker->host, membership_run, broker);
     m->handover = sti_work_new();
     if (m->handover != NULL) {
         sti_work_begin(m->handover);

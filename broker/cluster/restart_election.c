@@ -24,7 +24,8 @@ static bool is_empty(const struct brk_replica_end *end)
     return end->known && end->epoch < 0;
 }
 
-int brk_replica_end_compare(const struct brk_replica_end *a, const struct brk_replica_end *b)
+/* Returns a positive number if log `a` is the better one, a negative one if `b` is, else 0. */
+static int replica_end_compare(const struct brk_replica_end *a, const struct brk_replica_end *b)
 {
     if (a->epoch != b->epoch && (a->end == b->end || !(is_empty(a) || is_empty(b)))) {
         return a->epoch > b->epoch ? 1 : -1;
@@ -48,7 +49,7 @@ int brk_candidate_compare(const struct cat_partition *p, const struct brk_replic
                           const struct brk_replica_end *b)
 {
     int order = (int)has_deleted_more(p, a, b) - (int)has_deleted_more(p, b, a);
-    return order != 0 ? order : brk_replica_end_compare(a, b);
+    return order != 0 ? order : replica_end_compare(a, b);
 }
 
 /* Returns the first replica in `set` that has the best log, or -1 if the set is empty. */
@@ -74,7 +75,7 @@ static uint32_t acknowledged_beyond(const struct brk_replica_end *ends, uint32_t
     for (; set != 0; set &= set - 1) {
         int i = __builtin_ctz(set);
         if (ends[i].high_watermark > ends[best].end &&
-            brk_replica_end_compare(&ends[i], &ends[best]) > 0) {
+            replica_end_compare(&ends[i], &ends[best]) > 0) {
             found |= 1u << i;
         }
     }
@@ -100,7 +101,7 @@ static int choose(const struct brk_restart *restart, uint32_t online, uint32_t f
     if (best < 0) {
         return longest(restart, complete & failed); /* it serves what it can read */
     }
-    if (other < 0 || brk_replica_end_compare(&ends[other], &ends[best]) <= 0) {
+    if (other < 0 || replica_end_compare(&ends[other], &ends[best]) <= 0) {
         return best;
     }
     /* A replica outside the ISR may also have missed a deletion of records. */
@@ -131,7 +132,7 @@ void brk_restart_elect(const struct brk_restart *restart, struct cat_elect *row)
     row->leader = restart->partition->replicas[leader];
     row->compared = true;
     for (uint32_t i = 0; i < count; i++) {
-        if (ends[i].known && brk_replica_end_compare(&ends[i], &ends[leader]) < 0) {
+        if (ends[i].known && replica_end_compare(&ends[i], &ends[leader]) < 0) {
             row->shorter |= 1u << i;
         }
     }
