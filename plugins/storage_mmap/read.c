@@ -73,6 +73,46 @@ static int extent_check(struct smm_iter *s, struct extent *extent)
     return rc == STI_E_WOULD_BLOCK ? rc : STI_OK;
 }
 
+struct extent_bounds {
+    int64_t end_offset;
+    uint32_t limit;   /* the position that no batch may cross */
+    bool first_whole; /* except for the first batch */
+    bool checks_end;  /* the last batch of the file must end at the end offset of the segment */
+};
+
+/* Extend the extent from the iterator's position, one header at a time. */
+static int extent_walk(struct sti_storage_partition *part, struct smm_view *view,
+                       struct smm_iter *s, const struct extent_bounds *bounds,
+                       struct extent *extent, struct sti_err *err)
+{
+    struct sti_batch_header header;
+    int rc = STI_OK;
+    while (rc == STI_OK) {
+        rc = smm_walk_header(&s->walk, s->pos, &header, err);
+        if (rc == STI_E_DATA_LOSS || (rc == STI_OK && !smm_iter_follows(s, &header)) ||
+            (rc == STI_E_END && bounds->checks_end && s->expected != view->end_offset)) {
+            return extent_end_at_bad(part, view, s, extent, err);
+        }
+        if (rc == STI_OK && s->pos > extent->from) {
+            extent->next_offset = header.base_offset;
+        }
+        if (rc != STI_OK || header.base_offset >= bounds->end_offset ||
+            (s->pos + header.total_len > bounds->limit &&
+             !(bounds->first_whole && s->pos == extent->from))) {
+            break;
+        }
+        smm_iter_advance(s, &header);
+        extent->next_offset = s->expected;
+        extent->last_epoch = header.leader_epoch;
+    }
+    extent->to = s->pos;
+    if (rc == STI_OK && extent->last_epoch == EPOCH_UNKNOWN &&
+        header.leader_epoch == extent->first_epoch) {
+        extent->last_epoch = extent->first_epoch; /* epochs never decrease */
+    }
+    return rc == STI_E_END ? STI_OK : rc;
+}
+
 /* Extend the extent by whole batches, within `max_bytes` and below `end_offset`. Outside the
  * segment's checked range, every header is read and its offset is checked.
  * @param first_whole  include the first batch even if it exceeds `max_bytes`
@@ -84,7 +124,6 @@ static int view_extent(struct sti_storage_partition *part, struct smm_view *view
 {
     uint32_t clip;
     struct smm_iter s;
-    struct sti_batch_header header;
     (void)smm_view_skip_damage(part, view, extent->from, &clip);
     uint64_t available = clip - extent->from;
     bool all = available <= max_bytes && end_offset >= view->end_offset && clip == view->size;
@@ -109,29 +148,11 @@ static int view_extent(struct sti_storage_partition *part, struct smm_view *view
         }
         s.prev = s.pos;
     }
-    while (rc == STI_OK) {
-        rc = smm_walk_header(&s.walk, s.pos, &header, err);
-        if (rc == STI_E_DATA_LOSS || (rc == STI_OK && !smm_iter_follows(&s, &header)) ||
-            (rc == STI_E_END && !checked && clip == view->size && s.expected != view->end_offset)) {
-            return extent_end_at_bad(part, view, &s, extent, err);
-        }
-        if (rc == STI_OK && s.pos > extent->from) {
-            extent->next_offset = header.base_offset;
-        }
-        if (rc != STI_OK || header.base_offset >= end_offset ||
-            (s.pos + header.total_len > limit && !(first_whole && s.pos == extent->from))) {
-            break;
-        }
-        smm_iter_advance(&s, &header);
-        extent->next_offset = s.expected;
-        extent->last_epoch = header.leader_epoch;
-    }
-    extent->to = s.pos;
-    if (rc == STI_OK && extent->last_epoch == EPOCH_UNKNOWN &&
-        header.leader_epoch == extent->first_epoch) {
-        extent->last_epoch = extent->first_epoch; /* epochs never decrease */
-    }
-    return rc == STI_E_END ? STI_OK : rc;
+    const struct extent_bounds bounds = {.end_offset = end_offset,
+                                         .limit = limit,
+                                         .first_whole = first_whole,
+                                         .checks_end = !checked && clip == view->size};
+    return rc == STI_OK ? extent_walk(part, view, &s, &bounds, extent, err) : rc;
 }
 
 /* Read the headers of the extent to find the epoch of its last batch. This is needed only if an
