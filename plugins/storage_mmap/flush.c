@@ -536,13 +536,6 @@ static void schedule_retry(struct sti_storage_partition *part, struct smm_waiter
     pthread_mutex_unlock(&part->mu);
 }
 
-static void notify_syncing(struct sti_storage_partition *part, uint32_t flags)
-{
-    if (part->events != NULL && STI_HAS(part->events, syncing)) {
-        part->events->syncing(part->events_ctx, flags);
-    }
-}
-
 /* Run one sync, and complete the requests in `waiters`.
  * @return STI_OK; STI_E_RESOURCE_EXHAUSTED (a retry is armed); any other: the partition is
  * poisoned */
@@ -551,13 +544,9 @@ static int run_round(struct sti_storage_partition *part, int64_t until, struct s
     struct sti_err err = {0};
     pthread_mutex_lock(&part->mu);
     bool poisoned = part->poisoned;
-    bool awaited = waiters != NULL || part->settings.flush_policy == STI_FLUSH_COMMIT;
     pthread_mutex_unlock(&part->mu);
-    uint32_t kind = awaited ? STI_SYNCING_AWAITED : 0;
-    notify_syncing(part, kind | STI_SYNCING_BEGINS);
     int rc = poisoned ? sti_err_set(&err, STI_E_POISONED, "%s: poisoned", part->name)
                       : sync_in_steps(part, until, &err);
-    notify_syncing(part, kind);
     if (rc == STI_E_RESOURCE_EXHAUSTED || rc == STI_E_NO_MEMORY) {
         schedule_retry(part, waiters, &err);
         return STI_E_RESOURCE_EXHAUSTED;

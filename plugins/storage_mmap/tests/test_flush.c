@@ -604,27 +604,15 @@ static int64_t append_behind(uint32_t batches, uint64_t not_before_us)
     return behind_bytes;
 }
 
-static _Atomic uint32_t syncing_events; /* a hexadecimal digit for each: its flags plus 1 */
-
-static void on_syncing(void *ctx, uint32_t flags)
-{
-    (void)ctx;
-    syncing_events = syncing_events << 4 | (flags + 1);
-}
-
-static void test_a_hint_causes_an_early_sync_and_syncs_are_reported(void **state)
+static void test_a_hint_causes_an_early_sync(void **state)
 {
     enum { HALF = (128 << 10) / LEN + 1 };
-    static struct sti_storage_events events;
     struct sti_storage_settings settings = fx.settings;
     (void)state;
     settings.segment_bytes = 4 << 20;
     append(0, 16);
     assert_int_equal(fx.api->configure(part, &settings, NULL), STI_OK);
     (void)append_behind(1, 0); /* it begins the second segment */
-    events = *part->events;
-    events.syncing = on_syncing;
-    part->events = &events;
     fx.append_flags = STI_APPEND_SYNC_SOON;
     (void)append_behind(HALF, 0);
     fx.append_flags = 0;
@@ -633,10 +621,6 @@ static void test_a_hint_causes_an_early_sync_and_syncs_are_reported(void **state
     fx.append_flags = STI_APPEND_SYNC_SOON;
     (void)append_behind(1, 0);
     assert_int_equal(check_truth(), part->written_end);
-    assert_int_equal(syncing_events, 0x21);
-    append(part->written_end, 1);
-    assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
-    assert_int_equal(syncing_events, 0x2143);
 }
 
 static void test_write_behind_syncs_nothing_but_can_fail(void **state)
@@ -741,7 +725,7 @@ int main(void)
         CASE(test_a_sync_changes_no_age, setup),
         CASE(test_only_closed_segments_without_readers_leave_the_cache, setup),
         CASE(test_write_behind_syncs_nothing_but_can_fail, setup),
-        CASE(test_a_hint_causes_an_early_sync_and_syncs_are_reported, setup),
+        CASE(test_a_hint_causes_an_early_sync, setup),
         CASE(test_background_syncs_leave_a_thread_free, setup),
         CASE(test_a_commit_does_not_wait_for_background_syncs, setup),
     };
