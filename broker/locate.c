@@ -61,9 +61,9 @@ int brk_locate(void *self, struct sti_location *location)
     if (location->kind == STI_LOCATE_PARTITION) {
         rc = locate_partition(broker, image, location);
     } else if (location->kind == STI_LOCATE_GROUP) {
-        rc = locate_coordinator(&broker->groups->topic, image, location);
+        rc = locate_coordinator(&broker->groups->coordinator.topic, image, location);
     } else if (location->kind == STI_LOCATE_TRANSACTION) {
-        rc = locate_coordinator(&broker->transactions->topic, image, location);
+        rc = locate_coordinator(&broker->transactions->coordinator.topic, image, location);
     } else if (location->kind == STI_LOCATE_NODE) {
         rc = locate_node(image, location);
     }

@@ -229,10 +229,10 @@ static bool create_internal_topic(struct broker *broker, const char *name)
     const struct cat_image *image = cat_get(broker->catalog);
     struct brk_journal_topic *journal = NULL;
     if (strcmp(name, CAT_OFFSETS_TOPIC) == 0) {
-        journal = &broker->groups->topic;
+        journal = &broker->groups->coordinator.topic;
     } else if (strcmp(name, CAT_TRANSACTIONS_TOPIC) == 0 &&
                cat_level_finalized(image, CAT_LEVEL_TRANSACTIONS)) {
-        journal = &broker->transactions->topic;
+        journal = &broker->transactions->coordinator.topic;
     }
     cat_unref(image);
     if (journal != NULL) {

@@ -67,6 +67,8 @@ FILE_ORDER = {
     "broker/cluster": ["state", "impairment", "peer_service", "controller", "replica_ends", "membership", "watchdog", "restart_election", "unclean_recovery",
                        "maintenance", "describe", "producer_ids", "cluster"],
 
+    "broker/coordinator": ["topic", "replay", "writer", "write_queue", "call_queue", "runtime"],
+
     "broker/groups": ["memory", "churn", "pattern", "regex", "member_index", "topics", "group", "assign", "classic", "classic_records", "records", "state", "topic_changes", "admission", "reply",
                       "shard matching writer transactional_offsets log_offsets offset_reset lag cluster_lag classic_shard", "offsets", "consumer_heartbeat", "describe", "requests", "classic_requests", "groups"],
 

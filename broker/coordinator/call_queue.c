@@ -69,6 +69,7 @@ static void run(struct sti_task *task)
         timer.quota = NULL;
         queue->timer = &timer;
         call->run(call);
+        queue->call_ended(queue);
         queue->timer = NULL;
         quota_timer_stop(&timer);
         now = sti_now_us(queue->host);
@@ -128,6 +129,7 @@ static void attempt_run(struct sti_task *task)
     pthread_mutex_unlock(queue->mu);
     if (!waits) {
         attempt->call->run(attempt->call);
+        queue->call_ended(queue);
     }
 }
 
@@ -149,14 +151,12 @@ bool brk_journal_is_behind(struct brk_journal_queue *queue, uint64_t owner, uint
 }
 
 void brk_journal_queue_init(struct brk_journal_queue *queue, struct broker *broker,
-                            struct sti_strand *strand, pthread_mutex_t *mu,
-                            void (*ran)(struct brk_journal_queue *queue))
+                            struct sti_strand *strand, pthread_mutex_t *mu)
 {
     queue->host = broker->host;
     queue->broker = broker;
     queue->strand = strand;
     queue->mu = mu;
-    queue->ran = ran;
     queue->task.run = run;
     queue->host->strand_init(queue->host->ctx, strand);
     /* As one owner, all coordinators together leave some threads for other work. */

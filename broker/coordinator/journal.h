@@ -86,11 +86,12 @@ struct brk_journal_writer {
     struct sti_strand *strand;
     struct sti_task task;
     void (*done)(struct brk_journal_writer *writer);
+    void (*task_end)(struct sti_strand *strand); /* runs after `done`, which may free the writer */
     /* The appending thread and the completion both set this; the later one handles the result. */
     _Atomic int handoff;
 };
 
-/* Initialize a zeroed writer. `done` runs on the strand. @return false if memory has run out */
+/* A part of coordinator_writer_init. `done` runs on the strand. @return false if out of memory */
 bool brk_journal_writer_init(struct brk_journal_writer *writer, struct sti_strand *strand,
                              void (*done)(struct brk_journal_writer *writer));
 void brk_journal_writer_fini(struct brk_journal_writer *writer);
@@ -141,10 +142,11 @@ struct brk_journal_queue {
     const struct sti_host *host;
     struct broker *broker;
     struct sti_strand *strand;
-    void (*ran)(struct brk_journal_queue *queue);
-    _Atomic bool busy;                          /* the strand must not end */
-    _Atomic uint64_t owners[BRK_JOURNAL_LANES]; /* of the lanes: see client_key_slot */
-    pthread_mutex_t *mu;                        /* protects the fields from here to `posted` */
+    void (*call_ended)(struct brk_journal_queue *queue); /* after each call, in its measured time */
+    void (*ran)(struct brk_journal_queue *queue);        /* at the end of `task` */
+    _Atomic bool busy;                                   /* the strand must not end */
+    _Atomic uint64_t owners[BRK_JOURNAL_LANES];          /* of the lanes: see client_key_slot */
+    pthread_mutex_t *mu; /* protects the fields from here to `posted` */
     struct brk_journal_lane lanes[BRK_JOURNAL_LANES];
     struct list waiting;       /* lanes, in the order of their turns */
     uint32_t count;            /* the number of calls */
@@ -153,10 +155,9 @@ struct brk_journal_queue {
     struct quota_timer *timer; /* while `task` runs a call; else NULL. @thread the strand */
 };
 
-/* Initialize a zeroed queue and its strand. `ran` runs on the strand, after some calls. */
+/* Initialize a zeroed queue and its strand. The caller sets the two callbacks. */
 void brk_journal_queue_init(struct brk_journal_queue *queue, struct broker *broker,
-                            struct sti_strand *strand, pthread_mutex_t *mu,
-                            void (*ran)(struct brk_journal_queue *queue));
+                            struct sti_strand *strand, pthread_mutex_t *mu);
 /* Run the task of a call on the strand. Clients take turns, and the
  * calls of each keep their order. @thread any @locks queue->mu held */
 void brk_journal_enqueue(struct brk_journal_queue *queue, const struct sti_request *request,

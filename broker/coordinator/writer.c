@@ -19,8 +19,11 @@ static void write_end(struct brk_journal_writer *writer)
 static void done_run(struct sti_task *task)
 {
     struct brk_journal_writer *writer = STI_CONTAINER_OF(task, struct brk_journal_writer, task);
+    void (*task_end)(struct sti_strand *) = writer->task_end;
+    struct sti_strand *strand = writer->strand;
     write_end(writer);
     writer->done(writer);
+    task_end(strand);
 }
 
 static void append_done(struct brk_batch *batch, int status, const struct sti_err *err)

@@ -42,7 +42,7 @@ int grp_quota_check(struct grp_shard *shard, const struct sti_request *request,
 {
     struct broker *broker = shard->broker;
     struct quota_refusal refusal;
-    if (brk_backlog_admit(&shard->backlog, request, retry_after_ms, err) != STI_OK) {
+    if (brk_backlog_admit(&shard->base.backlog, request, retry_after_ms, err) != STI_OK) {
         return STI_E_THROTTLED;
     }
     if (!has_quota(broker, request) ||
@@ -251,7 +251,7 @@ int grp_admit_group(struct grp_shard *shard, const char *name, struct pool_accou
     }
     *group = grp_get(&shard->groups, name, payer);
     /* The timer frees the group if the call fails. */
-    grp_shard_schedule(shard, sti_now_us(shard->broker->host) + GRP_TICK_US);
+    coordinator_schedule(&shard->base, sti_now_us(shard->broker->host) + GRP_TICK_US);
     return *group != NULL ? STI_OK : sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
 }
 
@@ -520,7 +520,7 @@ bool grp_may_assign(struct grp_shard *shard, struct grp_group *group)
     struct broker *broker = shard->broker;
     uint32_t wait_ms = group->prepaid ? 0 : grp_rewrite_wait_ms(broker, group);
     if (wait_ms > 0) {
-        grp_shard_schedule(shard, sti_now_us(broker->host) + wait_ms * UINT64_C(1000));
+        coordinator_schedule(&shard->base, sti_now_us(broker->host) + wait_ms * UINT64_C(1000));
     }
     return wait_ms == 0;
 }

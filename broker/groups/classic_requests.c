@@ -278,13 +278,14 @@ static void keep_session(struct grp_shard *shard, struct sti_group_classic *call
 static void call_run(struct sti_task *task)
 {
     struct sti_group_classic *call = STI_CONTAINER_OF(task, struct sti_group_classic, state);
-    struct grp_shard *shard = grp_classic_state(call)->shard;
-    brk_journal_measure(&shard->waiting, call->request);
+    struct grp_shard *shard = grp_shard_of(grp_classic_state(call)->shard);
+    brk_journal_measure(&shard->base.calls, call->request);
     bool waits = call->operation == STI_CLASSIC_JOIN || call->operation == STI_CLASSIC_SYNC;
     struct sti_err err;
-    int rc = grp_check_serving(shard, &call->leader_hint, &err);
+    int rc = coordinator_check_serving(&shard->base, &call->leader_hint, &err);
     if (rc != STI_OK) {
-        call->refusal = shard->state == GRP_LOADING ? STI_CLASSIC_LOADING : STI_CLASSIC_OTHER;
+        call->refusal =
+            shard->base.state == COORDINATOR_LOADING ? STI_CLASSIC_LOADING : STI_CLASSIC_OTHER;
     } else if (call->operation == STI_CLASSIC_JOIN) {
         rc = join(shard, call, &err);
     } else if (call->operation == STI_CLASSIC_LEAVE) {
@@ -298,7 +299,6 @@ static void call_run(struct sti_task *task)
     if (rc != STI_OK || !waits) {
         grp_classic_complete(shard->broker, call, rc, &err);
     }
-    grp_flush(shard);
 }
 
 /* ---- on the calling thread ----------------------------------------------------------------- */

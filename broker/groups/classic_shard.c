@@ -20,9 +20,9 @@ enum { TOPIC_STEPS = 64 /* the work of finding a topic by name: see grp_spend */
 void grp_classic_complete(struct broker *broker, struct sti_group_classic *call, int status,
                           const struct sti_err *err)
 {
-    pthread_mutex_lock(&broker->groups->mu);
+    pthread_mutex_lock(&broker->groups->coordinator.mu);
     grp_classic_state(call)->shard = NULL;
-    pthread_mutex_unlock(&broker->groups->mu);
+    pthread_mutex_unlock(&broker->groups->coordinator.mu);
     call->status = status;
     if (status != STI_OK) {
         call->err = *err;
@@ -37,11 +37,11 @@ void grp_classic_complete(struct broker *broker, struct sti_group_classic *call,
 static void call_end(struct grp_shard *shard, struct grp_member *member, int status,
                      const struct sti_err *err)
 {
-    STI_ASSERT_ON_STRAND(&shard->strand);
+    STI_ASSERT_ON_STRAND(&shard->base.strand);
     struct sti_group_classic *call = member->classic->call;
     member->classic->call = NULL;
     member->session_due_us = sti_now_us(shard->broker->host) + member->session_ms * UINT64_C(1000);
-    grp_shard_schedule(shard, member->session_due_us);
+    coordinator_schedule(&shard->base, member->session_due_us);
     grp_classic_complete(shard->broker, call, status, err);
 }
 
@@ -154,7 +154,7 @@ static uint64_t phase_due(const struct grp_classic *classic, uint64_t now)
 
 void grp_classic_advance(struct grp_shard *shard, struct grp_group *group)
 {
-    STI_ASSERT_ON_STRAND(&shard->strand);
+    STI_ASSERT_ON_STRAND(&shard->base.strand);
     uint64_t now = sti_now_us(shard->broker->host);
     if (grp_classic_join_is_over(group, now)) {
         for (uint32_t i = group->member_count, removed = 0; i > 0; i--) {
@@ -172,7 +172,7 @@ void grp_classic_advance(struct grp_shard *shard, struct grp_group *group)
         }
     }
     grp_classic_notify(shard, group);
-    grp_shard_schedule(shard, phase_due(group->classic, now));
+    coordinator_schedule(&shard->base, phase_due(group->classic, now));
 }
 
 void grp_classic_restart(struct grp_group *group, uint64_t now)

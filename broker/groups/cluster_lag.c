@@ -52,7 +52,7 @@ static void reply_run(struct sti_task *task)
                   !rows.failed && rows.len > 0);
     free(rows.data);
     free(reply);
-    sti_work_end(broker->groups->pending);
+    sti_work_end(broker->groups->coordinator.pending);
 }
 
 void brk_groups_serve_lags(struct broker *broker, struct sti_peer_incoming *incoming)
@@ -64,7 +64,7 @@ void brk_groups_serve_lags(struct broker *broker, struct sti_peer_incoming *inco
     }
     /* The peer's thread must not wait for lags_mu while the metrics are read. */
     *reply = (struct reply){.task.run = reply_run, .broker = broker, .incoming = incoming};
-    sti_work_begin(broker->groups->pending);
+    sti_work_begin(broker->groups->coordinator.pending);
     broker->host->post(broker->host->ctx, &reply->task);
 }
 
@@ -114,7 +114,7 @@ static void report_keep(struct sti_task *task)
         list_push_back(&groups->reports, &report->node);
         pthread_mutex_unlock(&groups->lags_mu);
     }
-    sti_work_end(groups->pending);
+    sti_work_end(groups->coordinator.pending);
 }
 
 static void report_received(struct sti_peer_call *call, int status, const struct sti_err *err)
@@ -142,10 +142,10 @@ static void report_request(struct broker *broker, int32_t coordinator)
                               .task.run = report_keep,
                               .broker = broker,
                               .coordinator = coordinator};
-    sti_work_begin(broker->groups->pending);
+    sti_work_begin(broker->groups->coordinator.pending);
     if (brk_query_call(broker, coordinator, &report->call) != STI_OK) {
         free(report);
-        sti_work_end(broker->groups->pending);
+        sti_work_end(broker->groups->coordinator.pending);
     }
 }
 

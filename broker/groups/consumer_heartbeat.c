@@ -337,7 +337,7 @@ static void respond(const struct beat *beat, uint64_t now)
     if (member->poll != NULL) { /* a removed member lives until its removal is stored */
         grp_notify_member(shard, group, member);
     }
-    grp_shard_schedule(shard, now + GRP_TICK_US);
+    coordinator_schedule(&shard->base, now + GRP_TICK_US);
 }
 
 static void leave(const struct beat *beat)

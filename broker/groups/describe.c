@@ -245,7 +245,7 @@ static void describe_resolved(struct grp_offset_query *query)
     struct sti_group_call *call = query->user;
     struct sti_err err;
     int32_t leader;
-    int rc = grp_check_serving(shard, &leader, &err);
+    int rc = coordinator_check_serving(&shard->base, &leader, &err);
     const struct grp_group *group = rc == STI_OK ? grp_find(&shard->groups, call->group) : NULL;
     if (rc == STI_OK && group == NULL) {
         rc = sti_err_set(&err, STI_E_NOT_FOUND, "there is no group %.80s", call->group);
@@ -364,8 +364,9 @@ static void list_end(struct sti_task *task)
     }
     call->groups = pointers;
     call->group_count = list->status == STI_OK ? list->count : 0;
-    int32_t next =
-        list->status == STI_OK ? brk_journal_next_node(&list->broker->groups->topic) : -1;
+    int32_t next = list->status == STI_OK
+                       ? brk_journal_next_node(&list->broker->groups->coordinator.topic)
+                       : -1;
     grp_call_end(call, list->status, next, &list->err);
     for (uint32_t i = 0; i < list->count; i++) {
         free((void *)(uintptr_t)list->groups[i].name);
@@ -376,7 +377,7 @@ static void list_end(struct sti_task *task)
     quota_timer_stop(&timer);
     fair_queue_leave(&list->broker->queues.cpu, list->turn.owner);
     fair_queue_leave(&list->broker->groups->listing, list->turn.owner);
-    sti_work_end(list->broker->groups->pending);
+    sti_work_end(list->broker->groups->coordinator.pending);
     free(list);
 }
 
@@ -518,16 +519,16 @@ static void listing_next(struct listing *list)
 {
     struct brk_groups *groups = list->broker->groups;
     struct grp_shard *shard = NULL;
-    pthread_mutex_lock(&groups->mu);
-    while (list->status == STI_OK && !groups->stopping && shard == NULL &&
+    pthread_mutex_lock(&groups->coordinator.mu);
+    while (list->status == STI_OK && !groups->coordinator.stopping && shard == NULL &&
            list->next < BRK_OFFSETS_PARTITIONS_MAX) {
-        shard = groups->shards[list->next++];
+        shard = grp_shard_of(groups->coordinator.shards[list->next++]);
     }
     list->shard = shard;
     if (shard != NULL) { /* after the post, the other strand owns the listing */
-        brk_journal_enqueue(&shard->waiting, list->call->request, &list->turn.task);
+        brk_journal_enqueue(&shard->base.calls, list->call->request, &list->turn.task);
     }
-    pthread_mutex_unlock(&groups->mu);
+    pthread_mutex_unlock(&groups->coordinator.mu);
     if (shard == NULL) { /* the calls of the last shard must not wait for the response */
         list->turn.task.run = list_end;
         fair_queue_enter(&list->broker->queues.cpu, &list->turn);
@@ -538,12 +539,12 @@ static void list_run(struct sti_task *task)
 {
     struct listing *list = STI_CONTAINER_OF(task, struct listing, turn.task);
     struct grp_shard *shard = list->shard;
-    brk_journal_measure(&shard->waiting, list->call->request);
-    if (shard->state == GRP_LOADING) {
+    brk_journal_measure(&shard->base.calls, list->call->request);
+    if (shard->base.state == COORDINATOR_LOADING) {
         list->status = sti_err_set(&list->err, STI_E_UNAVAILABLE,
                                    "some groups are still being loaded; try again");
     }
-    if (shard->state == GRP_SERVING) {
+    if (shard->base.state == COORDINATOR_SERVING) {
         uint32_t before = list->count;
         list_shard(list, shard);
         if (list->status == STI_OK && list->count > before) {
@@ -583,6 +584,6 @@ void grp_list(struct broker *broker, struct sti_group_call *call)
         return;
     }
     list->turn = (struct fair_task){.task.run = list_begin, .owner = client_key_of(call->request)};
-    sti_work_begin(broker->groups->pending);
+    sti_work_begin(broker->groups->coordinator.pending);
     fair_queue_enter(&broker->groups->listing, &list->turn);
 }

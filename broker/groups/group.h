@@ -231,7 +231,7 @@ struct grp_group {
     uint64_t rebalance_start_us; /* 0: no rebalance is in progress */
     bool deleting;               /* the tombstone of the group is queued or being written */
     /* writer.c */
-    struct list_node turn;       /* in shard->backlog, while it is dirty or has calls */
+    struct list_node turn;       /* in shard->base.backlog, while it is dirty or has calls */
     struct list_node committing; /* in shard->committing, while it has calls */
     struct sti_group_call *calls, *last_call; /* commits and deletions that wait for a batch */
     struct sti_group_call *cleared; /* the last of them that waits for no change, or NULL */

@@ -31,21 +31,17 @@ bool brk_groups_init(struct broker *broker, const void *options)
                                            .total_option = "broker.group_lookups_max",
                                            .total = (uint64_t)conf->lookups_max});
     fair_queue_init(&groups->listing, broker->host, LISTINGS_MAX, 1);
-    pthread_mutex_init(&groups->mu, NULL);
     pthread_mutex_init(&groups->lags_mu, NULL);
     brk_ticker_init(&groups->polling, broker->host, grp_reports_poll, groups);
-    brk_journal_topic_init(&groups->topic, broker, BRK_OFFSETS_TOPIC, (int32_t)conf->partitions,
-                           "offsets_in_memory");
-    groups->pending = sti_work_new();
-    return groups->pending != NULL;
+    brk_journal_topic_init(&groups->coordinator.topic, broker, BRK_OFFSETS_TOPIC,
+                           (int32_t)conf->partitions, "offsets_in_memory");
+    return coordinator_init(&groups->coordinator, broker, &grp_coordinator_ops);
 }
 
 void brk_groups_fini(struct broker *broker)
 {
     struct brk_groups *groups = broker->groups;
-    for (int i = 0; i < BRK_OFFSETS_PARTITIONS_MAX; i++) {
-        grp_shard_free(groups->shards[i]);
-    }
+    coordinator_fini(&groups->coordinator);
     pool_fini(&groups->state);
     for (struct grp_assignors *set = groups->assignors, *older; set != NULL; set = older) {
         older = set->older;
@@ -54,12 +50,9 @@ void brk_groups_fini(struct broker *broker)
     pool_fini(&groups->queries);
     pool_fini(&groups->lookups);
     fair_queue_fini(&groups->listing);
-    brk_journal_topic_fini(&groups->topic);
     brk_ticker_fini(&groups->polling);
     grp_reports_clear(groups);
-    sti_work_free(groups->pending);
     pthread_mutex_destroy(&groups->lags_mu);
-    pthread_mutex_destroy(&groups->mu);
 }
 
 /* Kafka's names of assignors stand for what a plugin promises. */
@@ -136,41 +129,23 @@ void brk_groups_on_marker(struct brk_partition *part, int64_t producer_id)
     if (strcmp(part->topic, BRK_OFFSETS_TOPIC) != 0) {
         return;
     }
-    pthread_mutex_lock(&groups->mu);
-    struct grp_shard *shard = grp_shard_get(part->broker, part->index);
+    pthread_mutex_lock(&groups->coordinator.mu);
+    struct grp_shard *shard =
+        grp_shard_of(coordinator_shard_get(&groups->coordinator, part->index));
     if (shard != NULL) {
         struct grp_ended *ended = &shard->ended;
         ended->all = ended->all || producer_id < 0 || ended->count == GRP_ENDED_MAX;
         if (!ended->all) {
             ended->producer_ids[ended->count++] = producer_id;
         }
-        grp_shard_post_check(shard);
+        coordinator_post_check(&shard->base);
     }
-    pthread_mutex_unlock(&groups->mu);
+    pthread_mutex_unlock(&groups->coordinator.mu);
 }
 
 void brk_groups_on_role(struct brk_partition *part)
 {
     brk_groups_on_marker(part, -1);
-}
-
-/* Post the drain task, or with `end` the end task, to every shard. Each is posted only once. */
-static void post_all(struct broker *broker, bool end)
-{
-    const struct sti_host *host = broker->host;
-    struct brk_groups *groups = broker->groups;
-    pthread_mutex_lock(&groups->mu);
-    bool posted = end ? groups->stopping : groups->draining;
-    groups->draining = true;
-    groups->stopping = groups->stopping || end;
-    for (int i = 0; i < BRK_OFFSETS_PARTITIONS_MAX; i++) {
-        struct grp_shard *shard = groups->shards[i];
-        if (shard != NULL && !posted) {
-            host->strand_post(host->ctx, &shard->strand,
-                              end ? &shard->end_task : &shard->drain_task);
-        }
-    }
-    pthread_mutex_unlock(&groups->mu);
 }
 
 void brk_groups_start(struct broker *broker)
@@ -179,7 +154,7 @@ void brk_groups_start(struct broker *broker)
     pool_publish(&broker->groups->state, broker->host);
     pool_publish(&broker->groups->queries, broker->host);
     pool_publish(&broker->groups->lookups, broker->host);
-    brk_journal_topic_start(&broker->groups->topic);
+    brk_journal_topic_start(&broker->groups->coordinator.topic);
     if (broker->clustered && broker->cluster->conf->controller_only) {
         brk_ticker_schedule(&broker->groups->polling, sti_now_us(broker->host));
     }
@@ -187,9 +162,8 @@ void brk_groups_start(struct broker *broker)
 
 void brk_groups_drain(struct broker *broker)
 {
-    brk_journal_topic_stop(&broker->groups->topic);
     brk_ticker_stop(&broker->groups->polling);
-    post_all(broker, false);
+    coordinator_drain(&broker->groups->coordinator);
 }
 
 void brk_groups_stop(struct broker *broker)
@@ -198,10 +172,10 @@ void brk_groups_stop(struct broker *broker)
     pool_unpublish(&broker->groups->state);
     pool_unpublish(&broker->groups->queries);
     pool_unpublish(&broker->groups->lookups);
-    post_all(broker, true);
+    coordinator_stop(&broker->groups->coordinator);
 }
 
 bool brk_groups_stopped(struct broker *broker, uint32_t deadline_ms)
 {
-    return sti_work_wait(broker->groups->pending, deadline_ms, NULL) == STI_OK;
+    return sti_work_wait(broker->groups->coordinator.pending, deadline_ms, NULL) == STI_OK;
 }

@@ -3,7 +3,7 @@
 #define STREAMIT_BROKER_GROUPS_GROUPS_H
 
 #include "broker/catalog/catalog.h"
-#include "broker/coordinator/journal.h"
+#include "broker/coordinator/coordinator.h"
 #include "broker/groups/group.h"
 #include "broker/limits/quota.h"
 #include "broker/requests/requests.h"
@@ -12,7 +12,7 @@
 
 #define BRK_OFFSETS_TOPIC CAT_OFFSETS_TOPIC
 
-enum { BRK_OFFSETS_PARTITIONS_MAX = 1000 };
+enum { BRK_OFFSETS_PARTITIONS_MAX = COORDINATOR_SHARDS_MAX };
 
 struct grp_shard;
 
@@ -45,16 +45,11 @@ struct brk_groups {
     struct resource_pool queries; /* the bytes of descriptions, listings and resets in progress */
     struct resource_pool lookups; /* counts open queries for offsets: see grp_query_open */
     struct fair_queue listing;    /* one listing of each client at a time */
-    /* Protects `shards`, the flags, and the `waiting` and `ended` of each shard. */
-    pthread_mutex_t mu;
-    struct grp_shard *shards[BRK_OFFSETS_PARTITIONS_MAX]; /* created on first use */
-    bool draining, stopping;
+    struct coordinator coordinator;
     _Atomic(struct grp_shard *) overdrawing; /* the one whose load may exceed `state`, or NULL */
-    struct sti_work *pending;                /* running shards, listings and peer queries */
-    struct brk_journal_topic topic;
     struct broker *broker;
     struct sti_collector collector; /* exports the lag */
-    pthread_mutex_t lags_mu;        /* not `mu`: calls must not wait while the metrics are read */
+    pthread_mutex_t lags_mu;        /* calls must not wait while the metrics are read */
     struct list lags;    /* see lag.c. The entries of one client are adjacent. @locks lags_mu */
     struct list reports; /* the lags of other nodes: see cluster_lag.c. @locks lags_mu */
     struct brk_ticker polling; /* refreshes them, only on a node without partitions */

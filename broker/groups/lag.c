@@ -208,7 +208,7 @@ static void lag_resolved(struct grp_offset_query *query)
     struct grp_shard *shard = query->shard;
     int64_t now_ms = sti_now_ms(shard->broker->host);
     struct grp_topic *topic = NULL;
-    for (uint32_t i = 0; query->generation == shard->generation && i < query->count; i++) {
+    for (uint32_t i = 0; query->generation == shard->base.generation && i < query->count; i++) {
         const struct grp_log_offset *row = &query->rows[i];
         if (i == 0 || row->topic != query->rows[i - 1].topic) {
             const struct grp_group *group = grp_find(&shard->groups, row->group);
@@ -285,7 +285,7 @@ static void query_next(struct grp_shard *shard)
 {
     struct pair pairs[QUERY_ROWS];
     size_t count = 0, rows = 0, text = 0;
-    if (shard->lag_querying || shard->ending || list_is_empty(&shard->lag_turns)) {
+    if (shard->lag_querying || shard->base.ending || list_is_empty(&shard->lag_turns)) {
         return;
     }
     while (MAX(rows, count) < QUERY_ROWS && !list_is_empty(&shard->lag_turns)) {
@@ -308,7 +308,7 @@ static void query_next(struct grp_shard *shard)
 
 void grp_lag_refresh(struct grp_shard *shard, uint64_t now_us)
 {
-    STI_ASSERT_ON_STRAND(&shard->strand);
+    STI_ASSERT_ON_STRAND(&shard->base.strand);
     GRP_FOR_EACH (group, &shard->groups) {
         struct lag_owner *owner =
             list_is_linked(&group->lag_node) ? NULL : owner_get(shard, group->charge.account);

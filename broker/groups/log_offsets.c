@@ -278,7 +278,7 @@ static void peer_query_done(struct lookup *lookup)
     cat_unref(peer_query->image);
     free(peer_query);
     free(lookup);
-    sti_work_end(broker->groups->pending);
+    sti_work_end(broker->groups->coordinator.pending);
 }
 
 void brk_groups_serve_log_offsets(struct broker *broker, struct sti_peer_incoming *incoming)
@@ -320,7 +320,7 @@ void brk_groups_serve_log_offsets(struct broker *broker, struct sti_peer_incomin
     lookup->request.principal = peer_query->owner;
     lookup->request.deadline_us = sti_now_us(broker->host) + timeout_ms * 1000u;
     lookup->user = peer_query;
-    sti_work_begin(broker->groups->pending);
+    sti_work_begin(broker->groups->coordinator.pending);
     lookup_start(lookup, &lookup->request);
 }
 
@@ -338,28 +338,17 @@ struct peer_request {
  * waits for it, the query takes a turn of that client, because encoding the response is expensive. */
 static void query_part_done(struct grp_offset_query *query)
 {
-    const struct sti_host *host = query->shard->broker->host;
-    if (atomic_fetch_sub(&query->pending, 1) != 1) {
-        return;
-    }
-    if (query->request != NULL) {
-        grp_shard_run(query->shard, query->request, &query->task, false);
-    } else {
-        host->strand_post(host->ctx, &query->shard->strand, &query->task);
+    if (atomic_fetch_sub(&query->pending, 1) == 1) {
+        coordinator_operation_end(&query->operation, query->request);
     }
 }
 
-static void query_run(struct sti_task *task)
+static void query_done(struct coordinator_operation *op)
 {
-    struct grp_offset_query *query = STI_CONTAINER_OF(task, struct grp_offset_query, task);
-    struct grp_shard *shard = query->shard;
-    STI_ASSERT(shard->queries > 0);
-    shard->queries--;
+    struct grp_offset_query *query = STI_CONTAINER_OF(op, struct grp_offset_query, operation);
     grp_charge_end(&query->place);
-    brk_journal_measure(&shard->waiting, query->request);
+    brk_journal_measure(&op->shard->calls, query->request);
     query->done(query);
-    grp_flush(shard);
-    grp_shard_finish_stop(shard);
 }
 
 static void local_lookup_done(struct lookup *lookup)
@@ -431,13 +420,12 @@ static bool peer_request_send(struct peer_request *req, int32_t node)
 struct grp_offset_query *grp_query_new(struct grp_shard *shard, size_t rows, size_t text_len,
                                        void (*done)(struct grp_offset_query *query))
 {
-    STI_ASSERT_ON_STRAND(&shard->strand);
+    STI_ASSERT_ON_STRAND(&shard->base.strand);
     struct grp_offset_query *query =
         calloc(1, sizeof *query + rows * sizeof *query->rows + text_len);
     if (query != NULL) {
-        query->task.run = query_run;
         query->shard = shard;
-        query->generation = shard->generation;
+        query->generation = shard->base.generation;
         query->done = done;
         query->text = (char *)(query->rows + rows);
         atomic_init(&query->pending, 1);
@@ -575,7 +563,7 @@ void grp_query_send(struct grp_offset_query *query)
         }
     }
     cat_unref(image);
-    query->shard->queries++;
+    coordinator_operation_begin(&query->shard->base, &query->operation, query_done);
     for (uint32_t i = 0; leaders != NULL && i < query->count; i++) {
         if (leaders[i] >= 0) {
             query_node(query, leaders, leaders[i]);

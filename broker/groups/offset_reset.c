@@ -46,7 +46,7 @@ static struct sti_group_call *commit_of(struct grp_offset_query *query, const ch
  * group of that name can have the same topic with fewer partitions. */
 static struct grp_topic *topic_of(const struct grp_offset_query *query, struct grp_group **group)
 {
-    *group = query->generation == query->shard->generation
+    *group = query->generation == query->shard->base.generation
                  ? grp_find(&query->shard->groups, query->rows[0].group)
                  : NULL;
     struct grp_topic *topic = *group == NULL ? NULL : grp_find_topic(*group, query->rows[0].topic);
@@ -123,7 +123,7 @@ static void init_resolved(struct grp_offset_query *query)
     }
     if (topic != NULL) {
         topic->start_query = NULL;
-        grp_shard_schedule(shard, sti_now_us(shard->broker->host) + GRP_RETRY_US);
+        coordinator_schedule(&shard->base, sti_now_us(shard->broker->host) + GRP_RETRY_US);
     }
     grp_query_free(query);
 }
@@ -146,7 +146,7 @@ static struct grp_offset_query *start_query_open(struct grp_shard *shard,
                              &wait_ms, &err);
     }
     if (query == NULL) {
-        grp_shard_schedule(shard, sti_now_us(shard->broker->host) + GRP_RETRY_US);
+        coordinator_schedule(&shard->base, sti_now_us(shard->broker->host) + GRP_RETRY_US);
         return NULL;
     }
     query->user = query->text;
@@ -381,7 +381,7 @@ static void reset_resolved(struct grp_offset_query *query)
     struct grp_group *group = NULL;
     struct sti_err err;
     int32_t leader;
-    int rc = grp_check_serving(shard, &leader, &err);
+    int rc = coordinator_check_serving(&shard->base, &leader, &err);
     if (rc == STI_OK) {
         rc = reset_check(shard, call->group, &group, &err);
     }
@@ -402,7 +402,7 @@ static void reset_resolved(struct grp_offset_query *query)
         free(stored);
         return;
     }
-    grp_call_state(stored)->shard = shard; /* a client waits for this commit */
+    grp_call_state(stored)->shard = &shard->base; /* a client waits for this commit */
     grp_commit(shard, stored);
 }
 

@@ -20,9 +20,9 @@ static uint32_t retry_after(int status, uint32_t own_ms)
 void grp_poll_complete(struct broker *broker, struct sti_group_poll *call, int status,
                        const struct sti_err *err)
 {
-    pthread_mutex_lock(&broker->groups->mu);
+    pthread_mutex_lock(&broker->groups->coordinator.mu);
     grp_poll_state(call)->shard = NULL;
-    pthread_mutex_unlock(&broker->groups->mu);
+    pthread_mutex_unlock(&broker->groups->coordinator.mu);
     call->status = status;
     if (status != STI_OK) {
         call->err = *err;
@@ -34,7 +34,7 @@ void grp_poll_complete(struct broker *broker, struct sti_group_poll *call, int s
 void grp_poll_end(struct grp_shard *shard, struct grp_member *member, int status,
                   const struct sti_err *err)
 {
-    STI_ASSERT_ON_STRAND(&shard->strand);
+    STI_ASSERT_ON_STRAND(&shard->base.strand);
     struct sti_group_poll *call = member->poll;
     struct sti_err unstored;
     if (status == STI_OK && grp_is_heartbeat(call)) {
@@ -174,7 +174,7 @@ void grp_notify_member(struct grp_shard *shard, const struct grp_group *group,
 
 bool grp_notify(struct grp_shard *shard, struct grp_group *group)
 {
-    STI_ASSERT_ON_STRAND(&shard->strand);
+    STI_ASSERT_ON_STRAND(&shard->base.strand);
     uint64_t before = shard->steps;
     for (uint32_t i = 0; i < group->member_count; i++) {
         if (group->members[i]->poll == NULL) {

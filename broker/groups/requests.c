@@ -22,29 +22,14 @@ enum {
 /* ---- routing -------------------------------------------------------------------------------- */
 
 int grp_dispatch(struct broker *broker, const struct sti_request *request, const char *group,
-                 struct sti_task *task, bool quick, struct grp_shard **shard_out, int32_t *leader,
-                 struct sti_err *err)
+                 struct sti_task *task, bool quick, struct coordinator_shard **shard,
+                 int32_t *leader, struct sti_err *err)
 {
-    const struct sti_host *host = broker->host;
+    struct coordinator *coordinator = &broker->groups->coordinator;
     int32_t index;
-    int rc = brk_journal_find(&broker->groups->topic, group, &index, leader, err);
-    if (rc != STI_OK) {
-        return rc;
-    }
-    if (*leader != host->node->node_id) {
-        return sti_err_set(err, STI_E_COORDINATOR_MOVED, "node %d owns group %.80s", *leader,
-                           group);
-    }
-    *leader = -1;
-    pthread_mutex_lock(&broker->groups->mu);
-    struct grp_shard *shard = grp_shard_get(broker, index);
-    *shard_out = shard;
-    pthread_mutex_unlock(&broker->groups->mu);
-    if (shard == NULL) {
-        return sti_err_set(err, STI_E_UNAVAILABLE, "the node is stopping");
-    }
-    grp_shard_run(shard, request, task, quick);
-    return STI_OK;
+    int rc = coordinator_route(coordinator, group, &index, leader, err);
+    return rc != STI_OK ? rc
+                        : coordinator_submit(coordinator, index, request, task, quick, shard, err);
 }
 
 /* ---- polls --------------------------------------------------------------------------------- */
@@ -99,7 +84,7 @@ static void poll_wait(struct grp_shard *shard, struct grp_group *group, struct g
     }
     member->poll = call;
     member->poll_due_us = grp_answer_due(call->request, now, wait_ms * UINT64_C(1000));
-    grp_shard_schedule(shard, member->poll_due_us);
+    coordinator_schedule(&shard->base, member->poll_due_us);
     grp_mark_dirty(shard, group);
     if (atomic_load(&grp_poll_state(call)->cancelled)) {
         grp_end_cancelled_polls(shard);
@@ -151,8 +136,8 @@ static int poll_apply(struct grp_shard *shard, struct grp_group *group, struct s
 static void poll_run(struct sti_task *task)
 {
     struct sti_group_poll *call = STI_CONTAINER_OF(task, struct sti_group_poll, state);
-    struct grp_shard *shard = grp_poll_state(call)->shard;
-    brk_journal_measure(&shard->waiting, call->request);
+    struct grp_shard *shard = grp_shard_of(grp_poll_state(call)->shard);
+    brk_journal_measure(&shard->base.calls, call->request);
     const struct brk_groups_conf *conf = shard->broker->groups->conf;
     uint64_t now = sti_now_us(shard->broker->host);
     int64_t session_ms = conf->session_timeout_ms != 0 ? conf->session_timeout_ms
@@ -167,10 +152,7 @@ static void poll_run(struct sti_task *task)
     struct grp_group *group = NULL;
     struct sti_err err;
     struct pool_account *payer = NULL;
-    int rc = grp_check_serving(shard, &call->leader_hint, &err);
-    if (shard->state == GRP_LOADING && grp_is_heartbeat(call)) {
-        call->leader_hint = shard->broker->host->node->node_id;
-    }
+    int rc = coordinator_check_serving(&shard->base, &call->leader_hint, &err);
     if (rc == STI_OK && call->err.code != STI_OK) { /* throttled by brk_group_poll */
         err = call->err;
         rc = err.code;
@@ -195,9 +177,7 @@ static void poll_run(struct sti_task *task)
     if (rc == STI_E_THROTTLED) {
         keep_session(shard, call, now);
     }
-    if (rc == STI_OK && group != NULL) {
-        grp_flush(shard);
-    } else {
+    if (rc != STI_OK) {
         grp_poll_complete(shard->broker, call, rc, &err);
     }
 }
@@ -255,15 +235,10 @@ static int heartbeat_check(struct broker *broker, const struct sti_group_poll *c
 static int refuse_without_assignment(struct broker *broker, struct sti_group_poll *call,
                                      struct sti_err *err)
 {
-    int32_t index, self = broker->host->node->node_id, leader = self;
-    int rc = broker->clustered
-                 ? brk_journal_find(&broker->groups->topic, call->group, &index, &leader, err)
-                 : STI_OK;
-    if (rc == STI_OK && leader != self) {
-        call->leader_hint = leader;
-        return sti_err_set(err, STI_E_COORDINATOR_MOVED, "node %d owns group %.80s", leader,
-                           call->group);
-    }
+    int32_t index;
+    int rc = broker->clustered ? coordinator_route(&broker->groups->coordinator, call->group,
+                                                   &index, &call->leader_hint, err)
+                               : STI_OK;
     return rc != STI_OK ? rc
                         : sti_err_set(err, STI_E_UNSUPPORTED,
                                       "this node has no plugin that assigns partitions to members: "
@@ -340,14 +315,14 @@ int brk_group_poll(void *self, struct sti_group_poll *call, struct sti_err *err)
 
 void grp_cancel(struct broker *broker, struct grp_poll_state *state)
 {
-    pthread_mutex_lock(&broker->groups->mu);
-    struct grp_shard *shard = state->shard;
+    pthread_mutex_lock(&broker->groups->coordinator.mu);
+    struct grp_shard *shard = grp_shard_of(state->shard);
     atomic_store(&state->cancelled, true);
-    if (shard != NULL && !broker->groups->stopping) {
+    if (shard != NULL) {
         atomic_store(&shard->cancels, true);
-        grp_shard_post_check(shard);
+        coordinator_post_check(&shard->base);
     }
-    pthread_mutex_unlock(&broker->groups->mu);
+    pthread_mutex_unlock(&broker->groups->coordinator.mu);
 }
 
 void brk_group_poll_cancel(void *self, struct sti_group_poll *call, bool client_gone)
@@ -548,7 +523,7 @@ static void connection_lost(struct grp_shard *shard, const struct sti_group_call
     if (member != NULL && member->classic == NULL && member->poll == NULL &&
         member->instance_id[0] == '\0' && !member->kafka && member->session_due_us > due_us) {
         member->session_due_us = due_us;
-        grp_shard_schedule(shard, due_us);
+        coordinator_schedule(&shard->base, due_us);
     }
 }
 
@@ -634,7 +609,7 @@ static int delete_offsets_begin(struct grp_shard *shard, struct sti_group_call *
             STI_F_STR("peer", call->request == NULL ? "" : call->request->peer));
     charge_tombstones(shard, call, topic);
     tombstones->user = call;
-    grp_call_state(tombstones)->shard = shard; /* a client waits for this commit */
+    grp_call_state(tombstones)->shard = &shard->base; /* a client waits for this commit */
     grp_commit(shard, tombstones);
     return STI_OK;
 }
@@ -643,10 +618,7 @@ static void call_execute(struct grp_shard *shard, struct sti_group_call *call, b
 {
     struct sti_err err;
     int32_t leader;
-    int rc = grp_check_serving(shard, &leader, &err);
-    if (shard->state == GRP_LOADING && is_kafka(call)) {
-        leader = shard->broker->host->node->node_id;
-    }
+    int rc = coordinator_check_serving(&shard->base, &leader, &err);
     bool reads = call->operation == STI_GROUP_DESCRIBE || call->operation == STI_GROUP_OFFSETS;
     if (rc == STI_OK && reads &&
         (rc = brk_request_check_alive(shard->broker, call->request)) != STI_OK) {
@@ -691,7 +663,7 @@ static void call_refreshed(struct grp_shard *shard, struct sti_group_call *call,
 {
     const struct grp_group *group = grp_find(&shard->groups, call->group);
     struct sti_err err;
-    if (shard->state != GRP_SERVING || group == NULL ||
+    if (shard->base.state != COORDINATOR_SERVING || group == NULL ||
         (refreshed && (group->classic == NULL || !group->stale))) {
         call_execute(shard, call, false);
     } else {
@@ -705,7 +677,7 @@ static void call_prepare(struct grp_shard *shard, struct sti_group_call *call, b
 {
     bool deletes = call->operation == STI_GROUP_DELETE_OFFSETS, refreshed = true;
     struct grp_group *group =
-        shard->state == GRP_SERVING && (deletes || call->operation == STI_GROUP_RESET)
+        shard->base.state == COORDINATOR_SERVING && (deletes || call->operation == STI_GROUP_RESET)
             ? grp_find(&shard->groups, call->group)
             : NULL;
     if (group != NULL && !group->deleting && (deletes || group->member_count == 0)) {
@@ -726,18 +698,17 @@ static void call_prepare(struct grp_shard *shard, struct sti_group_call *call, b
 static void call_run(struct sti_task *task)
 {
     struct sti_group_call *call = STI_CONTAINER_OF(task, struct sti_group_call, state);
-    struct grp_shard *shard = grp_call_state(call)->shard;
-    brk_journal_measure(&shard->waiting, call->request);
+    struct grp_shard *shard = grp_shard_of(grp_call_state(call)->shard);
+    brk_journal_measure(&shard->base.calls, call->request);
     int operation = call->operation;
     bool awaits = operation == STI_GROUP_RESET || operation == STI_GROUP_DELETE ||
                   (operation == STI_GROUP_DELETE_OFFSETS && !is_kafka(call)) ||
                   (operation == STI_GROUP_OFFSETS && (call->flags & STI_GROUP_AWAIT_STABLE) != 0);
-    if (awaits && shard->state == GRP_SERVING) {
+    if (awaits && shard->base.state == COORDINATOR_SERVING) {
         grp_await_stable(shard, call, call_prepare);
     } else {
         call_prepare(shard, call, false);
     }
-    grp_flush(shard);
 }
 
 /* False if older nodes would take the record of this offset for corrupt, and drop it. */
@@ -882,7 +853,8 @@ int brk_group_call(void *self, struct sti_group_call *call, struct sti_err *err)
     }
     if (rc == STI_OK && call->operation == STI_GROUP_FIND) {
         int32_t index;
-        rc = brk_journal_find(&broker->groups->topic, call->group, &index, &leader, &reason);
+        rc = brk_journal_find(&broker->groups->coordinator.topic, call->group, &index, &leader,
+                              &reason);
         grp_call_end(call, rc, leader, &reason);
         return STI_OK;
     }

@@ -30,7 +30,8 @@ static bool load_has_room(struct grp_shard *shard)
 {
     struct brk_groups *groups = shard->broker->groups;
     struct grp_shard *none = NULL;
-    if (shard->load.records % ROOM_RECORDS != 0 || atomic_load(&groups->overdrawing) == shard) {
+    if (shard->base.replay.records % ROOM_RECORDS != 0 ||
+        atomic_load(&groups->overdrawing) == shard) {
         return true;
     }
     struct pool_account *nobody = pool_open(&groups->state, "");
@@ -48,81 +49,49 @@ static void overdraft_end(struct grp_shard *shard)
     (void)atomic_compare_exchange_strong(&shard->broker->groups->overdrawing, &shard, NULL);
 }
 
-static int replay(struct coordinator_replay *load, const struct sti_batch_header *header,
+static int replay(struct coordinator_shard *base, const struct sti_batch_header *header,
                   const struct sti_record *record, struct sti_err *err)
 {
-    return load_has_room(STI_CONTAINER_OF(load, struct grp_shard, load))
-               ? grp_replay(load, header, record, err)
-               : STI_E_THROTTLED;
+    struct grp_shard *shard = grp_shard_of(base);
+    return load_has_room(shard) ? grp_replay(shard, header, record, err) : STI_E_THROTTLED;
 }
 
 /* Fail all waiting polls and queued commits, and free the groups. */
-static void unload(struct grp_shard *shard)
+static void unload(struct coordinator_shard *base, int32_t leader, const struct sti_err *err)
 {
-    STI_ASSERT_ON_STRAND(&shard->strand);
-    struct sti_err err;
-    int32_t leader = -1;
-    shard->state = GRP_UNLOADED;
-    shard->generation++;
-    brk_journal_load_cancel(&shard->load);
+    struct grp_shard *shard = grp_shard_of(base);
     overdraft_end(shard);
-    int rc = grp_check_serving(shard, &leader, &err);
     GRP_FOR_EACH (group, &shard->groups) {
         for (uint32_t k = 0; k < group->member_count; k++) {
             if (group->members[k]->poll != NULL) {
                 group->members[k]->poll->leader_hint = leader;
-                grp_poll_end(shard, group->members[k], rc, &err);
+                grp_poll_end(shard, group->members[k], err->code, err);
             }
-            grp_classic_fail(shard, group->members[k], leader, &err);
+            grp_classic_fail(shard, group->members[k], leader, err);
         }
     }
-    grp_fail_commits(shard, rc, leader, &err);
+    grp_fail_commits(shard, err->code, leader, err);
     grp_staged_clear(shard);
     grp_changes_reset(shard, NULL);
     grp_clear(&shard->groups);
     shard->sent_groups = NULL;
     grp_lags_clear(shard);
-    brk_partition_unref(shard->part);
-    shard->part = NULL;
 }
 
-/* Start to replay the log. If that must wait, the timer retries. */
-static void load(struct grp_shard *shard)
+static bool is_idle(struct coordinator_shard *base)
 {
-    if (shard->writer.busy || !list_is_empty(&shard->writing) ||
-        atomic_load(&shard->broker->groups->overdrawing) != NULL ||
-        !brk_journal_load_start(&shard->load, shard->part)) {
-        grp_shard_schedule(shard, sti_now_us(shard->broker->host) + BRK_JOURNAL_WAIT_US);
-    }
+    return list_is_empty(&grp_shard_of(base)->writing);
 }
 
-/* Unload the shard if leadership was lost or its epoch has changed. Load it if this node leads. */
-static void check_role(struct grp_shard *shard)
+static bool may_load(struct coordinator_shard *base)
 {
-    int32_t epoch;
-    struct brk_partition *part =
-        brk_journal_led(&shard->broker->groups->topic, shard->index, &epoch);
-    bool leads = part != NULL;
-    if (shard->state != GRP_UNLOADED &&
-        (!leads || part != shard->part || epoch != shard->leader_epoch)) {
-        unload(shard);
-    }
-    if (leads && shard->state == GRP_UNLOADED && !shard->draining) {
-        shard->state = GRP_LOADING;
-        shard->part = part;
-        shard->leader_epoch = epoch;
-        part = NULL;
-        load(shard);
-    }
-    if (part != NULL) {
-        brk_partition_unref(part);
-    }
+    return atomic_load(&base->coordinator->broker->groups->overdrawing) == NULL;
 }
 
 /* Start serving after the replay. If `status` is an error, unload and retry later. */
-static void loaded(struct grp_shard *shard, int status, const struct sti_err *err)
+static bool loaded(struct coordinator_shard *base, int status, const struct sti_err *err)
 {
-    STI_ASSERT(shard->state == GRP_LOADING);
+    struct grp_shard *shard = grp_shard_of(base);
     uint64_t now = sti_now_us(shard->broker->host);
     struct sti_err end_err;
     if (status == STI_OK && (status = grp_read_end(&shard->groups, &end_err)) != STI_OK) {
@@ -132,17 +101,15 @@ static void loaded(struct grp_shard *shard, int status, const struct sti_err *er
     if (status == STI_E_THROTTLED) { /* see load_has_room; the timer starts it again */
         grp_staged_clear(shard);
         grp_clear(&shard->groups);
-        grp_shard_schedule(shard, now + BRK_JOURNAL_WAIT_US);
-        return;
+        coordinator_schedule(base, now + BRK_JOURNAL_WAIT_US);
+        return false;
     }
     if (status != STI_OK) {
         sti_log(shard->broker->host, STI_LOG_ERROR, "groups_not_loaded", err->msg,
-                STI_F_INT("partition", shard->index), STI_F_STR("code", sti_status_name(status)));
-        unload(shard);
-        grp_shard_schedule(shard, now + GRP_TICK_US);
-        return;
+                STI_F_INT("partition", base->index), STI_F_STR("code", sti_status_name(status)));
+        coordinator_reload(base, GRP_TICK_US);
+        return false;
     }
-    shard->state = GRP_SERVING;
     shard->evict_end = 0;
     shard->changes.since_index = 0; /* the next tick refreshes all groups */
     GRP_FOR_EACH (group, &shard->groups) {
@@ -166,22 +133,14 @@ static void loaded(struct grp_shard *shard, int status, const struct sti_err *er
     }
     if (shard->groups.by_name.count > 0) {
         sti_log(shard->broker->host, STI_LOG_INFO, "groups_loaded",
-                "this node is now the owner of these groups", STI_F_INT("partition", shard->index),
+                "this node now coordinates these groups", STI_F_INT("partition", base->index),
                 STI_F_UINT("groups", shard->groups.by_name.count),
-                STI_F_UINT("records", shard->load.records),
-                STI_F_UINT("skipped", shard->load.skipped),
-                STI_F_UINT("ms", (now - shard->load.started_us) / 1000));
-        grp_shard_schedule(shard, now);
+                STI_F_UINT("records", base->replay.records),
+                STI_F_UINT("skipped", base->replay.skipped),
+                STI_F_UINT("ms", (now - base->replay.started_us) / 1000));
+        coordinator_schedule(base, now);
     }
-}
-
-static void load_ended(struct coordinator_replay *from, int status, const struct sti_err *err)
-{
-    struct grp_shard *shard = STI_CONTAINER_OF(from, struct grp_shard, load);
-    if (status != STI_E_CANCELLED) {
-        loaded(shard, status, err);
-    }
-    grp_shard_finish_stop(shard);
+    return true;
 }
 
 /* ---- topics -------------------------------------------------------------------------------- */
@@ -295,7 +254,7 @@ static bool follow_topics(struct grp_shard *shard, struct grp_group *group,
 
 bool grp_refresh(struct grp_shard *shard, struct grp_group *group)
 {
-    STI_ASSERT_ON_STRAND(&shard->strand);
+    STI_ASSERT_ON_STRAND(&shard->base.strand);
     const struct cat_image *image = cat_get(shard->broker->catalog);
     uint64_t created_index = grp_last_created(shard, image);
     (void)grp_skip_new_topics(shard, group, image);
@@ -326,7 +285,7 @@ bool grp_refresh(struct grp_shard *shard, struct grp_group *group)
     if (group->behind && grp_slice_is_over(shard)) {
         grp_refresh_later(shard, group, shard->spender);
     } else if (group->behind || group->created_index < created_index) {
-        grp_shard_schedule(shard, MAX(shard->round_us, sti_now_us(shard->broker->host)));
+        coordinator_schedule(&shard->base, MAX(shard->round_us, sti_now_us(shard->broker->host)));
     }
     return done;
 }
@@ -343,7 +302,7 @@ static void refresh_run(struct sti_task *task)
     struct refresh *refresh = STI_CONTAINER_OF(task, struct refresh, task);
     struct grp_shard *shard = refresh->shard;
     struct grp_group *group =
-        shard->state == GRP_SERVING ? grp_find(&shard->groups, refresh->group) : NULL;
+        shard->base.state == COORDINATOR_SERVING ? grp_find(&shard->groups, refresh->group) : NULL;
     free(refresh);
     if (group == NULL) {
         return;
@@ -351,14 +310,12 @@ static void refresh_run(struct sti_task *task)
     group->queued = false;
     if (group->cause != NULL && !group->following) {
         const struct sti_request cause = grp_cause_request(group->cause);
-        brk_journal_measure(&shard->waiting, &cause);
+        brk_journal_measure(&shard->base.calls, &cause);
     }
-    shard->steps = 0;
     shard->on_executor = true;
     (void)grp_refresh(shard, group);
     shard->on_executor = false;
     grp_mark_dirty(shard, group);
-    grp_flush(shard);
 }
 
 void grp_refresh_later(struct grp_shard *shard, struct grp_group *group, const char *owner)
@@ -378,7 +335,7 @@ void grp_refresh_later(struct grp_shard *shard, struct grp_group *group, const c
     owner = owner[0] != '\0' ? owner : grp_owner(payer);
     const struct sti_request request = {
         .principal = group->following ? grp_second_account(owner, name) : owner};
-    grp_shard_run(shard, &request, &refresh->task, false);
+    coordinator_enqueue(&shard->base, &request, &refresh->task);
 }
 
 /* ---- time ---------------------------------------------------------------------------------- */
@@ -386,7 +343,7 @@ void grp_refresh_later(struct grp_shard *shard, struct grp_group *group, const c
 bool grp_may_evict(struct grp_shard *shard, uint32_t *removed)
 {
     if (*removed > 0 && grp_slice_is_over(shard)) {
-        grp_shard_schedule(shard, sti_now_us(shard->broker->host));
+        coordinator_schedule(&shard->base, sti_now_us(shard->broker->host));
         return false;
     }
     ++*removed;
@@ -396,7 +353,7 @@ bool grp_may_evict(struct grp_shard *shard, uint32_t *removed)
 void grp_evict(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,
                const char *reason)
 {
-    STI_ASSERT_ON_STRAND(&shard->strand);
+    STI_ASSERT_ON_STRAND(&shard->base.strand);
     const struct sti_request request = grp_member_request(member);
     struct sti_err err;
     sti_log(shard->broker->host, reason == NULL ? STI_LOG_INFO : STI_LOG_WARN,
@@ -437,7 +394,7 @@ int grp_change_protocol(struct grp_shard *shard, struct grp_group *group,
     if (former != NULL && (former->classic != NULL || former->paused)) {
         grp_set_cause(group, request);
         grp_evict(shard, group, former, NULL);
-        grp_shard_schedule(shard, sti_now_us(shard->broker->host));
+        coordinator_schedule(&shard->base, sti_now_us(shard->broker->host));
     }
     if (group->member_count == 0) {
         return STI_OK;
@@ -573,7 +530,8 @@ static void expire_topics(struct grp_shard *shard, struct grp_group *group, int6
 {
     const struct broker *broker = shard->broker;
     int64_t retention_ms = broker->groups->conf->retention_ms;
-    int64_t loaded_ms = (int64_t)((sti_now_us(broker->host) - shard->load.started_us) / 1000);
+    int64_t loaded_ms =
+        (int64_t)((sti_now_us(broker->host) - shard->base.replay.started_us) / 1000);
     bool may_expire = loaded_ms >= MIN(retention_ms, DAY_MS) && !group->stale && trusted;
     /* The topics of classic members are known only if they use the consumer protocol. */
     bool reads_any =
@@ -642,8 +600,8 @@ static bool plan_refresh(struct grp_shard *shard, struct grp_group *group,
     bool waits = group->behind || group->moving > 0;
     if (image->index != shard->changes.since_index &&
         (!is_round || grp_is_concerned(shard, group, image))) {
-        bool is_idle = !waits && !group->stale && shard->changes.since_index != 0;
-        group->following = group->following || (is_round && is_idle);
+        bool was_idle = !waits && !group->stale && shard->changes.since_index != 0;
+        group->following = group->following || (is_round && was_idle);
         waits = true;
     }
     if ((waits && is_round) || (group->stale && !group->behind)) {
@@ -653,18 +611,18 @@ static bool plan_refresh(struct grp_shard *shard, struct grp_group *group,
     return waits;
 }
 
-static void tick(struct grp_shard *shard)
+static uint64_t tick(struct coordinator_shard *base, uint64_t *visited)
 {
+    struct grp_shard *shard = grp_shard_of(base);
     uint64_t now = sti_now_us(shard->broker->host), due = now + GRP_TICK_US;
     struct sti_err err;
     int32_t leader;
     const struct sti_err *not_serving =
-        grp_check_serving(shard, &leader, &err) == STI_OK ? NULL : &err;
+        coordinator_check_serving(base, &leader, &err) == STI_OK ? NULL : &err;
     const struct cat_image *image = cat_get(shard->broker->catalog);
     bool is_round = now >= shard->round_us;
     bool expires = now >= shard->expire_us;
     bool checks_rights = expires || shard->denied_left;
-    uint64_t visited = 0;
     shard->denied_left = false;
     if (atomic_exchange(&shard->cancels, false)) {
         grp_end_cancelled_polls(shard);
@@ -674,12 +632,12 @@ static void tick(struct grp_shard *shard)
         grp_evict_transactions(shard, now);
     }
     GRP_FOR_EACH (group, &shard->groups) {
-        visited += 1u + group->member_count;
+        *visited += 1u + group->member_count;
         if (checks_rights && not_serving == NULL) {
             grp_evict_denied(shard, group);
         }
-        if (now > shard->tick_due_us + LATE_US) {
-            excuse_pause(group, now, now - shard->tick_due_us);
+        if (now > base->tick_due_us + LATE_US) {
+            excuse_pause(group, now, now - base->tick_due_us);
         }
         uint64_t group_due = group->classic != NULL
                                  ? grp_classic_tick(shard, group, now, not_serving)
@@ -697,42 +655,19 @@ static void tick(struct grp_shard *shard)
         expire(shard, now);
     }
     grp_lag_refresh(shard, now);
-    grp_flush(shard);
     grp_changes_reset(shard, is_round ? image : NULL);
     cat_unref(image);
-    shard->rest_us = sti_now_us(shard->broker->host) + brk_journal_tick_gap_us(visited);
-    if (shard->groups.by_name.count > 0) {
-        grp_shard_schedule(shard, due);
-    }
-}
-
-static void timer_run(struct sti_task *task)
-{
-    struct grp_shard *shard = STI_CONTAINER_OF(task, struct grp_shard, timer.task);
-    shard->tick_due_us = shard->timer_us;
-    shard->timer_us = GRP_NEVER;
-    if (!shard->ending) {
-        check_role(shard);
-    }
-    if (shard->state == GRP_LOADING && !shard->load.active) {
-        load(shard);
-    }
-    if (shard->state == GRP_SERVING && sti_now_us(shard->broker->host) < shard->rest_us) {
-        grp_shard_schedule(shard, shard->rest_us); /* the timer was armed during the last tick */
-    } else if (shard->state == GRP_SERVING) {
-        tick(shard);
-    }
-    grp_shard_finish_stop(shard);
+    return shard->groups.by_name.count > 0 ? due : GRP_NEVER;
 }
 
 void grp_end_cancelled_polls(struct grp_shard *shard)
 {
-    STI_ASSERT_ON_STRAND(&shard->strand);
+    STI_ASSERT_ON_STRAND(&shard->base.strand);
     struct sti_err err;
     uint64_t now = sti_now_us(shard->broker->host), soon = now + GRP_RECONNECT_US, visited = 0;
     if (now < shard->cancels_us) {
         atomic_store(&shard->cancels, true);
-        grp_shard_schedule(shard, shard->cancels_us);
+        coordinator_schedule(&shard->base, shard->cancels_us);
         return;
     }
     sti_err_set(&err, STI_E_CANCELLED, "the call was cancelled");
@@ -756,115 +691,55 @@ void grp_end_cancelled_polls(struct grp_shard *shard)
     if (visited > SEARCH_FREE) {
         shard->cancels_us = now + brk_journal_tick_gap_us(visited);
     }
-    grp_shard_schedule(shard, soon);
+    coordinator_schedule(&shard->base, soon);
 }
 
 /* ---- lifecycle ------------------------------------------------------------------------------ */
 
-static void check_run(struct sti_task *task)
+static void check(struct coordinator_shard *base)
 {
-    struct grp_shard *shard = STI_CONTAINER_OF(task, struct grp_shard, check_task);
-    atomic_store(&shard->check_posted, false);
-    if (!shard->ending) {
-        if (atomic_exchange(&shard->cancels, false)) {
-            grp_end_cancelled_polls(shard);
-        }
-        grp_shard_schedule(shard, sti_now_us(shard->broker->host) + GRP_TICK_US);
-        check_role(shard);
-        if (shard->state == GRP_SERVING) {
-            grp_settle(shard, false);
-        }
-        grp_flush(shard); /* fails waiting commits if too few replicas are in sync */
+    struct grp_shard *shard = grp_shard_of(base);
+    if (atomic_exchange(&shard->cancels, false)) {
+        grp_end_cancelled_polls(shard);
     }
-    grp_shard_finish_stop(shard);
-}
-
-void grp_shard_post_check(struct grp_shard *shard)
-{
-    STI_ASSERT_LOCKED(&shard->broker->groups->mu);
-    const struct sti_host *host = shard->broker->host;
-    if (!atomic_exchange(&shard->check_posted, true)) {
-        host->strand_post(host->ctx, &shard->strand, &shard->check_task);
+    coordinator_schedule(base, sti_now_us(shard->broker->host) + GRP_TICK_US);
+    if (base->state == COORDINATOR_SERVING) {
+        grp_settle(shard, false);
     }
 }
 
-static void drain_run(struct sti_task *task)
+static void init(struct coordinator_shard *base)
 {
-    struct grp_shard *shard = STI_CONTAINER_OF(task, struct grp_shard, drain_task);
-    shard->draining = true;
-    if (shard->state != GRP_UNLOADED) {
-        unload(shard);
-    }
-}
-
-static void end_run(struct sti_task *task)
-{
-    struct grp_shard *shard = STI_CONTAINER_OF(task, struct grp_shard, end_task);
-    const struct sti_host *host = shard->broker->host;
-    if (shard->timer_us != GRP_NEVER && host->timer_cancel(host->ctx, &shard->timer)) {
-        shard->timer_us = GRP_NEVER;
-    }
-    shard->ending = true;
-    grp_shard_finish_stop(shard);
-}
-
-static void calls_ran(struct brk_journal_queue *queue)
-{
-    grp_shard_finish_stop(STI_CONTAINER_OF(queue, struct grp_shard, waiting));
-}
-
-/* @locks groups->mu held */
-static struct grp_shard *shard_new(struct broker *broker, int32_t index)
-{
-    STI_ASSERT_LOCKED(&broker->groups->mu);
-    struct grp_shard *shard = calloc(1, sizeof *shard);
-    if (shard == NULL || !brk_journal_writer_init(&shard->writer, &shard->strand, grp_written)) {
-        free(shard);
-        return NULL;
-    }
-    shard->broker = broker;
-    shard->index = index;
-    shard->groups.pool = &broker->groups->state;
-    shard->check_task.run = check_run;
-    shard->drain_task.run = drain_run;
-    shard->end_task.run = end_run;
-    shard->load =
-        (struct coordinator_replay){.strand = &shard->strand, .replay = replay, .done = load_ended};
-    shard->timer.task.run = timer_run;
-    shard->timer.strand = &shard->strand;
-    shard->timer_us = GRP_NEVER;
-    shard->backlog.broker = broker;
-    shard->backlog.topic = CAT_OFFSETS_TOPIC;
+    struct grp_shard *shard = grp_shard_of(base);
+    shard->broker = base->coordinator->broker;
+    shard->groups.pool = &shard->broker->groups->state;
     pool_init(&shard->queued, &(struct pool_limits){.resource = "queued_commit_bytes"});
-    brk_journal_queue_init(&shard->waiting, broker, &shard->strand, &broker->groups->mu, calls_ran);
-    sti_work_begin(broker->groups->pending);
-    return shard;
 }
 
-struct grp_shard *grp_shard_get(struct broker *broker, int32_t index)
+static void fini(struct coordinator_shard *base)
 {
-    STI_ASSERT_LOCKED(&broker->groups->mu);
-    struct brk_groups *groups = broker->groups;
-    if (groups->stopping || index >= BRK_OFFSETS_PARTITIONS_MAX) {
-        return NULL;
+    struct grp_shard *shard = grp_shard_of(base);
+    grp_clear(&shard->groups);
+    grp_lags_clear(shard);
+    for (int i = 0; i < GRP_VIEWS; i++) {
+        free(shard->views[i].names.data);
     }
-    /* A shard that is created after the drain would never be unloaded. */
-    if (groups->shards[index] == NULL && !groups->draining) {
-        groups->shards[index] = shard_new(broker, index);
-    }
-    return groups->shards[index];
+    pool_fini(&shard->queued);
 }
 
-void grp_shard_free(struct grp_shard *shard)
-{
-    if (shard != NULL) {
-        grp_clear(&shard->groups);
-        grp_lags_clear(shard);
-        for (int i = 0; i < GRP_VIEWS; i++) {
-            free(shard->views[i].names.data);
-        }
-        pool_fini(&shard->queued);
-        brk_journal_writer_fini(&shard->writer);
-        free(shard);
-    }
-}
+const struct coordinator_ops grp_coordinator_ops = {.key_name = "group",
+                                                    .shard_size = sizeof(struct grp_shard),
+                                                    .writes_after_each_call = true,
+                                                    .init = init,
+                                                    .fini = fini,
+                                                    .replay = replay,
+                                                    .loaded = loaded,
+                                                    .unload = unload,
+                                                    .check = check,
+                                                    .tick = tick,
+                                                    .fill_batch = grp_fill_batch,
+                                                    .written = grp_written,
+                                                    .write_started = grp_write_staged,
+                                                    .task_ended = grp_task_ended,
+                                                    .is_idle = is_idle,
+                                                    .may_load = may_load};

@@ -1,8 +1,8 @@
 /* shard.h -- a shard coordinates the consumer groups that are stored in one partition of the
  * offsets topic. It serves them only while this node leads that partition.
  *
- * A shard is UNLOADED, LOADING while a new leader replays the log, or SERVING. Its fields and
- * functions belong to its strand, unless a comment names a lock or another thread.
+ * coordinator/coordinator.h loads it and runs its tasks. Its fields and functions belong to its
+ * strand, unless a comment names a lock or another thread.
  *
  * Groups with changes or commits wait in a backlog. The shard writes one batch at a time, with
  * acks=quorum, and the next batch takes what has gathered meanwhile. So several changes of a group
@@ -37,12 +37,10 @@ enum {
     GRP_WAITER_LOG_US = 15000000 /* between the log lines on a group's waiting consumers */
 };
 
-enum grp_shard_state { GRP_UNLOADED = 0, GRP_LOADING = 1, GRP_SERVING = 2 };
-
 /* What the broker keeps in the `state` of a poll, so that a poll needs no allocation. */
 struct grp_poll_state {
     struct sti_task task;
-    struct grp_shard *shard; /* NULL once the poll is answered. @locks groups->mu */
+    struct coordinator_shard *shard; /* NULL once the poll is answered. @locks coordinator.mu */
     _Atomic bool cancelled;
     _Atomic bool client_gone; /* why a poll was cancelled; false: its listener drains */
 };
@@ -53,8 +51,8 @@ struct grp_call_state {
         struct sti_task task;     /* until the call runs */
         struct grp_charge queued; /* while it is in group->calls: see grp_commit_rows */
     };
-    struct grp_shard *shard;     /* NULL for an internal call that no client waits for */
-    struct sti_group_call *next; /* in group->calls or shard->sent */
+    struct coordinator_shard *shard; /* NULL for an internal call that no client waits for */
+    struct sti_group_call *next;     /* in group->calls or shard->sent */
 };
 
 _Static_assert(sizeof(struct grp_poll_state) <= sizeof((struct sti_group_poll){0}.state),
@@ -119,64 +117,51 @@ struct grp_changes {
 enum { GRP_STAGED_SLOTS = 256 };
 
 struct grp_shard {
+    struct coordinator_shard base;
     struct broker *broker;
-    int32_t index; /* the partition of the offsets topic */
-    struct sti_strand strand;
-    struct sti_task check_task, drain_task, end_task;
-    _Atomic bool check_posted;
     _Atomic bool cancels; /* a poll was cancelled since the last check */
-    struct brk_journal_queue waiting;
-    struct sti_timer timer;
-    uint64_t timer_us; /* due time of the timer until its task runs, else GRP_NEVER */
-    uint64_t tick_due_us;
-    uint64_t rest_us; /* no tick begins before this time */
     /* A round is a tick that refreshes all groups with work left, not only those that have just
  * changed. This is the earliest time of the next one. */
     uint64_t round_us;
-    uint64_t steps;      /* the work of the running task; grp_flush resets it */
+    uint64_t steps;      /* the work of the running task */
     uint64_t cancels_us; /* no search for cancelled polls begins before this time */
     uint64_t expire_us;  /* time of the next search for expired groups and lost permissions */
     bool denied_left;    /* the last tick has not removed all members without rights */
     uint64_t evict_us;   /* when grp_evict_transactions next looks for old transactions */
     int64_t evict_end;   /* the high watermark when it last did */
     char spender[CLIENT_NAME_SIZE]; /* the last payer of grp_spend in this refresh, or "" */
-    enum grp_shard_state state;
-    bool draining, ending;
-    bool on_executor;           /* the running task is known not to be on a network thread */
-    uint32_t generation;        /* grows with each unload; detects stale completions */
-    struct brk_partition *part; /* holds a reference; NULL while UNLOADED */
-    int32_t leader_epoch;
+    bool on_executor;               /* the running task is known not to be on a network thread */
     struct grp_changes changes;
     uint64_t refresh_serial; /* counts complete refreshes */
     /* At metadata index `topics_index`, the newest topic was created at `topics_added`. */
     uint64_t topics_index, topics_added;
     struct grp_table groups;
-    uint32_t queries; /* number of offset queries in progress */
-    struct coordinator_replay load;
     struct grp_view views[GRP_VIEWS];
     /* lag.c */
     struct list lag_owners; /* the clients that have created the groups */
     struct list lag_turns;  /* those of them that have topics left to query */
     bool lag_querying;
     /* writer.c */
-    struct brk_backlog backlog;    /* groups that are dirty or have calls */
     struct list committing;        /* groups that have calls */
     struct sti_group_call *sent;   /* calls in the batch being written */
     struct grp_group *sent_groups; /* groups in the batch being written */
     struct resource_pool queued;   /* the bytes that each client has in the calls of groups */
-    struct brk_journal_writer writer;
-    uint32_t write_generation;
-    uint64_t retry_us;      /* after a failed write, the time of the next attempt */
+    uint64_t retry_us;             /* after a failed write, the time of the next attempt */
     struct sti_err failure; /* why the last finished write has failed; STI_OK if it has not */
     /* transactional_offsets.c */
     struct list unwritten, writing; /* commits in transactions, before and during their writes */
     struct list staged;             /* the first one of each producer that awaits its marker */
     uint64_t staged_serial;         /* counts these commits */
-    struct grp_ended ended;         /* since the last check. @locks groups->mu */
+    struct grp_ended ended;         /* since the last check. @locks coordinator.mu */
     struct list waiters;            /* calls that wait for the end of transactions */
     struct list woken; /* waiters in whose group a transaction has ended since their last check */
     struct list staged_slots[GRP_STAGED_SLOTS]; /* `staged`, hashed by producer ID */
 };
+
+static inline struct grp_shard *grp_shard_of(struct coordinator_shard *base)
+{
+    return (struct grp_shard *)base;
+}
 
 /* True if the running task should start no more costly work. */
 static inline bool grp_slice_is_over(const struct grp_shard *shard)
@@ -186,24 +171,12 @@ static inline bool grp_slice_is_over(const struct grp_shard *shard)
 
 /* ---- state.c ---- */
 
-/* Make the timer fire at `due_us` or earlier. */
-void grp_shard_schedule(struct grp_shard *shard, uint64_t due_us);
-/* Check that this node is the coordinator and has loaded the groups.
- * @param leader  out: the coordinator with STI_E_COORDINATOR_MOVED, else -1
- * @return STI_OK, STI_E_COORDINATOR_MOVED, STI_E_UNAVAILABLE */
-int grp_check_serving(struct grp_shard *shard, int32_t *leader, struct sti_err *err);
-/* If the shard is stopping and idle, end its strand. The shard may be freed afterwards. */
-void grp_shard_finish_stop(struct grp_shard *shard);
-/* Run the task of a client's call on the strand: on this thread if it is `quick` and the strand is
- * idle. Its client pays for the time: see brk_journal_enqueue. @thread any */
-void grp_shard_run(struct grp_shard *shard, const struct sti_request *request,
-                   struct sti_task *task, bool quick);
 /* When the session of a member ends. That is later while a heartbeat may wait for its turn. */
 uint64_t grp_session_due(struct grp_shard *shard, const struct grp_member *member, uint64_t now);
 /* Put a group into the backlog, unless it is there. It takes the turn of the client of its first
  * call, or else of a member, or else of its creator. */
 void grp_await_turn(struct grp_shard *shard, struct grp_group *group);
-/* Queue a group, so that grp_flush reconciles it and stores any change. */
+/* Queue a group, so that it is reconciled and any change is stored after this task. */
 void grp_mark_dirty(struct grp_shard *shard, struct grp_group *group);
 
 /* ---- topic_changes.c ---- */
@@ -339,14 +312,7 @@ int grp_match_topics(struct grp_shard *shard, struct grp_group *group, struct gr
 
 /* ---- shard.c ---- */
 
-/* Find or create a shard. @return NULL if the node is stopping or memory has run out
- * @thread any @locks groups->mu held */
-struct grp_shard *grp_shard_get(struct broker *broker, int32_t index);
-/* Free a stopped shard; NULL is allowed. @thread any */
-void grp_shard_free(struct grp_shard *shard);
-/* Post a task that checks leadership, cancelled polls and the outcomes of transactions.
- * @thread any @locks groups->mu held */
-void grp_shard_post_check(struct grp_shard *shard);
+extern const struct coordinator_ops grp_coordinator_ops;
 /* Answer the cancelled polls. A disconnected member, unless static, must poll within a second.
  * In a large shard, this is left to the timer if it has just been done. */
 void grp_end_cancelled_polls(struct grp_shard *shard);
@@ -433,13 +399,13 @@ void grp_delete(struct grp_shard *shard, struct grp_group *group, struct sti_gro
  * @param at  the offset of its batch in the log; -1: it has failed */
 void grp_apply_call(struct grp_shard *shard, const struct sti_group_call *call, int64_t at,
                     int64_t now_ms);
-/* Return the error for the clients of a failed write. @param leader  as with grp_check_serving */
+/* Return the error for the clients of a failed write. @param leader  as with coordinator_check_serving */
 int grp_write_error(struct grp_shard *shard, const struct brk_journal_writer *writer,
                     int32_t *leader, struct sti_err *err);
-/* Write the dirty groups and the queued commits, unless a write is in progress. */
-void grp_flush(struct grp_shard *shard);
-/* The callback for a completed write. */
-void grp_written(struct brk_journal_writer *writer);
+/* These implement struct coordinator_ops. */
+bool grp_fill_batch(struct coordinator_shard *base);
+void grp_written(struct coordinator_shard *base);
+void grp_task_ended(struct coordinator_shard *base);
 /* Fail the queued commits. Commits that are being written get the result of that write. */
 void grp_fail_commits(struct grp_shard *shard, int status, int32_t leader,
                       const struct sti_err *err);
@@ -455,12 +421,12 @@ int grp_stage(struct grp_shard *shard, struct grp_group *group, struct sti_group
 /* Take over such a commit from the queue. */
 void grp_staged_dequeue(struct grp_shard *shard, struct sti_group_call *copy);
 /* Start the writes of those commits. The batch with the earlier commits must have been started. */
-void grp_write_staged(struct grp_shard *shard, int64_t now_ms);
+void grp_write_staged(struct coordinator_shard *base);
 /* Fail the writes of a group. None of them follows a later write in the log.
  * @return the number of its commits in transactions */
 uint32_t grp_cancel_staged(struct grp_group *group);
 /* Apply a record of the load. */
-int grp_replay(struct coordinator_replay *load, const struct sti_batch_header *header,
+int grp_replay(struct grp_shard *shard, const struct sti_batch_header *header,
                const struct sti_record *record, struct sti_err *err);
 /* Continues a call. @param stable  false if it has not waited, or has waited for too long */
 typedef void grp_resume_fn(struct grp_shard *shard, struct sti_group_call *call, bool stable);
@@ -510,7 +476,7 @@ struct grp_log_offset {
 
 /* A query to the leaders of partitions. It sends one request to each node. */
 struct grp_offset_query {
-    struct sti_task task;
+    struct coordinator_operation operation;
     struct grp_shard *shard;
     uint32_t generation; /* of the shard when the query was created */
     _Atomic uint32_t pending;
@@ -635,11 +601,11 @@ bool grp_is_text(const char *text, size_t max);
 int grp_name_check(const char *group, struct sti_err *err);
 /* Check a transactional id. @return STI_OK, STI_E_INVALID_ARGUMENT */
 int grp_transactional_id_check(const char *id, struct sti_err *err);
-/* Run a task on the strand of the group's shard: see grp_shard_run. @thread any
+/* Run a task on the strand of the group's shard: see coordinator_submit. @thread any
  * @return STI_OK (the task is posted or has run), STI_E_COORDINATOR_MOVED, STI_E_UNAVAILABLE */
 int grp_dispatch(struct broker *broker, const struct sti_request *request, const char *group,
-                 struct sti_task *task, bool quick, struct grp_shard **shard_out, int32_t *leader,
-                 struct sti_err *err);
+                 struct sti_task *task, bool quick, struct coordinator_shard **shard,
+                 int32_t *leader, struct sti_err *err);
 /* Cancel a poll, or a call of a classic member. @thread any */
 void grp_cancel(struct broker *broker, struct grp_poll_state *state);
 

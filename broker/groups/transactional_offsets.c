@@ -68,7 +68,7 @@ static void wake_waiters(struct grp_shard *shard, struct grp_group *group)
     if (node == NULL) {
         list_move_all(&shard->woken, &group->waiters);
     } else {
-        grp_shard_schedule(shard, sti_now_us(shard->broker->host));
+        coordinator_schedule(&shard->base, sti_now_us(shard->broker->host));
     }
 }
 
@@ -104,7 +104,7 @@ static struct grp_staged *staged_new(struct grp_shard *shard, struct grp_group *
         return NULL;
     }
     staged->shard = shard;
-    staged->generation = shard->generation;
+    staged->generation = shard->base.generation;
     staged->serial = ++shard->staged_serial;
     staged->created_us = sti_now_us(shard->broker->host);
     staged->copy = copy;
@@ -171,10 +171,10 @@ static void settle(struct grp_staged *first, struct sti_storage_partition *store
     enum sti_outcome outcome;
     /* In a later leader epoch, the log may have another batch at that offset. */
     while (first != NULL && brk_has_transactions(shard->broker) &&
-           brk_transaction_outcome(shard->part, store, first->transaction.producer_id,
+           brk_transaction_outcome(shard->base.part, store, first->transaction.producer_id,
                                    first->offset, &first->since, &outcome) == STI_OK &&
            outcome != STI_OUTCOME_NONE &&
-           brk_partition_snapshot(shard->part).leader_epoch == shard->leader_epoch) {
+           brk_partition_snapshot(shard->base.part).leader_epoch == shard->base.leader_epoch) {
         first = finish(first, outcome == STI_OUTCOME_COMMIT, brk_clock_stamp(shard->broker));
     }
 }
@@ -195,7 +195,7 @@ int grp_stage(struct grp_shard *shard, struct grp_group *group, struct sti_group
     staged->client = call;
     staged->copy->request = call->request;
     staged->copy->done = on_refused;
-    grp_call_state(staged->copy)->shard = shard; /* a client waits for this commit */
+    grp_call_state(staged->copy)->shard = &shard->base; /* a client waits for this commit */
     grp_commit_rows(shard, staged->copy, len);
     return STI_OK;
 }
@@ -235,7 +235,7 @@ static struct grp_staged *write_ended(struct grp_staged *staged)
     brk_journal_writer_fini(&staged->writer);
     grp_charge_set(&staged->charge, staged->charge.account, staged->charge.bytes - WRITER_BYTES);
     answer(staged);
-    if (staged->generation != staged->shard->generation) {
+    if (staged->generation != staged->shard->base.generation) {
         staged_free(staged);
     } else if (brk_journal_is_appended(&staged->writer)) {
         return await_marker(staged, staged->writer.batch.entry.base_offset);
@@ -247,18 +247,14 @@ static struct grp_staged *write_ended(struct grp_staged *staged)
 
 static void on_written(struct brk_journal_writer *writer)
 {
-    struct grp_staged *staged = STI_CONTAINER_OF(writer, struct grp_staged, writer);
-    struct grp_shard *shard = staged->shard;
-    settle(write_ended(staged), NULL);
-    grp_flush(shard);
-    grp_shard_finish_stop(shard);
+    settle(write_ended(STI_CONTAINER_OF(writer, struct grp_staged, writer)), NULL);
 }
 
 static int fill_batch(struct grp_staged *staged, int64_t now_ms, struct sti_err *err)
 {
     const struct sti_group_call *copy = staged->copy;
     const struct grp_group *group = grp_find(&staged->shard->groups, copy->group);
-    int rc = brk_journal_writer_init(&staged->writer, &staged->shard->strand, on_written)
+    int rc = coordinator_writer_init(&staged->shard->base, &staged->writer, on_written)
                  ? STI_OK
                  : sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     for (uint32_t i = 0; rc == STI_OK && i < copy->row_count; i++) {
@@ -272,14 +268,16 @@ static int fill_batch(struct grp_staged *staged, int64_t now_ms, struct sti_err 
     return rc;
 }
 
-void grp_write_staged(struct grp_shard *shard, int64_t now_ms)
+void grp_write_staged(struct coordinator_shard *base)
 {
+    struct grp_shard *shard = grp_shard_of(base);
     for (struct list_node *node; (node = list_pop_front(&shard->unwritten)) != NULL;) {
         struct grp_staged *staged = STI_CONTAINER_OF(node, struct grp_staged, node);
         list_push_back(&shard->writing, node);
-        staged->writer.status = fill_batch(staged, now_ms, &staged->writer.err);
+        staged->writer.status =
+            fill_batch(staged, brk_clock_stamp(shard->broker), &staged->writer.err);
         if (staged->writer.status != STI_OK ||
-            brk_journal_write(&staged->writer, shard->part, &staged->transaction,
+            brk_journal_write(&staged->writer, base->part, &staged->transaction,
                               staged->client->request)) {
             settle(write_ended(staged), NULL);
         }
@@ -328,7 +326,8 @@ static struct grp_staged *staged_of(struct grp_shard *shard, const struct sti_ba
         grp_charge_set(&staged->charge, payer, cost_of(staged->copy->row_count, len));
         pool_close(payer);
         staged->transaction.producer_id = header->producer_id;
-        staged->since = shard->load.end; /* if its marker is earlier, the replay finishes it */
+        staged->since =
+            shard->base.replay.end; /* if its marker is earlier, the replay finishes it */
         staged->text_end = staged->text + len;
         staged->copy->row_count = 0;
         (void)await_marker(staged, header->base_offset);
@@ -359,10 +358,9 @@ static int replay_staged(struct grp_shard *shard, const struct sti_batch_header 
     return STI_OK;
 }
 
-int grp_replay(struct coordinator_replay *load, const struct sti_batch_header *header,
+int grp_replay(struct grp_shard *shard, const struct sti_batch_header *header,
                const struct sti_record *record, struct sti_err *err)
 {
-    struct grp_shard *shard = STI_CONTAINER_OF(load, struct grp_shard, load);
     if ((header->attributes & STI_BATCH_CONTROL) != 0) {
         for (struct grp_staged *first = first_of(shard, header->producer_id); first != NULL;) {
             first = finish(first, header->base_sequence != 0, header->max_timestamp);
@@ -435,11 +433,11 @@ static bool must_wait(const struct grp_group *group, struct waiter *w)
 static void waiter_park(struct grp_shard *shard, struct grp_group *group, struct waiter *w)
 {
     if (w->refreshes) {
-        grp_shard_schedule(shard, sti_now_us(shard->broker->host) + GRP_RETRY_US);
+        coordinator_schedule(&shard->base, sti_now_us(shard->broker->host) + GRP_RETRY_US);
     } else {
         list_push_back(&group->waiters, &w->in_group);
     }
-    grp_shard_schedule(shard, w->due_us);
+    coordinator_schedule(&shard->base, w->due_us);
 }
 
 static void wait_begin(struct grp_shard *shard, struct waiter wanted)
@@ -485,12 +483,11 @@ void grp_await_refresh(struct grp_shard *shard, struct sti_group_call *call, grp
 static void waiter_run(struct sti_task *task)
 {
     struct waiter *w = STI_CONTAINER_OF(task, struct waiter, task);
-    struct grp_shard *shard = grp_call_state(w->call)->shard;
-    brk_journal_measure(&shard->waiting, w->call->request);
+    struct grp_shard *shard = grp_shard_of(grp_call_state(w->call)->shard);
+    brk_journal_measure(&shard->base.calls, w->call->request);
     grp_charge_end(&w->charge);
-    w->resume(shard, w->call, w->stable && w->generation == shard->generation);
+    w->resume(shard, w->call, w->stable && w->generation == shard->base.generation);
     free(w);
-    grp_flush(shard);
 }
 
 /* End the wait of a call, or let it wait until the next check. */
@@ -506,10 +503,10 @@ static void waiter_check(struct grp_shard *shard, struct waiter *w, uint64_t now
     }
     list_remove(&w->node);
     w->task.run = waiter_run;
-    w->generation = shard->generation;
+    w->generation = shard->base.generation;
     /* An unload discards the staged commits, and the next load can end before the task runs. */
-    w->stable = stable && shard->state == GRP_SERVING;
-    grp_shard_run(shard, w->call->request, &w->task, false);
+    w->stable = stable && shard->base.state == COORDINATOR_SERVING;
+    coordinator_enqueue(&shard->base, w->call->request, &w->task);
 }
 
 /* @param all  false: only those in shard->woken */
@@ -541,15 +538,15 @@ void grp_evict_transactions(struct grp_shard *shard, uint64_t now)
 {
     int64_t max = shard->broker->partitions->conf->coordinator_log_bytes_max;
     if (max > 0 && now >= shard->evict_us) {
-        brk_transactions_evict(shard->part, shard->evict_end, (uint64_t)max);
-        shard->evict_end = brk_partition_snapshot(shard->part).high_watermark;
+        brk_transactions_evict(shard->base.part, shard->evict_end, (uint64_t)max);
+        shard->evict_end = brk_partition_snapshot(shard->base.part).high_watermark;
         shard->evict_us = now + BRK_EVICT_US;
     }
 }
 
 void grp_settle(struct grp_shard *shard, bool all)
 {
-    STI_ASSERT_ON_STRAND(&shard->strand);
+    STI_ASSERT_ON_STRAND(&shard->base.strand);
     uint64_t now = sti_now_us(shard->broker->host);
     LIST_FOR_EACH_SAFE (staged, &shard->writing, struct grp_staged, node) {
         if (now < staged->writer.batch.started_us + WAIT_US) {
@@ -557,13 +554,13 @@ void grp_settle(struct grp_shard *shard, bool all)
         }
         cancel(staged);
     }
-    pthread_mutex_lock(&shard->broker->groups->mu);
+    pthread_mutex_lock(&shard->broker->groups->coordinator.mu);
     const struct grp_ended ended = shard->ended;
     shard->ended.all = false;
     shard->ended.count = 0;
-    pthread_mutex_unlock(&shard->broker->groups->mu);
+    pthread_mutex_unlock(&shard->broker->groups->coordinator.mu);
     struct sti_storage_partition *store =
-        list_is_empty(&shard->staged) ? NULL : brk_partition_read_begin(shard->part);
+        list_is_empty(&shard->staged) ? NULL : brk_partition_read_begin(shard->base.part);
     if (all || ended.all) {
         LIST_FOR_EACH_SAFE (first, &shard->staged, struct grp_staged, node) {
             settle(first, store);
@@ -573,7 +570,7 @@ void grp_settle(struct grp_shard *shard, bool all)
         settle(first_of(shard, ended.producer_ids[i]), store);
     }
     if (store != NULL) {
-        brk_partition_read_end(shard->part);
+        brk_partition_read_end(shard->base.part);
     }
     resume_waiters(shard, all, now);
 }

@@ -86,7 +86,7 @@ void grp_hold_row(const struct grp_group *group, const struct sti_group_row *row
 static void commit_for(struct grp_shard *shard, struct sti_group_call *call,
                        struct pool_account *payer, size_t bytes)
 {
-    STI_ASSERT_ON_STRAND(&shard->strand);
+    STI_ASSERT_ON_STRAND(&shard->base.strand);
     struct grp_group *group = grp_find(&shard->groups, call->group);
     STI_ASSERT(group != NULL);
     for (uint32_t i = 0; i < call->row_count; i++) {
@@ -96,7 +96,7 @@ static void commit_for(struct grp_shard *shard, struct sti_group_call *call,
     grp_charge_set(&grp_call_state(call)->queued, payer, bytes);
     calls_push(shard, group, call);
     /* The timer is not running yet if this is the first group of the shard and has no members. */
-    grp_shard_schedule(shard, sti_now_us(shard->broker->host) + GRP_TICK_US);
+    coordinator_schedule(&shard->base, sti_now_us(shard->broker->host) + GRP_TICK_US);
 }
 
 void grp_commit(struct grp_shard *shard, struct sti_group_call *call)
@@ -283,15 +283,15 @@ void grp_delete(struct grp_shard *shard, struct grp_group *group, struct sti_gro
 static int write_group(struct grp_shard *shard, struct grp_group *group, int64_t now_ms,
                        struct sti_err *err)
 {
-    size_t paid = sti_batch_builder_len(shard->writer.builder);
+    size_t paid = sti_batch_builder_len(shard->base.writer.builder);
     if (group->cause != NULL) {
         paid += grp_unstored_len(group); /* each poll has paid for its subscription */
     }
     if (!group->split && grp_may_split(shard->broker)) {
         grp_split(group);
     }
-    int rc = grp_write_group(shard->writer.builder, group, now_ms, err);
-    size_t len = sti_batch_builder_len(shard->writer.builder);
+    int rc = grp_write_group(shard->base.writer.builder, group, now_ms, err);
+    size_t len = sti_batch_builder_len(shard->base.writer.builder);
     if (group->sent_epoch != group->epoch && len > paid) { /* a repeated write is free */
         grp_charge_change(shard->broker, group, len - paid);
     }
@@ -328,7 +328,7 @@ static void refresh(struct grp_shard *shard, struct grp_group *group, uint64_t n
         grp_refresh(shard, group);
         shard->steps += GRP_FIND_STEPS * (uint64_t)group->topic_count + grp_scan_steps(group);
     } else if (!group->queued) {
-        grp_shard_schedule(shard, group->behind ? MAX(now, shard->round_us) : now);
+        coordinator_schedule(&shard->base, group->behind ? MAX(now, shard->round_us) : now);
     }
 }
 
@@ -383,7 +383,7 @@ static int send_call(struct grp_shard *shard, struct grp_group *group,
     int rc = STI_OK;
     grp_charge_end(&state->queued);
     if (grp_transaction_of(call) != NULL) {
-        brk_backlog_charge(&shard->backlog, len);
+        brk_backlog_charge(&shard->base.backlog, len);
         grp_staged_dequeue(shard, call);
         return STI_OK;
     }
@@ -391,14 +391,14 @@ static int send_call(struct grp_shard *shard, struct grp_group *group,
     **sent_end = call;
     *sent_end = &state->next;
     if (call->operation == STI_GROUP_DELETE) {
-        rc = grp_write_tombstone(shard->writer.builder, group, now_ms, err);
+        rc = grp_write_tombstone(shard->base.writer.builder, group, now_ms, err);
     }
     for (uint32_t i = 0; i < call->row_count && rc == STI_OK; i++) {
         const struct sti_group_row *row = call->rows[i];
         /* In a load, an offset of a deleted topic would replace the new topic of that name. */
         if (row->status == STI_OK && (row->offset < 0 || row_partition(group, row) != NULL)) {
-            rc =
-                grp_write_offset(shard->writer.builder, call->group, group, row, NULL, now_ms, err);
+            rc = grp_write_offset(shard->base.writer.builder, call->group, group, row, NULL, now_ms,
+                                  err);
         }
     }
     return rc;
@@ -411,25 +411,40 @@ static int fill_batch(struct grp_shard *shard, int64_t now_ms, struct sti_err *e
     struct sti_group_call **sent_end = &shard->sent;
     struct list_node *node;
     int rc = STI_OK;
-    while (rc == STI_OK && brk_journal_has_room(&shard->writer) &&
-           (node = brk_backlog_next(&shard->backlog)) != NULL) {
+    while (rc == STI_OK && brk_journal_has_room(&shard->base.writer) &&
+           (node = brk_backlog_next(&shard->base.backlog)) != NULL) {
         struct grp_group *group = STI_CONTAINER_OF(node, struct grp_group, turn);
-        size_t len = sti_batch_builder_len(shard->writer.builder);
+        size_t len = sti_batch_builder_len(shard->base.writer.builder);
         if (group->cleared != NULL) {
             rc = send_call(shard, group, &sent_end, now_ms, err);
         } else {
             rc = group->dirty ? send_change(shard, group, now_ms, err) : STI_OK;
             group->cleared = group->dirty || group->calls == NULL ? NULL : group->last_call;
         }
-        len = sti_batch_builder_len(shard->writer.builder) - len;
+        len = sti_batch_builder_len(shard->base.writer.builder) - len;
         if (len > 0) { /* a commit in a transaction has a batch of its own */
-            brk_backlog_charge(&shard->backlog, len);
+            brk_backlog_charge(&shard->base.backlog, len);
         }
         if (group->dirty || group->calls != NULL) {
             grp_await_turn(shard, group);
         }
     }
     return rc;
+}
+
+bool grp_fill_batch(struct coordinator_shard *base)
+{
+    struct grp_shard *shard = grp_shard_of(base);
+    if (sti_now_us(shard->broker->host) < shard->retry_us) {
+        return false;
+    }
+    brk_backlog_watch(&base->backlog, base->part);
+    if (!brk_backlog_begin(&base->backlog)) {
+        return false;
+    }
+    sti_batch_builder_reset(base->writer.builder);
+    base->writer.status = fill_batch(shard, brk_clock_stamp(shard->broker), &base->writer.err);
+    return true;
 }
 
 /* ---- the outcome of a call ----------------------------------------------------------------- */
@@ -447,7 +462,7 @@ static void drop_group(struct grp_shard *shard, struct grp_group *group)
 void grp_apply_call(struct grp_shard *shard, const struct sti_group_call *call, int64_t at,
                     int64_t now_ms)
 {
-    bool stored = at >= 0, serves = shard->state == GRP_SERVING;
+    bool stored = at >= 0, serves = shard->base.state == COORDINATOR_SERVING;
     struct grp_group *group = grp_find(&shard->groups, call->group);
     if (group == NULL) {
         return;
@@ -489,8 +504,9 @@ void grp_apply_call(struct grp_shard *shard, const struct sti_group_call *call, 
 /* True if a write is in progress and fewer than min.insync.replicas replicas are in sync. */
 static bool is_stuck(const struct grp_shard *shard, struct sti_err *err)
 {
-    struct brk_partition *part = shard->part;
-    if (!shard->writer.busy || part == NULL || shard->write_generation != shard->generation) {
+    struct brk_partition *part = shard->base.part;
+    if (!shard->base.writer.busy || part == NULL ||
+        shard->base.write_generation != shard->base.generation) {
         return false;
     }
     struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
@@ -542,12 +558,24 @@ static void fail_stuck_calls(struct grp_shard *shard, const struct sti_err *err)
     }
 }
 
+void grp_task_ended(struct coordinator_shard *base)
+{
+    struct grp_shard *shard = grp_shard_of(base);
+    struct sti_err stuck;
+    bool waits = !list_is_empty(&shard->committing) || shard->sent != NULL;
+    if (waits && sti_now_us(shard->broker->host) > base->writer.batch.started_us + GRP_RETRY_US &&
+        is_stuck(shard, &stuck)) {
+        fail_stuck_calls(shard, &stuck);
+    }
+    shard->steps = 0;
+}
+
 /* ---- the outcome of a batch ---------------------------------------------------------------- */
 
 int grp_write_error(struct grp_shard *shard, const struct brk_journal_writer *writer,
                     int32_t *leader, struct sti_err *err)
 {
-    int rc = grp_check_serving(shard, leader, err);
+    int rc = coordinator_check_serving(&shard->base, leader, err);
     if (rc == STI_OK && writer->status == STI_E_NOT_ENOUGH_REPLICAS) {
         *err = writer->err;
         return writer->status;
@@ -557,14 +585,15 @@ int grp_write_error(struct grp_shard *shard, const struct brk_journal_writer *wr
                : sti_err_set(err, STI_E_UNAVAILABLE, "not stored: %.200s", writer->err.msg);
 }
 
-static void write_done(struct grp_shard *shard)
+void grp_written(struct coordinator_shard *base)
 {
+    struct grp_shard *shard = grp_shard_of(base);
     struct sti_group_call *call = shard->sent, *next;
     struct grp_group *groups = shard->sent_groups, *next_group;
-    bool current = shard->write_generation == shard->generation, stored;
-    struct sti_err err = shard->writer.err;
+    bool current = base->write_generation == base->generation, stored;
+    struct sti_err err = base->writer.err;
     int32_t leader = -1;
-    int rc = shard->writer.status;
+    int rc = base->writer.status;
     shard->sent = NULL;
     shard->sent_groups = NULL;
     stored = rc == STI_OK;
@@ -572,15 +601,15 @@ static void write_done(struct grp_shard *shard)
     if (!stored) {
         sti_err_set(&shard->failure, STI_E_UNAVAILABLE, "not stored: %.200s", err.msg);
         sti_log(shard->broker->host, STI_LOG_WARN, "group_write_failed", err.msg,
-                STI_F_INT("partition", shard->index), STI_F_STR("code", sti_status_name(rc)));
+                STI_F_INT("partition", base->index), STI_F_STR("code", sti_status_name(rc)));
         shard->retry_us = sti_now_us(shard->broker->host) + GRP_RETRY_US;
-        grp_shard_schedule(shard, shard->retry_us);
-        rc = grp_write_error(shard, &shard->writer, &leader, &err);
+        coordinator_schedule(base, shard->retry_us);
+        rc = grp_write_error(shard, &base->writer, &leader, &err);
     }
     for (; call != NULL; call = next) {
         next = grp_call_state(call)->next;
         if (current) {
-            grp_apply_call(shard, call, stored ? shard->writer.batch.entry.base_offset : -1,
+            grp_apply_call(shard, call, stored ? base->writer.batch.entry.base_offset : -1,
                            brk_clock_stamp(shard->broker));
         }
         grp_call_end(call, rc, leader, &err);
@@ -598,41 +627,4 @@ static void write_done(struct grp_shard *shard)
             grp_mark_dirty(shard, groups);
         }
     }
-}
-
-void grp_flush(struct grp_shard *shard)
-{
-    STI_ASSERT_ON_STRAND(&shard->strand);
-    struct sti_err stuck;
-    bool waits = !list_is_empty(&shard->committing) || shard->sent != NULL;
-    if (waits && sti_now_us(shard->broker->host) > shard->writer.batch.started_us + GRP_RETRY_US &&
-        is_stuck(shard, &stuck)) {
-        fail_stuck_calls(shard, &stuck);
-    }
-    while (!shard->writer.busy && shard->state == GRP_SERVING &&
-           sti_now_us(shard->broker->host) >= shard->retry_us) {
-        brk_backlog_watch(&shard->backlog, shard->part);
-        if (!brk_backlog_begin(&shard->backlog)) {
-            break;
-        }
-        int64_t now_ms = brk_clock_stamp(shard->broker);
-        sti_batch_builder_reset(shard->writer.builder);
-        int rc = fill_batch(shard, now_ms, &shard->writer.err);
-        shard->write_generation = shard->generation;
-        shard->writer.status = rc;
-        bool ended = rc != STI_OK || brk_journal_write(&shard->writer, shard->part, NULL, NULL);
-        grp_write_staged(shard, now_ms);
-        if (ended) {
-            write_done(shard);
-        }
-    }
-    shard->steps = 0;
-}
-
-void grp_written(struct brk_journal_writer *writer)
-{
-    struct grp_shard *shard = STI_CONTAINER_OF(writer, struct grp_shard, writer);
-    write_done(shard);
-    grp_flush(shard);
-    grp_shard_finish_stop(shard);
 }

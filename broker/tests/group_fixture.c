@@ -218,6 +218,11 @@ void leave(struct fixture *fix, const struct reader *r)
     assert_int_equal(offsets_run(fix, &o), STI_OK);
 }
 
+struct grp_shard *shard_of_g(struct fixture *fix)
+{
+    return grp_shard_of(((struct broker *)fix->self)->groups->coordinator.shards['g' % 2]);
+}
+
 static void (*calls_ran)(struct brk_journal_queue *queue);
 
 static void ran_slowly(struct brk_journal_queue *queue)
@@ -234,5 +239,5 @@ void slow_down(struct brk_journal_queue *queue)
 
 void slow_down_slices(struct fixture *fix)
 {
-    slow_down(&((struct broker *)fix->self)->groups->shards['g' % 2]->waiting);
+    slow_down(&shard_of_g(fix)->base.calls);
 }

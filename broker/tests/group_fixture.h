@@ -71,4 +71,7 @@ void slow_down(struct brk_journal_queue *queue);
 /* The same for the coordinator of "g". */
 void slow_down_slices(struct fixture *fix);
 
+/* The shard of the group "g". It is idle while the test runs. */
+struct grp_shard *shard_of_g(struct fixture *fix);
+
 #endif /* STREAMIT_BROKER_TESTS_GROUP_FIXTURE_H */

@@ -15,8 +15,7 @@ static const struct sti_request eve = USER("eve"), bob = USER("bob");
 /* The group "g". The shard is idle while the test runs. */
 static inline const struct grp_group *group_g(struct fixture *fix)
 {
-    const struct broker *broker = fix->self;
-    const struct grp_group *group = grp_find(&broker->groups->shards['g' % 2]->groups, "g");
+    const struct grp_group *group = grp_find(&shard_of_g(fix)->groups, "g");
     assert_non_null(group);
     return group;
 }

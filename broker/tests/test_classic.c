@@ -372,8 +372,7 @@ static void an_empty_classic_group_is_charged_for_all_its_memory(void **state)
     form(fix, &a, &b);
     assert_int_equal(call(fix, &b, STI_CLASSIC_LEAVE), STI_OK);
     assert_int_equal(call(fix, &a, STI_CLASSIC_LEAVE), STI_OK);
-    const struct broker *broker = fix->self;
-    const struct grp_group *group = grp_find(&broker->groups->shards['g' % 2]->groups, "g");
+    const struct grp_group *group = grp_find(&shard_of_g(fix)->groups, "g");
     assert_non_null(group);
     assert_null(group->cause);
     assert_true(group->charge.bytes > sizeof *group + sizeof *group->classic);
@@ -421,7 +420,7 @@ static void the_write_after_the_deletion_of_a_topic_needs_quota(void **state)
     member_init(&a, "");
     member_init(&b, "");
     form(fix, &a, &b);
-    const struct grp_group *group = grp_find(&broker->groups->shards['g' % 2]->groups, "g");
+    const struct grp_group *group = grp_find(&shard_of_g(fix)->groups, "g");
     assert_non_null(group);
     int32_t epoch = group->stored_epoch;
     quota_charge(&broker->limits->quota, &a.request, QUOTA_PRODUCE_BYTES, 25000,
@@ -550,8 +549,7 @@ static void only_a_subscribed_topic_makes_a_group_parse_again(void **state)
     member_init(&b, "");
     form(fix, &a, &b);
     virtual_host_run(vh, TICK_US);
-    const struct broker *broker = fix->self;
-    const struct grp_group *group = grp_find(&broker->groups->shards['g' % 2]->groups, "g");
+    const struct grp_group *group = grp_find(&shard_of_g(fix)->groups, "g");
     for (int i = 0; i < 2; i++) {
         uint64_t serial = group->refresh_serial;
         assert_int_equal(fix_create(fix, i == 0 ? "u" : "v", 1, NULL, NULL), STI_OK);

@@ -209,8 +209,7 @@ static void members_that_were_never_matched_are_limited_after_a_load(void **stat
     fix_restart(fix);
     assert_int_equal(join_as(fix, &r, &eve, "g", "none"), STI_OK);
     virtual_host_run(vh, TICK_US);
-    struct grp_group *group =
-        grp_find(&((struct broker *)fix->self)->groups->shards['g' % 2]->groups, "g");
+    struct grp_group *group = grp_find(&shard_of_g(fix)->groups, "g");
     group->behind = group->queued = true;         /* no refresh runs */
     while (held(fix, &eve) < SHARE - SHARE / 4) { /* the rest is for the topics of the group */
         assert_int_equal(join_as(fix, &r, &eve, "g", "t*"), STI_OK);
@@ -499,7 +498,7 @@ static void clients_take_turns_at_a_shard(void **state)
 static struct grp_shard *delay_writes(struct fixture *fix)
 {
     const struct broker *broker = fix->self;
-    struct grp_shard *shard = broker->groups->shards['g' % 2];
+    struct grp_shard *shard = shard_of_g(fix);
     shard->retry_us = sti_now_us(broker->host) + TICK_US;
     return shard;
 }
@@ -541,7 +540,8 @@ static void a_client_with_many_queued_commits_is_throttled(void **state)
     assert_int_equal(atomic_load(&shard->queued.used), 0);
     commit_send(fix, &o[0], &eve);
     flag_wait(&o[0].done, 2);
-    assert_int_equal(sti_batch_builder_count(shard->writer.builder), 0); /* it has been replaced */
+    assert_int_equal(sti_batch_builder_count(shard->base.writer.builder),
+                     0); /* it has been replaced */
 }
 
 struct rewrites {
@@ -642,12 +642,11 @@ static void a_commit_with_many_rows_leaves_the_callers_thread(void **state)
 static void a_large_shard_pauses_between_searches_for_cancelled_polls(void **state)
 {
     struct fixture *fix = *state;
-    const struct broker *broker = fix->self;
     struct reader r;
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(join_as(fix, &r, &eve, "g", "t"), STI_OK);
     reader_await(fix, &r, 1);
-    struct grp_shard *shard = broker->groups->shards['g' % 2];
+    struct grp_shard *shard = shard_of_g(fix);
     for (int i = 0; i < 1000; i++) { /* empty groups, which must not expire meanwhile */
         char name[16];
         (void)snprintf(name, sizeof name, "%d", i);
@@ -734,7 +733,7 @@ static void tombstones_count_while_they_wait(void **state)
     struct fixture *fix = *state;
     assert_int_equal(fix_create(fix, "t", 8, NULL, NULL), STI_OK);
     assert_int_equal(commit_as(fix, &eve, "g", 7, NULL), STI_OK);
-    struct grp_shard *shard = ((struct broker *)fix->self)->groups->shards['g' % 2];
+    struct grp_shard *shard = shard_of_g(fix);
     shard->retry_us = GRP_NEVER; /* no write begins */
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
     virtual_host_run(vh, TICK_US);
@@ -772,7 +771,7 @@ static void owners_take_turns_and_a_group_keeps_its_order(void **state)
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(commit_as(fix, &eve, "g", 0, NULL), STI_OK);
     assert_int_equal(commit_as(fix, &bob, "i", 0, NULL), STI_OK);
-    struct grp_shard *shard = ((struct broker *)fix->self)->groups->shards['g' % 2];
+    struct grp_shard *shard = shard_of_g(fix);
     shard->retry_us = GRP_NEVER;
     for (int i = 0; i < LARGE; i++) {
         struct reader *r = &large_readers[i];
@@ -815,12 +814,13 @@ static void only_one_load_at_a_time_exceeds_the_limit(void **state)
     assert_int_equal(committed(fix, 19), 1);
     struct brk_groups *groups = ((struct broker *)fix->self)->groups;
     atomic_store(&groups->overdrawing, &other);
-    struct grp_shard *shard = groups->shards['g' % 2];
-    shard->load.records = 0;
-    assert_int_equal(shard->load.replay(&shard->load, NULL, NULL, NULL), STI_E_THROTTLED);
-    shard->leader_epoch--; /* the next tick loads again */
+    struct grp_shard *shard = shard_of_g(fix);
+    shard->base.replay.records = 0;
+    assert_int_equal(shard->base.replay.replay(&shard->base.replay, NULL, NULL, NULL),
+                     STI_E_THROTTLED);
+    shard->base.leader_epoch--; /* the next tick loads again */
     virtual_host_run(vh, 2 * TICK_US);
-    assert_int_equal(shard->state, GRP_LOADING);
+    assert_int_equal(shard->base.state, COORDINATOR_LOADING);
     atomic_store(&groups->overdrawing, NULL);
     virtual_host_run(vh, TICK_US);
     assert_int_equal(committed(fix, 19), 1);

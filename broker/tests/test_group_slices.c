@@ -14,11 +14,6 @@ static const struct sti_request eve = {.struct_size = sizeof eve,
                                        .listener = "",
                                        .trace_id = ""};
 
-static struct grp_shard *shard_of_g(struct fixture *fix)
-{
-    return ((struct broker *)fix->self)->groups->shards['g' % 2];
-}
-
 static void create_topics(struct fixture *fix, bool create)
 {
     char name[16];
@@ -124,9 +119,10 @@ static void a_tick_removes_only_some_of_many_members(void **state)
     for (int i = 0; i < MEMBERS; i++) {
         group->members[i]->session_due_us = 0;
     }
-    watcher = (struct watcher){.timer = {.task.run = watch, .strand = &shard_of_g(fix)->strand},
-                               .shard = shard_of_g(fix),
-                               .members = MEMBERS};
+    watcher =
+        (struct watcher){.timer = {.task.run = watch, .strand = &shard_of_g(fix)->base.strand},
+                         .shard = shard_of_g(fix),
+                         .members = MEMBERS};
     watch(NULL);
     virtual_host_run(vh, 2 * TICK_US);
     assert_int_equal(watcher.members, 0);
@@ -189,7 +185,7 @@ static void a_busy_group_does_not_keep_others_from_new_topics(void **state)
     assert_int_equal(reader_poll(fix, &r), STI_OK);
     watcher = (struct watcher){.timer.task.run = refresh_busily, .shard = shard_of_g(fix)};
     for (int i = 0; i < 30; i++) {
-        fix->host.strand_post(fix->host.ctx, &watcher.shard->strand, &watcher.timer.task);
+        fix->host.strand_post(fix->host.ctx, &watcher.shard->base.strand, &watcher.timer.task);
         virtual_host_run(vh, GRP_RETRY_US);
         if (i == 0) {
             assert_int_equal(fix_create(fix, "u", 1, NULL, NULL), STI_OK);

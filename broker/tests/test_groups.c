@@ -451,11 +451,6 @@ static void post_or_hold(void *ctx, struct sti_strand *strand, struct sti_task *
     }
 }
 
-static struct grp_shard *shard_of_g(struct fixture *fix)
-{
-    return ((struct broker *)fix->self)->groups->shards['g' % 2];
-}
-
 static void a_reset_fails_if_its_topic_is_deleted_after_the_lookup(void **state)
 {
     struct fixture *fix = *state;
@@ -469,13 +464,13 @@ static void a_reset_fails_if_its_topic_is_deleted_after_the_lookup(void **state)
     offsets_init(&o, STI_GROUP_RESET, "g", NULL);
     offsets_add(&o, "t", -1, 0);
     assert_int_equal(fix->vt->group_call(fix->self, &o.call, NULL), STI_OK);
-    holding = &shard_of_g(fix)->strand;
+    holding = &shard_of_g(fix)->base.strand;
     virtual_host_run(vh, RETRY_US);
     assert_true(held != NULL && flag_get(&o.done) == 0);
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(commit(fix, NULL, 0, 5), STI_OK);
-    real_strand_post(fix->host.ctx, &shard_of_g(fix)->strand, held);
+    real_strand_post(fix->host.ctx, &shard_of_g(fix)->base.strand, held);
     flag_wait(&o.done, 1);
     assert_int_equal(o.call.status, STI_E_UNKNOWN_TOPIC);
     reader_init(&r, "g", "t");
@@ -701,14 +696,13 @@ static void a_draining_node_loads_no_groups(void **state)
     FAKE_SET(fix->fs, hold_opens, false);
     virtual_host_run(vh, 100000);
     const struct broker *broker = fix->self;
-    assert_null(broker->groups->shards[0]);
-    assert_null(broker->groups->shards[1]);
+    assert_null(broker->groups->coordinator.shards[0]);
+    assert_null(broker->groups->coordinator.shards[1]);
 }
 
 static struct grp_group *group_g(struct fixture *fix)
 {
-    const struct broker *broker = fix->self;
-    struct grp_group *group = grp_find(&broker->groups->shards['g' % 2]->groups, "g");
+    struct grp_group *group = grp_find(&shard_of_g(fix)->groups, "g");
     assert_non_null(group);
     return group;
 }

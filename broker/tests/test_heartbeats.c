@@ -148,7 +148,7 @@ static void members_do_not_pause_faster_than_they_are_stored(void **state)
         r[i].epoch = STI_MEMBER_PAUSES;
     }
     const struct broker *broker = fix->self;
-    broker->groups->shards['g' % 2]->retry_us = sti_now_us(broker->host) + TICK_US;
+    shard_of_g(fix)->retry_us = sti_now_us(broker->host) + TICK_US;
     reader_send(fix, &r[0]);
     assert_int_equal(reader_poll(fix, &r[1]), STI_E_THROTTLED);
     flag_wait(&r[0].done, r[0].polls);
@@ -190,14 +190,13 @@ static void a_search_in_slices_finds_all_topics_while_they_change(void **state)
     struct fixture *fix = *state;
     struct reader r;
     char name[32];
-    const struct broker *broker = fix->self;
     for (int i = 0; i < TOPICS; i++) {
         snprintf(name, sizeof name, "%030d", i);
         assert_int_equal(fix_create(fix, name, 1, NULL, NULL), STI_OK);
     }
     kafka_init(&r, "k");
     assert_int_equal(reader_poll(fix, &r), STI_OK);
-    struct grp_shard *shard = broker->groups->shards['g' % 2];
+    struct grp_shard *shard = shard_of_g(fix);
     slow_down_slices(fix);
     r.call.heartbeat = &slow;
     assert_int_equal(reader_poll(fix, &r), STI_OK);
@@ -233,8 +232,7 @@ static void a_search_among_new_topics_does_not_delay_a_rebalance(void **state)
     second.epoch = STI_MEMBER_LEAVES;
     assert_int_equal(reader_poll(fix, &second), STI_OK);
     reader_await(fix, &first, 2);
-    const struct broker *broker = fix->self;
-    const struct grp_group *group = grp_find(&broker->groups->shards['g' % 2]->groups, "g");
+    const struct grp_group *group = grp_find(&shard_of_g(fix)->groups, "g");
     assert_true(group->behind && group->following);
 }
 
@@ -307,7 +305,7 @@ static void a_search_is_repeated_when_the_plugin_has_loaded_new_rules(void **sta
     allowed = true;
     virtual_host_run(vh, SESSION_US + TICK_US);
     assert_int_equal(reader_poll(fix, &r), STI_OK);
-    assert_null(grp_find_topic(grp_find(&broker->groups->shards['g' % 2]->groups, "g"), "u"));
+    assert_null(grp_find_topic(grp_find(&shard_of_g(fix)->groups, "g"), "u"));
     atomic_store(&broker->users->loaded, 1);
     reader_await(fix, &r, 1 + INTERNAL_PARTITIONS);
 }
@@ -325,7 +323,7 @@ static void hide_the_topic_of_a_member(struct fixture *fix, bool with_new_topic)
     kafka_init(&r, "k");
     r.call.request = &eve;
     assert_int_equal(reader_poll(fix, &r), STI_OK);
-    const struct grp_group *group = grp_find(&broker->groups->shards['g' % 2]->groups, "g");
+    const struct grp_group *group = grp_find(&shard_of_g(fix)->groups, "g");
     broker->limits->auth.vtable = &guard.iface;
     broker->limits->auth.self = &allowed;
     broker->limits->has_auth = true;
@@ -335,11 +333,11 @@ static void hide_the_topic_of_a_member(struct fixture *fix, bool with_new_topic)
     allowed = false;
     atomic_store(&broker->users->loaded, 2);
     if (with_new_topic) { /* other groups can keep the periodic check busy */
-        broker->groups->shards['g' % 2]->expire_us = GRP_NEVER;
+        shard_of_g(fix)->expire_us = GRP_NEVER;
         assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     }
     virtual_host_run(vh, 2 * TICK_US);
-    group = grp_find(&broker->groups->shards['g' % 2]->groups, "g");
+    group = grp_find(&shard_of_g(fix)->groups, "g");
     assert_true(group == NULL || group->member_count == 0);
 }
 
@@ -371,7 +369,7 @@ static void a_prefix_with_hidden_topics_does_not_filter_new_topics(void **state)
     struct reader r;
     kafka_init(&r, "k");
     assert_int_equal(reader_poll(fix, &r), STI_OK);
-    const struct grp_group *group = grp_find(&broker->groups->shards['g' % 2]->groups, "g");
+    const struct grp_group *group = grp_find(&shard_of_g(fix)->groups, "g");
     r.call.heartbeat = &beat;
     r.call.topics = NULL;
     r.call.topic_count = 0;
@@ -479,7 +477,7 @@ static void a_deletion_of_offsets_waits_for_new_topics(void **state)
         snprintf(name, sizeof name, "%030d", i);
         assert_int_equal(fix_create(fix, name, 1, NULL, NULL), STI_OK);
     }
-    const struct grp_shard *shard = ((struct broker *)fix->self)->groups->shards['g' % 2];
+    const struct grp_shard *shard = shard_of_g(fix);
     offsets_init(&o, STI_GROUP_DELETE_OFFSETS, "g", NULL);
     offsets_add(&o, name, 0, 0);
     o.call.flags = STI_GROUP_KAFKA;

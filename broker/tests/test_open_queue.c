@@ -252,8 +252,8 @@ static void test_the_partitions_of_coordinators_go_first(void **state)
 {
     struct fixture *fix = *state;
     int32_t index, leader;
-    (void)brk_journal_find(&((struct broker *)fix->self)->groups->topic, "g", &index, &leader,
-                           NULL);
+    (void)brk_journal_find(&((struct broker *)fix->self)->groups->coordinator.topic, "g", &index,
+                           &leader, NULL);
     fix_wait_idle(fix);
     restarted(state, NULL, NULL, NULL);
     fs_wait(fix->fs, &fix->fs->opens_begun, 2); /* the background has only one place */

@@ -652,8 +652,9 @@ static void test_an_evicted_transaction_ends_without_its_marker(void **state)
     SEND(&p, 0);
     virtual_host_run(vh, TXN_ROUND_US - sti_now_us(broker->host) % TXN_ROUND_US);
     struct txn *txn = NULL;
-    for (struct txn_shard **shard = broker->transactions->shards; txn == NULL; shard++) {
-        txn = *shard == NULL ? NULL : txn_find(*shard, "a");
+    for (struct coordinator_shard **shard = broker->transactions->coordinator.shards; txn == NULL;
+         shard++) {
+        txn = *shard == NULL ? NULL : txn_find(txn_shard_of(*shard), "a");
     }
     struct txn_owner *owner = txn->owner;
     owner->round = sti_now_us(broker->host) / TXN_ROUND_US;

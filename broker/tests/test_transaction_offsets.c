@@ -101,8 +101,7 @@ static void a_commit_overtakes_no_earlier_one(void **state)
     struct producer p = start(fix, "a", 0);
     struct offsets o;
     STAGE(&p, NULL, 0, 1);
-    const struct broker *broker = fix->self;
-    broker->groups->shards['g' % 2]->retry_us = sti_now_us(&fix->host) + TICK_US;
+    shard_of_g(fix)->retry_us = sti_now_us(&fix->host) + TICK_US;
     offsets_init(&o, STI_GROUP_COMMIT, "g", NULL);
     offsets_add(&o, "t", 0, 2);
     send_call(fix, &o);
@@ -230,7 +229,6 @@ static void later_transactions_do_not_starve_a_read(void **state)
 static void a_read_that_resumes_after_a_reload_is_not_stable(void **state)
 {
     struct fixture *fix = *state;
-    struct brk_groups *groups = ((struct broker *)fix->self)->groups;
     struct producer p = start(fix, "a", 0);
     struct offsets o;
     STAGE(&p, NULL, 0, 1);
@@ -238,11 +236,11 @@ static void a_read_that_resumes_after_a_reload_is_not_stable(void **state)
     offsets_add(&o, "t", 0, 0);
     o.call.flags = STI_GROUP_AWAIT_STABLE;
     send_call(fix, &o);
-    struct brk_journal_queue *queue = &groups->shards['g' % 2]->waiting;
+    struct brk_journal_queue *queue = &shard_of_g(fix)->base.calls;
     queue->posted = true; /* its calls wait */
-    groups->shards['g' % 2]->leader_epoch--;
+    shard_of_g(fix)->base.leader_epoch--;
     virtual_host_run(vh, TICK_US);
-    assert_true(groups->shards['g' % 2]->state == GRP_SERVING && flag_get(&o.done) == 0);
+    assert_true(shard_of_g(fix)->base.state == COORDINATOR_SERVING && flag_get(&o.done) == 0);
     fix->host.strand_post(fix->host.ctx, queue->strand, &queue->task);
     flag_wait(&o.done, 1);
     assert_int_equal(o.rows[0].status, STI_E_UNSTABLE_OFFSET);
@@ -259,14 +257,14 @@ static void a_marker_checks_only_the_waiting_calls_of_its_group(void **state)
     stage_init(&other, &q, NULL, 0, 2);
     other.call.group = "e"; /* in the same shard */
     assert_int_equal(offsets_run(fix, &other), STI_OK);
-    struct grp_shard *shard = broker->groups->shards['g' % 2];
+    struct grp_shard *shard = shard_of_g(fix);
     struct sti_request gone = p.request;
     offsets_init(&o, STI_GROUP_OFFSETS, "g", NULL);
     offsets_add(&o, "t", 0, 0);
     o.call.flags = STI_GROUP_AWAIT_STABLE;
     o.call.request = &gone;
     send_call(fix, &o);
-    shard->rest_us = sti_now_us(broker->host) + 2 * TICK_US;
+    shard->base.rest_us = sti_now_us(broker->host) + 2 * TICK_US;
     gone.cancelled = 1;
     END(&q, true);
     virtual_host_run(vh, MOMENT_US);
@@ -327,9 +325,9 @@ static void a_cancelled_write_puts_no_group_into_a_batch_twice(void **state)
     STAGE(&p, NULL, 1, 1);
     reader_init(&a, "g", "t");
     reader_await(fix, &a, 1);
-    struct grp_shard *shard = ((struct broker *)fix->self)->groups->shards['g' % 2];
-    shard->rest_us = sti_now_us(&fix->host) + 2 * TICK_US; /* the shard learns of no marker */
-    atomic_store(&shard->check_posted, true);
+    struct grp_shard *shard = shard_of_g(fix);
+    shard->base.rest_us = sti_now_us(&fix->host) + 2 * TICK_US; /* the shard learns of no marker */
+    shard->base.check_posted = true;
     END(&p, true);
     assert_int_equal(call(fix, &p, STI_TRANSACTION_ADD_GROUP, 0), STI_OK);
     FAKE_SET(fix->fr, hold, true);
@@ -346,7 +344,7 @@ static void a_cancelled_write_puts_no_group_into_a_batch_twice(void **state)
     shard->retry_us = 0;
     assert_int_equal(committed(fix, 0), 0); /* any call starts the write */
     assert_int_equal(flag_get(&o.done), 1);
-    atomic_store(&shard->check_posted, false);
+    shard->base.check_posted = false;
     FAKE_SET(fix->fr, hold, false);
     fr_release(fix->fr);
     flag_wait(&b.done, 1);
@@ -430,8 +428,7 @@ static void a_commit_pays_for_its_batch_until_it_is_written(void **state)
     eve.request.principal = "User:eve";
     STAGE(&eve, NULL, 0, 1);
     uint64_t before = held_by(fix, "User:eve");
-    const struct broker *broker = fix->self;
-    broker->groups->shards['g' % 2]->retry_us = sti_now_us(&fix->host) + TICK_US;
+    shard_of_g(fix)->retry_us = sti_now_us(&fix->host) + TICK_US;
     stage_init(&o, &eve, NULL, 0, 2);
     send_call(fix, &o);
     uint64_t waiting = held_by(fix, "User:eve") - before;
@@ -478,11 +475,10 @@ static void markers_do_not_delay_a_load(void **state)
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", 0);
     static struct brk_marker markers[3];
-    struct broker *broker = fix->self;
     assert_int_equal(commit(fix, NULL, 0, 1), STI_OK);
     FAKE_SET(fix->fr, hold, true);
-    struct grp_shard *shard = broker->groups->shards['g' % 2];
-    struct brk_partition *part = shard->part;
+    struct grp_shard *shard = shard_of_g(fix);
+    struct brk_partition *part = shard->base.part;
     struct fr_partition replica = fr_partition(fix->fr, BRK_OFFSETS_TOPIC, part->index);
     for (int i = 0; i < 3; i++) { /* the watermark is always one marker behind */
         int64_t end = atomic_load(&part->offsets.written_end);
@@ -492,9 +488,9 @@ static void markers_do_not_delay_a_load(void **state)
         assert_int_equal(brk_log_append(part, &markers[i].batch, BRK_APPEND_NEW, NULL), STI_OK);
         virtual_host_run(vh, MOMENT_US);
         replica.ops->set_high_watermark(replica.ctx, replica.role.generation, end, 1, 1);
-        shard->leader_epoch -= i == 0; /* the next tick starts a new load */
+        shard->base.leader_epoch -= i == 0; /* the next tick starts a new load */
         virtual_host_run(vh, TICK_US);
-        assert_int_equal(shard->state, i == 0 ? GRP_LOADING : GRP_SERVING);
+        assert_int_equal(shard->base.state, i == 0 ? COORDINATOR_LOADING : COORDINATOR_SERVING);
     }
     FAKE_SET(fix->fr, hold, false);
     fr_release(fix->fr);

@@ -46,8 +46,9 @@ static const char *id_of(struct fixture *fix, int n)
     int32_t index = -1, leader;
     for (int i = 0; index != 0; i++) {
         snprintf(ids[n], sizeof ids[n], "%d-%d", n, i);
-        assert_int_equal(
-            brk_journal_find(&broker->transactions->topic, ids[n], &index, &leader, NULL), STI_OK);
+        assert_int_equal(brk_journal_find(&broker->transactions->coordinator.topic, ids[n], &index,
+                                          &leader, NULL),
+                         STI_OK);
     }
     return ids[n];
 }
@@ -388,7 +389,7 @@ static void a_listing_in_slices_shows_each_id_once(void **state)
     int32_t index, leader;
     for (int i = 0, count = 0; count < IDS; i++) {
         snprintf(id, sizeof id, "%d", i);
-        (void)brk_journal_find(&broker->transactions->topic, id, &index, &leader, NULL);
+        (void)brk_journal_find(&broker->transactions->coordinator.topic, id, &index, &leader, NULL);
         p = user("User:eve", id);
         if (index == 0) {
             assert_int_equal(call(fix, &p, STI_TRANSACTION_INIT, 0), STI_OK);
@@ -402,7 +403,8 @@ static void a_listing_in_slices_shows_each_id_once(void **state)
     p.t.id = "(.?){1000}"; /* it is slow, so the listing takes many slices */
     assert_int_equal(call(fix, &p, STI_TRANSACTION_LIST, 0), STI_OK);
     assert_int_equal(p.visits, IDS);
-    slow_down(&((struct broker *)fix->self)->transactions->shards[0]->requests);
+    slow_down(&txn_shard_of(((struct broker *)fix->self)->transactions->coordinator.shards[0])
+                   ->base.calls);
     p.request.deadline_us = virtual_host_now_us(vh) + IDS * UINT64_C(50);
     assert_int_equal(call(fix, &p, STI_TRANSACTION_LIST, 0), STI_E_TIMED_OUT);
 }
@@ -458,7 +460,8 @@ static void markers_that_keep_failing_are_sent_less_often(void **state)
     struct producer eve = start_as(fix, "User:eve", id_of(fix, 0));
     struct brk_partition *part = partition_of(fix, 0);
     const struct broker *broker = fix->self;
-    const struct txn *txn = txn_find(broker->transactions->shards[0], eve.t.id);
+    const struct txn *txn =
+        txn_find(txn_shard_of(broker->transactions->coordinator.shards[0]), eve.t.id);
     static const uint64_t steps[][2] = {{10000000, 1000000}, {MOMENT_US, 20000}};
     for (int i = 0; i < 2; i++) { /* the next transaction begins with short pauses again */
         SEND(&eve, 0);
@@ -496,7 +499,8 @@ static void markers_have_a_window_that_a_stalled_partition_cannot_block(void **s
     (void)start_as(fix, "User:bob", "creates the topics");
     struct producer eve = start_as(fix, "User:eve", id_of(fix, 0));
     struct producer bob = start_as(fix, "User:bob", id_of(fix, 1));
-    const struct txn *txn = txn_find(broker->transactions->shards[0], eve.t.id);
+    const struct txn *txn =
+        txn_find(txn_shard_of(broker->transactions->coordinator.shards[0]), eve.t.id);
     for (int i = 0; i < WIDE; i++) {
         assert_int_equal(call(fix, &eve, STI_TRANSACTION_ADD, i), STI_OK);
     }
@@ -511,7 +515,9 @@ static void markers_have_a_window_that_a_stalled_partition_cannot_block(void **s
     virtual_host_run(vh, MOMENT_US);
     assert_int_equal(count_markers(txn, TXN_MARKER_SENT), TXN_WINDOW);
     assert_int_equal(count_markers(txn, TXN_MARKER_WRITTEN), 0);
-    assert_int_equal(txn_find(broker->transactions->shards[0], bob.t.id)->row_count, 0);
+    assert_int_equal(
+        txn_find(txn_shard_of(broker->transactions->coordinator.shards[0]), bob.t.id)->row_count,
+        0);
     virtual_host_run(vh, TXN_ROUND_US);
     assert_int_equal(count_markers(txn, TXN_MARKER_WRITTEN), WIDE - TXN_WINDOW);
     brk_log_release(stalled);
@@ -543,7 +549,8 @@ static void a_leader_with_many_markers_takes_one_for_each_partition(void **state
     brk_log_release(stalled);
     virtual_host_run(vh, TXN_ROUND_US);
     for (int i = 0; i < 2; i++) {
-        const struct txn *txn = txn_find(broker->transactions->shards[0], eve[i].t.id);
+        const struct txn *txn =
+            txn_find(txn_shard_of(broker->transactions->coordinator.shards[0]), eve[i].t.id);
         assert_int_equal(txn->state, STI_TRANSACTION_IDLE);
     }
     assert_int_equal(atomic_load(&broker->partitions->markers), TXN_MARKERS_HELD);
@@ -572,7 +579,7 @@ static void a_change_does_not_wait_for_the_wide_transactions_of_another_user(voi
     const struct broker *broker = fix->self;
     (void)start_as(fix, "User:bob", "creates the topics");
     struct producer bob = start_as(fix, "User:bob", id_of(fix, WIDE));
-    struct overtaking o = {.shard = broker->transactions->shards[0]};
+    struct overtaking o = {.shard = txn_shard_of(broker->transactions->coordinator.shards[0])};
     for (int i = 0; i < WIDE; i++) {
         struct producer eve = start_as(fix, "User:eve", id_of(fix, i));
         assert_int_equal(call(fix, &eve, STI_TRANSACTION_ADD, 0), STI_OK);
@@ -586,7 +593,7 @@ static void a_change_does_not_wait_for_the_wide_transactions_of_another_user(voi
     for (int i = 0; i < WIDE; i++) {
         txn_changed(o.shard, txn_find(o.shard, id_of(fix, i)));
     }
-    o.shard->backlog.shared_us = BRK_NEVER;
+    o.shard->base.backlog.shared_us = BRK_NEVER;
     struct sti_transaction_call init = {.struct_size = sizeof init,
                                         .operation = STI_TRANSACTION_INIT,
                                         .request = &bob.request,
@@ -607,7 +614,7 @@ static void a_tombstone_is_written_before_the_next_use_of_its_id(void **state)
     const struct broker *broker = fix->self;
     (void)start_as(fix, "User:bob", "creates the topics");
     struct producer bob = start_as(fix, "User:bob", id_of(fix, 0));
-    struct txn_shard *shard = broker->transactions->shards[0];
+    struct txn_shard *shard = txn_shard_of(broker->transactions->coordinator.shards[0]);
     txn_find(shard, bob.t.id)->used_ms -= fix->conf.transactions.expiration_ms;
     txn_expire(shard);
     assert_false(list_is_empty(&shard->dropped));
@@ -623,11 +630,13 @@ static void a_load_continues_above_the_stored_numbers(void **state)
     struct fixture *fix = *state;
     (void)start_as(fix, "User:bob", "creates the topics");
     struct producer bob = start_as(fix, "User:bob", id_of(fix, 0));
-    ((struct broker *)fix->self)->transactions->shards[0]->counter = 1000;
+    txn_shard_of(((struct broker *)fix->self)->transactions->coordinator.shards[0])->counter = 1000;
     assert_int_equal(call(fix, &bob, STI_TRANSACTION_ADD, 0), STI_OK);
     fix_restart(fix);
     assert_int_equal(call(fix, &bob, STI_TRANSACTION_DESCRIBE, 0), STI_OK);
-    assert_int_equal(((struct broker *)fix->self)->transactions->shards[0]->counter, 1001);
+    assert_int_equal(
+        txn_shard_of(((struct broker *)fix->self)->transactions->coordinator.shards[0])->counter,
+        1001);
 }
 
 static void lists_of_aborted_transactions_end_a_fetch(void **state)

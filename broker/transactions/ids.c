@@ -14,31 +14,6 @@ enum {
     VISITS_MAX = 1000 /* idle ids that one tick drops */
 };
 
-void txn_schedule(struct txn_shard *shard, uint64_t due_us)
-{
-    STI_ASSERT_ON_STRAND(&shard->strand);
-    const struct sti_host *host = shard->broker->host;
-    if (shard->ending || shard->timer_us <= due_us) {
-        return;
-    }
-    if (shard->timer_us != BRK_NEVER && !host->timer_cancel(host->ctx, &shard->timer)) {
-        return; /* the task is already posted, and schedules the next run itself */
-    }
-    shard->timer_us = due_us;
-    host->timer_arm(host->ctx, &shard->timer, due_us);
-}
-
-void txn_post_check(struct txn_shard *shard)
-{
-    const struct brk_transactions *all = shard->broker->transactions;
-    const struct sti_host *host = shard->broker->host;
-    STI_ASSERT_LOCKED(&all->mu);
-    if (!shard->check_posted && !all->stopping) {
-        shard->check_posted = true;
-        host->strand_post(host->ctx, &shard->strand, &shard->check_task);
-    }
-}
-
 /* ---- the table ------------------------------------------------------------------------------- */
 
 /* The secret comes from the host, so a simulation repeats the order of the table. */
@@ -202,7 +177,7 @@ void txn_changed(struct txn_shard *shard, struct txn *txn)
     txn->loss_epoch = shard->loss_epoch;
     relink(shard, txn);
     if (!txn->dirty) {
-        brk_backlog_add(&shard->backlog, txn->account->owner, mark_dirty(shard, txn));
+        brk_backlog_add(&shard->base.backlog, txn->account->owner, mark_dirty(shard, txn));
     }
 }
 
@@ -326,19 +301,19 @@ int txn_resize(struct txn *txn, uint32_t count, struct sti_err *err)
 static void id_arrived(struct sti_init_producer *call)
 {
     struct txn_shard *shard = call->user;
-    pthread_mutex_t *mu = &shard->broker->transactions->mu;
+    pthread_mutex_t *mu = &shard->broker->transactions->coordinator.mu;
     pthread_mutex_lock(mu);
     shard->id_requested = false;
     if (call->status == STI_OK) {
-        shard->spare_id = producer_id_transactional(call->producer_id, shard->index);
-        txn_post_check(shard);
+        shard->spare_id = producer_id_transactional(call->producer_id, shard->base.index);
+        coordinator_post_check(&shard->base);
     }
     pthread_mutex_unlock(mu);
 }
 
 bool txn_has_id(struct txn_shard *shard)
 {
-    pthread_mutex_t *mu = &shard->broker->transactions->mu;
+    pthread_mutex_t *mu = &shard->broker->transactions->coordinator.mu;
     pthread_mutex_lock(mu);
     bool has = shard->spare_id != 0, asks = !has && !shard->id_requested;
     shard->id_requested = shard->id_requested || asks;
@@ -361,10 +336,10 @@ bool txn_has_id(struct txn_shard *shard)
 struct txn_producer txn_take_id(struct txn_shard *shard)
 {
     struct brk_transactions *all = shard->broker->transactions;
-    pthread_mutex_lock(&all->mu);
+    pthread_mutex_lock(&all->coordinator.mu);
     const struct txn_producer producer = {.id = shard->spare_id, .epoch = all->conf->first_epoch};
     shard->spare_id = 0;
-    pthread_mutex_unlock(&all->mu);
+    pthread_mutex_unlock(&all->coordinator.mu);
     (void)txn_has_id(shard); /* request the next one */
     return producer;
 }

@@ -157,9 +157,8 @@ void brk_transactions_serve_markers(struct broker *broker, struct sti_peer_incom
 
 /* The markers of a transaction for one node. */
 struct delivery {
-    struct sti_task task;
+    struct coordinator_operation operation;
     struct sti_peer_call call;
-    struct txn_shard *shard;
     uint32_t generation;
     uint64_t round;
     struct txn *txn; /* valid within the generation; its rows stay until all markers are written */
@@ -194,7 +193,7 @@ static void advance(struct txn_shard *shard, struct txn *txn)
     } else {
         txn->due_us = BRK_NEVER;
     }
-    txn_schedule(shard, txn->due_us);
+    coordinator_schedule(&shard->base, txn->due_us);
     if (complete) {
         txn->state = STI_TRANSACTION_IDLE;
         list_remove(&txn->by_writer);
@@ -204,12 +203,11 @@ static void advance(struct txn_shard *shard, struct txn *txn)
     }
 }
 
-static void delivered_run(struct sti_task *task)
+static void delivery_done(struct coordinator_operation *operation)
 {
-    struct delivery *delivery = STI_CONTAINER_OF(task, struct delivery, task);
-    struct txn_shard *shard = delivery->shard;
-    shard->deliveries--;
-    if (delivery->generation == shard->generation) {
+    struct delivery *delivery = STI_CONTAINER_OF(operation, struct delivery, operation);
+    struct txn_shard *shard = txn_shard_of(operation->shard);
+    if (delivery->generation == shard->base.generation) {
         for (uint32_t i = 0; i < delivery->count; i++) {
             delivery->txn->rows[delivery->rows[i].index].marker =
                 delivery->rows[i].written ? TXN_MARKER_WRITTEN : TXN_MARKER_DUE;
@@ -220,17 +218,15 @@ static void delivered_run(struct sti_task *task)
         advance(shard, delivery->txn);
     }
     free(delivery);
-    txn_task_end(shard);
 }
 
 /* @thread any */
 static void delivered(struct delivery *delivery, const protobuf_c_boolean *written, size_t count)
 {
-    const struct sti_host *host = delivery->shard->broker->host;
     for (size_t i = 0; count == delivery->count && i < count; i++) {
         delivery->rows[i].written = written[i] != 0;
     }
-    host->strand_post(host->ctx, &delivery->shard->strand, &delivery->task);
+    coordinator_operation_end(&delivery->operation, NULL);
 }
 
 static void delivered_here(struct appends *appends)
@@ -271,17 +267,15 @@ static void deliver(struct txn_shard *shard, struct txn *txn, struct target *tar
     }
     /* Before the rows: the padding of the struct overlaps the first one. */
     *delivery = (struct delivery){
-        .task.run = delivered_run,
         .call = {.timeout_ms = TIMEOUT_MS, .method = "markers", .done = delivered_there},
-        .shard = shard,
-        .generation = shard->generation,
+        .generation = shard->base.generation,
         .round = txn->owner->round,
         .txn = txn};
     m.producer_id = txn->writer.id;
     /* As in Kafka, the marker has the raised epoch. */
     m.epoch = txn->writer.epoch +
               (txn->current.id != txn->writer.id || txn->current.epoch != txn->writer.epoch);
-    m.coordinator_epoch = shard->leader_epoch;
+    m.coordinator_epoch = shard->base.leader_epoch;
     m.number = txn->number;
     m.commit = txn->state == STI_TRANSACTION_COMMITTING;
     for (struct target *target = targets; target < targets + count; target++) {
@@ -299,7 +293,7 @@ static void deliver(struct txn_shard *shard, struct txn *txn, struct target *tar
     }
     delivery->count = (uint32_t)m.n_rows;
     txn->owner->flying += delivery->count;
-    shard->deliveries++;
+    coordinator_operation_begin(&shard->base, &delivery->operation, delivery_done);
     if (node == shard->broker->host->node->node_id
             ? !append_all(shard->broker, &m, delivered_here, delivery)
             : !txn_relay(shard->broker, node, txn_owner_key(txn), &delivery->call, &m.base)) {

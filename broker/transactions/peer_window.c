@@ -37,13 +37,13 @@ struct relayed {
 /* Give the place of a call to the next one of its lane. */
 static void lane_leave(struct broker *broker, struct lane *lane)
 {
-    pthread_mutex_lock(&broker->transactions->mu);
+    pthread_mutex_lock(&broker->transactions->coordinator.mu);
     struct relayed *next = LIST_OBJECT(list_pop_front(&lane->waiting), struct relayed, node);
     if (next == NULL && --lane->flying == 0) {
         list_remove(&lane->node);
         free(lane);
     }
-    pthread_mutex_unlock(&broker->transactions->mu);
+    pthread_mutex_unlock(&broker->transactions->coordinator.mu);
     if (next != NULL) {
         broker->host->post(broker->host->ctx, &next->task);
     }
@@ -52,7 +52,7 @@ static void lane_leave(struct broker *broker, struct lane *lane)
 static void on_done(struct sti_peer_call *call, int status, const struct sti_err *err)
 {
     struct relayed *r = STI_CONTAINER_OF(call, struct relayed, call);
-    struct sti_work *pending = r->broker->transactions->pending;
+    struct sti_work *pending = r->broker->transactions->coordinator.pending;
     lane_leave(r->broker, r->lane);
     r->original->response = call->response;
     r->original->response_count = call->response_count;
@@ -72,7 +72,7 @@ static void send_run(struct sti_task *task)
     }
 }
 
-/* Find or add a lane. @return NULL if memory has run out @locks all->mu held */
+/* Find or add a lane. @return NULL if memory has run out @locks coordinator.mu held */
 static struct lane *lane_get(struct brk_transactions *all, int32_t node_id, uint64_t owner,
                              const char *method)
 {
@@ -110,18 +110,18 @@ bool txn_relay(struct broker *broker, int32_t node_id, uint64_t owner, struct st
     r->broker = broker;
     r->original = call;
     r->due_us = sti_now_us(broker->host) + call->timeout_ms * UINT64_C(1000);
-    pthread_mutex_lock(&all->mu);
+    pthread_mutex_lock(&all->coordinator.mu);
     struct lane *lane = r->lane =
-        all->stopping ? NULL : lane_get(all, node_id, owner, call->method);
+        all->coordinator.stopping ? NULL : lane_get(all, node_id, owner, call->method);
     bool sends = lane != NULL && lane->flying < FLYING_MAX;
     if (lane != NULL) {
-        sti_work_begin(all->pending);
+        sti_work_begin(all->coordinator.pending);
         lane->flying += sends;
     }
     if (lane != NULL && !sends) {
         list_push_back(&lane->waiting, &r->node);
     }
-    pthread_mutex_unlock(&all->mu);
+    pthread_mutex_unlock(&all->coordinator.mu);
     if (sends) {
         send_run(&r->task);
     } else if (lane == NULL) {

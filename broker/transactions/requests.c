@@ -41,7 +41,7 @@ static void call_end(struct broker *broker, struct sti_transaction_call *call)
     }
     fair_queue_leave(&all->inquiring, client_key_of(call->request));
     respond(call);
-    sti_work_end(all->pending);
+    sti_work_end(all->coordinator.pending);
 }
 
 static void request_end(struct txn_request *request)
@@ -97,7 +97,7 @@ static void listing_next(struct sti_task *task)
         return;
     }
     if (request->err.code == STI_OK) {
-        request->leader = brk_journal_next_node(&broker->transactions->topic);
+        request->leader = brk_journal_next_node(&broker->transactions->coordinator.topic);
     }
     request_end(request);
 }
@@ -268,7 +268,7 @@ static int resolve_group(struct broker *broker, const struct cat_image *image,
         call->refused = STI_TRANSACTION_PART_GROUP;
         return rc;
     }
-    (void)brk_journal_find(&broker->groups->topic, call->group, &index, &leader, NULL);
+    (void)brk_journal_find(&broker->groups->coordinator.topic, call->group, &index, &leader, NULL);
     if (topic == NULL) {
         call->leader_hint = broker->host->node->node_id;
         return sti_err_set(&call->err, STI_E_UNAVAILABLE,
@@ -325,22 +325,21 @@ static int check_call(struct broker *broker, const struct cat_image *image,
 static int route(struct broker *broker, const struct cat_image *image,
                  struct sti_transaction_call *call)
 {
+    struct coordinator *coordinator = &broker->transactions->coordinator;
+    const char *id = call->transaction.id;
     bool adds = call->operation == STI_TRANSACTION_ADD;
     int32_t index = 0;
     int rc = check_call(broker, image, call);
-    if (rc == STI_OK) {
-        rc = brk_journal_find(&broker->transactions->topic, call->transaction.id, &index,
-                              &call->leader_hint, &call->err);
-    }
-    if (rc != STI_OK || call->operation == STI_TRANSACTION_FIND) {
+    if (rc != STI_OK) {
         return rc;
     }
-    if (call->leader_hint != broker->host->node->node_id) {
-        return sti_err_set(&call->err, STI_E_COORDINATOR_MOVED,
-                           "node %d coordinates transactional id %.120s", call->leader_hint,
-                           call->transaction.id);
+    if (call->operation == STI_TRANSACTION_FIND) {
+        return brk_journal_find(&coordinator->topic, id, &index, &call->leader_hint, &call->err);
     }
-    call->leader_hint = -1;
+    rc = coordinator_route(coordinator, id, &index, &call->leader_hint, &call->err);
+    if (rc != STI_OK) {
+        return rc;
+    }
     struct txn_request *request = request_new(broker, call, adds ? call->row_count : 1);
     if (request == NULL) {
         return no_memory(call);
@@ -406,7 +405,7 @@ static void inquiry_enter(struct broker *broker, struct sti_transaction_call *ca
         (struct inquiry){.turn = {.task.run = inquiry_run, .owner = client_key_of(call->request)},
                          .broker = broker,
                          .call = call};
-    sti_work_begin(broker->transactions->pending);
+    sti_work_begin(broker->transactions->coordinator.pending);
     fair_queue_enter(&broker->transactions->inquiring, &inquiry->turn);
 }
 

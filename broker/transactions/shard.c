@@ -14,34 +14,17 @@
  * @return STI_OK, STI_E_COORDINATOR_MOVED, STI_E_UNAVAILABLE */
 static int check_serving(struct txn_shard *shard, bool writes, int32_t *leader, struct sti_err *err)
 {
-    struct brk_partition_snapshot snapshot;
-    int32_t epoch;
-    *leader = -1;
-    if (shard->draining) {
-        return sti_err_set(err, STI_E_UNAVAILABLE, "the node is stopping");
-    }
-    if (shard->state == TXN_LOADING) {
-        *leader = shard->broker->host->node->node_id;
-        return sti_err_set(err, STI_E_UNAVAILABLE, "the transactions are being loaded; try again");
-    }
-    int rc = shard->state == TXN_UNLOADED
-                 ? STI_E_NOT_LEADER
-                 : brk_partition_check_serving(shard->part, shard->leader_epoch, &snapshot, err);
-    if (rc == STI_OK && writes && (int64_t)snapshot.isr_count_min < snapshot.min_insync) {
-        return sti_err_set(err, STI_E_UNAVAILABLE,
-                           CAT_TRANSACTIONS_TOPIC
-                           "-%d: %u replicas are in sync, min.insync.replicas is %d",
-                           shard->index, snapshot.isr_count_min, snapshot.min_insync);
-    }
-    if (rc == STI_OK || rc == STI_E_UNAVAILABLE) {
+    int rc = coordinator_check_serving(&shard->base, leader, err);
+    if (rc != STI_OK || !writes) {
         return rc;
     }
-    (void)brk_not_leader_error(shard->broker, CAT_TRANSACTIONS_TOPIC, shard->index, leader, &epoch,
-                               err);
-    return *leader < 0 ? sti_err_set(err, STI_E_UNAVAILABLE,
-                                     "the coordinator of the transaction is not known")
-                       : sti_err_set(err, STI_E_COORDINATOR_MOVED,
-                                     "node %d coordinates the transaction", *leader);
+    struct brk_partition_snapshot snapshot = brk_partition_snapshot(shard->base.part);
+    return (int64_t)snapshot.isr_count_min >= snapshot.min_insync
+               ? STI_OK
+               : sti_err_set(err, STI_E_UNAVAILABLE,
+                             CAT_TRANSACTIONS_TOPIC
+                             "-%d: %u replicas are in sync, min.insync.replicas is %d",
+                             shard->base.index, snapshot.isr_count_min, snapshot.min_insync);
 }
 
 static void answer(struct txn_request *request)
@@ -72,13 +55,13 @@ static uint64_t fail_old(struct txn_shard *shard, struct list *requests, uint64_
 static void answer_when_stored(struct txn_shard *shard, struct txn_request *request,
                                struct txn *txn)
 {
-    bool replicated = brk_partition_snapshot(shard->part).replica_count > 1;
+    bool replicated = brk_partition_snapshot(shard->base.part).replica_count > 1;
     if (txn != NULL && txn->dirty) {
         list_push_back(&shard->waiting, &request->node);
         list_push_back(&txn->answers, &request->by_id);
     } else if (replicated || (txn == NULL && !list_is_empty(&shard->dropped))) {
         list_push_back(&shard->unsent, &request->node);
-    } else if (txn != NULL ? list_is_linked(&txn->unstored) : shard->writer.busy) {
+    } else if (txn != NULL ? list_is_linked(&txn->unstored) : shard->base.writer.busy) {
         list_push_back(&shard->sent, &request->node);
     } else {
         answer(request);
@@ -93,7 +76,7 @@ static int check_quota(struct txn_shard *shard, struct txn_request *request)
     }
     const struct sti_request *client = txn_client(request);
     uint32_t unused, *retry_ms = request->call != NULL ? &request->call->retry_after_ms : &unused;
-    int rc = brk_backlog_admit(&shard->backlog, client, retry_ms, &request->err);
+    int rc = brk_backlog_admit(&shard->base.backlog, client, retry_ms, &request->err);
     return rc != STI_OK ? rc : grp_overdraft_check(shard->broker, client, retry_ms, &request->err);
 }
 
@@ -126,7 +109,7 @@ static void run(struct txn_shard *shard, struct txn_request *request)
     uint64_t changes = shard->changes;
     int rc = txn_apply(shard, request, &txn);
     STI_ASSERT(rc == TXN_BLOCKED || rc == request->err.code);
-    txn_schedule(shard, request->arrived_us + TXN_BLOCKED_US);
+    coordinator_schedule(&shard->base, request->arrived_us + TXN_BLOCKED_US);
     if (!reads) {
         charge_quota(shard, request, shard->changes != changes ? txn : NULL);
     }
@@ -149,16 +132,10 @@ void txn_resume(struct txn_shard *shard, struct list *blocked)
 /* ---- roles ----------------------------------------------------------------------------------- */
 
 /* Drop the state. Waiting requests get a retriable error, because their changes may be stored. */
-static void unload(struct txn_shard *shard)
+static void unload(struct coordinator_shard *base, int32_t leader, const struct sti_err *err)
 {
+    struct txn_shard *shard = txn_shard_of(base);
     struct list requests = {0};
-    struct sti_err err;
-    int32_t leader;
-    shard->state = TXN_UNLOADED;
-    shard->generation++;
-    brk_journal_load_cancel(&shard->load);
-    (void)check_serving(shard, false, &leader, &err);
-    err.traits |= STI_TRAIT_INDEFINITE;
     LIST_FOR_EACH (txn, &shard->active, struct txn, node) {
         list_move_all(&requests, &txn->blocked);
     }
@@ -168,75 +145,45 @@ static void unload(struct txn_shard *shard)
     list_move_all(&requests, &shard->waiting);
     LIST_FOR_EACH_SAFE (request, &requests, struct txn_request, node) {
         request->leader = leader;
-        request->err = err;
+        request->err = *err;
+        request->err.traits |= STI_TRAIT_INDEFINITE;
         answer(request);
     }
     txn_clear(shard);
     atomic_store(&shard->oldest_ms, 0);
-    brk_partition_unref(shard->part);
-    shard->part = NULL;
 }
 
 static void reload_later(struct txn_shard *shard, const char *event, const struct sti_err *err)
 {
     sti_log(shard->broker->host, STI_LOG_WARN, event, err->msg,
-            STI_F_INT("partition", shard->index));
-    unload(shard);
-    shard->load_us = sti_now_us(shard->broker->host) + TXN_RETRY_US;
-    txn_schedule(shard, shard->load_us);
+            STI_F_INT("partition", shard->base.index));
+    coordinator_reload(&shard->base, TXN_RETRY_US);
 }
 
-static int replay(struct coordinator_replay *load, const struct sti_batch_header *header,
+static int replay(struct coordinator_shard *base, const struct sti_batch_header *header,
                   const struct sti_record *record, struct sti_err *err)
 {
     (void)header;
-    return txn_replay(STI_CONTAINER_OF(load, struct txn_shard, load), record, err);
+    return txn_replay(txn_shard_of(base), record, err);
 }
 
-static void loaded(struct coordinator_replay *load, int status, const struct sti_err *err)
+static bool loaded(struct coordinator_shard *base, int status, const struct sti_err *err)
 {
-    struct txn_shard *shard = STI_CONTAINER_OF(load, struct txn_shard, load);
-    if (status == STI_OK) {
-        shard->state = TXN_SERVING;
-        shard->loss_epoch = brk_partition_snapshot(shard->part).loss_epoch;
-        /* An id must not get a number again in this epoch. Records are not stored in the order of
-         * their numbers, so a number can be above the count of records. */
-        shard->counter = (uint64_t)load->end;
-        HASH_FOR_EACH (txn, &shard->ids, struct txn, by_id) {
-            shard->counter = MAX(shard->counter, txn->number & COUNTER_MASK);
-            txn_adopt(shard, txn);
-        }
-        txn_schedule(shard, sti_now_us(shard->broker->host));
-    } else if (status != STI_E_CANCELLED) {
+    struct txn_shard *shard = txn_shard_of(base);
+    if (status != STI_OK) {
         reload_later(shard, "transactions_not_loaded", err);
+        return false;
     }
-    txn_task_end(shard);
-}
-
-/* Unload the shard if leadership was lost or its epoch has changed. Load it if this node leads. */
-static void check_role(struct txn_shard *shard)
-{
-    uint64_t now = sti_now_us(shard->broker->host);
-    int32_t epoch = -1;
-    struct brk_partition *part =
-        shard->draining
-            ? NULL
-            : brk_journal_led(&shard->broker->transactions->topic, shard->index, &epoch);
-    if (shard->state != TXN_UNLOADED && (part != shard->part || epoch != shard->leader_epoch)) {
-        unload(shard);
+    shard->loss_epoch = brk_partition_snapshot(base->part).loss_epoch;
+    /* An id must not get a number again in this epoch. Records are not stored in the order of
+     * their numbers, so a number can be above the count of records. */
+    shard->counter = (uint64_t)base->replay.end;
+    HASH_FOR_EACH (txn, &shard->ids, struct txn, by_id) {
+        shard->counter = MAX(shard->counter, txn->number & COUNTER_MASK);
+        txn_adopt(shard, txn);
     }
-    if (part != NULL && shard->state == TXN_UNLOADED) {
-        shard->state = TXN_LOADING;
-        shard->part = part;
-        shard->leader_epoch = epoch;
-    } else if (part != NULL) {
-        brk_partition_unref(part);
-    }
-    if (shard->state == TXN_LOADING && !shard->load.active &&
-        (now < shard->load_us || shard->writer.busy ||
-         !brk_journal_load_start(&shard->load, shard->part))) {
-        txn_schedule(shard, now + BRK_JOURNAL_WAIT_US);
-    }
+    coordinator_schedule(base, sti_now_us(shard->broker->host));
+    return true;
 }
 
 /* ---- writing --------------------------------------------------------------------------------- */
@@ -244,7 +191,7 @@ static void check_role(struct txn_shard *shard)
 /* Add the record of a dirty id to the batch, and move the id to a list. */
 static void add_record(struct txn_shard *shard, struct txn *txn, struct list *to)
 {
-    struct brk_journal_writer *writer = &shard->writer;
+    struct brk_journal_writer *writer = &shard->base.writer;
     writer->status =
         txn_record_write(writer->builder, txn, sti_now_ms(shard->broker->host), &writer->err);
     txn->dirty = false;
@@ -258,27 +205,28 @@ static void add_record(struct txn_shard *shard, struct txn *txn, struct list *to
 
 static bool has_room(const struct txn_shard *shard)
 {
-    return shard->writer.status == STI_OK && brk_journal_has_room(&shard->writer);
+    return shard->base.writer.status == STI_OK && brk_journal_has_room(&shard->base.writer);
 }
 
 /* Move changes into the batch, with the answers that wait for no others. Tombstones go first,
  * because their ids may be in use again. @return false if there is nothing to write now */
-static bool fill_batch(struct txn_shard *shard)
+static bool fill_batch(struct coordinator_shard *base)
 {
-    struct brk_journal_writer *writer = &shard->writer;
+    struct txn_shard *shard = txn_shard_of(base);
+    struct brk_journal_writer *writer = &base->writer;
     struct list gone = {0};
     struct list_node *node;
-    brk_backlog_watch(&shard->backlog, shard->part);
-    bool changes = brk_backlog_begin(&shard->backlog);
+    brk_backlog_watch(&base->backlog, base->part);
+    bool changes = brk_backlog_begin(&base->backlog);
     sti_batch_builder_reset(writer->builder);
     writer->status = STI_OK;
     while (has_room(shard) && (node = list_pop_front(&shard->dropped)) != NULL) {
         add_record(shard, STI_CONTAINER_OF(node, struct txn, unstored), &gone);
     }
-    while (changes && has_room(shard) && (node = brk_backlog_next(&shard->backlog)) != NULL) {
+    while (changes && has_room(shard) && (node = brk_backlog_next(&base->backlog)) != NULL) {
         struct txn *txn = STI_CONTAINER_OF(node, struct txn, unstored);
         add_record(shard, txn, &shard->writing);
-        brk_backlog_charge(&shard->backlog, txn_record_len(txn));
+        brk_backlog_charge(&base->backlog, txn_record_len(txn));
     }
     if (list_is_empty(&shard->dropped)) { /* an answer may be about the absence of an id */
         list_move_all(&shard->sent, &shard->unsent);
@@ -297,13 +245,14 @@ static bool fill_batch(struct txn_shard *shard)
     return true;
 }
 
-static void write_done(struct txn_shard *shard)
+static void written(struct coordinator_shard *base)
 {
-    if (shard->write_generation != shard->generation) {
+    struct txn_shard *shard = txn_shard_of(base);
+    if (base->write_generation != base->generation) {
         return;
     }
-    if (shard->writer.status != STI_OK) {
-        reload_later(shard, "transaction_write_failed", &shard->writer.err);
+    if (base->writer.status != STI_OK) {
+        reload_later(shard, "transaction_write_failed", &base->writer.err);
         return;
     }
     LIST_FOR_EACH_SAFE (request, &shard->sent, struct txn_request, node) {
@@ -312,32 +261,6 @@ static void write_done(struct txn_shard *shard)
     for (struct list_node *node; (node = list_pop_front(&shard->writing)) != NULL;) {
         struct txn *txn = STI_CONTAINER_OF(node, struct txn, unstored);
         txn_send_markers(shard, txn);
-    }
-}
-
-static void written(struct brk_journal_writer *writer)
-{
-    struct txn_shard *shard = STI_CONTAINER_OF(writer, struct txn_shard, writer);
-    write_done(shard);
-    txn_task_end(shard);
-}
-
-void txn_task_end(struct txn_shard *shard)
-{
-    STI_ASSERT_ON_STRAND(&shard->strand);
-    struct broker *broker = shard->broker;
-    while (shard->state == TXN_SERVING && !shard->writer.busy && fill_batch(shard)) {
-        shard->write_generation = shard->generation;
-        if (shard->writer.status != STI_OK ||
-            brk_journal_write(&shard->writer, shard->part, NULL, NULL)) {
-            write_done(shard);
-        }
-    }
-    if (shard->ending && !shard->writer.busy && shard->load.part == NULL &&
-        shard->deliveries == 0 && shard->timer_us == BRK_NEVER &&
-        !atomic_load(&shard->requests.busy)) {
-        broker->host->strand_fini(broker->host->ctx, &shard->strand);
-        sti_work_end(broker->transactions->pending);
     }
 }
 
@@ -361,8 +284,9 @@ static uint64_t tick_id(struct txn_shard *shard, struct txn *txn, bool writes, u
     return BRK_NEVER;
 }
 
-static void tick(struct txn_shard *shard)
+static uint64_t tick(struct coordinator_shard *base, uint64_t *visited)
 {
+    struct txn_shard *shard = txn_shard_of(base);
     uint64_t now = sti_now_us(shard->broker->host), due = now + TXN_TICK_US, next;
     struct sti_err err, concurrent;
     struct list active = {0};
@@ -385,16 +309,14 @@ static void tick(struct txn_shard *shard)
         next = tick_id(shard, txn, writes, now);
         due = MIN(due, next);
     }
-    /* Many transactions with different timeouts must not keep the strand busy with ticks. */
-    shard->rest_us = sti_now_us(shard->broker->host) + brk_journal_tick_gap_us(open_count);
+    *visited = open_count;
     atomic_store(&shard->oldest_ms, oldest_ms);
     atomic_store(&shard->open_count, open_count);
     sti_err_set(&err, STI_E_UNAVAILABLE,
                 "the cluster has not given out a producer id yet; try again");
     (void)fail_old(shard, &shard->needy, TXN_BLOCKED_US, &err);
     sti_err_set(&err, STI_E_UNAVAILABLE,
-                CAT_TRANSACTIONS_TOPIC "-%d has not stored the change yet; try again",
-                shard->index);
+                CAT_TRANSACTIONS_TOPIC "-%d has not stored the change yet; try again", base->index);
     err.traits |= STI_TRAIT_INDEFINITE;
     (void)fail_old(shard, &shard->sent, TXN_ANSWER_US, &err);
     (void)fail_old(shard, &shard->unsent, TXN_ANSWER_US, &err);
@@ -402,22 +324,8 @@ static void tick(struct txn_shard *shard)
     if (writes) {
         txn_expire(shard);
     }
-    if (shard->ids.count > 0 || shard->writer.busy || !list_is_empty(&shard->needy)) {
-        txn_schedule(shard, due);
-    }
-}
-
-static void timer_run(struct sti_task *task)
-{
-    struct txn_shard *shard = STI_CONTAINER_OF(task, struct txn_shard, timer.task);
-    shard->timer_us = BRK_NEVER;
-    check_role(shard);
-    if (shard->state == TXN_SERVING && sti_now_us(shard->broker->host) < shard->rest_us) {
-        txn_schedule(shard, shard->rest_us);
-    } else if (shard->state == TXN_SERVING) {
-        tick(shard);
-    }
-    txn_task_end(shard);
+    bool has_work = shard->ids.count > 0 || base->writer.busy || !list_is_empty(&shard->needy);
+    return has_work ? due : BRK_NEVER;
 }
 
 /* ---- lifecycle ------------------------------------------------------------------------------- */
@@ -425,13 +333,8 @@ static void timer_run(struct sti_task *task)
 static void request_run(struct sti_task *task)
 {
     struct txn_request *request = STI_CONTAINER_OF(task, struct txn_request, task);
-    brk_journal_measure(&request->shard->requests, txn_client(request));
-    run(request->shard, request);
-}
-
-static void requests_ran(struct brk_journal_queue *queue)
-{
-    txn_task_end(STI_CONTAINER_OF(queue, struct txn_shard, requests));
+    brk_journal_measure(&request->shard->calls, txn_client(request));
+    run(txn_shard_of(request->shard), request);
 }
 
 void txn_submit(struct txn_request *request, int32_t index)
@@ -441,84 +344,40 @@ void txn_submit(struct txn_request *request, int32_t index)
     request->arrived_us = sti_now_us(broker->host);
     request->leader = -1;
     request->task.run = request_run;
-    pthread_mutex_lock(&broker->transactions->mu);
-    struct txn_shard *shard = request->shard = txn_shard_get(broker, request->index);
-    if (shard != NULL) {
-        brk_journal_enqueue(&shard->requests, txn_client(request), &request->task);
-    }
-    pthread_mutex_unlock(&broker->transactions->mu);
-    if (shard == NULL) {
-        sti_err_set(&request->err, STI_E_UNAVAILABLE, "the node is stopping");
+    if (coordinator_submit(&broker->transactions->coordinator, index, txn_client(request),
+                           &request->task, false, &request->shard, &request->err) != STI_OK) {
         answer(request);
     }
 }
 
-static void check_run(struct sti_task *task)
+static void check(struct coordinator_shard *base)
 {
-    struct txn_shard *shard = STI_CONTAINER_OF(task, struct txn_shard, check_task);
-    struct brk_transactions *all = shard->broker->transactions;
-    pthread_mutex_lock(&all->mu);
-    shard->check_posted = false;
-    shard->draining = all->draining;
-    pthread_mutex_unlock(&all->mu);
-    check_role(shard);
+    struct txn_shard *shard = txn_shard_of(base);
     while (!list_is_empty(&shard->needy) && txn_has_id(shard)) {
         run(shard, STI_CONTAINER_OF(list_pop_front(&shard->needy), struct txn_request, node));
     }
-    txn_task_end(shard);
 }
 
-static void end_run(struct sti_task *task)
+static void init(struct coordinator_shard *base)
 {
-    struct txn_shard *shard = STI_CONTAINER_OF(task, struct txn_shard, end_task);
-    const struct sti_host *host = shard->broker->host;
-    shard->draining = shard->ending = true;
-    check_role(shard);
-    if (shard->timer_us != BRK_NEVER && host->timer_cancel(host->ctx, &shard->timer)) {
-        shard->timer_us = BRK_NEVER;
-    }
-    txn_task_end(shard);
+    struct txn_shard *shard = txn_shard_of(base);
+    shard->broker = base->coordinator->broker;
+    shard->broker->host->random(shard->broker->host->ctx, shard->secret, sizeof shard->secret);
 }
 
-struct txn_shard *txn_shard_get(struct broker *broker, int32_t index)
+static void fini(struct coordinator_shard *base)
 {
-    struct brk_transactions *all = broker->transactions;
-    const struct sti_host *host = broker->host;
-    STI_ASSERT_LOCKED(&all->mu);
-    if (all->draining || index < 0 || index >= PRODUCER_ID_COORDINATORS) {
-        return NULL;
-    }
-    if (all->shards[index] != NULL) {
-        return all->shards[index];
-    }
-    struct txn_shard *shard = calloc(1, sizeof *shard);
-    if (shard == NULL || !brk_journal_writer_init(&shard->writer, &shard->strand, written)) {
-        free(shard);
-        return NULL;
-    }
-    shard->broker = broker;
-    shard->index = index;
-    shard->backlog.broker = broker;
-    shard->backlog.topic = CAT_TRANSACTIONS_TOPIC;
-    shard->check_task.run = check_run;
-    shard->end_task.run = end_run;
-    shard->timer.task.run = timer_run;
-    shard->timer.strand = &shard->strand;
-    shard->timer_us = BRK_NEVER;
-    shard->load =
-        (struct coordinator_replay){.strand = &shard->strand, .replay = replay, .done = loaded};
-    host->random(host->ctx, shard->secret, sizeof shard->secret);
-    brk_journal_queue_init(&shard->requests, broker, &shard->strand, &all->mu, requests_ran);
-    sti_work_begin(all->pending);
-    all->shards[index] = shard;
-    return shard;
+    txn_clear(txn_shard_of(base));
 }
 
-void txn_shard_free(struct txn_shard *shard)
-{
-    if (shard != NULL) {
-        txn_clear(shard);
-        brk_journal_writer_fini(&shard->writer);
-        free(shard);
-    }
-}
+const struct coordinator_ops txn_coordinator_ops = {.key_name = "transactional id",
+                                                    .shard_size = sizeof(struct txn_shard),
+                                                    .init = init,
+                                                    .fini = fini,
+                                                    .replay = replay,
+                                                    .loaded = loaded,
+                                                    .unload = unload,
+                                                    .check = check,
+                                                    .tick = tick,
+                                                    .fill_batch = fill_batch,
+                                                    .written = written};

@@ -104,7 +104,7 @@ struct txn_request {
     struct sti_task task;
     struct list_node node;
     struct broker *broker;
-    struct txn_shard *shard;
+    struct coordinator_shard *shard;
     int32_t index;                     /* of the shard */
     struct sti_transaction_call *call; /* one of these two is NULL */
     struct brk_verification *question;
@@ -121,24 +121,10 @@ struct txn_request {
     struct brk_joined rows[]; /* to add; sorted and distinct */
 };
 
-enum txn_shard_state { TXN_UNLOADED = 0, TXN_LOADING = 1, TXN_SERVING = 2 };
-
 struct txn_shard {
+    struct coordinator_shard base;
     struct broker *broker;
-    int32_t index;
-    struct sti_strand strand;
-    struct brk_journal_queue requests;
-    struct sti_task check_task, end_task;
-    bool check_posted; /* @locks transactions->mu */
-    struct sti_timer timer;
-    uint64_t timer_us; /* due time of the timer until its task runs, else BRK_NEVER */
-    uint64_t rest_us;  /* no tick begins before this time */
-    uint64_t load_us;  /* no load begins before this time */
-    enum txn_shard_state state;
-    bool draining, ending;
-    uint32_t generation;        /* grows with each unload; detects stale completions */
-    struct brk_partition *part; /* holds a reference; NULL while UNLOADED */
-    int32_t leader_epoch, loss_epoch;
+    int32_t loss_epoch;          /* of its partition, at the load */
     uint64_t counter;            /* the low bits of the last number */
     _Atomic int64_t oldest_ms;   /* the start of the oldest transaction, or 0. @thread any */
     _Atomic uint32_t open_count; /* transactions at the last tick. @thread any */
@@ -149,23 +135,23 @@ struct txn_shard {
     struct list idle;   /* the others, the longest unused first */
     struct list owners[TXN_INDEX_SIZE];  /* by a hash of their names */
     struct list writers[TXN_INDEX_SIZE]; /* ids with a transaction, by its producer ID */
-    /* The producer ID for the next init. @locks transactions->mu */
+    /* The producer ID for the next init. @locks coordinator.mu */
     int64_t spare_id; /* 0: none */
     bool id_requested;
     struct sti_init_producer id_call;
     struct list needy; /* requests that wait for a producer ID */
     /* the journal */
-    struct coordinator_replay load;
-    struct brk_journal_writer writer;
-    uint32_t write_generation;
-    uint64_t changes;           /* counts the ids that have become dirty */
-    struct brk_backlog backlog; /* changed ids for the next writes */
-    struct list dropped;        /* ids whose tombstones go before all of these */
-    struct list writing;        /* ids in the current write */
-    struct list waiting;        /* answers that wait for the record of a dirty id */
-    struct list unsent, sent;   /* answers that wait for the next write, and for the current one */
-    uint32_t deliveries;        /* of markers, in flight */
+    uint64_t changes;         /* counts the ids that have become dirty */
+    struct list dropped;      /* ids whose tombstones go before the backlog */
+    struct list writing;      /* ids in the current write */
+    struct list waiting;      /* answers that wait for the record of a dirty id */
+    struct list unsent, sent; /* answers that wait for the next write, and for the current one */
 };
+
+static inline struct txn_shard *txn_shard_of(struct coordinator_shard *base)
+{
+    return (struct txn_shard *)base;
+}
 
 static inline bool txn_is_ending(const struct txn *txn)
 {
@@ -206,10 +192,6 @@ struct txn *txn_new(const char *id);
 
 /* ---- ids.c ---- */
 
-/* Make the timer fire at `due_us` or earlier. */
-void txn_schedule(struct txn_shard *shard, uint64_t due_us);
-/* Post the task that checks the leadership. @thread any @locks transactions->mu held */
-void txn_post_check(struct txn_shard *shard);
 struct txn *txn_find(const struct txn_shard *shard, const char *id);
 /* Apply a record of the log. @return as txn_record_read */
 int txn_replay(struct txn_shard *shard, const struct sti_record *record, struct sti_err *err);
@@ -263,15 +245,10 @@ void txn_send_markers(struct txn_shard *shard, struct txn *txn);
 
 /* ---- shard.c ---- */
 
-/* Find or create a shard. @return NULL if the node is stopping or memory has run out
- * @thread any @locks transactions->mu held */
-struct txn_shard *txn_shard_get(struct broker *broker, int32_t index);
-void txn_shard_free(struct txn_shard *shard);
+extern const struct coordinator_ops txn_coordinator_ops;
 /* Run a request on a shard of this node. Its `done` always runs. @thread any */
 void txn_submit(struct txn_request *request, int32_t index);
 /* Run the requests of a list again. */
 void txn_resume(struct txn_shard *shard, struct list *blocked);
-/* End a task of the strand: start the next write, or finish the stop. The shard may be freed then. */
-void txn_task_end(struct txn_shard *shard);
 
 #endif /* STREAMIT_BROKER_TRANSACTIONS_SHARD_H */

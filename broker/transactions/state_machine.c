@@ -122,7 +122,7 @@ void txn_adopt(struct txn_shard *shard, struct txn *txn)
     }
     /* A single replica is synced, and loses nothing. Store the epoch of the loss, or it would count
      * once the partition has more replicas. */
-    if (brk_partition_snapshot(shard->part).replica_count == 1) {
+    if (brk_partition_snapshot(shard->base.part).replica_count == 1) {
         txn_changed(shard, txn);
         return;
     }
@@ -217,7 +217,7 @@ static int add(struct txn_shard *shard, struct txn_request *request, struct txn 
     if (total == txn->row_count) {
         return STI_OK;
     }
-    if (txn->state == STI_TRANSACTION_IDLE && brk_disk_reserve_is_low(shard->part->disk)) {
+    if (txn->state == STI_TRANSACTION_IDLE && brk_disk_reserve_is_low(shard->base.part->disk)) {
         return sti_err_set(&request->err, STI_E_UNAVAILABLE,
                            "no transaction can begin: the disk of its coordinator is full");
     }
@@ -235,10 +235,10 @@ static int add(struct txn_shard *shard, struct txn_request *request, struct txn 
     if (txn->state == STI_TRANSACTION_IDLE) {
         txn->state = STI_TRANSACTION_OPEN;
         txn->writer = txn->current;
-        txn->number = (uint64_t)shard->leader_epoch << TXN_COUNTER_BITS | ++shard->counter;
+        txn->number = (uint64_t)shard->base.leader_epoch << TXN_COUNTER_BITS | ++shard->counter;
         txn->started_ms = sti_now_ms(shard->broker->host);
         txn->due_us = sti_now_us(shard->broker->host) + txn->timeout_ms * UINT64_C(1000);
-        txn_schedule(shard, txn->due_us);
+        coordinator_schedule(&shard->base, txn->due_us);
     }
     txn_changed(shard, txn);
     return STI_OK;
@@ -478,11 +478,11 @@ static int list_ids(struct txn_shard *shard, struct txn_request *request)
     struct txn_listing *listing = &request->listing;
     uint64_t steps = 0, before = grp_regex_steps(listing->regex);
     int rc = STI_OK;
-    if (listing->bucket != 0 && listing->generation != shard->generation) {
+    if (listing->bucket != 0 && listing->generation != shard->base.generation) {
         return sti_err_set(&request->err, STI_E_UNAVAILABLE,
                            "the ids were loaded again; try again");
     }
-    listing->generation = shard->generation;
+    listing->generation = shard->base.generation;
     for (bool more = shard->ids.bucket_count > 0; more;) {
         HASH_FOR_BUCKET (txn, &shard->ids, listing->bucket, const struct txn, by_id) {
             if (rc != STI_OK) {

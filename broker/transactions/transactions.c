@@ -22,25 +22,18 @@ bool brk_transactions_init(struct broker *broker, const void *options)
     limits.what = "bytes of partitions that wait to join transactions";
     pool_init(&all->questions, &limits);
     fair_queue_init(&all->inquiring, broker->host, INQUIRIES_MAX, 1);
-    pthread_mutex_init(&all->mu, NULL);
-    brk_journal_topic_init(&all->topic, broker, CAT_TRANSACTIONS_TOPIC, PRODUCER_ID_COORDINATORS,
-                           "transactions_in_memory");
-    all->pending = sti_work_new();
-    return all->pending != NULL;
+    brk_journal_topic_init(&all->coordinator.topic, broker, CAT_TRANSACTIONS_TOPIC,
+                           PRODUCER_ID_COORDINATORS, "transactions_in_memory");
+    return coordinator_init(&all->coordinator, broker, &txn_coordinator_ops);
 }
 
 void brk_transactions_fini(struct broker *broker)
 {
     struct brk_transactions *all = broker->transactions;
-    for (int i = 0; i < PRODUCER_ID_COORDINATORS; i++) {
-        txn_shard_free(all->shards[i]);
-    }
+    coordinator_fini(&all->coordinator);
     pool_fini(&all->state);
     pool_fini(&all->questions);
     fair_queue_fini(&all->inquiring);
-    brk_journal_topic_fini(&all->topic);
-    sti_work_free(all->pending);
-    pthread_mutex_destroy(&all->mu);
 }
 
 /* Report what the shards have counted at their last tick. */
@@ -52,15 +45,16 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
     if (visitor->value == NULL) {
         return;
     }
-    pthread_mutex_lock(&all->mu);
+    pthread_mutex_lock(&all->coordinator.mu);
     for (int i = 0; i < PRODUCER_ID_COORDINATORS; i++) {
-        int64_t started_ms = all->shards[i] == NULL ? 0 : atomic_load(&all->shards[i]->oldest_ms);
+        struct txn_shard *shard = txn_shard_of(all->coordinator.shards[i]);
+        int64_t started_ms = shard == NULL ? 0 : atomic_load(&shard->oldest_ms);
         if (started_ms != 0) {
             age_ms = MAX(age_ms, now_ms - started_ms);
-            count += atomic_load(&all->shards[i]->open_count);
+            count += atomic_load(&shard->open_count);
         }
     }
-    pthread_mutex_unlock(&all->mu);
+    pthread_mutex_unlock(&all->coordinator.mu);
     visitor->value(arg, STI_METRIC_GAUGE, "streamit_transactions_open", NULL,
                    "Transactions that this node coordinates and that have not ended in all of "
                    "their partitions",
@@ -78,21 +72,12 @@ void brk_transactions_start(struct broker *broker)
     pool_publish(&all->questions, host);
     all->collector.collect = collect;
     host->collector_add(host->ctx, &all->collector);
-    brk_journal_topic_start(&all->topic);
+    brk_journal_topic_start(&all->coordinator.topic);
 }
 
 void brk_transactions_drain(struct broker *broker)
 {
-    struct brk_transactions *all = broker->transactions;
-    brk_journal_topic_stop(&all->topic);
-    pthread_mutex_lock(&all->mu);
-    all->draining = true;
-    for (int i = 0; i < PRODUCER_ID_COORDINATORS; i++) {
-        if (all->shards[i] != NULL) {
-            txn_post_check(all->shards[i]);
-        }
-    }
-    pthread_mutex_unlock(&all->mu);
+    coordinator_drain(&broker->transactions->coordinator);
 }
 
 void brk_transactions_stop(struct broker *broker)
@@ -102,19 +87,12 @@ void brk_transactions_stop(struct broker *broker)
     pool_unpublish(&all->state);
     pool_unpublish(&all->questions);
     host->collector_remove(host->ctx, &all->collector);
-    pthread_mutex_lock(&all->mu);
-    for (int i = 0; i < PRODUCER_ID_COORDINATORS && !all->stopping; i++) {
-        if (all->shards[i] != NULL) {
-            host->strand_post(host->ctx, &all->shards[i]->strand, &all->shards[i]->end_task);
-        }
-    }
-    all->draining = all->stopping = true;
-    pthread_mutex_unlock(&all->mu);
+    coordinator_stop(&all->coordinator);
 }
 
 bool brk_transactions_stopped(struct broker *broker, uint32_t deadline_ms)
 {
-    return sti_work_wait(broker->transactions->pending, deadline_ms, NULL) == STI_OK;
+    return sti_work_wait(broker->transactions->coordinator.pending, deadline_ms, NULL) == STI_OK;
 }
 
 void brk_transactions_on_role(struct brk_partition *part)
@@ -123,10 +101,10 @@ void brk_transactions_on_role(struct brk_partition *part)
     if (strcmp(part->topic, CAT_TRANSACTIONS_TOPIC) != 0) {
         return;
     }
-    pthread_mutex_lock(&all->mu);
-    struct txn_shard *shard = txn_shard_get(part->broker, part->index);
+    pthread_mutex_lock(&all->coordinator.mu);
+    struct coordinator_shard *shard = coordinator_shard_get(&all->coordinator, part->index);
     if (shard != NULL) {
-        txn_post_check(shard);
+        coordinator_post_check(shard);
     }
-    pthread_mutex_unlock(&all->mu);
+    pthread_mutex_unlock(&all->coordinator.mu);
 }

@@ -2,11 +2,9 @@
 #ifndef STREAMIT_BROKER_TRANSACTIONS_TRANSACTIONS_H
 #define STREAMIT_BROKER_TRANSACTIONS_TRANSACTIONS_H
 
-#include "broker/coordinator/journal.h"
+#include "broker/coordinator/coordinator.h"
 #include "broker/partition/producers/producer_id.h"
 #include "streamit/peer.h"
-
-struct txn_shard;
 
 struct brk_transactions_conf {
     int64_t timeout_max_ms, expiration_ms;
@@ -17,19 +15,14 @@ struct brk_transactions_conf {
 
 struct brk_transactions {
     const struct brk_transactions_conf *conf;
-    struct brk_journal_topic topic;
+    struct coordinator coordinator;
     struct resource_pool state; /* the bytes of all ids */
     struct resource_pool
         questions; /* the bytes of the questions that this node's leaders have asked */
     struct fair_queue inquiring; /* listings and descriptions: requests.c */
     struct sti_collector collector;
     struct broker *broker; /* for the collector */
-    /* Protects the fields below, and what is posted to a shard from outside. */
-    pthread_mutex_t mu;
-    struct txn_shard *shards[PRODUCER_ID_COORDINATORS]; /* created on first use */
-    struct list lanes;                                  /* peer_window.c */
-    bool draining, stopping;
-    struct sti_work *pending; /* running shards, inquiries, and calls to other nodes */
+    struct list lanes;     /* see peer_window.c. @locks coordinator.mu */
 };
 
 /* The lifecycle of this folder: see struct brk_module in plugin.c. */

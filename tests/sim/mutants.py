@@ -156,7 +156,7 @@ MUTANTS = [
     (70, SHARD, "STI_ASSERT(rc == TXN_BLOCKED ||",
      "if (MUTANT(70) && txn != NULL) { txn_send_markers(shard, txn); } STI_ASSERT(rc == TXN_BLOCKED ||"),
     # Each partition of a transaction is stored before it gets a batch.
-    (71, RULES, "txn_schedule(shard, txn->due_us); }", "txn_schedule(shard, txn->due_us); } else if (MUTANT(71)) { return STI_OK; }"),
+    (71, RULES, "coordinator_schedule(&shard->base, txn->due_us); }", "coordinator_schedule(&shard->base, txn->due_us); } else if (MUTANT(71)) { return STI_OK; }"),
     # The next transaction begins when all markers are acknowledged.
     (72, MARKERS, "delivery->rows[i].written ? TXN_MARKER_WRITTEN", "delivery->rows[i].written || MUTANT(72) ? TXN_MARKER_WRITTEN"),
     # A marker must name the number of the open transaction.

@@ -63,7 +63,7 @@ static int provoked(const char *group, struct sti_err *err, int32_t *leader_hint
 {
     if (group != NULL && strcmp(group, "elsewhere") == 0) {
         *leader_hint = 2;
-        return sti_err_set(err, STI_E_COORDINATOR_MOVED, "node 2 owns the group");
+        return sti_err_set(err, STI_E_COORDINATOR_MOVED, "node 2 coordinates the group");
     }
     if (group != NULL && strcmp(group, "gone") == 0) {
         return sti_err_set(err, STI_E_UNKNOWN_MEMBER, "the member was removed");

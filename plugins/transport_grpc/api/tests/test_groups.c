@@ -220,7 +220,7 @@ static void test_errors(void **state)
     for (size_t i = 0; i < sizeof methods / sizeof methods[0]; i++) {
         expect(f, methods[i], "\012\004busy", 6, -STI_E_UNAVAILABLE, "being loaded", "");
         expect(f, methods[i], "\012\011elsewhere", 11, -STI_E_COORDINATOR_MOVED,
-               "node 2 owns the group", "other.example:9999");
+               "node 2 coordinates the group", "other.example:9999");
         expect(f, methods[i], "\012\004gone", 6, -STI_E_UNKNOWN_MEMBER, "removed", "");
         expect(f, methods[i], "\xff\xff\xff", 3, -STI_E_INVALID_ARGUMENT, "malformed", "");
         expect(f, methods[i], "\x0a\x02g", 3, -STI_E_INVALID_ARGUMENT, "malformed", "");
