@@ -149,6 +149,7 @@ static void on_back(struct sti_task *task)
 {
     struct call *call = (struct call *)(void *)((char *)task - offsetof(struct call, back.task));
     struct client *client = call->owner;
+    sim_space_count(call->sim, call->status);
     if (client != NULL) {
         client->call = NULL;
         (void)client->sim->host->timer_cancel(client->sim->host->ctx, &client->timer);

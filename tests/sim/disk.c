@@ -12,7 +12,7 @@
 #include <string.h>
 #include <time.h>
 
-#include "sim.h"
+#include "disk.h"
 #include "streamit/engine.h"
 
 extern const struct sti_plugin sti_plugin_storage_memory, sti_plugin_storage_mmap;
@@ -20,44 +20,17 @@ extern const struct sti_plugin sti_plugin_storage_memory, sti_plugin_storage_mma
 enum { SYNC_US_MAX = 4000, LAZY_US_MAX = 2000000, APPEND_US_MAX = 2000 };
 enum { LONG_SCAN = 20 /* offsets */, SCAN_US_MAX = 20000 };
 
-struct conf { /* the same layout as in storage_memory */
-    int64_t bytes_max;
+/* A log that `stage` has returned, until it is closed. */
+struct staged {
+    struct staged *next;
+    const struct sti_storage_partition *part;
+    const struct sim_disk *disk;
 };
 
-struct sim_disk {
-    struct sim *sim;
-    struct conf conf;
-    void *store; /* the instance of storage_memory */
-    struct log *logs;
-    const struct sti_host *host; /* the host of the process that uses the disk */
-    uint64_t hangs_until_us;
-};
+const char *const disk_names[DISK_INSTANCES] = {"storage", "second"};
 
-/* An open partition. It is abandoned when its process is killed. */
-struct opened {
-    struct sti_timer timer; /* completes syncs */
-    struct log *log;
-    const struct sti_storage_events *events;
-    void *events_ctx;
-    const struct sti_host *host;
-    bool commit, syncing, closed;
-};
-
-struct log {
-    struct log *next;
-    struct sim_disk *disk;
-    /* The partition of storage_memory; also the caller's handle. */
-    struct sti_storage_partition *part;
-    char topic[64];
-    uint8_t topic_id[16];
-    int32_t partition;
-    struct sti_storage_settings settings; /* as given to storage_memory */
-    int64_t synced_end;
-    unsigned cuts;         /* number of truncations and resets */
-    int64_t bad_from, bad; /* the corrupt offsets are [bad_from, bad) */
-    struct opened *opened;
-};
-
+static struct sim *current;
+static struct staged *all_staged;
 static struct log *all_logs[512];
 static size_t log_count;
 
@@ -82,16 +55,85 @@ static struct log *log_of(const struct sti_storage_partition *part)
     return log;
 }
 
-static int64_t written_end(const struct log *log)
+/* Return the link to a staged log. It points to NULL if there is none. */
+static struct staged **staged_find(const struct sti_storage_partition *part)
+{
+    struct staged **at = &all_staged;
+    while (*at != NULL && (*at)->part != part) {
+        at = &(*at)->next;
+    }
+    return at;
+}
+
+static void staged_forget(const struct sti_storage_partition *part)
+{
+    struct staged **at = staged_find(part), *staged = *at;
+    if (staged == NULL) {
+        sim_fail(current, "a staged log is closed twice");
+    }
+    *at = staged->next;
+    free(staged);
+}
+
+/* The disk of a log, which may be staged. @return NULL if the log is not open */
+static const struct sim_disk *disk_of(const struct sti_storage_partition *part)
+{
+    const struct log *log = log_find(part);
+    if (log != NULL) {
+        return log->opened != NULL ? log->disk : NULL;
+    }
+    const struct staged *staged = *staged_find(part);
+    return staged != NULL ? staged->disk : NULL;
+}
+
+void disk_check_handle(const struct sti_storage_partition *part, enum disk_instance instance,
+                       const char *call)
+{
+    const struct sim_disk *disk = disk_of(part);
+    if (disk == NULL || disk->instance != instance) {
+        sim_fail(current, "`%s` is called for a log %s", call,
+                 disk == NULL ? "that is closed" : "of another storage instance");
+    }
+}
+
+struct log *disk_log(const struct sim_disk *disk, const char *topic, int32_t partition)
+{
+    struct log *log = disk != NULL ? disk->logs : NULL;
+    while (log != NULL && (log->partition != partition || strcmp(log->topic, topic) != 0)) {
+        log = log->next;
+    }
+    return log;
+}
+
+/* The log of a partition on either disk of a machine, or NULL. Of two, prefer the one in use. */
+static struct log *log_in_use(const struct sim_disk *disk, const char *topic, int32_t partition)
+{
+    struct log *first = disk_log(disk, topic, partition);
+    struct log *second = disk_log(disk->other, topic, partition);
+    return first == NULL ||
+                   (second != NULL && second->opened != NULL && second->role == LOG_CURRENT)
+               ? second
+               : first;
+}
+
+struct sti_storage_state disk_log_state(const struct log *log)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
     MEMORY->state(log->part, &state);
-    return state.written_end;
+    state.synced_end = log->synced_end;
+    return state;
+}
+
+static int64_t written_end(const struct log *log)
+{
+    return disk_log_state(log).written_end;
 }
 
 void sim_disk_hang(struct sim_disk *disk, uint64_t until_us)
 {
-    disk->hangs_until_us = until_us;
+    for (; disk != NULL; disk = disk_next(disk)) {
+        disk->hangs_until_us = until_us;
+    }
 }
 
 /* The time for which the disk still hangs. */
@@ -101,12 +143,16 @@ static uint64_t hang_us(const struct sim_disk *disk)
     return disk->hangs_until_us > now_us ? disk->hangs_until_us - now_us : 0;
 }
 
-static void take_time(const struct sim_disk *disk, uint64_t max_us)
+void disk_sleep(uint64_t us)
 {
-    uint64_t us = hang_us(disk) + sim_random(disk->sim, max_us);
     const struct timespec time = {.tv_sec = (time_t)(us / 1000000),
                                   .tv_nsec = (long)(us % 1000000) * 1000};
     (void)nanosleep(&time, NULL);
+}
+
+static void take_time(const struct sim_disk *disk, uint64_t max_us)
+{
+    disk_sleep(hang_us(disk) + sim_random(disk->sim, max_us));
 }
 
 /* ---- syncs --------------------------------------------------------------------------------- */
@@ -148,9 +194,12 @@ static int on_sync(struct sti_storage_partition *part, struct sti_storage_sync *
     if (log == NULL) {
         return MEMORY->sync(part, op);
     }
-    sync_log(log);
+    int rc = moves_on_write(log, true);
+    if (rc == STI_OK) {
+        sync_log(log);
+    }
     op->synced_end = log->synced_end;
-    op->done(op, STI_OK, NULL);
+    op->done(op, rc, NULL);
     return STI_OK;
 }
 
@@ -190,6 +239,12 @@ static int on_open(void *self, const struct sti_storage_open *args,
     struct sti_storage_open plain = *args;
     plain.settings = &settings;
     take_time(disk, SYNC_US_MAX);
+    if ((args->flags & STI_STORAGE_CREATE) != 0 &&
+        disk_log(disk, args->id->topic, args->id->partition) == NULL &&
+        space_check(disk, SPACE_BLOCK_BYTES, err) != STI_OK) {
+        *part = NULL;
+        return STI_E_DISK_FULL;
+    }
     int rc = MEMORY->open(disk->store, &plain, part, state, err);
     if (rc != STI_OK) {
         return rc;
@@ -200,6 +255,7 @@ static int on_open(void *self, const struct sti_storage_open *args,
     }
     if (log == NULL) {
         log = log_new(disk, args->id, *part);
+        moves_on_create(log);
     }
     struct opened *o = sim_alloc(sizeof *o);
     *o = (struct opened){.timer.task.run = on_timer,
@@ -220,6 +276,7 @@ static int on_configure(struct sti_storage_partition *part,
 {
     struct sti_storage_settings plain = in_memory(settings);
     log_of(part)->opened->commit = settings->flush_policy == STI_FLUSH_COMMIT;
+    moves_on_configure(log_of(part));
     return MEMORY->configure(part, &plain, err);
 }
 
@@ -231,11 +288,33 @@ static void on_state(struct sti_storage_partition *part, struct sti_storage_stat
     out->flags |= log->bad > log->bad_from ? STI_STORAGE_STATE_DAMAGED : 0u;
 }
 
+static int append_if_space(const struct sim_disk *disk, struct sti_storage_partition *part,
+                           struct sti_storage_append *op)
+{
+    struct sti_err err;
+    uint64_t bytes = 0;
+    for (uint32_t i = 0; i < op->batch_count; i++) {
+        bytes += op->batches[i]->len;
+    }
+    if (space_check(disk, bytes, &err) == STI_OK) {
+        return MEMORY->append(part, op);
+    }
+    if ((op->flags & STI_APPEND_NO_WAIT) != 0) {
+        return STI_E_WOULD_BLOCK;
+    }
+    op->bytes_needed = bytes;
+    op->done(op, err.code, &err);
+    return STI_OK;
+}
+
 static int on_append(struct sti_storage_partition *part, struct sti_storage_append *op)
 {
     struct log *log = log_find(part);
     if (log == NULL) {
-        return MEMORY->append(part, op);
+        return append_if_space(disk_of(part), part, op);
+    }
+    if (moves_on_write(log, false) != STI_OK) {
+        return STI_E_IO;
     }
     if (log->bad > log->bad_from) {
         return STI_E_POISONED;
@@ -246,8 +325,10 @@ static int on_append(struct sti_storage_partition *part, struct sti_storage_appe
         }
         take_time(log->disk, APPEND_US_MAX);
     }
-    int rc = MEMORY->append(part, op);
-    want_sync(log->opened);
+    int rc = append_if_space(log->disk, part, op);
+    if (log->opened != NULL) { /* it may be closed once `done` has run */
+        want_sync(log->opened);
+    }
     return rc;
 }
 
@@ -263,7 +344,8 @@ static int on_truncate(struct sti_storage_partition *part, int64_t offset, struc
 {
     struct log *log = log_of(part);
     take_time(log->disk, APPEND_US_MAX);
-    int rc = MEMORY->truncate(part, offset, err);
+    int rc = space_check(log->disk, SPACE_BLOCK_BYTES, err);
+    rc = rc == STI_OK ? MEMORY->truncate(part, offset, err) : rc;
     if (rc == STI_OK) {
         cut_at(log, offset);
     }
@@ -277,9 +359,17 @@ static int on_reset(struct sti_storage_partition *part, int64_t offset, struct s
     if (rc == STI_OK) {
         log->cuts++;
         log->synced_end = log->bad_from = log->bad = offset;
-        log->disk->sim->reached[SIM_RESETS] += sim_is_tiered(log->disk->sim, log->topic);
+        log->disk->sim->reached[SIM_RESETS] +=
+            log->role == LOG_CURRENT && sim_is_tiered(log->disk->sim, log->topic);
     }
     return rc;
+}
+
+static bool frees_segment(struct sti_storage_partition *part, int64_t start)
+{
+    int64_t end, max_timestamp;
+    uint64_t bytes;
+    return MEMORY->segment(part, 0, &end, &bytes, &max_timestamp) == STI_OK && end <= start;
 }
 
 /* A new log start is durable at once, and so are the records before it. */
@@ -287,6 +377,10 @@ static int on_trim(struct sti_storage_partition *part, int64_t start, struct sti
 {
     struct log *log = log_of(part);
     take_time(log->disk, SYNC_US_MAX);
+    if (log->disk->limited && !frees_segment(part, start) &&
+        space_check(log->disk, SPACE_BLOCK_BYTES, err) != STI_OK) {
+        return STI_E_DISK_FULL;
+    }
     sim_tiers_trim(log->disk->sim, log->topic, log->partition, MEMORY, part, start);
     int rc = MEMORY->trim(part, start, err);
     if (rc == STI_OK && start > log->synced_end) {
@@ -296,6 +390,13 @@ static int on_trim(struct sti_storage_partition *part, int64_t start, struct sti
         log->bad_from = log->bad;
     }
     return rc;
+}
+
+static int on_blob_put(struct sti_storage_partition *part, const char *name, const void *data,
+                       size_t len, struct sti_err *err)
+{
+    int rc = space_check(disk_of(part), SPACE_BLOCK_BYTES + len, err);
+    return rc == STI_OK ? MEMORY->blob_put(part, name, data, len, err) : rc;
 }
 
 /* ---- damage -------------------------------------------------------------------------------- */
@@ -310,6 +411,13 @@ static int on_read(struct sti_storage_partition *part, struct sti_storage_read *
         op->end_offset = op->end_offset < log->bad_from ? op->end_offset : log->bad_from;
     }
     return MEMORY->read(part, op);
+}
+
+/* Only the reads of a broker take time, and not those of the checks. */
+static int on_broker_read(struct sti_storage_partition *part, struct sti_storage_read *op)
+{
+    int rc = moves_on_read(log_of(part), op->flags);
+    return rc == STI_OK ? on_read(part, op) : rc;
 }
 
 static int on_headers(struct sti_storage_partition *part, int64_t offset, int64_t end_offset,
@@ -336,11 +444,25 @@ static int on_damage(struct sti_storage_partition *part, int64_t *from, int64_t 
     return *to > *from ? STI_OK : STI_E_NOT_FOUND;
 }
 
+static int on_stage(struct sti_storage_partition *part, int64_t *from, int64_t *to,
+                    struct sti_storage_partition **out, struct sti_err *err)
+{
+    int rc = MEMORY->stage(part, from, to, out, err);
+    if (rc == STI_OK) {
+        struct staged *staged = sim_alloc(sizeof *staged);
+        *staged = (struct staged){.next = all_staged, .part = *out, .disk = disk_of(part)};
+        all_staged = staged;
+    }
+    return rc;
+}
+
 static int on_replace(struct sti_storage_partition *part, struct sti_storage_partition *staged,
                       struct sti_err *err)
 {
     struct log *log = log_of(part);
     struct sti_storage_state state = {.struct_size = sizeof state};
+    disk_check_handle(staged, log->disk->instance, "replace");
+    staged_forget(staged);
     MEMORY->state(staged, &state);
     take_time(log->disk, SYNC_US_MAX);
     int rc = MEMORY->replace(part, staged, err);
@@ -362,7 +484,7 @@ static void tell_damage(struct sti_task *task)
     struct scrub *scrub = (struct scrub *)(void *)task;
     const struct opened *o = scrub->log->opened;
     struct sti_err err;
-    if (o == scrub->opened && !o->closed) {
+    if (o == scrub->opened && !o->closed && o->events->damaged != NULL) {
         sti_err_set(&err, STI_E_DATA_LOSS, "damaged");
         o->events->damaged(o->events_ctx, &err);
     }
@@ -380,11 +502,8 @@ static int note_batch(void *arg, const struct sti_batch_header *header)
 void sim_disk_damage(struct sim_disk *disk, int32_t partition)
 {
     struct sti_err err;
-    struct log *log = disk->logs;
     const char *topic = disk->sim->transactions && partition == 0 ? SIM_LATEST : SIM_TOPIC;
-    while (log != NULL && (log->partition != partition || strcmp(log->topic, topic) != 0)) {
-        log = log->next;
-    }
+    struct log *log = log_in_use(disk, topic, partition);
     if (disk->sim->files || log == NULL || log->opened == NULL || log->synced_end == 0 ||
         log->bad > log->bad_from) {
         return;
@@ -413,19 +532,29 @@ void sim_disk_damage(struct sim_disk *disk, int32_t partition)
 
 bool sim_disk_damaged(const struct sim_disk *disk)
 {
-    const struct log *log = disk->logs;
-    while (log != NULL && log->bad == log->bad_from) {
-        log = log->next;
+    bool damaged = false;
+    for (; disk != NULL; disk = disk_next(disk)) {
+        for (const struct log *log = disk->logs; log != NULL; log = log->next) {
+            damaged = damaged || log->bad != log->bad_from;
+        }
     }
-    return log != NULL;
+    return damaged;
 }
 
 /* ---- the end of a partition ---------------------------------------------------------------- */
 
 static int close_log(struct sti_storage_partition *part, bool sync, struct sti_err *err)
 {
-    struct log *log = log_of(part);
+    struct log *log = log_find(part);
+    if (log == NULL) {
+        staged_forget(part);
+        return MEMORY->close(part, err);
+    }
     struct opened *o = log->opened;
+    if (o->closed || o->reads > 0) {
+        sim_fail(current, "%s-%d is closed %s", log->topic, (int)log->partition,
+                 o->closed ? "twice" : "during a read");
+    }
     o->closed = true;
     if (o->host->timer_cancel(o->host->ctx, &o->timer)) {
         o->syncing = false;
@@ -443,17 +572,20 @@ static int close_log(struct sti_storage_partition *part, bool sync, struct sti_e
 
 static int on_close(struct sti_storage_partition *part, struct sti_err *err)
 {
-    return log_find(part) == NULL ? MEMORY->close(part, err) : close_log(part, true, err);
+    return close_log(part, true, err);
 }
 
 static int on_discard(struct sti_storage_partition *part, struct sti_err *err)
 {
-    return log_find(part) == NULL ? MEMORY->close(part, err) : close_log(part, false, err);
+    return close_log(part, false, err);
 }
 
 static int on_remove(void *self, const struct sti_partition_id *id, struct sti_err *err)
 {
     struct sim_disk *disk = self;
+    if (moves_on_remove(disk, id, err) != STI_OK) {
+        return STI_E_IO;
+    }
     struct log **at = &disk->logs;
     while (*at != NULL &&
            ((*at)->partition != id->partition || strcmp((*at)->topic, id->topic) != 0)) {
@@ -467,8 +599,7 @@ static int on_remove(void *self, const struct sti_partition_id *id, struct sti_e
         while (all_logs[i] != log) {
             i++;
         }
-        all_logs[i] = all_logs[--log_count];
-        free(log);
+        all_logs[i] = all_logs[--log_count]; /* it is not freed: a scrub may still refer to it */
     }
     return rc;
 }
@@ -481,7 +612,12 @@ static int on_list(void *self, int (*visit)(void *arg, const struct sti_partitio
 
 static int on_space(void *self, struct sti_storage_space *out, struct sti_err *err)
 {
-    return MEMORY->space(((struct sim_disk *)self)->store, out, err);
+    const struct sim_disk *disk = self;
+    if (!disk->limited) {
+        return MEMORY->space(disk->store, out, err);
+    }
+    *out = space_measure(disk);
+    return STI_OK;
 }
 
 static struct sti_storage vtable;
@@ -507,30 +643,26 @@ static void vtable_init(void)
     vtable.read = on_read;
     vtable.headers = on_headers;
     vtable.damage = on_damage;
+    vtable.stage = on_stage;
     vtable.replace = on_replace;
+    vtable.blob_put = on_blob_put;
 }
 
 /* ---- real files ---------------------------------------------------------------------------- */
 
 #define FILES ((const struct sti_storage *)(const void *)sti_plugin_storage_mmap.provides[0])
 
-static struct sim *files_sim;
-
 static int files_open(void *self, const struct sti_storage_open *args,
                       struct sti_storage_partition **part, struct sti_storage_state *state,
                       struct sti_err *err)
 {
     int rc = FILES->open(self, args, part, state, err);
-    struct sim_disk *disk = files_sim->nodes[0].disk;
-    for (int32_t i = 0; i < files_sim->node_count; i++) {
-        disk = files_sim->nodes[i].disk->store == self ? files_sim->nodes[i].disk : disk;
+    struct sim_disk *disk = current->nodes[0].disk;
+    for (int32_t i = 0; i < current->node_count; i++) {
+        disk = current->nodes[i].disk->store == self ? current->nodes[i].disk : disk;
     }
     if (*part != NULL) {
-        struct log *log = disk->logs;
-        while (log != NULL && (log->partition != args->id->partition ||
-                               strcmp(log->topic, args->id->topic) != 0)) {
-            log = log->next;
-        }
+        struct log *log = disk_log(disk, args->id->topic, args->id->partition);
         log = log != NULL ? log : log_new(disk, args->id, *part);
         log->part = *part;
     }
@@ -552,7 +684,7 @@ static int files_discard(struct sti_storage_partition *part, struct sti_err *err
 static int files_trim(struct sti_storage_partition *part, int64_t start, struct sti_err *err)
 {
     const struct log *log = log_of(part);
-    sim_tiers_trim(files_sim, log->topic, log->partition, NULL, part, start);
+    sim_tiers_trim(current, log->topic, log->partition, NULL, part, start);
     return FILES->trim(part, start, err);
 }
 
@@ -564,7 +696,6 @@ void sim_disk_files(struct sim_disk *disk, struct virtual_node *process, void *s
     files.close = files_close;
     files.discard = files_discard;
     files.trim = files_trim;
-    files_sim = disk->sim;
     disk->store = store;
     sim_disk_storage = &files;
     virtual_node_provide(process, "storage", &files.iface, store);
@@ -572,11 +703,12 @@ void sim_disk_files(struct sim_disk *disk, struct virtual_node *process, void *s
 
 /* ---- disks --------------------------------------------------------------------------------- */
 
-struct sim_disk *sim_disk_new(struct sim *sim)
+static struct sim_disk *disk_new(struct sim *sim, enum disk_instance instance)
 {
     struct sim_disk *disk = sim_alloc(sizeof *disk);
     struct sti_err err;
-    disk->sim = sim;
+    disk->sim = current = sim;
+    disk->instance = instance;
     disk->conf.bytes_max = INT64_C(1) << 32;
     if (vtable.open == NULL) {
         vtable_init();
@@ -592,10 +724,26 @@ struct sim_disk *sim_disk_new(struct sim *sim)
     return disk;
 }
 
+struct sim_disk *sim_disk_new(struct sim *sim)
+{
+    struct sim_disk *disk = disk_new(sim, DISK_FIRST);
+    if (sim->moves) {
+        disk->other = disk_new(sim, DISK_SECOND);
+        disk->other->other = disk;
+    }
+    return disk;
+}
+
 void sim_disk_attach(struct sim_disk *disk, struct virtual_node *process)
 {
-    disk->host = virtual_node_host(process, "storage");
-    virtual_node_provide(process, "storage", &vtable.iface, disk);
+    struct sti_storage for_broker = vtable;
+    for_broker.read = on_broker_read;
+    for (; disk != NULL; disk = disk_next(disk)) {
+        const char *name = disk_names[disk->instance];
+        disk->host = virtual_node_host(process, name);
+        virtual_node_provide(process, name,
+                             &disk_checked_vtable(&for_broker, disk->instance)->iface, disk);
+    }
 }
 
 static int note_base(void *arg, const struct sti_batch_header *header)
@@ -625,7 +773,7 @@ static void lose_tail(struct log *log)
              (long long)keep, (long long)end);
 }
 
-void sim_disk_crash(struct sim_disk *disk, bool power)
+static void crash(struct sim_disk *disk, bool power)
 {
     struct sti_err err;
     for (struct log *log = disk->logs; log != NULL; log = log->next) {
@@ -633,6 +781,7 @@ void sim_disk_crash(struct sim_disk *disk, bool power)
             log->part = NULL;
             continue;
         }
+        moves_on_crash(log);
         if (log->opened != NULL) {
             (void)MEMORY->close(log->part, &err);
             log->opened = NULL;
@@ -641,6 +790,13 @@ void sim_disk_crash(struct sim_disk *disk, bool power)
             lose_tail(log);
             log->synced_end = written_end(log);
         }
+    }
+}
+
+void sim_disk_crash(struct sim_disk *disk, bool power)
+{
+    for (; disk != NULL; disk = disk_next(disk)) {
+        crash(disk, power);
     }
 }
 
@@ -756,10 +912,6 @@ struct sti_storage_partition *sim_disk_find(struct sim_disk *disk, int32_t parti
 struct sti_storage_partition *sim_disk_find_topic(struct sim_disk *disk, const char *topic,
                                                   int32_t partition)
 {
-    for (struct log *log = disk->logs; log != NULL; log = log->next) {
-        if (log->partition == partition && strcmp(log->topic, topic) == 0) {
-            return log->part;
-        }
-    }
-    return NULL;
+    const struct log *log = log_in_use(disk, topic, partition);
+    return log != NULL ? log->part : NULL;
 }

@@ -36,9 +36,10 @@ struct sim_faults {
     struct sti_timer timer; /* starts the next fault */
     struct sim *sim;
     struct lasting machines[SIM_NODES_MAX], cuts[SIM_NODES_MAX];
-    bool lost;     /* a machine has lost records, and may not have caught up yet */
-    bool lossless; /* no machine may lose records */
-    bool blackout; /* the next fault cuts the power of all machines */
+    struct lasting *aimed; /* the machine that the next fault hits; NULL: any */
+    bool lost;             /* a machine has lost records, and may not have caught up yet */
+    bool lossless;         /* no machine may lose records */
+    bool blackout;         /* the next fault cuts the power of all machines */
     bool over;
 };
 
@@ -260,6 +261,8 @@ static void on_next(struct sti_task *task)
     if (faults->blackout) {
         faults->blackout = false;
         strike_all(sim);
+    } else if (faults->aimed != NULL && !faults->aimed->active) {
+        strike_machine(sim, faults->aimed);
     } else if (!faults->cuts[i].active && sim->node_count > 1 && sim_chance(sim, 4)) {
         strike_network(sim, &faults->cuts[i]);
     } else if (!fault->active && sim_chance(sim, 8)) {
@@ -273,9 +276,10 @@ static void on_next(struct sti_task *task)
     } else if (!fault->active) {
         strike_machine(sim, fault);
     }
+    faults->aimed = NULL;
     uint64_t quiet_us = (sim->transactions ? (sim->node_count > 1 ? 3u : 1u)
-                         : sim->tiered     ? 2u
-                                           : 1u) *
+                         : sim->tiered || sim->moves || sim->heartbeats || sim->full_disks ? 2u
+                                                                                           : 1u) *
                         QUIET_US_MAX;
     arm(sim, &faults->timer, sim_random(sim, sim_chance(sim, 3) ? SOON_US_MAX : quiet_us));
 }
@@ -288,6 +292,7 @@ static void on_logged(void *arg, int32_t node_id, const char *event)
     bool delicate = strcmp(event, "node_joined") == 0 || strcmp(event, "node_fenced") == 0 ||
                     strcmp(event, "metadata_leader") == 0 ||
                     (sim->tiered && strcmp(event, "log_renewed") == 0);
+    sim_moves_logged(sim, node_id, event);
     if (strcmp(event, "replica_differs") == 0) {
         sim_fail(sim, "node %d has a replica that differs from its leader", (int)node_id);
     }
@@ -311,8 +316,20 @@ void sim_faults_start(struct sim *sim)
     }
     faults->timer.task.run = on_next;
     sim_store_disturb(sim, true);
+    sim_moves_disturb(sim, true);
+    sim_space_disturb(sim, true);
     virtual_host_watch(sim->vh, on_logged, sim);
     arm(sim, &faults->timer, sim_random(sim, QUIET_US_MAX));
+}
+
+void sim_faults_aim(struct sim *sim, int32_t node_id, uint64_t us_max)
+{
+    struct sim_faults *faults = sim->faults;
+    if (faults != NULL && !faults->over &&
+        sim->host->timer_cancel(sim->host->ctx, &faults->timer)) {
+        faults->aimed = &faults->machines[node_id - 1];
+        arm(sim, &faults->timer, sim_random(sim, us_max));
+    }
 }
 
 void sim_faults_during_repair(struct sim *sim)
@@ -365,6 +382,8 @@ void sim_faults_heal(struct sim *sim)
     sim_note(sim, "no more faults");
     faults->over = true;
     sim_store_disturb(sim, false);
+    sim_moves_disturb(sim, false);
+    sim_space_disturb(sim, false);
     for (int32_t i = 0; i < sim->node_count; i++) {
         struct lasting *of_node[] = {&faults->machines[i], &faults->cuts[i]};
         for (int k = 0; k < 2; k++) {

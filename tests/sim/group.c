@@ -7,11 +7,15 @@
  * With --classic the members join, sync and send heartbeats instead of polls. The first of them is
  * static. They give up all partitions in each rebalance, and read their offsets afterwards.
  *
+ * With --consumer-protocol they send the heartbeats of KIP-848, which name only what has changed. They
+ * keep reading a revoked partition for a while, and sometimes leave. The first of them is static.
+ *
  * Invariants:
  *
  * - A member starts a partition at or after the last acknowledged commit, and never after the last
  *   processed record, so no record is skipped.
  * - After a partition is assigned to a member, no previous owner can commit for it.
+ * - With heartbeats, a partition that one member reads goes to another only if the first was removed.
  *
  * The offsets topic is not synced before each acknowledgement, so a power failure of all machines
  * may lose the last commits. Records are then processed again, but none is skipped.
@@ -33,9 +37,12 @@ enum {
     THINK_US_MAX = 40000,
     HEARTBEAT_US = 300000,
     JOIN_PATIENCE_US = 8000000, /* longer than a rebalance */
-    RECORDS_MAX = 20,           /* records processed in one step */
-    CRASH_ODDS = 60,            /* a member crashes after 1 in this many commits */
-    LATE_ODDS = 10              /* odds of a commit for a partition that the member has released */
+    REBALANCE_MS = 60000,       /* a member that sends heartbeats always revokes in time */
+    LEAVE_ODDS = 25,            /* such a member leaves with 1 in this many heartbeats */
+    STALL_ODDS = 80,  /* odds that its heartbeats stop, perhaps for longer than the session */
+    RECORDS_MAX = 20, /* records processed in one step */
+    CRASH_ODDS = 60,  /* a member crashes after 1 in this many commits */
+    LATE_ODDS = 10    /* odds of a commit for a partition that the member has released */
 };
 
 #define GROUP "g"
@@ -74,6 +81,7 @@ struct errand {
     struct sti_group_row rows[SIM_PARTITIONS_MAX];
     struct sti_group_row *row_ptrs[SIM_PARTITIONS_MAX];
     const char *topics[1];
+    struct sti_group_heartbeat heartbeat;
     struct plan plan; /* in the response to a JOIN, and in a SYNC */
     const struct sti_classic_entry *entries[PLAN_MAX];
     struct sti_classic_entry entry_rows[PLAN_MAX];
@@ -103,15 +111,22 @@ struct member {
     bool reads[SIM_PARTITIONS_MAX];
     bool late[SIM_PARTITIONS_MAX]; /* revoked while a commit was in flight */
     int64_t at[SIM_PARTITIONS_MAX];
-    /* A classic member. */
+    /* A classic member, or one that sends heartbeats. */
     unsigned life; /* grows when it is forgotten */
     int next;      /* its next call: STI_CLASSIC_*, or 0 to read its offsets */
     struct plan plan;
     bool assigned[SIM_PARTITIONS_MAX];
+    /* Only with heartbeats. A power failure resets the two kinds of epochs to 0. */
+    const struct virtual_node *connected; /* the process that got its last heartbeat */
+    bool answered;         /* that heartbeat has succeeded, so the next may leave out fields */
+    bool must_acknowledge; /* it has not reported that it follows its last assignment */
+    int32_t assigned_epochs[SIM_PARTITIONS_MAX]; /* in which it got each partition */
+    int32_t replaced_epoch; /* in which another member got a partition that this one was reading */
 };
 
 struct sim_group {
     struct member members[MEMBERS];
+    uint8_t topic_id[16]; /* from the assignments */
     bool finish;
     unsigned doubts; /* how often the last commits and epochs may have been lost */
     int64_t processed[SIM_PARTITIONS_MAX]; /* the highest offset that any member has reached */
@@ -227,6 +242,8 @@ static void forget(struct member *member)
     member->next = STI_CLASSIC_JOIN;
     memset(member->reads, 0, sizeof member->reads);
     memset(member->late, 0, sizeof member->late);
+    memset(member->assigned, 0, sizeof member->assigned);
+    member->replaced_epoch = 0;
 }
 
 /* ---- polls --------------------------------------------------------------------------------- */
@@ -243,6 +260,7 @@ static void poll_done(struct sti_group_poll *call)
     }
     for (uint32_t i = 0; i < call->assigned_count; i++) {
         const struct sti_group_row *row = call->assigned[i];
+        memcpy(e->sim->group->topic_id, row->topic_id, sizeof row->topic_id);
         e->reads[row->partition] = true;
         e->offsets[row->partition] = row->offset;
     }
@@ -353,9 +371,9 @@ static void commit_step(struct lane *lane)
     for (int32_t p = 0; p < sim->partition_count; p++) {
         int64_t left = sim_history_end(sim, p) - member->at[p];
         /* A commit without a member ID would set the offsets of an empty group, as an admin tool
-         * does. A classic member may commit any partition. */
+         * does. A member of Kafka's protocols may commit any partition. */
         bool late = !member->reads[p] && member->at[p] > 0 && sim_chance(sim, LATE_ODDS) &&
-                    member->id[0] != '\0' && !sim->classic;
+                    member->id[0] != '\0' && !sim->classic && !sim->heartbeats;
         if (!member->reads[p] && !late) {
             continue;
         }
@@ -381,17 +399,18 @@ static void commit_step(struct lane *lane)
         return;
     }
     e->commits = true;
-    e->of.commit = (struct sti_group_call){.struct_size = sizeof e->of.commit,
-                                           .operation = STI_GROUP_COMMIT,
-                                           .request = &e->request,
-                                           .group = GROUP,
-                                           .member_id = e->member_id,
-                                           .member_epoch = member->epoch,
-                                           .flags = sim->classic ? STI_GROUP_KAFKA : 0,
-                                           .rows = e->row_ptrs,
-                                           .row_count = count,
-                                           .done = commit_done,
-                                           .user = e};
+    e->of.commit =
+        (struct sti_group_call){.struct_size = sizeof e->of.commit,
+                                .operation = STI_GROUP_COMMIT,
+                                .request = &e->request,
+                                .group = GROUP,
+                                .member_id = e->member_id,
+                                .member_epoch = member->epoch,
+                                .flags = sim->classic || sim->heartbeats ? STI_GROUP_KAFKA : 0,
+                                .rows = e->row_ptrs,
+                                .row_count = count,
+                                .done = commit_done,
+                                .user = e};
     lane_send(lane, e, COMMIT_PATIENCE_US);
 }
 
@@ -419,7 +438,8 @@ static void commit_answered(struct lane *lane, struct errand *e)
         lane_again(lane, e->leader_hint);
         return;
     }
-    if (!group->finish && sim_chance(sim, CRASH_ODDS)) {
+    /* A rebalance by heartbeats takes longer, and most of them should complete. */
+    if (!group->finish && sim_chance(sim, sim->heartbeats ? 5 * CRASH_ODDS : CRASH_ODDS)) {
         sim_note(sim, "member %u ends, and another one begins", member->number);
         forget(member);
     }
@@ -574,6 +594,184 @@ static void classic_answered(struct lane *lane, struct errand *e)
     arm(member->sim->host, &lane->timer, pause_us);
 }
 
+/* ---- members that send heartbeats ----------------------------------------------------------- */
+
+/* Perhaps stop reading revoked partitions, and list those that the member still owns. */
+static void heartbeat_own(struct member *member, struct errand *e, bool all_fields)
+{
+    struct sim *sim = member->sim;
+    uint32_t count = 0;
+    bool revoking = false;
+    for (int32_t p = 0; p < sim->partition_count; p++) {
+        if (member->reads[p] && !member->assigned[p] && sim_chance(sim, 2)) {
+            member->reads[p] = false;
+            member->late[p] = true;
+            sim->reached[SIM_REVOCATIONS]++;
+        }
+        member->late[p] = member->late[p] && member->commits.errand != NULL;
+        if (member->assigned[p] || member->reads[p] || member->late[p]) {
+            revoking = revoking || !member->assigned[p];
+            e->rows[count] =
+                (struct sti_group_row){.struct_size = sizeof e->rows[count], .partition = p};
+            memcpy(e->rows[count].topic_id, sim->group->topic_id, sizeof sim->group->topic_id);
+            e->row_ptrs[count] = &e->rows[count];
+            count++;
+        }
+    }
+    if (all_fields || (member->must_acknowledge && (!revoking || sim_chance(sim, 2)))) {
+        e->of.poll.owned = (const struct sti_group_row *const *)(void *)e->row_ptrs;
+        e->of.poll.owned_count = count;
+        member->must_acknowledge = revoking;
+    }
+}
+
+static void heartbeat_fill(struct member *member, struct errand *e)
+{
+    struct sim *sim = member->sim;
+    bool is_static = member->number == 0;
+    bool all_fields =
+        member->epoch == 0 || !member->answered || member->connected != e->node->process;
+    member->connected = e->node->process;
+    member->answered = false;
+    e->topics[0] = SIM_TOPIC;
+    e->heartbeat.struct_size = sizeof e->heartbeat;
+    e->of.poll = (struct sti_group_poll){.struct_size = sizeof e->of.poll,
+                                         .member_epoch = member->epoch,
+                                         .request = &e->request,
+                                         .group = GROUP,
+                                         .member_id = e->member_id,
+                                         .instance_id = is_static ? "static" : "",
+                                         .topics = all_fields ? e->topics : NULL,
+                                         .topic_count = all_fields ? 1 : 0,
+                                         .session_timeout_ms = SESSION_MS,
+                                         .rebalance_timeout_ms = all_fields ? REBALANCE_MS : 0,
+                                         .heartbeat = &e->heartbeat,
+                                         .done = poll_done,
+                                         .user = e};
+    if (!all_fields && !sim->group->finish && member->commits.errand == NULL &&
+        sim_chance(sim, LEAVE_ODDS)) {
+        sim_note(sim, "member %u leaves, and another one begins", member->number);
+        sim->reached[SIM_LEAVES]++;
+        e->of.poll.member_epoch = is_static ? STI_MEMBER_PAUSES : STI_MEMBER_LEAVES;
+        forget(member);
+    } else {
+        heartbeat_own(member, e, all_fields);
+    }
+}
+
+static void heartbeat_step(struct lane *lane)
+{
+    struct member *member = lane->member;
+    struct errand *e = errand_new(lane);
+    if (member->next == 0) {
+        offsets_ask(member, e);
+        e->of.commit.flags = STI_GROUP_KAFKA;
+        e->of.commit.member_id = e->member_id;
+        e->of.commit.member_epoch = member->epoch;
+    } else {
+        /* A join without an answer may still arrive, and would release partitions. So the member
+         * keeps its ID only after an answer. */
+        if (member->id[0] == '\0') {
+            (void)snprintf(e->member_id, sizeof e->member_id, "member-%u-%u", member->number,
+                           (unsigned)sim_random(member->sim, UINT32_MAX));
+        }
+        if (member->epoch == 0) {
+            member->id[0] = '\0';
+        }
+        heartbeat_fill(member, e);
+    }
+    member->next = STI_CLASSIC_HEARTBEAT;
+    lane_send(lane, e, POLL_PATIENCE_US);
+}
+
+/* The member has got a new partition. Any earlier owner that still reads it must have been removed.
+ * That owner may not know it yet, so heartbeat_accept checks its later answers. */
+static void heartbeat_assign(struct member *member, const struct errand *e, int32_t p)
+{
+    struct sim_group *group = member->sim->group;
+    int32_t epoch = member->assigned_epochs[p] = e->doubts == group->doubts ? e->epoch : 0;
+    member->sim->reached[SIM_ASSIGNMENTS]++;
+    for (struct member *other = group->members; other < group->members + MEMBERS; other++) {
+        if (other != member && other->reads[p] && other->assigned_epochs[p] > 0 &&
+            other->assigned_epochs[p] <= epoch && other->replaced_epoch == 0) {
+            other->replaced_epoch = epoch;
+        }
+    }
+}
+
+static void heartbeat_accept(struct member *member, const struct errand *e)
+{
+    struct sim *sim = member->sim;
+    if (member->replaced_epoch > 0 && e->epoch >= member->replaced_epoch) {
+        sim_fail(sim,
+                 "member %u is still in the group, but another got a partition that it was reading "
+                 "in epoch %d",
+                 member->number, (int)member->replaced_epoch);
+    }
+    sim->reached[SIM_JOINS] += member->epoch == 0;
+    member->epoch = e->epoch;
+    member->answered = true;
+    member->must_acknowledge = member->must_acknowledge || !e->unchanged;
+    for (int32_t p = 0; p < sim->partition_count; p++) {
+        if (e->reads[p] && !member->assigned[p]) {
+            heartbeat_assign(member, e, p);
+        }
+        member->assigned[p] = e->unchanged ? member->assigned[p] : e->reads[p];
+        member->next = member->assigned[p] && !member->reads[p] ? 0 : member->next;
+    }
+}
+
+/* Start reading the new partitions, at the offsets of this answer. */
+static void heartbeat_begin(struct member *member, struct errand *e)
+{
+    memcpy(e->id, member->id, sizeof e->id);
+    for (int32_t p = 0; p < member->sim->partition_count; p++) {
+        if (member->assigned[p] && !member->reads[p] && e->rows[p].status == STI_OK) {
+            e->epoch = member->assigned_epochs[p];
+            e->offsets[p] = e->rows[p].offset < 0 ? 0 : e->rows[p].offset;
+            if (e->epoch < member->sim->group->given[p]) {
+                e->committed[p] = 0; /* a deposed coordinator lacks the commits of later owners */
+            }
+            member->reads[p] = true;
+            begin(member, e, p);
+        }
+    }
+}
+
+static void heartbeat_answered(struct lane *lane, struct errand *e)
+{
+    struct member *member = lane->member;
+    struct sim *sim = member->sim;
+    uint64_t pause_us = 1;
+    if (e->life != member->life) { /* the call is from the member's previous process */
+        lane_again(lane, -1);
+        return;
+    }
+    if (!e->commits && (e->status == STI_E_UNKNOWN_MEMBER || e->status == STI_E_UNKNOWN_EPOCH ||
+                        e->status == STI_E_FENCED || e->status == STI_E_PRECONDITION)) {
+        sim->reached[SIM_EVICTIONS]++;
+        forget(member);
+    }
+    memcpy(member->id, e->member_id, sizeof member->id);
+    if (e->status != STI_OK) {
+        sim_note(sim, "member %u: node %d: %s %s", member->number, (int)e->node->id,
+                 sti_status_name(e->status), e->err.msg);
+        lane_again(lane, e->leader_hint);
+        return;
+    }
+    if (e->commits) {
+        heartbeat_begin(member, e);
+    } else {
+        heartbeat_accept(member, e);
+        bool stalls = !sim->group->finish && sim_chance(sim, STALL_ODDS);
+        uint64_t max_ms = stalls              ? 2 * SESSION_MS
+                          : member->next == 0 ? 0
+                                              : e->heartbeat.interval_ms;
+        pause_us += sim_random(sim, max_ms * 1000 + 1);
+    }
+    arm(sim->host, &lane->timer, pause_us);
+}
+
 /* ---- entry points --------------------------------------------------------------------------- */
 
 void sim_group_start(struct sim *sim)
@@ -586,8 +784,10 @@ void sim_group_start(struct sim *sim)
         member->polls = (struct lane){.step = poll_step, .answered = poll_answered};
         if (sim->classic) {
             member->polls = (struct lane){.step = classic_step, .answered = classic_answered};
-            member->next = STI_CLASSIC_JOIN;
+        } else if (sim->heartbeats) {
+            member->polls = (struct lane){.step = heartbeat_step, .answered = heartbeat_answered};
         }
+        member->next = STI_CLASSIC_JOIN;
         member->commits = (struct lane){.step = commit_step, .answered = commit_answered};
         struct lane *const lanes[] = {&member->polls, &member->commits};
         for (int k = 0; k < 2; k++) {
@@ -605,6 +805,11 @@ void sim_group_doubt(struct sim *sim)
         memset(sim->group->committed, 0, sizeof sim->group->committed);
         memset(sim->group->given, 0, sizeof sim->group->given);
         memset(sim->group->synced, 0, sizeof sim->group->synced);
+        for (unsigned i = 0; i < MEMBERS; i++) {
+            struct member *member = &sim->group->members[i];
+            memset(member->assigned_epochs, 0, sizeof member->assigned_epochs);
+            member->replaced_epoch = 0;
+        }
     }
 }
 
@@ -631,6 +836,8 @@ static bool all_read(const struct sim *sim, bool tell)
             readers[p] += member->reads[p];
         }
         all = all && member->id[0] != '\0' && count >= sim->partition_count / MEMBERS;
+        all = all && (!sim->heartbeats || (member->epoch > 0 && !member->must_acknowledge &&
+                                           member->replaced_epoch == 0));
         if (tell) {
             sim_note(sim, "member %u has the id '%s' and %d partitions", i, member->id, (int)count);
         }

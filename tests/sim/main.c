@@ -14,6 +14,9 @@
  *     --backups      start the whole cluster from backups; a standby restores its tiered topic
  *     --mixed        run two of the scenarios --members to --recover, with random faults and deletions
  *     --transactions producers of transactions, and a group that copies their records
+ *     --moves        topics move between two disks of each machine; the target may be slow or fail
+ *     --consumer-protocol  the members of the group send the heartbeats of KIP-848
+ *     --full-disks   disks fill up, and get space again
  *     --tiered       tier the topics in every seed, and not only in half of them
  *     --replay       run each seed twice, with different heap layouts; fail if the runs differ
  *     --replication FILE.so  run this plugin in place of replication_isr, with its default options
@@ -43,7 +46,7 @@ enum {
     REAL_S_MAX = 120       /* real time after which a seed counts as hung */
 };
 
-static bool deletions, classic, transactions, tiered, backups;
+static bool deletions, classic, transactions, tiered, backups, moves, heartbeats, full_disks;
 int sim_mutant;             /* see mutants.py */
 enum { EXIT_REPORTED = 3 }; /* the child has printed why its seed failed */
 
@@ -112,8 +115,12 @@ static void sim_init(struct sim *sim, uint64_t seed)
     sim->seed = seed;
     sim->files = files;
     sim->classic = classic;
+    sim->heartbeats = heartbeats;
+    sim->moves = moves;
+    sim->full_disks = full_disks;
     sim->compacts = scenario == sim_faults_tombstones;
-    sim->deletions = deletions || (scenario == sim_faults_mixed && seed % 2 == 1);
+    sim->deletions = deletions || (scenario == sim_faults_mixed && seed % 2 == 1) ||
+                     ((moves || heartbeats || full_disks) && seed % 3 == 2);
     sim->vh = virtual_host_new(seed);
     sim_machine_init(sim);
     sim->outside = virtual_node_new(sim->vh, &(struct sti_node){.node_id = 0}, "");
@@ -129,7 +136,8 @@ static void sim_init(struct sim *sim, uint64_t seed)
         gray ? seed % SIM_GRAY_KINDS == SIM_GRAY_FIREWALL || seed / SIM_GRAY_KINDS % 2 == 0
              : seed % 4 == 0;
     sim->replication = sim->node_count - sim->controllers;
-    sim->partition_count = 1 + (int32_t)sim_random(sim, SIM_PARTITIONS_MAX);
+    sim->partition_count =
+        heartbeats ? SIM_PARTITIONS_MAX : 1 + (int32_t)sim_random(sim, SIM_PARTITIONS_MAX);
     sim->flush_policy = (int32_t)sim_random(sim, 3);
     if (backups && seed % 2 == 0) {
         sim->node_count = sim->replication = 1;
@@ -143,7 +151,8 @@ static void sim_init(struct sim *sim, uint64_t seed)
     (void)snprintf(sim->weather[1], sizeof sim->weather[1], "delay_max_us=%u",
                    (unsigned)sim_random(sim, sim_chance(sim, 4) ? 20000 : 1000));
     (void)snprintf(sim->weather[2], sizeof sim->weather[2], "lost_per_million=%u",
-                   sim_chance(sim, 2) ? 0 : (unsigned)sim_random(sim, 1000));
+                   sim_chance(sim, 2) || sim_has_slow_move(sim) ? 0
+                                                                : (unsigned)sim_random(sim, 1000));
     (void)snprintf(sim->weather[3], sizeof sim->weather[3], "detect_ms=%u",
                    200 + (unsigned)sim_random(sim, 3000));
     sim_history_init(sim);
@@ -172,6 +181,7 @@ static const char *sim_problem(const struct sim *sim, bool tell)
                                                        : NULL;
     bool equal = sim_history_settled(sim, tell);
     problem = problem != NULL ? problem : sim_nodes_problem(sim);
+    problem = problem != NULL || !sim->moves ? problem : sim_moves_problem(sim, tell);
     problem = problem != NULL || equal ? problem : "the replicas still differ";
     return problem != NULL || !sim->tiered ? problem : sim_tiers_problem(sim, tell);
 }
@@ -196,6 +206,9 @@ static void sim_settle(struct sim *sim)
 
 static void run_random_faults(struct sim *sim)
 {
+    if (sim_has_slow_move(sim)) {
+        sim_moves_run_slow(sim);
+    }
     sim_faults_start(sim);
     virtual_host_run(sim->vh, (uint64_t)FAULTS_S * 1000000u);
     sim_faults_heal(sim);
@@ -245,10 +258,45 @@ static int64_t run_records(struct sim *sim)
 
 static void reached_print(const struct sim *sim)
 {
-    static const char *const names[SIM_REACHED] = {"manifests", "pages",    "trims",    "resets",
-                                                   "reads",     "removals", "adoptions"};
-    for (int i = 0; sim->tiered && i < SIM_REACHED; i++) {
-        printf("%s %u %s", i == 0 ? "; tiered:" : ",", sim->reached[i], names[i]);
+    static const char *const names[SIM_REACHED] = {[SIM_COMMITS] = "manifests",
+                                                   "pages",
+                                                   "trims",
+                                                   "resets",
+                                                   "reads",
+                                                   "removals",
+                                                   "adoptions",
+                                                   [SIM_MOVES_STARTED] = "started",
+                                                   "finished",
+                                                   "delays",
+                                                   "errors",
+                                                   "crashes in a copy",
+                                                   "crashes in a switch",
+                                                   "reads across a switch",
+                                                   [SIM_JOINS] = "joins",
+                                                   "leaves",
+                                                   "evictions",
+                                                   "assignments",
+                                                   "revocations",
+                                                   [SIM_FILLS] = "fills",
+                                                   "failed writes",
+                                                   "refusals",
+                                                   "throttles"};
+    const struct {
+        const char *title;
+        int first, end;
+        bool shown;
+    } parts[] = {{"tiered", SIM_COMMITS, SIM_MOVES_STARTED, sim->tiered},
+                 {"moves", SIM_MOVES_STARTED, SIM_JOINS, sim->moves},
+                 {"group", SIM_JOINS, SIM_FILLS, sim->heartbeats},
+                 {"disks", SIM_FILLS, SIM_REACHED, sim->full_disks}};
+    for (size_t k = 0; k < sizeof parts / sizeof *parts; k++) {
+        if (!parts[k].shown) {
+            continue;
+        }
+        printf("; %s", parts[k].title);
+        for (int i = parts[k].first; i < parts[k].end; i++) {
+            printf("%c %u %s", i == parts[k].first ? ':' : ',', sim->reached[i], names[i]);
+        }
     }
     putchar('\n');
 }
@@ -321,8 +369,8 @@ static int usage(void)
     fputs("usage: sim_cluster [--seed N | --seeds A-B] [--replication FILE.so] "
           "[--files] [--controllers] [--replay] "
           "[--members | --restore | --recover | --tombstones | --mixed | --backups] [--deletions] "
-          "[--gray] "
-          "[--classic] [--transactions] [--tiered] [--mutant N] [-v]\n",
+          "[--gray] [--moves] [--full-disks] "
+          "[--classic | --consumer-protocol] [--transactions] [--tiered] [--mutant N] [-v]\n",
           stderr);
     return 2;
 }
@@ -342,6 +390,12 @@ static bool set_mode(const char *option)
         deletions = true;
     } else if (strcmp(option, "--classic") == 0) {
         classic = true;
+    } else if (strcmp(option, "--consumer-protocol") == 0) {
+        heartbeats = true;
+    } else if (strcmp(option, "--moves") == 0) {
+        moves = true;
+    } else if (strcmp(option, "--full-disks") == 0) {
+        full_disks = true;
     } else if (strcmp(option, "--transactions") == 0) {
         transactions = true;
     } else if (strcmp(option, "--tiered") == 0) {
@@ -360,6 +414,19 @@ static bool set_mode(const char *option)
         return false;
     }
     return true;
+}
+
+/* Return why the options cannot be combined, or NULL if they can. */
+static const char *modes_conflict(void)
+{
+    if ((moves || full_disks) &&
+        (files || controllers || members || gray || backups || scenario != NULL)) {
+        return "--moves and --full-disks need simulated disks and the random faults";
+    }
+    if (heartbeats && (classic || transactions || backups)) {
+        return "--consumer-protocol excludes --classic, --transactions and --backups";
+    }
+    return NULL;
 }
 
 int main(int argc, char **argv)
@@ -396,6 +463,10 @@ int main(int argc, char **argv)
             return usage();
         }
         i++;
+    }
+    if (modes_conflict() != NULL) {
+        fprintf(stderr, "sim_cluster: %s\n", modes_conflict());
+        return usage();
     }
     (void)setvbuf(stdout, NULL, _IOLBF, 0);
     if (verbose) {

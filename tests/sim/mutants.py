@@ -52,6 +52,10 @@ PUBLISH = "broker/tiering/publish.c"
 UPLOAD = "broker/tiering/upload.c"
 SWEEP = "broker/tiering/sweep.c"
 TIERING = "broker/tiering/tiering.c"
+MOVE = "broker/partition/move.c"
+HEARTBEAT = "broker/groups/consumer_heartbeat.c"
+APPEND = "broker/partition/append.c"
+DISKSPACE = "broker/limits/diskspace.c"
 
 # Number, file, text, replacement; the comment names the rule that is broken.
 MUTANTS = [
@@ -227,6 +231,20 @@ MUTANTS = [
     # Uploads go on if the manifest of an old cluster state was swept.
     (104, PUBLISH, "&& publish->next.version > 0) {", "&& publish->next.version > 0 && !MUTANT(104)) {"),
     (104, PUBLISH, "bool is_local = view->leads &&", "bool is_local = !MUTANT(104) && view->leads &&"),
+    # The following need --moves. The new copy is synced before the switch.
+    (110, MOVE, "|| !brk_is_durable(&job->to) ||", "|| MUTANT(110) || !brk_is_durable(&job->to) ||"),
+    # The old copy is closed after its last read.
+    (111, MOVE, "if (!unread) {", "if (!unread && !MUTANT(111)) {"),
+    # Appends that a move holds do not count as a hung disk.
+    (112, STALL, "part->move.hold != BRK_MOVE_HELD", "(MUTANT(112) || part->move.hold != BRK_MOVE_HELD)"),
+    # The following need --consumer-protocol. A member keeps a revoked partition while it lists it as owned.
+    (115, HEARTBEAT, "mark_owned(beat, true);", "mark_owned(beat, !MUTANT(115));"),
+    # A heartbeat without that list releases nothing.
+    (116, HEARTBEAT, ": call->owned == NULL ? 0", ": call->owned == NULL && !MUTANT(116) ? 0"),
+    # The following need --full-disks. The sequence numbers of a batch that did not fit are not used up.
+    (120, APPEND, "brk_sequence_failed(part, batches);", "if (!MUTANT(120) || status != STI_E_DISK_FULL) { brk_sequence_failed(part, batches); }"),
+    # Appends resume when the disk has space again.
+    (121, DISKSPACE, "&& free_bytes < limits->refuse_until)", "&& (MUTANT(121) || free_bytes < limits->refuse_until))"),
 ]
 
 

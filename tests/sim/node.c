@@ -339,6 +339,20 @@ int32_t sim_node_loss_epoch(const struct sim_node *node, const char *topic, int3
     return found.exists ? found.loss_epochs[partition] : -1;
 }
 
+bool sim_node_wants_storage(const struct sim_node *node, const char *topic, const char *instance)
+{
+    const struct broker *broker = node->broker;
+    if (broker == NULL) {
+        return false;
+    }
+    const struct cat_image *image = cat_get(broker->catalog);
+    const struct cat_topic *found = cat_find(image, topic);
+    const char *wanted = found == NULL ? NULL : cat_setting(found, "storage", NULL);
+    bool wants = strcmp(wanted != NULL ? wanted : "storage", instance) == 0;
+    cat_unref(image);
+    return wants;
+}
+
 static void count_voter(void *arg, const struct sti_metadata_member *member)
 {
     *(uint32_t *)arg += member->voter ? 1 : 0;

@@ -24,8 +24,9 @@ enum {
     SIM_TIER_SETTINGS = 4
 };
 
-/* What a tiered run counts, to show which paths it has reached. */
+/* What a run counts, to show which paths it has reached. */
 enum sim_reached {
+    /* tiered runs */
     SIM_COMMITS,
     SIM_PAGES,
     SIM_TRIMS,
@@ -33,6 +34,25 @@ enum sim_reached {
     SIM_REMOTE_READS,
     SIM_REMOVALS,
     SIM_ADOPTIONS,
+    /* --moves */
+    SIM_MOVES_STARTED,
+    SIM_MOVES_FINISHED,
+    SIM_TARGET_DELAYS,
+    SIM_TARGET_ERRORS,
+    SIM_COPY_CRASHES,
+    SIM_SWITCH_CRASHES,
+    SIM_SWITCH_READS,
+    /* --consumer-protocol */
+    SIM_JOINS,
+    SIM_LEAVES,
+    SIM_EVICTIONS,
+    SIM_ASSIGNMENTS,
+    SIM_REVOCATIONS,
+    /* --full-disks */
+    SIM_FILLS,
+    SIM_FAILED_WRITES,
+    SIM_REFUSALS,
+    SIM_THROTTLES,
     SIM_REACHED
 };
 
@@ -76,6 +96,9 @@ struct sim {
     int32_t controllers; /* number of dedicated controllers, which are the first nodes; may be 0 */
     int32_t flush_policy;
     bool classic;        /* the consumer group is classic */
+    bool heartbeats;     /* the consumer group uses the heartbeats of KIP-848 */
+    bool moves;          /* each machine has two disks, and topics move between them */
+    bool full_disks;     /* disks fill up during the random faults */
     bool deletions;      /* a client deletes records, and links may be slow */
     bool compacts;       /* compaction runs often */
     bool transactions;   /* the clients are those of transactions/ */
@@ -135,7 +158,7 @@ void *sim_alloc(size_t size);
 /* ---- disk.c: storage that survives a process; a power failure loses unsynced records */
 
 struct sim_disk *sim_disk_new(struct sim *sim);
-/* Register the disk with a process as the instance `storage`. */
+/* Register the disk with a process as the instance `storage`, and its second disk as `second`. */
 void sim_disk_attach(struct sim_disk *disk, struct virtual_node *process);
 /* With sim->files: attach the disk to the instance of storage_mmap that a process has started. */
 void sim_disk_files(struct sim_disk *disk, struct virtual_node *process, void *store);
@@ -154,6 +177,30 @@ struct sti_storage_partition *sim_disk_find(struct sim_disk *disk, int32_t parti
 struct sti_storage_partition *sim_disk_find_topic(struct sim_disk *disk, const char *topic,
                                                   int32_t partition);
 extern const struct sti_storage *sim_disk_storage;
+
+/* ---- moves.c: topics move between the two disks of each machine */
+
+/* True if the run begins with a move to a slow disk, and has no other fault until that has ended. */
+static inline bool sim_has_slow_move(const struct sim *sim)
+{
+    return sim->moves && sim->seed % 4 == 1;
+}
+
+/* Run that move. It must finish, and no node may be fenced. */
+void sim_moves_run_slow(struct sim *sim);
+/* With sim->moves: start or stop random moves, and the faults of their targets. */
+void sim_moves_disturb(struct sim *sim, bool disturbed);
+/* Check a move if this log event reports its end. */
+void sim_moves_logged(struct sim *sim, int32_t node_id, const char *event);
+/* Say whether a log is on the wrong disk; with `tell`, log details. @return NULL if none is */
+const char *sim_moves_problem(const struct sim *sim, bool tell);
+
+/* ---- space.c: disks that fill up */
+
+/* With sim->full_disks: start to fill random disks, or give all disks their space back. */
+void sim_space_disturb(struct sim *sim, bool disturbed);
+/* Count the status of a client's call if it reports a low or full disk. */
+void sim_space_count(struct sim *sim, int status);
 
 /* ---- store.c: the object store of a tiered run */
 
@@ -229,6 +276,8 @@ int32_t sim_node_leader_epoch(const struct sim_node *node, int32_t partition);
 /* The last epoch of a partition that began with a loss, in this node's metadata; -1 if there is none
  * or the node is down. */
 int32_t sim_node_loss_epoch(const struct sim_node *node, const char *topic, int32_t partition);
+/* True if this node's metadata names this storage instance for a topic; false if the node is down. */
+bool sim_node_wants_storage(const struct sim_node *node, const char *topic, const char *instance);
 /* The number of metadata voters, according to this node. */
 uint32_t sim_node_voters(const struct sim_node *node);
 /* Say why the machines are not healthy. @return NULL if they are */
@@ -324,6 +373,8 @@ void sim_faults_mixed(struct sim *sim);
 /* ---- faults.c */
 
 void sim_faults_start(struct sim *sim);
+/* During the random faults: let the next one hit this machine, within `us_max`. */
+void sim_faults_aim(struct sim *sim, int32_t node_id, uint64_t us_max);
 /* If the seed is even, start the machines that are down, and disturb their repair for some seconds
  * with random faults that lose no records. */
 void sim_faults_during_repair(struct sim *sim);

@@ -134,6 +134,7 @@ static void on_back(struct sti_task *task)
         call_free(call);
         return;
     }
+    sim_space_count(call->sim, call->status);
     call->answered = true;
     pthread_cond_signal(&call->link->answered);
 }
