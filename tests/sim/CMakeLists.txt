@@ -13,7 +13,7 @@ function(sim_program name)
   add_executable(${name} main.c client.c disk.c faults.c gray.c group.c history.c keys.c members.c node.c restore.c ${ARGN})
   target_sources(${name} PRIVATE backups.c handles.c machine.c mixed.c moves.c space.c store.c tiers.c
     transactions/between.c transactions/calls.c transactions/clients.c transactions/outcomes.c transactions/replicas.c)
-  target_link_options(${name} PRIVATE LINKER:--wrap=fstatvfs64,--wrap=mincore,--wrap=preadv64v2
+  target_link_options(${name} PRIVATE LINKER:--wrap=fstatvfs64,--wrap=getrusage,--wrap=mincore,--wrap=preadv64v2
     LINKER:--wrap=brk_transactions_ask,--wrap=brk_query_call,--wrap=brk_remote_update,--wrap=tier_report_damage)
   target_link_libraries(${name} PRIVATE streamit_flags ${plugins} streamit_broker streamit_kernel streamit_batch streamit_engine
     streamit_proto_internal streamit_test_host streamit_virtual_host)

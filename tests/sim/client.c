@@ -542,7 +542,10 @@ static void fetch_done(struct sti_fetch *args)
 {
     struct call *call = args->user;
     const struct sti_fetch_row *row = &call->of.fetch.row;
-    call->records = sim_alloc(FETCH_RECORDS_MAX * sizeof *call->records);
+    call->records = malloc(FETCH_RECORDS_MAX * sizeof *call->records); /* too large to clear */
+    if (call->records == NULL) {
+        abort();
+    }
     for (uint32_t i = 0; i < row->slice_count; i++) {
         take_records(call, &row->slices[i]);
     }

@@ -5,6 +5,7 @@
  */
 #include <errno.h>
 #include <string.h>
+#include <sys/resource.h>
 #include <sys/statvfs.h>
 #include <sys/uio.h>
 #include <unistd.h>
@@ -25,6 +26,14 @@ SIM_WRAP(int, fstatvfs64, int fd, struct statvfs *out)
     (void)fd;
     *out =
         (struct statvfs){.f_frsize = BLOCK_LEN, .f_blocks = DISK_BLOCKS, .f_bavail = DISK_BLOCKS};
+    return 0;
+}
+
+/* The broker counts the context switches of its thread around each inline append. */
+SIM_WRAP(int, getrusage, int who, struct rusage *out)
+{
+    (void)who;
+    memset(out, 0, sizeof *out);
     return 0;
 }
 
