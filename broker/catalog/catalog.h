@@ -280,7 +280,7 @@ void cat_remote_message(const struct cat_remote *row, struct Streamit__Internal_
 
 enum { CAT_FOLDER_NAME_MAX = 200, CAT_FOLDER_SIZE = CAT_FOLDER_NAME_MAX + 34 };
 
-/* Write the name of that log in the store, "TOPIC.ID". A long topic name is cut. */
+/* Write the name of a topic's remote log in the store, "TOPIC.ID". A long topic name is cut. */
 void cat_remote_folder(const struct cat_topic *topic, char folder[CAT_FOLDER_SIZE]);
 /* A checksum of the own settings and the partition count of a topic. */
 uint32_t cat_settings_crc(const struct cat_topic *topic);
