@@ -534,7 +534,7 @@ static struct message *message_new(struct h2_call *call, struct sti_slice *slice
         put_slices(message, (uint8_t *)message + head + final_status, slices, count);
     }
     message->memory_bytes =
-        sizeof *call + head + final_status + net_share_memory(message->slices, message->count);
+        sizeof *call + head + final_status + net_slices_memory(message->slices, message->count);
     h2_call_ref(call);
     return message;
 }

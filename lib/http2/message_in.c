@@ -94,7 +94,7 @@ static unsigned charge_first_window(struct h2_call *call, uint64_t bytes, unsign
                                    ignore | (conn_empty ? NET_LIMIT_CONN : 0u) |
                                        (ignore_total ? NET_LIMIT_TOTAL : 0u));
         share_full =
-            exceeded == NET_LIMIT_SHARE || (exceeded == NET_LIMIT_TOTAL && h2_is_tight(call));
+            exceeded == NET_LIMIT_CLIENT || (exceeded == NET_LIMIT_TOTAL && h2_is_tight(call));
         node_full = (exceeded & NET_LIMIT_TOTAL) != 0 && !share_full;
     } while (exceeded != 0 && evict_stalled(conn->loop, node_full || share_full ? NULL : conn,
                                             share_full ? call->account : NULL, include_waiting));
@@ -111,7 +111,7 @@ static void refuse_message(struct h2_call *call, unsigned exceeded)
     struct sti_err err;
     if (call->account != NULL && exceeded != NET_LIMIT_CONN) {
         (void)pool_refusal(call->account,
-                           exceeded == NET_LIMIT_SHARE ? POOL_OVER_CLIENT : POOL_OVER_TOTAL,
+                           exceeded == NET_LIMIT_CLIENT ? POOL_OVER_CLIENT : POOL_OVER_TOTAL,
                            STI_E_THROTTLED, &err);
     } else {
         (void)sti_err_set(&err, STI_E_THROTTLED, "%s",
@@ -147,7 +147,7 @@ static bool message_begin(struct h2_call *call)
     bool small = lowered && call->account != NULL; /* see h2_call_set_message_max */
     unsigned exceeded = small && call->ready_bytes > 2 * call->message_max
                             ? NET_LIMIT_CONN
-                            : charge_first_window(call, charged, small ? NET_LIMIT_SHARE : 0u);
+                            : charge_first_window(call, charged, small ? NET_LIMIT_CLIENT : 0u);
     if (exceeded != 0) {
         refuse_message(call, exceeded);
         return false;

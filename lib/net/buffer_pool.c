@@ -40,14 +40,14 @@ static size_t class_size(uint32_t size_class)
 /* Charge an account. @return as net_budget_take */
 static unsigned account_take(struct pool_account *account, uint64_t bytes, unsigned ignore)
 {
-    enum pool_verdict verdict =
-        (ignore & NET_LIMIT_SHARE) != 0 ? pool_overdraw(account, bytes) : pool_take(account, bytes);
+    enum pool_verdict verdict = (ignore & NET_LIMIT_CLIENT) != 0 ? pool_overdraw(account, bytes)
+                                                                 : pool_take(account, bytes);
     if (verdict == POOL_OVER_TOTAL && (ignore & NET_LIMIT_TOTAL) != 0) {
         pool_force(account, bytes);
         return 0;
     }
     return verdict == POOL_OK            ? 0u
-           : verdict == POOL_OVER_CLIENT ? NET_LIMIT_SHARE
+           : verdict == POOL_OVER_CLIENT ? NET_LIMIT_CLIENT
                                          : NET_LIMIT_TOTAL;
 }
 
@@ -117,10 +117,10 @@ static unsigned try_fund(struct net_buffer *buffer)
         unsigned ignore = (atomic_load(&conn->funded_buffers) == 0 ? NET_LIMIT_CONN : 0u) |
                           (atomic_load(&conn->net->funded_buffers) == 0 ? NET_LIMIT_TOTAL : 0u);
         if (account != NULL && atomic_load(&account->large) == 0) {
-            ignore |= NET_LIMIT_SHARE;
+            ignore |= NET_LIMIT_CLIENT;
         } else if (account != NULL && pool_is_tight(account)) {
             (void)pool_report(account, POOL_OVER_CLIENT);
-            return NET_LIMIT_SHARE;
+            return NET_LIMIT_CLIENT;
         }
         unsigned exceeded = net_budget_take(conn, account, missing, ignore);
         if (exceeded != 0) {
@@ -211,7 +211,7 @@ void net_budget_resume(struct net_loop *loop)
         failures = (waiter->buffer->account == failing ? failures : 0) + (exceeded != 0);
         failing = waiter->buffer->account;
         if (exceeded == 0 ||
-            (failures < TRIES_MAX && (exceeded != NET_LIMIT_SHARE || !pool_is_tight(failing)))) {
+            (failures < TRIES_MAX && (exceeded != NET_LIMIT_CLIENT || !pool_is_tight(failing)))) {
             waiter_promote_next(waiter); /* it may fit */
         }
         node = list_next(&loop->waiters, node);

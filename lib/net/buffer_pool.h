@@ -21,7 +21,7 @@
 #include "streamit/slice.h"
 
 /* The limits, as bits. NET_LIMIT_TOTAL stands for the total of the pool too. */
-enum net_limit { NET_LIMIT_CONN = 1, NET_LIMIT_TOTAL = 2, NET_LIMIT_SHARE = 4 };
+enum net_limit { NET_LIMIT_CONN = 1, NET_LIMIT_TOTAL = 2, NET_LIMIT_CLIENT = 4 };
 
 /* The bytes of one request. */
 struct net_buffer {

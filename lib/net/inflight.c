@@ -57,7 +57,7 @@ static uint64_t file_bytes(const struct sti_slice *slices, size_t count)
     return bytes;
 }
 
-uint64_t net_share_weight(const struct sti_slice *slices, size_t count)
+uint64_t net_slices_weight(const struct sti_slice *slices, size_t count)
 {
     uint64_t bytes = sti_slices_len(slices, count), for_files = file_bytes(slices, count);
     return MAX(bytes, for_files);
@@ -79,7 +79,7 @@ struct net_fetched net_unread_measure(const struct pool_account *account,
         out.file_bytes = out.bytes;
         for (uint32_t i = 0; i < call->row_count; i++) {
             out.copy_bytes +=
-                net_share_small_bytes(call->rows[i]->slices, call->rows[i]->slice_count);
+                net_slices_small_bytes(call->rows[i]->slices, call->rows[i]->slice_count);
         }
     }
     return out;
@@ -105,7 +105,7 @@ int net_unread_charge(struct net_unread *unread, uint64_t bytes, uint64_t max_by
     return STI_OK;
 }
 
-uint64_t net_share_small_bytes(const struct sti_slice *slices, size_t count)
+uint64_t net_slices_small_bytes(const struct sti_slice *slices, size_t count)
 {
     uint64_t bytes = 0;
     for (size_t i = 0; i < count; i++) {
@@ -114,7 +114,7 @@ uint64_t net_share_small_bytes(const struct sti_slice *slices, size_t count)
     return bytes;
 }
 
-uint64_t net_share_memory(const struct sti_slice *slices, size_t count)
+uint64_t net_slices_memory(const struct sti_slice *slices, size_t count)
 {
     uint64_t bytes = 0;
     for (size_t i = 0; i < count; i++) {
@@ -123,10 +123,10 @@ uint64_t net_share_memory(const struct sti_slice *slices, size_t count)
     return bytes;
 }
 
-void net_share_copy_small(struct sti_slice *slices, size_t count, struct net_arena *arena)
+void net_slices_copy_small(struct sti_slice *slices, size_t count, struct net_arena *arena)
 {
     for (struct sti_slice *slice = slices; slice < slices + count; slice++) {
-        size_t len = (size_t)net_share_small_bytes(slice, 1);
+        size_t len = (size_t)net_slices_small_bytes(slice, 1);
         uint8_t *copy = len > 0 ? net_arena_alloc_raw(arena, len) : NULL;
         if (copy != NULL && pread(slice->fd, copy, len, (off_t)slice->file_pos) == (ssize_t)len) {
             sti_slice_release(slice);
@@ -138,7 +138,7 @@ void net_share_copy_small(struct sti_slice *slices, size_t count, struct net_are
 /* ---- calls ----------------------------------------------------------------------------------- */
 
 struct net_client {
-    struct net_shares_shard *shard; /* constant; its lock guards the other fields */
+    struct net_claims_shard *shard; /* constant; its lock guards the other fields */
     struct net_client *next;        /* in its bucket */
     uint64_t key;
     struct pool_account *calls, *waiting, *unread; /* constant while it has `refs` */
@@ -155,18 +155,18 @@ static void client_free(struct net_client *client)
     free(client);
 }
 
-void net_shares_init(struct net_shares *shares)
+void net_claims_init(struct net_claims *claims)
 {
-    for (unsigned i = 0; i <= NET_SHARES_SHARDS; i++) {
-        pthread_mutex_init(&shares->shards[i].mu, NULL);
+    for (unsigned i = 0; i <= NET_CLAIMS_SHARDS; i++) {
+        pthread_mutex_init(&claims->shards[i].mu, NULL);
     }
 }
 
-void net_shares_fini(struct net_shares *shares)
+void net_claims_fini(struct net_claims *claims)
 {
-    for (unsigned i = 0; i <= NET_SHARES_SHARDS; i++) {
-        struct net_shares_shard *shard = &shares->shards[i];
-        for (unsigned b = 0; b < NET_SHARES_BUCKETS; b++) {
+    for (unsigned i = 0; i <= NET_CLAIMS_SHARDS; i++) {
+        struct net_claims_shard *shard = &claims->shards[i];
+        for (unsigned b = 0; b < NET_CLAIMS_BUCKETS; b++) {
             while (shard->buckets[b] != NULL) {
                 struct net_client *client = shard->buckets[b];
                 shard->buckets[b] = client->next;
@@ -175,12 +175,12 @@ void net_shares_fini(struct net_shares *shares)
         }
         pthread_mutex_destroy(&shard->mu);
     }
-    for (int i = 0; i < NET_SHARE_KINDS; i++) {
-        pool_fini(&shares->pools[i].pool);
+    for (int i = 0; i < NET_CLAIM_KINDS; i++) {
+        pool_fini(&claims->pools[i].pool);
     }
 }
 
-uint64_t net_share_key(const char *principal, uint64_t address_hash)
+uint64_t net_client_key(const char *principal, uint64_t address_hash)
 {
     bool anonymous = principal[0] == '\0' || strcmp(principal, STI_PRINCIPAL_ANONYMOUS) == 0;
     return anonymous ? address_hash : client_key(principal, strlen(principal));
@@ -188,12 +188,12 @@ uint64_t net_share_key(const char *principal, uint64_t address_hash)
 
 /* Add a client to a bucket, and free those that have no calls. This is not inlined, so that other
  * calls need no buffer for the name. @return NULL if memory has run out. @locks shard->mu held */
-__attribute__((noinline)) static struct net_client *client_add(struct net_shares *shares,
-                                                               struct net_shares_shard *shard,
+__attribute__((noinline)) static struct net_client *client_add(struct net_claims *claims,
+                                                               struct net_claims_shard *shard,
                                                                const struct net_arrival *arrival)
 {
     char owner[CLIENT_NAME_SIZE];
-    struct net_client **link = &shard->buckets[arrival->key % NET_SHARES_BUCKETS], *client;
+    struct net_client **link = &shard->buckets[arrival->key % NET_CLAIMS_BUCKETS], *client;
     while ((client = *link) != NULL) {
         if (client->refs == 0) {
             *link = client->next;
@@ -210,9 +210,9 @@ __attribute__((noinline)) static struct net_client *client_add(struct net_shares
     client->shard = shard;
     client->key = arrival->key;
     client->calls = pool_open(
-        &shares->pools[arrival->is_public ? NET_SHARE_PUBLIC : NET_SHARE_CALLS].pool, owner);
-    client->waiting = pool_open(&shares->pools[NET_SHARE_WAITING].pool, owner);
-    client->unread = pool_open(&shares->pools[NET_SHARE_UNREAD].pool, owner);
+        &claims->pools[arrival->is_public ? NET_CLAIM_PUBLIC : NET_CLAIM_CALLS].pool, owner);
+    client->waiting = pool_open(&claims->pools[NET_CLAIM_WAITING].pool, owner);
+    client->unread = pool_open(&claims->pools[NET_CLAIM_UNREAD].pool, owner);
     if (client->calls == NULL || client->waiting == NULL || client->unread == NULL) {
         client_free(client);
         return NULL;
@@ -225,22 +225,22 @@ __attribute__((noinline)) static struct net_client *client_add(struct net_shares
  * @param pinned_max  give up after this many pinned ones; the next search continues behind them
  * @param spare_pinned  false: pinned requests are treated like the others
  * @locks client->shard->mu held */
-static struct net_share *find_idle_request(struct net_client *client, uint32_t pinned_max,
+static struct net_claim *find_idle_request(struct net_client *client, uint32_t pinned_max,
                                            bool spare_pinned)
 {
     STI_ASSERT_LOCKED(&client->shard->mu);
     for (uint32_t i = 0;
          i < 2 * client->refs && pinned_max > 0 && !list_is_empty(&client->requests); i++) {
-        struct net_share *share =
-            STI_CONTAINER_OF(list_first(&client->requests), struct net_share, node);
-        bool progressed = atomic_exchange_explicit(&share->progressed, false, memory_order_relaxed);
-        if (spare_pinned && atomic_load_explicit(&share->pinned, memory_order_relaxed)) {
+        struct net_claim *claim =
+            STI_CONTAINER_OF(list_first(&client->requests), struct net_claim, node);
+        bool progressed = atomic_exchange_explicit(&claim->progressed, false, memory_order_relaxed);
+        if (spare_pinned && atomic_load_explicit(&claim->pinned, memory_order_relaxed)) {
             pinned_max--;
         } else if (!progressed) {
-            return share;
+            return claim;
         }
-        list_remove(&share->node);
-        list_push_back(&client->requests, &share->node);
+        list_remove(&claim->node);
+        list_push_back(&client->requests, &claim->node);
     }
     return NULL;
 }
@@ -250,15 +250,15 @@ static struct net_share *find_idle_request(struct net_client *client, uint32_t p
  * last request is oldest loses. So a flood from new addresses cannot single out a new request.
  * Only these keep their pinned requests, or one client could fill the shard with logins that wait.
  * @locks client->shard->mu held */
-static struct net_share *find_idle_of_largest(struct net_client *client, uint64_t few)
+static struct net_claim *find_idle_of_largest(struct net_client *client, uint64_t few)
 {
-    struct net_share *found = NULL;
+    struct net_claim *found = NULL;
     uint64_t most = MAX(pool_held(client->calls), few), oldest = UINT64_MAX;
-    for (unsigned b = 0; b < NET_SHARES_BUCKETS; b++) {
+    for (unsigned b = 0; b < NET_CLAIMS_BUCKETS; b++) {
         for (struct net_client *c = client->shard->buckets[b]; c != NULL; c = c->next) {
             uint64_t count = MAX(pool_held(c->calls), few);
             bool loses = count > most || (count == most && c->entered < oldest);
-            struct net_share *idle = loses ? find_idle_request(c, UINT32_MAX, count == few) : NULL;
+            struct net_claim *idle = loses ? find_idle_request(c, UINT32_MAX, count == few) : NULL;
             if (idle != NULL) {
                 found = idle;
                 most = count;
@@ -277,7 +277,7 @@ static int make_room(struct net_client *client, struct net_arrival *arrival,
     const struct resource_pool *pool = client->calls->pool;
     uint64_t total = pool->limits.total,
              limit = pool->limits.per_client != 0 ? pool->limits.per_client : total;
-    struct net_share *idle = NULL;
+    struct net_claim *idle = NULL;
     if (client->closed_count > CLOSED_MAX && client->refs >= limit) {
         verdict = pool->limits.per_client != 0 ? POOL_OVER_CLIENT : POOL_OVER_TOTAL;
     } else if (verdict == POOL_OK) {
@@ -303,18 +303,18 @@ static int make_room(struct net_client *client, struct net_arrival *arrival,
     return STI_OK;
 }
 
-int net_share_enter(struct net_shares *shares, struct net_share *share, struct net_arrival *arrival,
+int net_claim_enter(struct net_claims *claims, struct net_claim *claim, struct net_arrival *arrival,
                     struct sti_err *err)
 {
-    struct net_shares_shard *shard =
-        &shares->shards[arrival->is_public ? NET_SHARES_SHARDS
-                                           : (arrival->key >> 32) % NET_SHARES_SHARDS];
+    struct net_claims_shard *shard =
+        &claims->shards[arrival->is_public ? NET_CLAIMS_SHARDS
+                                           : (arrival->key >> 32) % NET_CLAIMS_SHARDS];
     pthread_mutex_lock(&shard->mu);
-    struct net_client *client = shard->buckets[arrival->key % NET_SHARES_BUCKETS];
+    struct net_client *client = shard->buckets[arrival->key % NET_CLAIMS_BUCKETS];
     while (client != NULL && client->key != arrival->key) {
         client = client->next;
     }
-    if (client == NULL && (client = client_add(shares, shard, arrival)) == NULL) {
+    if (client == NULL && (client = client_add(claims, shard, arrival)) == NULL) {
         pthread_mutex_unlock(&shard->mu);
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a call");
     }
@@ -324,57 +324,57 @@ int net_share_enter(struct net_shares *shares, struct net_share *share, struct n
                  : make_room(client, arrival, verdict, err);
     if (rc == STI_OK) {
         pool_force(client->calls, 1);
-        share->client = client;
-        share->unread.account = client->unread;
+        claim->client = client;
+        claim->unread.account = client->unread;
         client->refs++;
         client->entered = shard->entries++;
-        list_push_back(&client->requests, &share->node);
+        list_push_back(&client->requests, &claim->node);
     }
     pthread_mutex_unlock(&shard->mu);
     return rc;
 }
 
 /* Remove an open call and its charges from its client. @locks client->shard->mu held */
-static inline void remove_open(struct net_client *client, struct net_share *share)
+static inline void remove_open(struct net_client *client, struct net_claim *claim)
 {
-    if (!share->displaced) {
-        list_remove(&share->node);
+    if (!claim->displaced) {
+        list_remove(&claim->node);
         pool_give(client->calls, 1);
     }
-    if (share->waiting) {
+    if (claim->waiting) {
         pool_give(client->waiting, 1);
     }
-    (void)net_unread_release(&share->unread, 0);
+    (void)net_unread_release(&claim->unread, 0);
 }
 
-void net_share_close(struct net_share *share)
+void net_claim_close(struct net_claim *claim)
 {
-    struct net_client *client = share->client;
+    struct net_client *client = claim->client;
     pthread_mutex_lock(&client->shard->mu);
-    remove_open(client, share);
-    share->closed = true;
+    remove_open(client, claim);
+    claim->closed = true;
     client->closed_count++;
     pthread_mutex_unlock(&client->shard->mu);
 }
 
-void net_share_leave(struct net_share *share)
+void net_claim_leave(struct net_claim *claim)
 {
-    struct net_client *client = share->client;
+    struct net_client *client = claim->client;
     pthread_mutex_lock(&client->shard->mu);
-    if (share->closed) {
+    if (claim->closed) {
         client->closed_count--;
     } else {
-        remove_open(client, share);
+        remove_open(client, claim);
     }
     client->refs--;
-    share->client = NULL;
+    claim->client = NULL;
     pthread_mutex_unlock(&client->shard->mu);
 }
 
-int net_share_wait(struct net_share *share, struct sti_err *err)
+int net_claim_wait(struct net_claim *claim, struct sti_err *err)
 {
-    struct pool_account *account = share->client->waiting;
+    struct pool_account *account = claim->client->waiting;
     enum pool_verdict verdict = pool_take(account, 1);
-    share->waiting = verdict == POOL_OK;
-    return share->waiting ? STI_OK : pool_refusal(account, verdict, STI_E_THROTTLED, err);
+    claim->waiting = verdict == POOL_OK;
+    return claim->waiting ? STI_OK : pool_refusal(account, verdict, STI_E_THROTTLED, err);
 }

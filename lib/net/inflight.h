@@ -2,7 +2,7 @@
  * them that wait for data, and the bytes of responses that have not been read.
  *
  * This module does not depend on the event loops. Every function may be called on any thread, but
- * the caller must serialize the calls for one struct net_share or net_unread.
+ * the caller must serialize the calls for one struct net_claim or net_unread.
  */
 #ifndef STREAMIT_LIB_NET_INFLIGHT_H
 #define STREAMIT_LIB_NET_INFLIGHT_H
@@ -36,7 +36,7 @@ struct net_fetched {
     uint64_t bytes, aborted_bytes;
     uint64_t file_bytes; /* what its open files count as */
     /* Not 0 if it has too many files. The caller must then copy this many bytes with
-     * net_share_copy_small. The remaining files count as no more than `bytes`. */
+     * net_slices_copy_small. The remaining files count as no more than `bytes`. */
     uint64_t copy_bytes;
 };
 
@@ -68,104 +68,104 @@ static inline uint64_t net_unread_release(struct net_unread *unread, uint64_t ke
 }
 
 /* What to charge for slices: their bytes, but at least 64 KiB for each file that they keep open. */
-uint64_t net_share_weight(const struct sti_slice *slices, size_t count);
+uint64_t net_slices_weight(const struct sti_slice *slices, size_t count);
 
-/* The bytes that net_share_copy_small would allocate. */
-uint64_t net_share_small_bytes(const struct sti_slice *slices, size_t count);
+/* The bytes that net_slices_copy_small would allocate. */
+uint64_t net_slices_small_bytes(const struct sti_slice *slices, size_t count);
 
 /* The bytes of the slices that may be in the process's own memory: all but parts of files of 64 KiB
  * or more. Smaller parts count, because storage may have copied them. */
-uint64_t net_share_memory(const struct sti_slice *slices, size_t count);
+uint64_t net_slices_memory(const struct sti_slice *slices, size_t count);
 
 /* Release each slice of less than 64 KiB that keeps a file open, and replace it with a copy in the
  * arena. A slice stays as it is if memory has run out, or its file cannot be read. */
-void net_share_copy_small(struct sti_slice *slices, size_t count, struct net_arena *arena);
+void net_slices_copy_small(struct sti_slice *slices, size_t count, struct net_arena *arena);
 
 /* ---- calls ----------------------------------------------------------------------------------- */
 
-enum { NET_SHARES_SHARDS = 16, NET_SHARES_BUCKETS = 64 };
+enum { NET_CLAIMS_SHARDS = 16, NET_CLAIMS_BUCKETS = 64 };
 
-enum net_share_kind {
-    NET_SHARE_CALLS,
-    NET_SHARE_WAITING,
-    NET_SHARE_UNREAD,
-    NET_SHARE_PUBLIC, /* calls without credentials; they do not count in NET_SHARE_CALLS */
-    NET_SHARE_KINDS
+enum net_claim_kind {
+    NET_CLAIM_CALLS,
+    NET_CLAIM_WAITING,
+    NET_CLAIM_UNREAD,
+    NET_CLAIM_PUBLIC, /* calls without credentials; they do not count in NET_CLAIM_CALLS */
+    NET_CLAIM_KINDS
 };
 
 struct net_client;
 
 /* The clients of one listener. The caller initializes `pools`; the rest is private. */
-struct net_shares {
-    struct net_named_pool pools[NET_SHARE_KINDS];
-    struct net_shares_shard {
+struct net_claims {
+    struct net_named_pool pools[NET_CLAIM_KINDS];
+    struct net_claims_shard {
         pthread_mutex_t mu;
         uint64_t entries;
-        struct net_client *buckets[NET_SHARES_BUCKETS];
-    } shards[NET_SHARES_SHARDS + 1]; /* the last one is for NET_SHARE_PUBLIC */
+        struct net_client *buckets[NET_CLAIMS_BUCKETS];
+    } shards[NET_CLAIMS_SHARDS + 1]; /* the last one is for NET_CLAIM_PUBLIC */
 };
 
 /* What one call holds. It is a member of the call, and starts as all zero. The caller may read the
  * fields, and use `unread` until the call is closed. */
-struct net_share {
-    struct net_client *client; /* NULL before net_share_enter and after net_share_leave */
+struct net_claim {
+    struct net_client *client; /* NULL before net_claim_enter and after net_claim_leave */
     struct list_node node;     /* in the client's calls */
-    atomic_bool progressed;    /* see net_share_touch */
-    atomic_bool pinned;        /* see net_share_pin */
+    atomic_bool progressed;    /* see net_claim_touch */
+    atomic_bool pinned;        /* see net_claim_pin */
     bool displaced;            /* guarded by the lock of the table */
-    bool waiting;              /* see net_share_wait */
-    bool closed;               /* see net_share_close */
+    bool waiting;              /* see net_claim_wait */
+    bool closed;               /* see net_claim_close */
     struct net_unread unread;
 };
 
-/* The arguments of net_share_enter. */
+/* The arguments of net_claim_enter. */
 struct net_arrival {
     const struct sti_request *request;        /* names the client */
-    uint64_t key;                             /* from net_share_key */
-    bool is_public;                           /* the call counts in NET_SHARE_PUBLIC */
-    void (*ref)(struct net_share *displaced); /* takes a reference; it runs under a lock */
-    struct net_share *displaced; /* out: a call that the caller must now cancel; else unchanged */
+    uint64_t key;                             /* from net_client_key */
+    bool is_public;                           /* the call counts in NET_CLAIM_PUBLIC */
+    void (*ref)(struct net_claim *displaced); /* takes a reference; it runs under a lock */
+    struct net_claim *displaced; /* out: a call that the caller must now cancel; else unchanged */
 };
 
 /* Initialize a table whose memory is all zero. */
-void net_shares_init(struct net_shares *shares);
+void net_claims_init(struct net_claims *claims);
 
 /* Destroy the table and its pools. Every call must have left it. */
-void net_shares_fini(struct net_shares *shares);
+void net_claims_fini(struct net_claims *claims);
 
 /* The key of a client: a hash of `principal`, or `address_hash` if the principal is empty or
  * anonymous. */
-uint64_t net_share_key(const char *principal, uint64_t address_hash);
+uint64_t net_client_key(const char *principal, uint64_t address_hash);
 
 /* Count a new call. If its client may have no more, it displaces the call of that client that has
  * made no progress for the longest time. A public call displaces one of the address that has most.
  * @param err  also set for a displaced call
  * @return STI_OK; STI_E_THROTTLED if the pool of calls is full, no call can be displaced, or many
  * calls of the client are closed; STI_E_NO_MEMORY */
-int net_share_enter(struct net_shares *shares, struct net_share *share, struct net_arrival *arrival,
+int net_claim_enter(struct net_claims *claims, struct net_claim *claim, struct net_arrival *arrival,
                     struct sti_err *err);
 
 /* The client of a call that has entered no longer waits for it. Release all its charges. */
-void net_share_close(struct net_share *share);
+void net_claim_close(struct net_claim *claim);
 
-/* Remove a call that has entered, before it is freed. This includes net_share_close. */
-void net_share_leave(struct net_share *share);
+/* Remove a call that has entered, before it is freed. This includes net_claim_close. */
+void net_claim_leave(struct net_claim *claim);
 
 /* Count the call as one that waits for data, until it is closed. Call this at most once.
  * @return STI_OK, STI_E_THROTTLED */
-int net_share_wait(struct net_share *share, struct sti_err *err);
+int net_claim_wait(struct net_claim *claim, struct sti_err *err);
 
 /* Record that the request has received or sent a message. Needs no serialization. */
-static inline void net_share_touch(struct net_share *share)
+static inline void net_claim_touch(struct net_claim *claim)
 {
-    atomic_store_explicit(&share->progressed, true, memory_order_relaxed);
+    atomic_store_explicit(&claim->progressed, true, memory_order_relaxed);
 }
 
 /* A pinned request is not displaced, except by a public call. Pin a request while the
  * broker may change something for it. Needs no serialization. */
-static inline void net_share_pin(struct net_share *share, bool pinned)
+static inline void net_claim_pin(struct net_claim *claim, bool pinned)
 {
-    atomic_store_explicit(&share->pinned, pinned, memory_order_relaxed);
+    atomic_store_explicit(&claim->pinned, pinned, memory_order_relaxed);
 }
 
 #endif /* STREAMIT_LIB_NET_INFLIGHT_H */

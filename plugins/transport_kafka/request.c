@@ -750,7 +750,7 @@ void kfk_request_begin(struct kfk_conn *conn, struct net_buffer *frame)
         net_conn_set_busy(&conn->base);
         net_conn_set_requester(&conn->base, &request->context);
         net_conn_set_client(&conn->base,
-                            net_share_key(conn->session.principal, conn->base.address_hash));
+                            net_client_key(conn->session.principal, conn->base.address_hash));
     }
     (void)atomic_fetch_add_explicit(&conn->users, 1, memory_order_relaxed);
     if (overlaps(request)) {

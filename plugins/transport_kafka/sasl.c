@@ -111,7 +111,7 @@ static void checked(struct kfk_request *request)
     }
     if (complete) {
         struct net_conn *conn = &request->conn->base;
-        net_conn_set_client(conn, net_share_key(session->principal, conn->address_hash));
+        net_conn_set_client(conn, net_client_key(session->principal, conn->address_hash));
         session->sasl = NULL;
         session->raw_tokens = false;
         session->expires_us =

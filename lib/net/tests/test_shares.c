@@ -14,21 +14,21 @@
 
 enum { MIB = 1 << 20, CALLS = 301, PUBLIC_CALLS = 4, UNREAD = 128 * MIB, WANTED = 50 * MIB };
 
-static struct net_shares shares;
-static struct net_share calls[CALLS + 1], *displaced;
+static struct net_claims claims;
+static struct net_claim calls[CALLS + 1], *displaced;
 
 static int setup(void **state)
 {
-    static const uint64_t totals[NET_SHARE_KINDS] = {
-        [NET_SHARE_CALLS] = 1000, [NET_SHARE_PUBLIC] = PUBLIC_CALLS};
-    static const uint64_t limits[NET_SHARE_KINDS] = {
-        [NET_SHARE_CALLS] = CALLS, [NET_SHARE_UNREAD] = UNREAD};
+    static const uint64_t totals[NET_CLAIM_KINDS] = {
+        [NET_CLAIM_CALLS] = 1000, [NET_CLAIM_PUBLIC] = PUBLIC_CALLS};
+    static const uint64_t limits[NET_CLAIM_KINDS] = {
+        [NET_CLAIM_CALLS] = CALLS, [NET_CLAIM_UNREAD] = UNREAD};
     (void)state;
-    memset(&shares, 0, sizeof shares);
+    memset(&claims, 0, sizeof claims);
     memset(calls, 0, sizeof calls);
-    net_shares_init(&shares);
-    for (int i = 0; i < NET_SHARE_KINDS; i++) {
-        pool_init(&shares.pools[i].pool, &(struct pool_limits){.what = "",
+    net_claims_init(&claims);
+    for (int i = 0; i < NET_CLAIM_KINDS; i++) {
+        pool_init(&claims.pools[i].pool, &(struct pool_limits){.what = "",
                                                                .total_option = "",
                                                                .per_client_option = "",
                                                                .total = totals[i],
@@ -42,16 +42,16 @@ static int teardown(void **state)
     (void)state;
     for (int i = 0; i <= CALLS; i++) {
         if (calls[i].client != NULL) {
-            net_share_leave(&calls[i]);
+            net_claim_leave(&calls[i]);
         }
     }
-    net_shares_fini(&shares);
+    net_claims_fini(&claims);
     return 0;
 }
 
-static void ignore(struct net_share *share)
+static void ignore(struct net_claim *claim)
 {
-    (void)share;
+    (void)claim;
 }
 
 static int enter(int call, int address, bool is_public)
@@ -61,7 +61,7 @@ static int enter(int call, int address, bool is_public)
     struct sti_request request = {.peer = peer};
     struct net_arrival arrival = {
         .request = &request, .key = (uint64_t)address, .is_public = is_public, .ref = ignore};
-    int rc = net_share_enter(&shares, &calls[call], &arrival, NULL);
+    int rc = net_claim_enter(&claims, &calls[call], &arrival, NULL);
     displaced = arrival.displaced;
     return rc;
 }
@@ -86,17 +86,17 @@ static void test_a_search_passes_only_some_pinned_calls(void **state)
     (void)state;
     for (int i = 0; i <= CALLS; i++) {
         assert_int_equal(enter(i, 1, false), i < CALLS ? STI_OK : STI_E_THROTTLED);
-        net_share_pin(&calls[i], i < CALLS - 1);
+        net_claim_pin(&calls[i], i < CALLS - 1);
     }
     assert_int_equal(enter(CALLS, 1, false), STI_OK);
     assert_ptr_equal(displaced, &calls[CALLS - 1]);
-    assert_int_equal(shares.pools[NET_SHARE_CALLS].pool.refusals, 2);
+    assert_int_equal(claims.pools[NET_CLAIM_CALLS].pool.refusals, 2);
 }
 
 static void test_a_full_pool_refuses_all_but_public_calls(void **state)
 {
     (void)state;
-    shares.pools[NET_SHARE_CALLS].pool.limits.total = 3;
+    claims.pools[NET_CLAIM_CALLS].pool.limits.total = 3;
     for (int i = 0; i < 4; i++) {
         assert_int_equal(enter(i, i % 2, false), i < 3 ? STI_OK : STI_E_THROTTLED);
     }
@@ -105,7 +105,7 @@ static void test_a_full_pool_refuses_all_but_public_calls(void **state)
 
 static void test_responses_shrink_to_one_batch_before_the_limit(void **state)
 {
-    const struct resource_pool *pool = &shares.pools[NET_SHARE_UNREAD].pool;
+    const struct resource_pool *pool = &claims.pools[NET_CLAIM_UNREAD].pool;
     int served = 0;
     (void)state;
     for (;; served++) {

@@ -259,7 +259,7 @@ void gsv_begin_nested(struct gsv *gsv, struct gsv_rpc *rpc, const struct gsv_met
     sti_err_clear(&err);
     rpc->nested = true;
     rpc_init(gsv, rpc, method);
-    net_share_pin(&rpc->share, method->changes); /* its request has already arrived */
+    net_claim_pin(&rpc->claim, method->changes); /* its request has already arrived */
     int rc = gsv_context_copy(rpc, client) ? STI_OK : STI_E_NO_MEMORY;
     if (rc == STI_OK) {
         rc = atomic_load(&gsv->draining) && !despite_drain ? gsv_shutting_down(gsv, &err)
@@ -328,7 +328,7 @@ void gsv_received(struct gsv_rpc *rpc, const struct sti_slice *slices, size_t co
     const struct gsv_method *server = rpc->server;
     struct sti_err err;
     sti_metric_add(gsv_metrics_of(rpc)->received_bytes, sti_slices_len(slices, count));
-    net_share_touch(&rpc->share);
+    net_claim_touch(&rpc->claim);
     if (!payload_take(&rpc->payload, slices, count)) {
         gsv_rpc_cut(rpc, STI_E_NO_MEMORY, NULL);
         return;
@@ -341,7 +341,7 @@ void gsv_received(struct gsv_rpc *rpc, const struct sti_slice *slices, size_t co
         gsv_rpc_finish(rpc, err.code, &err);
     } else {
         rpc->handled = true;
-        net_share_pin(&rpc->share, rpc->method->changes);
+        net_claim_pin(&rpc->claim, rpc->method->changes);
         gsv_rpc_ref(rpc);
         gsv_rpc_ref(rpc); /* keeps the arena until the handler has returned */
         if (server->handle != gsv_produce_handle || gsv_conn_order_enter(rpc)) {
@@ -353,7 +353,7 @@ void gsv_received(struct gsv_rpc *rpc, const struct sti_slice *slices, size_t co
 
 void gsv_sent(struct gsv_rpc *rpc)
 {
-    net_share_touch(&rpc->share);
+    net_claim_touch(&rpc->claim);
     gsv_client_reduce_charge(rpc, 0);
     gsv_answer_release(rpc);
     rpc->server->sent(rpc);

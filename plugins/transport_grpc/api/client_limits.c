@@ -35,10 +35,10 @@ static int64_t public_calls_max(const struct gsv *gsv)
 void gsv_clients_init(struct gsv *gsv)
 {
     const struct sti_host *host = gsv->host;
-    struct net_named_pool *pools = gsv->shares.pools, *calls = &pools[NET_SHARE_CALLS];
-    struct net_named_pool *waiting = &pools[NET_SHARE_WAITING], *public = &pools[NET_SHARE_PUBLIC];
-    net_shares_init(&gsv->shares);
-    net_unread_init(&pools[NET_SHARE_UNREAD], host,
+    struct net_named_pool *pools = gsv->claims.pools, *calls = &pools[NET_CLAIM_CALLS];
+    struct net_named_pool *waiting = &pools[NET_CLAIM_WAITING], *public = &pools[NET_CLAIM_PUBLIC];
+    net_claims_init(&gsv->claims);
+    net_unread_init(&pools[NET_CLAIM_UNREAD], host,
                     (uint64_t)gsv->conf->unread_bytes_per_client_max);
     (void)snprintf(calls->option, sizeof calls->option, "plugins.%.100s.calls_in_flight_max",
                    host->instance);
@@ -64,16 +64,16 @@ void gsv_clients_init(struct gsv *gsv)
 void gsv_clients_publish(struct gsv *gsv)
 {
     net_memory_publish(&gsv->memory, gsv->host);
-    for (int i = 0; i < NET_SHARE_KINDS; i++) {
-        pool_publish(&gsv->shares.pools[i].pool, gsv->host);
+    for (int i = 0; i < NET_CLAIM_KINDS; i++) {
+        pool_publish(&gsv->claims.pools[i].pool, gsv->host);
     }
 }
 
 void gsv_clients_unpublish(struct gsv *gsv)
 {
     net_memory_unpublish(&gsv->memory);
-    for (int i = 0; i < NET_SHARE_KINDS; i++) {
-        pool_unpublish(&gsv->shares.pools[i].pool);
+    for (int i = 0; i < NET_CLAIM_KINDS; i++) {
+        pool_unpublish(&gsv->claims.pools[i].pool);
     }
 }
 
@@ -120,15 +120,15 @@ static int open_account(struct gsv_rpc *rpc, struct sti_err *err)
     return STI_OK;
 }
 
-static void ref_displaced(struct net_share *share)
+static void ref_displaced(struct net_claim *claim)
 {
-    gsv_rpc_ref(STI_CONTAINER_OF(share, struct gsv_rpc, share));
+    gsv_rpc_ref(STI_CONTAINER_OF(claim, struct gsv_rpc, claim));
 }
 
 int gsv_client_enter(struct gsv_rpc *rpc, uint64_t address, struct sti_err *err)
 {
     struct gsv *gsv = rpc->gsv;
-    rpc->client_key = gsv->auth ? net_share_key(rpc->request.principal, address) : address;
+    rpc->client_key = gsv->auth ? net_client_key(rpc->request.principal, address) : address;
     int rc = open_account(rpc, err);
     if (rc != STI_OK) {
         return rc;
@@ -137,9 +137,9 @@ int gsv_client_enter(struct gsv_rpc *rpc, uint64_t address, struct sti_err *err)
                                   .key = rpc->client_key,
                                   .is_public = gsv->auth && gsv_is_public(rpc),
                                   .ref = ref_displaced};
-    rc = net_share_enter(&gsv->shares, &rpc->share, &arrival, err);
+    rc = net_claim_enter(&gsv->claims, &rpc->claim, &arrival, err);
     if (arrival.displaced != NULL) {
-        struct gsv_rpc *victim = STI_CONTAINER_OF(arrival.displaced, struct gsv_rpc, share);
+        struct gsv_rpc *victim = STI_CONTAINER_OF(arrival.displaced, struct gsv_rpc, claim);
         gsv_rpc_cut(victim, STI_E_THROTTLED, err);
         gsv_rpc_unref(victim);
     }
@@ -159,14 +159,14 @@ static void uncharge(struct gsv_rpc *rpc, uint64_t bytes)
 
 void gsv_client_close(struct gsv_rpc *rpc)
 {
-    if (rpc->share.client == NULL) {
+    if (rpc->claim.client == NULL) {
         return;
     }
-    uncharge(rpc, rpc->share.unread.bytes);
+    uncharge(rpc, rpc->claim.unread.bytes);
     if (rpc->method->kind == GSV_UNARY && atomic_load(&rpc->refs) == 1) {
-        net_share_leave(&rpc->share); /* nothing works on the call any more */
+        net_claim_leave(&rpc->claim); /* nothing works on the call any more */
     } else {
-        net_share_close(&rpc->share);
+        net_claim_close(&rpc->claim);
     }
 }
 
@@ -188,7 +188,7 @@ int gsv_client_wait(struct gsv_rpc *rpc, struct sti_err *err)
     if (lock_if_open(rpc, err) != STI_OK) {
         return STI_E_CANCELLED;
     }
-    int rc = net_share_wait(&rpc->share, err);
+    int rc = net_claim_wait(&rpc->claim, err);
     pthread_mutex_unlock(&rpc->mu);
     return rc;
 }
@@ -199,7 +199,7 @@ int gsv_client_charge(struct gsv_rpc *rpc, uint64_t bytes, uint64_t max_bytes, b
     if (lock_if_open(rpc, err) != STI_OK) {
         return STI_E_CANCELLED;
     }
-    uint64_t before = rpc->share.unread.bytes;
+    uint64_t before = rpc->claim.unread.bytes;
     STI_ASSERT(before == 0 || rpc->made == made);
     int rc = STI_OK;
     if (made && bytes > before) {
@@ -208,7 +208,7 @@ int gsv_client_charge(struct gsv_rpc *rpc, uint64_t bytes, uint64_t max_bytes, b
         rc = net_arena_check(&with_response, bytes, err);
     }
     if (rc == STI_OK) {
-        rc = net_unread_charge(&rpc->share.unread, bytes, max_bytes, err);
+        rc = net_unread_charge(&rpc->claim.unread, bytes, max_bytes, err);
     }
     if (rc == STI_OK && bytes > before) {
         sti_metric_add(rpc->gsv->unread_bytes, bytes - before);
@@ -224,6 +224,6 @@ int gsv_client_charge(struct gsv_rpc *rpc, uint64_t bytes, uint64_t max_bytes, b
 void gsv_client_reduce_charge(struct gsv_rpc *rpc, uint64_t left)
 {
     pthread_mutex_lock(&rpc->mu);
-    uncharge(rpc, net_unread_release(&rpc->share.unread, left));
+    uncharge(rpc, net_unread_release(&rpc->claim.unread, left));
     pthread_mutex_unlock(&rpc->mu);
 }

@@ -52,8 +52,8 @@ void gsv_rpc_unref(struct gsv_rpc *rpc)
     }
     struct gsv *gsv = rpc->gsv;
     const struct gsv_method *method = rpc->method;
-    if (rpc->share.client != NULL) {
-        net_share_leave(&rpc->share);
+    if (rpc->claim.client != NULL) {
+        net_claim_leave(&rpc->claim);
     }
     if (rpc->watch != NULL) {
         gsv_broker(gsv)->watch_close(gsv->broker.self, rpc->watch);
@@ -215,7 +215,7 @@ static void finish(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count, 
     struct ending ending;
     pthread_mutex_lock(&rpc->mu);
     rpc->finished = true;
-    net_share_pin(&rpc->share, false);
+    net_claim_pin(&rpc->claim, false);
     gsv_metrics_count(rpc, code, sti_slices_len(slices, count));
     ending_init(&ending, rpc, code, err);
     answer_charge(rpc, slices, count);
@@ -323,7 +323,7 @@ bool gsv_rpc_send_now(struct gsv_rpc *rpc, const struct sti_slice *message)
     const struct gsv_wire *wire = rpc->wire;
     bool sent = wire->send_now != NULL && wire->send_now(rpc, message->data, (size_t)message->len);
     if (sent) {
-        net_share_touch(&rpc->share); /* as in gsv_sent */
+        net_claim_touch(&rpc->claim); /* as in gsv_sent */
         count_sent(rpc, message->len);
     }
     return sent;

@@ -134,7 +134,7 @@ struct gsv {
     struct sti_work *sweeping; /* counts that timer */
 
     struct gsv_shard shards[GSV_SHARDS];
-    struct net_shares shares;
+    struct net_claims claims;
     struct net_memory memory; /* of calls; see client_limits.c */
     struct gsv_watch_list *watches;
     struct gsv_links *_Atomic links; /* NULL unless this node forwards calls */
@@ -241,7 +241,7 @@ struct gsv_shard *gsv_shard_of(struct gsv_rpc *rpc);
 struct gsv_shard *gsv_shard_at(struct gsv *gsv, uint64_t connection);
 
 /* ---- client_limits.c: limits for each client */
-/* Initialize gsv->shares, after gsv->memory. */
+/* Initialize gsv->claims, after gsv->memory. */
 void gsv_clients_init(struct gsv *gsv);
 /* Start and end the reports of what clients hold. gsv_clients_unpublish may be called again. */
 void gsv_clients_publish(struct gsv *gsv);

@@ -55,7 +55,7 @@ void gsv_free(struct gsv *gsv)
     gsv_watches_free(gsv);
     gsv_members_free(gsv);
     gsv_links_free(gsv);
-    net_shares_fini(&gsv->shares);
+    net_claims_fini(&gsv->claims);
     net_memory_fini(&gsv->memory);
     sti_work_free(gsv->sweeping);
     free(gsv);

@@ -167,8 +167,8 @@ struct gsv_rpc {
     bool watched;            /* see gsv_watch_credentials; constant after gsv_begin */
     uint8_t revoked_sweeps;  /* @thread the sweep */
 
-    uint64_t client_key;    /* net_share_key of an admitted call */
-    struct net_share share; /* see client_limits.c; guarded by mu */
+    uint64_t client_key;    /* net_client_key of an admitted call */
+    struct net_claim claim; /* see client_limits.c; guarded by mu */
     bool made;              /* the unread bytes are also charged to the client's memory */
 };
 

@@ -150,11 +150,11 @@ static bool copy_small(struct kfk_request *request, const struct sti_fetch *call
     }
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_fetch_row *row = call->rows[i];
-        uint64_t bytes = net_share_small_bytes(row->slices, row->slice_count);
+        uint64_t bytes = net_slices_small_bytes(row->slices, row->slice_count);
         if (bytes <= room || first) {
             first = first && row->slice_count == 0;
             room -= MIN(bytes, room);
-            net_share_copy_small(row->slices, row->slice_count, &request->arena);
+            net_slices_copy_small(row->slices, row->slice_count, &request->arena);
         } else {
             drop_records(row);
         }

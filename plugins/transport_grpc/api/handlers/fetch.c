@@ -166,7 +166,7 @@ struct gsv_fetch *gsv_fetch_new(struct gsv_rpc *rpc, uint32_t bytes_default,
 void gsv_fetch_limit(struct gsv_fetch *fetch)
 {
     const struct gsv_rpc *rpc = fetch->rpc;
-    uint64_t bytes = pool_grant(rpc->share.unread.account, fetch->max_bytes);
+    uint64_t bytes = pool_grant(rpc->claim.unread.account, fetch->max_bytes);
     /* The first two are charged to the client's memory. Any response may need some for copies. */
     if (fetch->decode || rpc->nested || pool_is_tight(rpc->arena.account)) {
         bytes = pool_grant(rpc->arena.account, bytes);
@@ -211,14 +211,14 @@ static int copy_small(struct gsv_fetch *fetch, uint64_t bytes, struct net_arena 
     const struct sti_fetch *call = &fetch->call;
     int rc = net_arena_check(&fetch->rpc->arena, bytes, err);
     for (uint32_t r = 0; rc == STI_OK && r < call->row_count; r++) {
-        net_share_copy_small(call->rows[r]->slices, call->rows[r]->slice_count, arena);
+        net_slices_copy_small(call->rows[r]->slices, call->rows[r]->slice_count, arena);
     }
     return rc;
 }
 
 int gsv_fetch_charge_files(struct gsv_fetch *fetch, struct net_arena *arena, struct sti_err *err)
 {
-    struct net_fetched size = net_unread_measure(fetch->rpc->share.unread.account, &fetch->call);
+    struct net_fetched size = net_unread_measure(fetch->rpc->claim.unread.account, &fetch->call);
     int rc = gsv_client_charge(fetch->rpc, size.file_bytes, fetch->call.max_bytes, true, err);
     return rc == STI_OK && size.copy_bytes > 0 ? copy_small(fetch, size.copy_bytes, arena, err)
                                                : rc;
@@ -240,7 +240,7 @@ static uint64_t decoded_max(struct gsv_fetch *fetch, uint64_t bytes)
 
 int gsv_fetch_charge(struct gsv_fetch *fetch, struct net_arena *arena, struct sti_err *err)
 {
-    struct net_fetched size = net_unread_measure(fetch->rpc->share.unread.account, &fetch->call);
+    struct net_fetched size = net_unread_measure(fetch->rpc->claim.unread.account, &fetch->call);
     uint64_t bytes = size.bytes + size.aborted_bytes;
     bytes = fetch->decode ? decoded_max(fetch, bytes) : MAX(bytes, size.file_bytes);
     int rc = bytes == 0
@@ -504,7 +504,7 @@ static int answer(struct gsv_rpc *rpc, struct gsv_fetch *fetch, struct sti_err *
                      : NULL;
     if (slices != NULL) {
         if (fetch->decode) {
-            gsv_client_reduce_charge(rpc, net_share_weight(slices, slice_count));
+            gsv_client_reduce_charge(rpc, net_slices_weight(slices, slice_count));
         }
         gsv_rpc_answer(rpc, slices, slice_count);
         return STI_OK;

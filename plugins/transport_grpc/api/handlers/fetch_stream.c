@@ -238,7 +238,7 @@ static int answer(struct gsv_fetch *fetch, struct gsv_fetch_message *message, bo
     gsv_fetch_out_free(updates, n);
     sti_fetch_release(&fetch->call);
     gsv_client_reduce_charge(fetch->rpc,
-                             slices == NULL ? 0 : net_share_weight(slices, slice_count));
+                             slices == NULL ? 0 : net_slices_weight(slices, slice_count));
     if (rc == STI_OK && *sent) { /* the next round may begin at once */
         rc = send_response(fetch, slices, slice_count);
     }

@@ -105,7 +105,7 @@ static int setup(void **state)
     fake_broker_topic(fb, "t", 1);
     test_host_provide(th, "broker", fake_broker_iface(), fb);
     assert_int_equal(gsv_new(test_host_for(th, "grpc"), &conf, &wire, &gsv, NULL), STI_OK);
-    gsv->shares.pools[NET_SHARE_WAITING].pool.limits.per_client = 0; /* every call may wait */
+    gsv->claims.pools[NET_CLAIM_WAITING].pool.limits.per_client = 0; /* every call may wait */
     assert_int_equal(gsv_start(gsv, NULL), STI_OK);
     return 0;
 }
@@ -298,7 +298,7 @@ static void test_waiting_logins_of_one_address_do_not_keep_out_another(void **st
     (void)state;
     gsv->auth = true;
     for (int i = 0; i < LIMIT; i++) {
-        net_share_pin(&watch("10.0.0.1:1", 1)->rpc.share, true); /* as a login that waits */
+        net_claim_pin(&watch("10.0.0.1:1", 1)->rpc.claim, true); /* as a login that waits */
     }
     assert_string_equal(watch("10.0.0.2:1", 2)->text, "");
     assert_non_null(strstr(calls[0].text, "THROTTLED"));
@@ -464,7 +464,7 @@ static void test_record_beyond_max_bytes_is_charged(void **state)
     assert_int_equal(atomic_load(&start("10.0.0.1:1", "Produce")->code), GSV_GRPC_OK);
     request_len = 0;
     ADD("\x18\x01\x30\x01\x2a\x03\x0a\x01t", 1); /* decode one byte */
-    assert_true(start("10.0.0.1:1", "Fetch")->rpc.share.unread.bytes > 100);
+    assert_true(start("10.0.0.1:1", "Fetch")->rpc.claim.unread.bytes > 100);
 }
 
 static void test_refused_raise_keeps_the_charge(void **state)
@@ -479,7 +479,7 @@ static void test_refused_raise_keeps_the_charge(void **state)
     assert_int_equal(gsv_client_charge(rpc, SHARE / 4, 0, true, &err), STI_OK);
     assert_int_equal(gsv_client_charge(rpc, SHARE / 3, 0, true, &err), STI_OK);
     assert_int_equal(gsv_client_charge(rpc, SHARE, 0, true, &err), STI_E_THROTTLED);
-    assert_int_equal(rpc->share.unread.bytes, SHARE / 3);
+    assert_int_equal(rpc->claim.unread.bytes, SHARE / 3);
     assert_int_equal(gsv_memory_bytes(gsv), before + SHARE / 3);
 }
 
@@ -589,7 +589,7 @@ static void test_files_of_a_waiting_fetch_are_charged(void **state)
     struct sti_fetch_row row = {.slices = {file}, .slice_count = 1}, *rows = &row;
     struct sti_err err;
     (void)state;
-    gsv->shares.pools[NET_SHARE_UNREAD].pool.limits.per_client = 4 << 16;
+    gsv->claims.pools[NET_CLAIM_UNREAD].pool.limits.per_client = 4 << 16;
     ADD("\x08\xe0\xa7\x12\x2a\x03\x0a\x01t", 1); /* wait for 300 s */
     for (int i = 0; i < 5; i++) {
         struct gsv_fetch fetch = {.rpc = &start("10.0.0.1:1", "Fetch")->rpc,
