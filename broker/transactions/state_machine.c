@@ -334,34 +334,66 @@ static int ended(struct txn_request *request, const struct txn *txn, enum sti_ou
                              "the transaction of %.120s is already committed", txn->id);
 }
 
-static int end(struct txn_shard *shard, struct txn_request *request, struct txn *txn)
+/* True for an END of the old protocol, which does not raise the epoch. */
+static bool keeps_epoch(const struct sti_transaction_call *call)
+{
+    return (call->transaction.flags & STI_TRANSACTION_EXPLICIT) != 0;
+}
+
+/* Answer the END of a producer that is not the current one. `txn` may be NULL. */
+static int end_of_old_epoch(struct txn_request *request, const struct txn *txn)
 {
     struct sti_transaction_call *call = request->call;
-    struct txn_producer producer = producer_of(call);
-    bool keeps_epoch = (call->transaction.flags & STI_TRANSACTION_EXPLICIT) != 0;
-    if (txn != NULL && is_same(txn->previous, producer) &&
-        txn->previous_outcome != STI_OUTCOME_NONE) {
+    bool is_previous = txn != NULL && is_same(txn->previous, producer_of(call));
+    if (is_previous && txn->previous_outcome != STI_OUTCOME_NONE) { /* a retry */
         return ended(request, txn, txn->previous_outcome);
     }
     /* After a timeout, Kafka's clients continue with an abort instead of an init. */
-    if (txn != NULL && is_same(txn->previous, producer) && !keeps_epoch && !call->commit &&
-        is_current(txn, txn->current)) {
+    if (is_previous && !keeps_epoch(call) && !call->commit && is_current(txn, txn->current)) {
         return give_current(call, txn);
     }
-    if (!is_current(txn, producer)) {
-        return refuse(txn, producer, &request->err);
-    }
-    bool open = txn->state == STI_TRANSACTION_OPEN;
-    if (!open && is_same(txn->writer, producer) && (keeps_epoch || call->commit)) {
+    return refuse(txn, producer_of(call), &request->err);
+}
+
+/* Answer an END that finds no open transaction, and changes nothing. */
+static int end_without_transaction(struct txn_request *request, const struct txn *txn)
+{
+    if (is_same(txn->writer, txn->current)) { /* a retry */
         return ended(request, txn, txn->outcome);
     }
-    if (!open && (keeps_epoch || call->commit)) {
-        return !call->commit
-                   ? give_current(call, txn)
-                   : sti_err_set(&request->err, STI_E_NO_TRANSACTION,
-                                 "transactional id %.120s has no open transaction", txn->id);
+    return !request->call->commit
+               ? give_current(request->call, txn)
+               : sti_err_set(&request->err, STI_E_NO_TRANSACTION,
+                             "transactional id %.120s has no open transaction", txn->id);
+}
+
+/* Decide the open transaction, if there is one. In the new protocol, also raise the epoch. */
+static int end_now(struct txn_shard *shard, struct txn_request *request, struct txn *txn)
+{
+    bool commit = request->call->commit && !has_loss(shard, txn);
+    enum sti_outcome outcome = commit ? STI_OUTCOME_COMMIT : STI_OUTCOME_ABORT;
+    if (commit != request->call->commit) {
+        log_abort(shard, txn, "a partition may have lost records of the transaction");
     }
-    if (keeps_epoch &&
+    if (txn->state == STI_TRANSACTION_OPEN) {
+        decide(shard, txn, commit);
+    }
+    if (!keeps_epoch(request->call)) { /* this fences batches that are in flight */
+        raise_epoch(shard, txn, outcome);
+    }
+    return ended(request, txn, outcome);
+}
+
+static int end(struct txn_shard *shard, struct txn_request *request, struct txn *txn)
+{
+    struct sti_transaction_call *call = request->call;
+    if (!is_current(txn, producer_of(call))) {
+        return end_of_old_epoch(request, txn);
+    }
+    if (txn->state != STI_TRANSACTION_OPEN && (keeps_epoch(call) || call->commit)) {
+        return end_without_transaction(request, txn);
+    }
+    if (keeps_epoch(call) &&
         !brk_caller_admit(&txn->caller, call->request, sti_now_us(shard->broker->host))) {
         request->leader = shard->broker->host->node->node_id;
         return sti_err_set(
@@ -371,21 +403,10 @@ static int end(struct txn_shard *shard, struct txn_request *request, struct txn 
     if (txn_is_ending(txn)) { /* its markers would wait for each new epoch to be stored */
         return block(&txn->blocked, request);
     }
-    if (!keeps_epoch && needs_id(txn) && !txn_has_id(shard)) {
+    if (!keeps_epoch(call) && needs_id(txn) && !txn_has_id(shard)) {
         return block(&shard->needy, request);
     }
-    bool commit = call->commit && !has_loss(shard, txn);
-    if (commit != call->commit) {
-        log_abort(shard, txn, "a partition may have lost records of the transaction");
-    }
-    if (open) {
-        decide(shard, txn, commit);
-    }
-    enum sti_outcome outcome = commit ? STI_OUTCOME_COMMIT : STI_OUTCOME_ABORT;
-    if (!keeps_epoch) { /* also without a transaction, to fence batches that are in flight */
-        raise_epoch(shard, txn, outcome);
-    }
-    return ended(request, txn, outcome);
+    return end_now(shard, request, txn);
 }
 
 /* ---- operators ------------------------------------------------------------------------------- */

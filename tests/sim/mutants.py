@@ -183,7 +183,7 @@ MUTANTS = [
     # A commit is refused if a partition has lost records.
     (82, RULES, "!has_loss(shard, txn);", "(MUTANT(82) || !has_loss(shard, txn));"),
     # In the old protocol, an END on another connection must be repeated.
-    (83, RULES, "if (keeps_epoch && !brk_caller_admit(", "if (keeps_epoch && !MUTANT(83) && !brk_caller_admit("),
+    (83, RULES, "if (keeps_epoch(call) && !brk_caller_admit(", "if (keeps_epoch(call) && !MUTANT(83) && !brk_caller_admit("),
     # An aborted transaction is listed before its marker can be read. Here it is listed with the next batch.
     (84, STABLE, "int64_t end = collect(&part->transactions.log.aborted, MAX(from, since), to, out);",
      "struct txlog_spans listed = part->transactions.log.aborted;"
