@@ -269,14 +269,6 @@ int grp_admit_commit(struct grp_shard *shard, struct sti_group_call *call, struc
     return rc;
 }
 
-bool grp_may_split(struct broker *broker)
-{
-    const struct cat_image *image = cat_get(broker->catalog);
-    bool may = cat_level_finalized(image, CAT_LEVEL_SPLIT_GROUPS);
-    cat_unref(image);
-    return may;
-}
-
 int grp_admit_member_write(const struct grp_group *group, size_t len, uint32_t *retry_after_ms,
                            struct sti_err *err)
 {
@@ -293,25 +285,6 @@ int grp_admit_member_write(const struct grp_group *group, size_t len, uint32_t *
     *retry_after_ms = RETRY_MS;
     return sti_err_set(err, STI_E_THROTTLED,
                        "group %s is storing the changes of other members; try again", group->name);
-}
-
-/* Check that the next write of the group stays small enough with a subscription of `len` bytes. */
-static int check_write_len(struct broker *broker, const struct grp_group *group,
-                           const struct grp_member *member, size_t len, struct sti_group_poll *call,
-                           struct sti_err *err)
-{
-    size_t all = len;
-    for (uint32_t i = 0; !group->split && i < group->member_count; i++) {
-        all += group->members[i] == member ? 0 : group->members[i]->subscription->len;
-    }
-    if (all > GRP_WRITE_MAX && (member == NULL || len > member->subscription->len) &&
-        (len > GRP_WRITE_MAX || !grp_may_split(broker))) {
-        return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
-                           "the members of group %s subscribe to too many topics by name: use a "
-                           "pattern",
-                           group->name);
-    }
-    return grp_admit_member_write(group, len, &call->retry_after_ms, err);
 }
 
 /* What a member will cost with the subscription of a poll, whose names take `len` bytes. Its
@@ -356,8 +329,12 @@ int grp_admit_poll(struct grp_shard *shard, struct grp_group *group, struct sti_
     }
     size_t len = grp_topics_len(call->topics, call->topic_count);
     int rc = member == NULL ? check_member_count(broker, group, payer, err) : STI_OK;
+    if (rc == STI_OK && len > GRP_WRITE_MAX) {
+        rc = sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
+                         "a member of group %s names too many topics: use a pattern", group->name);
+    }
     if (rc == STI_OK) {
-        rc = check_write_len(broker, group, member, len, call, err);
+        rc = grp_admit_member_write(group, len, &call->retry_after_ms, err);
     }
     if (rc == STI_OK) {
         rc = grp_check_room(member == NULL ? NULL : &member->charge, payer,

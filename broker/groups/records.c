@@ -250,11 +250,10 @@ int grp_write_tombstone(struct sti_batch_builder *builder, const struct grp_grou
     return w.rc;
 }
 
-static void write_header(struct writing *w, const struct holdings *h)
+static void write_header(struct writing *w)
 {
     const struct grp_group *group = w->group;
     struct buffer *value = &w->value;
-    uint32_t count = group->split ? 0 : group->member_count;
     buffer_put16(value, GROUP_VERSION);
     if (group->classic != NULL) {
         grp_classic_encode(value, group);
@@ -266,25 +265,10 @@ static void write_header(struct writing *w, const struct holdings *h)
     put_text(value, NULL);
     put_text(value, NULL);
     buffer_put64(value, (uint64_t)group->active_ms);
-    buffer_put32(value, count);
-    for (uint32_t i = 0; i < count; i++) {
-        const struct grp_member *member = group->members[i];
-        put_text(value, member->id);
-        put_text(value, member->instance_id[0] == '\0' ? NULL : member->instance_id);
-        put_text(value, member->client_id);
-        put_text(value, member->host);
-        buffer_put32(value, member->rebalance_ms);
-        buffer_put32(value, member->session_ms);
-        put_subscription(value, member->subscription, &member->charge);
-        put_assignment(value, h, member);
-    }
-    if (group->split) {
-        buffer_put32(value, 0);
-    } else {
-        put_past(value, group);
-    }
+    buffer_put32(value, 0); /* members and past subscriptions have their own records */
+    buffer_put32(value, 0);
     put_text(value, grp_owner(&group->charge));
-    buffer_put8(value, group->split);
+    buffer_put8(value, 1); /* split */
     write_part(w, KEY_GROUP, NULL);
 }
 
@@ -319,9 +303,9 @@ static void write_member(struct writing *w, const struct holdings *h,
     }
 }
 
-void grp_split(struct grp_group *group)
+/* Have all parts written if the group is new, or was loaded from a single record. */
+static void split(struct grp_group *group)
 {
-    STI_ASSERT(group->epoch > group->stored_epoch);
     for (uint32_t i = 0; group->classic == NULL && i < group->member_count; i++) {
         group->members[i]->join_epoch = group->epoch;
     }
@@ -329,8 +313,8 @@ void grp_split(struct grp_group *group)
     group->split = true;
 }
 
-int grp_write_group(struct sti_batch_builder *builder, const struct grp_group *group,
-                    int64_t now_ms, struct sti_err *err)
+int grp_write_group(struct sti_batch_builder *builder, struct grp_group *group, int64_t now_ms,
+                    struct sti_err *err)
 {
     struct writing w = {.builder = builder, .group = group, .now_ms = now_ms, .err = err};
     struct holdings h;
@@ -338,14 +322,16 @@ int grp_write_group(struct sti_batch_builder *builder, const struct grp_group *g
         free(h.first);
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
-    write_header(&w, &h);
-    if (group->split) {
-        write_removed(&w); /* first, because a static member may be back under the same key */
+    if (!group->split) {
+        STI_ASSERT(group->epoch > group->stored_epoch);
+        split(group);
     }
-    for (uint32_t i = 0; group->split && group->classic == NULL && i < group->member_count; i++) {
+    write_header(&w);
+    write_removed(&w); /* first, because a static member may be back under the same key */
+    for (uint32_t i = 0; group->classic == NULL && i < group->member_count; i++) {
         write_member(&w, &h, group->members[i]);
     }
-    if (group->split && group->past_epoch > group->stored_epoch) {
+    if (group->past_epoch > group->stored_epoch) {
         buffer_put16(&w.value, PART_VERSION);
         put_past(&w.value, group);
         write_part(&w, KEY_PAST, NULL);

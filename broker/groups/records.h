@@ -14,7 +14,7 @@
  *     member          str id, str instance id or null, str client id, str host,
  *                     int32 rebalance timeout, int32 session timeout, subscription, assignment
  *
- * From feature level 3 on, a group is split: its record has no members and no past subscriptions.
+ * A group is written *split*: its record has no members and no past subscriptions.
  * These have their own records, and only those that have changed are written:
  *
  *     member   key    int16 1000, str group, str instance id, str id ("" for a static member)
@@ -47,7 +47,7 @@
  * A commit in a transaction is a transactional batch with only its offsets.
  *
  * A record without a value is a tombstone. The reader accepts offset values of versions 0 to 4,
- * and skips records of other kinds. Older records have no owners, and are not split.
+ * and skips records of other kinds. Those of version 0.1 have no owners, and are not split.
  */
 #ifndef STREAMIT_BROKER_GROUPS_RECORDS_H
 #define STREAMIT_BROKER_GROUPS_RECORDS_H
@@ -64,12 +64,10 @@
 int grp_write_offset(struct sti_batch_builder *builder, const char *name,
                      const struct grp_group *group, const struct sti_group_row *row,
                      const struct grp_charge *staged, int64_t now_ms, struct sti_err *err);
-/* Split a group from now on. Its epoch must not be stored yet. */
-void grp_split(struct grp_group *group);
-/* Append the record of a group, and those of its parts that are not stored yet.
+/* Append the record of a group that has changed, and those of its parts that are not stored yet.
  * @return as grp_write_offset */
-int grp_write_group(struct sti_batch_builder *builder, const struct grp_group *group,
-                    int64_t now_ms, struct sti_err *err);
+int grp_write_group(struct sti_batch_builder *builder, struct grp_group *group, int64_t now_ms,
+                    struct sti_err *err);
 /* Append the tombstones of a group without members. @return as grp_write_offset */
 int grp_write_tombstone(struct sti_batch_builder *builder, const struct grp_group *group,
                         int64_t now_ms, struct sti_err *err);

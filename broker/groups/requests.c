@@ -714,8 +714,13 @@ static void call_run(struct sti_task *task)
 /* False if older nodes would take the record of this offset for corrupt, and drop it. */
 static bool is_storable(struct broker *broker, const struct sti_group_row *row)
 {
-    return row->metadata == NULL || memchr(row->metadata, 0, row->metadata_len) == NULL ||
-           grp_may_split(broker);
+    if (row->metadata == NULL || memchr(row->metadata, 0, row->metadata_len) == NULL) {
+        return true;
+    }
+    const struct cat_image *image = cat_get(broker->catalog);
+    bool storable = cat_level_finalized(image, CAT_LEVEL_SPLIT_GROUPS);
+    cat_unref(image);
+    return storable;
 }
 
 /* Check the offset and the metadata of a row of a commit. */

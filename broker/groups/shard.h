@@ -251,8 +251,6 @@ int grp_admit_commit(struct grp_shard *shard, struct sti_group_call *call, struc
  * @return STI_OK, STI_E_THROTTLED, STI_E_UNAVAILABLE @thread any */
 int grp_admit_query(struct broker *broker, const struct sti_request *request, size_t bytes,
                     struct grp_charge *charge, uint32_t *retry_after_ms, struct sti_err *err);
-/* True if the cluster's feature level allows split groups (records.h). */
-bool grp_may_split(struct broker *broker);
 /* Check that the caller is within its produce quota, and its limits for a full disk and a long log.
  * @return STI_OK, STI_E_THROTTLED */
 int grp_quota_check(struct grp_shard *shard, const struct sti_request *request,

@@ -287,9 +287,6 @@ static int write_group(struct grp_shard *shard, struct grp_group *group, int64_t
     if (group->cause != NULL) {
         paid += grp_unstored_len(group); /* each poll has paid for its subscription */
     }
-    if (!group->split && grp_may_split(shard->broker)) {
-        grp_split(group);
-    }
     int rc = grp_write_group(shard->base.writer.builder, group, now_ms, err);
     size_t len = sti_batch_builder_len(shard->base.writer.builder);
     if (group->sent_epoch != group->epoch && len > paid) { /* a repeated write is free */

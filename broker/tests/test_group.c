@@ -7,8 +7,8 @@
  *   - no two members read the same partition;
  *   - a member may commit its own partitions, and none that another member reads.
  *
- * The group is split at a random step, and a replay skips records as a compaction would. It must
- * give the stored members, partitions and owners.
+ * A replay skips records as a compaction would. It must give the stored members, partitions and
+ * owners.
  *
  * After the faults stop, every partition must have exactly one reader.
  */
@@ -40,7 +40,6 @@ struct client {
 struct world {
     struct resource_pool pool;
     struct pool_account *owners[2];
-    bool splits;
     struct grp_table table;
     struct client clients[CLIENTS];
     int32_t counts[TOPICS];
@@ -160,10 +159,10 @@ static void check_replay(struct world *w, const struct grp_group *group)
 
 static void group_store(struct world *w, struct grp_group *group)
 {
-    struct sti_batch_builder *builder = batch_begin();
-    if (w->splits && !group->split && group->epoch > group->stored_epoch) {
-        grp_split(group);
+    if (group->epoch == 0) {
+        return;
     }
+    struct sti_batch_builder *builder = batch_begin();
     assert_int_equal(grp_write_group(builder, group, 1, NULL), STI_OK);
     batch_store(w, builder);
     grp_set_stored(group, group->epoch);
@@ -367,7 +366,6 @@ static void history(uint64_t seed, bool verbose)
     w->table.pool = &w->pool;
     w->owners[0] = pool_open(&w->pool, "User:a");
     w->owners[1] = pool_open(&w->pool, "User:b");
-    uint32_t split_step = any(w, STEPS);
     for (int k = 0; k < CLIENTS; k++) {
         struct client *c = &w->clients[k];
         c->fixed = k % 2 == 0;
@@ -379,7 +377,7 @@ static void history(uint64_t seed, bool verbose)
         w->counts[t] = 1 + (int32_t)any(w, PARTITIONS);
     }
     for (int i = 0; i < STEPS; i++) {
-        w->splits = ++w->now_us > split_step;
+        w->now_us++;
         step(w);
         check(w);
     }
@@ -588,6 +586,39 @@ static void a_load_takes_partitions_in_any_order(void **state)
     sti_batch_builder_free(builder);
 }
 
+static void a_group_in_one_record_is_read_and_then_written_in_parts(void **state)
+{
+    static const char key[] = "\0\2\0\1g";
+    static const char value[] =
+        "\0\3\0\10streamit\0\0\0\7\377\377\377\377\0\0\0\0\0\0\0\1" /* epoch 7 */
+        "\0\0\0\1\0\1m\377\377\0\1c\0\1h\0\0\0\12\0\0\0\12"         /* one member */
+        "\0\0\0\25\0\0\0\0\0\1\0\1t\0\0\0\10\0\0\0\0\0\0\0\1"       /* it subscribes to t */
+        "\0\0\0\63\0\0\0\0\0\1\0\1t\0\0\0\1\0\0\0\2"                /* it has partition 2 */
+        "\0\0\0\36\0\1\0\0\0\7the id of topic \0\0\0\7\0\0\0\0"
+        "\0\0\0\0";
+    static struct world w;
+    (void)state;
+    struct sti_batch_builder *builder = batch_begin();
+    assert_int_equal(sti_batch_builder_append(builder, 1, key, sizeof key - 1, value,
+                                              sizeof value - 1, NULL, 0, NULL),
+                     STI_OK);
+    batch_store(&w, builder);
+    for (int round = 0; round < 8; round++) {
+        log_read(&w, &w.table);
+        struct grp_group *group = group_of(&w);
+        assert_true(group->split == (round > 0) && group->member_count == 1);
+        assert_string_equal(grp_find_topic(group, "t")->partitions[2].assignee->id, "m");
+        assert_int_equal(grp_raise_epoch(group), 8 + round);
+        builder = batch_begin();
+        assert_int_equal(grp_write_group(builder, group, 1, NULL), STI_OK);
+        batch_store(&w, builder);
+        grp_clear(&w.table);
+    }
+    while (w.logged > 0) {
+        free(w.log[--w.logged]);
+    }
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -597,6 +628,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(patterns_match_topic_names),
         cmocka_unit_test(patterns_match_like_fnmatch_and_read_a_name_once),
         cmocka_unit_test(chosen_names_do_not_collide_and_groups_keep_their_order),
+        cmocka_unit_test(a_group_in_one_record_is_read_and_then_written_in_parts),
         cmocka_unit_test(a_thousand_members_of_a_thousand_topics_fit_into_the_default_share),
         cmocka_unit_test(a_past_subscription_pays_for_its_memory),
     };

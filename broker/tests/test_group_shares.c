@@ -559,14 +559,13 @@ static void rewrite(struct sti_group_poll *call)
     assert_int_equal(call->status, STI_OK);
     w->before_commit += flag_get(&w->commit.done) == 0;
     if (++w->count < 4) {
-        group->members[0]->epoch = ++group->epoch;
+        group->members[0]->epoch = group->members[0]->join_epoch = ++group->epoch;
         group->members[0]->poll = call;
         grp_mark_dirty(w->shard, group);
     }
     flag_raise(&w->reader.done);
 }
 
-/* At the first feature level, each change writes the whole group. */
 static void a_large_group_that_keeps_changing_lets_commits_pass(void **state)
 {
     enum { NAMES = 5000 };
@@ -831,7 +830,6 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(a_client_at_its_share_adds_nothing_and_can_free_state),
-        TEST_FIRST_LEVEL(a_client_at_its_share_adds_nothing_and_can_free_state),
         TEST(new_partitions_do_not_take_a_member_beyond_its_share),
         TEST(one_client_cannot_use_up_the_groups_or_members),
         TEST(the_offsets_topic_is_created_beyond_the_limits),
@@ -852,10 +850,10 @@ int main(void)
         TEST(only_one_load_at_a_time_exceeds_the_limit),
         TEST(clients_share_the_series_of_lag_and_only_a_large_one_waits),
         TEST(tombstones_count_while_they_wait),
-        TEST_FIRST_LEVEL(owners_take_turns_and_a_group_keeps_its_order),
+        TEST(owners_take_turns_and_a_group_keeps_its_order),
         TEST(a_large_shard_pauses_between_searches_for_cancelled_polls),
         TEST(a_client_with_many_queued_commits_is_throttled),
-        TEST_FIRST_LEVEL(a_large_group_that_keeps_changing_lets_commits_pass),
+        TEST(a_large_group_that_keeps_changing_lets_commits_pass),
         TEST(a_poll_with_many_topics_leaves_the_callers_thread),
         TEST(a_commit_with_many_rows_leaves_the_callers_thread),
     };

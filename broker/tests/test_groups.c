@@ -959,7 +959,6 @@ int main(void)
         TEST(the_offsets_of_a_topic_that_was_left_are_deleted),
         TEST(a_group_starts_while_a_partition_has_no_leader),
         TEST(a_group_starts_its_epochs_again_before_they_overflow),
-        TEST_FIRST_LEVEL(a_group_starts_its_epochs_again_before_they_overflow),
         TEST(a_repeated_listing_does_not_check_hidden_groups),
         TEST(a_lookup_of_start_offsets_needs_query_memory),
         TEST(a_read_of_offsets_repeats_little_metadata),
@@ -968,8 +967,6 @@ int main(void)
         TEST(joins_wait_while_many_removals_are_not_stored),
         TEST(a_hundred_members_settle),
         TEST_FIRST_LEVEL(one_member_reads_everything_and_a_restart_keeps_its_offsets),
-        TEST_FIRST_LEVEL(the_members_of_a_group_subscribe_to_a_limited_number_of_topics),
-        TEST_FIRST_LEVEL(a_group_skips_nothing_while_it_has_no_members),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -43,7 +43,15 @@ static void read_input(struct grp_table *table, const uint8_t *data, size_t len)
         free(value);
     }
     GRP_FOR_EACH (group, table) {
-        group->split = false; /* as write_table does; the end of a load then drops an empty group */
+        /* Two members with one instance id would get the same key. No coordinator admits them. */
+        for (uint32_t i = group->member_count; group->classic == NULL && i > 0; i--) {
+            struct grp_member *member = group->members[i - 1];
+            if (member->instance_id[0] != '\0' &&
+                grp_find_instance(group, member->instance_id) != member) {
+                grp_remove_member(group, member);
+            }
+        }
+        grp_set_stored(group, INT32_MAX);
     }
     FUZZ_EXPECT(grp_read_end(table, NULL) == STI_OK);
 }
@@ -69,8 +77,8 @@ static void write_table(const struct grp_table *table, struct sti_batch_builder 
                 }
             }
         }
-        /* The whole group is written as one record, which keeps the order of its members. */
-        group->split = false;
+        group->split = false; /* all parts are written */
+        group->stored_epoch = -1;
         FUZZ_EXPECT(grp_write_group(builder, group, 1, NULL) == STI_OK);
     }
 }
