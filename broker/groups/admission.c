@@ -462,7 +462,7 @@ void grp_spend(struct grp_shard *shard, const struct grp_charge *payer, uint64_t
 bool grp_is_large(const struct grp_group *group)
 {
     uint64_t partitions = 0;
-    if (group->classic != NULL || group->member_count == 0) {
+    if (group->kind != GRP_SERVER_DRIVEN || group->member_count == 0) {
         return false;
     }
     for (uint32_t t = 0; t < group->topic_count; t++) {

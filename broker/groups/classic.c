@@ -26,6 +26,7 @@ bool grp_classic_begin(struct grp_group *group)
         }
         grp_charge_set(&group->charge, group->charge.account,
                        group->charge.bytes + GRP_CLASSIC_BYTES);
+        group->kind = GRP_CLASSIC;
         grp_classic_set_phase(group, GRP_EMPTY, 0);
     }
     return true;

@@ -4,7 +4,7 @@
  *     EMPTY --join--> JOINING --all have joined--> SYNCING --the leader's sync--> STABLE
  *                        ^--- a member joins, changes or is removed ---'------------'
  *
- * A classic group is a grp_group whose `classic` is set; its members are grp_members without a
+ * A classic group is a grp_group of kind GRP_CLASSIC; its members are grp_members without a
  * subscription. So offsets, lag, expiry and owners work as in every other group.
  *
  * The generation is not the group epoch. The epoch grows only when the group must be stored: with

@@ -48,7 +48,7 @@ static void call_end(struct grp_shard *shard, struct grp_member *member, int sta
 void grp_classic_fail(struct grp_shard *shard, struct grp_member *member, int32_t leader,
                       const struct sti_err *err)
 {
-    if (member->classic != NULL && member->classic->call != NULL) {
+    if (member->classic->call != NULL) {
         member->classic->call->leader_hint = leader;
         call_end(shard, member, err->code, err);
     }
@@ -122,11 +122,11 @@ static bool awaits_write(const struct grp_group *group, const struct grp_member 
                : classic->phase == GRP_STABLE && !grp_classic_is_stable(group);
 }
 
-void grp_classic_notify(struct grp_shard *shard, struct grp_group *group)
+static void notify(struct grp_shard *shard, struct grp_group *group)
 {
     const struct grp_classic *classic = group->classic;
     struct sti_err err;
-    for (uint32_t i = 0; classic != NULL && i < group->member_count; i++) {
+    for (uint32_t i = 0; i < group->member_count; i++) {
         struct grp_member *member = group->members[i];
         const struct sti_group_classic *call = member->classic->call;
         if (call == NULL) {
@@ -171,11 +171,11 @@ void grp_classic_advance(struct grp_shard *shard, struct grp_group *group)
             grp_classic_next_generation(group, now);
         }
     }
-    grp_classic_notify(shard, group);
+    notify(shard, group);
     coordinator_schedule(&shard->base, phase_due(group->classic, now));
 }
 
-void grp_classic_restart(struct grp_group *group, uint64_t now)
+static void restart_deadlines(struct grp_group *group, uint64_t now)
 {
     uint32_t longest_ms = 0;
     for (uint32_t i = 0; i < group->member_count; i++) {
@@ -203,14 +203,14 @@ static uint64_t expire_pending(struct grp_group *group, uint64_t now)
     return due;
 }
 
-uint64_t grp_classic_tick(struct grp_shard *shard, struct grp_group *group, uint64_t now,
-                          const struct sti_err *not_serving)
+static uint64_t tick(struct grp_shard *shard, struct grp_group *group, uint64_t now,
+                     const struct sti_err *not_serving)
 {
     struct grp_classic *classic = group->classic;
     struct sti_err not_stored;
     uint64_t due = expire_pending(group, now);
     if (not_serving != NULL) {
-        grp_classic_restart(group, now);
+        restart_deadlines(group, now);
     }
     bool sync_is_over = classic->phase != GRP_JOINING && classic->phase_due_us <= now;
     if (sync_is_over) {
@@ -239,8 +239,8 @@ uint64_t grp_classic_tick(struct grp_shard *shard, struct grp_group *group, uint
     return due;
 }
 
-void grp_classic_end_cancelled(struct grp_shard *shard, struct grp_group *group,
-                               const struct sti_err *err)
+static void end_cancelled(struct grp_shard *shard, struct grp_group *group,
+                          const struct sti_err *err)
 {
     for (uint32_t i = group->member_count, removed = 0; i > 0; i--) {
         struct grp_member *member = group->members[i - 1];
@@ -336,11 +336,13 @@ static void note_member(struct grp_shard *shard, struct grp_group *group, struct
     grp_spend(shard, &group->classic->charge, steps);
 }
 
-bool grp_classic_refresh(struct grp_shard *shard, struct grp_group *group,
-                         const struct cat_image *image)
+/* Set `subscribed` and the assignees from the bytes of the members. */
+static bool refresh(struct grp_shard *shard, struct grp_group *group, const struct cat_image *image,
+                    enum grp_refresh *left)
 {
     struct grp_classic *classic = group->classic;
     bool consumes = strcmp(classic->protocol_type, GRP_CONSUMER_TYPE) == 0;
+    *left = GRP_REFRESH_DONE;
     if (classic->phase == GRP_JOINING) {
         group->stale = false;
         return true;
@@ -359,6 +361,7 @@ bool grp_classic_refresh(struct grp_shard *shard, struct grp_group *group,
     for (; consumes && classic->parsed_count < group->member_count; classic->parsed_count++) {
         struct grp_member *member = group->members[classic->parsed_count];
         if (grp_slice_is_over(shard)) {
+            *left = GRP_REFRESH_UNFINISHED;
             return false;
         }
         note_member(shard, group, member, image);
@@ -366,3 +369,38 @@ bool grp_classic_refresh(struct grp_shard *shard, struct grp_group *group,
     group->stale = false;
     return true;
 }
+
+static void describe(const struct grp_group *group, struct sti_group_info *info)
+{
+    info->state = grp_classic_is_stable(group) ? STI_GROUP_STABLE : STI_GROUP_REBALANCING;
+    info->epoch = group->classic->generation;
+    info->kind = STI_GROUP_CLASSIC;
+    info->joining = group->classic->phase == GRP_JOINING;
+    info->protocol_type = group->classic->protocol_type;
+    info->protocol = group->classic->protocol;
+}
+
+static void describe_member(const struct grp_group *group, const struct grp_member *member,
+                            struct sti_group_member *info)
+{
+    const struct sti_classic_entry *metadata =
+        grp_classic_metadata(member, group->classic->protocol);
+    info->epoch = group->classic->generation;
+    if (metadata != NULL && grp_classic_is_stable(group)) {
+        info->metadata = metadata->data;
+        info->metadata_len = metadata->len;
+        info->assignment = member->classic->assignment;
+        info->assignment_len = member->classic->assignment_len;
+    }
+}
+
+const struct grp_kind grp_classic_kind = {.loaded = restart_deadlines,
+                                          .tick = tick,
+                                          .end_cancelled = end_cancelled,
+                                          .refresh = refresh,
+                                          .advance = grp_classic_advance,
+                                          .notify = notify,
+                                          .fail_member = grp_classic_fail,
+                                          .remove_member = grp_classic_remove,
+                                          .describe = describe,
+                                          .describe_member = describe_member};

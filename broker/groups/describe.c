@@ -23,59 +23,19 @@ enum {
     VIEW_US = 1000000          /* a reload can also grant rights, and changes no version */
 };
 
-static int32_t state_of(const struct grp_group *group)
-{
-    if (group->classic != NULL && group->member_count > 0) {
-        return grp_classic_is_stable(group) ? STI_GROUP_STABLE : STI_GROUP_REBALANCING;
-    }
-    return group->member_count == 0            ? STI_GROUP_EMPTY
-           : grp_is_stalled(group)             ? STI_GROUP_STALLED
-           : group->moving > 0 || group->stale ? STI_GROUP_REBALANCING
-                                               : STI_GROUP_STABLE;
-}
-
 /* What a listing shows of a group. The strings are borrowed. */
-static struct sti_group_info info_of(const struct grp_group *group, uint64_t now_us)
+static struct sti_group_info info_of(const struct grp_shard *shard, const struct grp_group *group,
+                                     uint64_t now_us)
 {
-    const struct grp_classic *classic = group->classic;
-    return (struct sti_group_info){
-        .struct_size = sizeof(struct sti_group_info),
-        .state = state_of(group),
-        .epoch = classic == NULL ? group->epoch : classic->generation,
-        .member_count = group->member_count,
-        .name = group->name,
-        .keeps_rebalancing = grp_churn_is_high(&group->churn, now_us),
-        .member_waits = group->waiter_logged_us != 0 &&
-                        now_us < group->waiter_logged_us + 2 * (uint64_t)GRP_WAITER_LOG_US,
-        .kind = classic != NULL || group->epoch == 0 ? STI_GROUP_CLASSIC : STI_GROUP_SERVER_DRIVEN,
-        .joining = classic != NULL && classic->phase == GRP_JOINING,
-        .protocol_type = classic == NULL ? "" : classic->protocol_type,
-        .protocol = classic == NULL ? "" : classic->protocol};
-}
-
-static struct sti_group_member member_of(const struct grp_group *group,
-                                         const struct grp_member *member)
-{
-    struct sti_group_member info = {.struct_size = sizeof info,
-                                    .epoch = member->epoch,
-                                    .id = member->id,
-                                    .instance_id = member->instance_id,
-                                    .client_id = member->client_id,
-                                    .host = member->host};
-    if (group->classic == NULL) {
-        info.regex = grp_regex_of(member->subscription);
-        info.rack = member->rack;
-        return info;
-    }
-    const struct sti_classic_entry *metadata =
-        grp_classic_metadata(member, group->classic->protocol);
-    info.epoch = group->classic->generation;
-    if (metadata != NULL && grp_classic_is_stable(group)) {
-        info.metadata = metadata->data;
-        info.metadata_len = metadata->len;
-        info.assignment = member->classic->assignment;
-        info.assignment_len = member->classic->assignment_len;
-    }
+    struct sti_group_info info = {.struct_size = sizeof info,
+                                  .member_count = group->member_count,
+                                  .name = group->name,
+                                  .keeps_rebalancing = grp_churn_is_high(&group->churn, now_us),
+                                  .member_waits = group->waiter_logged_us != 0 &&
+                                                  now_us < group->waiter_logged_us +
+                                                               2 * (uint64_t)GRP_WAITER_LOG_US};
+    shard->kinds[group->kind]->describe(group, &info);
+    info.state = group->member_count == 0 ? STI_GROUP_EMPTY : info.state;
     return info;
 }
 
@@ -158,7 +118,8 @@ static bool is_repeated(const struct grp_group *group, uint32_t i)
 static size_t subscribed_count(const struct grp_group *group)
 {
     size_t count = 0;
-    for (uint32_t i = 0; group != NULL && group->classic == NULL && i < group->member_count; i++) {
+    for (uint32_t i = 0;
+         group != NULL && group->kind == GRP_SERVER_DRIVEN && i < group->member_count; i++) {
         count += is_repeated(group, i) ? 0 : group->members[i]->subscription->topic_count;
     }
     return count;
@@ -170,7 +131,7 @@ static void subscriptions_fill(struct broker *broker, const struct sti_request *
                                const struct grp_group *group, struct sti_group_member *infos,
                                const char **names)
 {
-    for (uint32_t i = 0; group->classic == NULL && i < group->member_count; i++) {
+    for (uint32_t i = 0; group->kind == GRP_SERVER_DRIVEN && i < group->member_count; i++) {
         const struct grp_subscription *s = group->members[i]->subscription;
         if (is_repeated(group, i)) {
             infos[i].topics = infos[i - 1].topics;
@@ -261,12 +222,18 @@ static void describe_resolved(struct grp_offset_query *query)
         const struct sti_group_row **row_ptrs = (void *)(rows + query->count + 1);
         const struct sti_group_member **member_ptrs = (void *)(infos + members + 1);
         for (uint32_t i = 0; i < members; i++) {
-            infos[i] = member_of(group, group->members[i]);
+            const struct grp_member *member = group->members[i];
+            infos[i] = (struct sti_group_member){.struct_size = sizeof *infos,
+                                                 .id = member->id,
+                                                 .instance_id = member->instance_id,
+                                                 .client_id = member->client_id,
+                                                 .host = member->host};
+            shard->kinds[group->kind]->describe_member(group, member, &infos[i]);
             member_ptrs[i] = &infos[i];
         }
         subscriptions_fill(shard->broker, call->request, group, infos, names);
         uint64_t now_us = sti_now_us(shard->broker->host);
-        struct sti_group_info info = info_of(group, now_us);
+        struct sti_group_info info = info_of(shard, group, now_us);
         struct causes causes = {.count = 0};
         causes_fill(query, group, now_us, &causes, &info);
         info.row_count = rows_fill(query, group, rows, row_ptrs);
@@ -293,7 +260,7 @@ void grp_describe(struct grp_shard *shard, struct sti_group_call *call)
     size_t rows = 0, text = 0;
     /* Kafka's description of a classic group has no rows, so it need not wait for leaders. */
     bool with_rows =
-        group != NULL && (group->classic == NULL || (call->flags & STI_GROUP_KAFKA) == 0);
+        group != NULL && (group->kind != GRP_CLASSIC || (call->flags & STI_GROUP_KAFKA) == 0);
     for (uint32_t t = 0; with_rows && t < group->topic_count; t++) {
         rows += (size_t)group->topics[t]->count;
         text += strlen(group->topics[t]->name) + 1;
@@ -409,10 +376,10 @@ static bool lag_fill(const struct listing *list, const struct grp_group *group,
 static void list_add(struct listing *list, const struct grp_group *group)
 {
     if (list->status != STI_OK ||
-        (group->epoch == 0 && group->topic_count == 0 && group->classic == NULL)) {
+        (group->epoch == 0 && group->topic_count == 0 && group->kind == GRP_SERVER_DRIVEN)) {
         return;
     }
-    struct sti_group_info info = info_of(group, sti_now_us(list->broker->host));
+    struct sti_group_info info = info_of(list->shard, group, sti_now_us(list->broker->host));
     if ((list->call->flags & STI_GROUP_WITH_LAG) != 0 && !lag_fill(list, group, &info)) {
         return;
     }

@@ -157,6 +157,7 @@ void grp_classic_end(struct grp_group *group)
     grp_charge_set(&group->charge, group->charge.account, group->charge.bytes - GRP_CLASSIC_BYTES);
     free(classic);
     group->classic = NULL;
+    group->kind = GRP_SERVER_DRIVEN;
 }
 
 void grp_forget_callers(struct grp_group *group)
@@ -421,7 +422,7 @@ size_t grp_member_cost(const struct grp_subscription *subscription)
 size_t grp_unstored_len(const struct grp_group *group)
 {
     size_t len = 0;
-    for (uint32_t i = 0; group->classic == NULL && i < group->member_count; i++) {
+    for (uint32_t i = 0; group->kind == GRP_SERVER_DRIVEN && i < group->member_count; i++) {
         const struct grp_member *member = group->members[i];
         len += member->join_epoch > group->stored_epoch ? member->subscription->len : 0;
     }

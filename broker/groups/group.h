@@ -194,6 +194,26 @@ struct grp_topic {
     struct grp_lag lag; /* see lag.c */
 };
 
+/* The protocol of the members. kind.h has the differences. A group changes it only while empty. */
+enum grp_kind_id { GRP_SERVER_DRIVEN, GRP_CLASSIC, GRP_KINDS };
+
+/* What is left of the *refresh* of a group, which follows the metadata and computes the assignment.
+ *
+ *     DONE --a round finds changed topics--> NEW_TOPICS
+ *      | ^                                      |    '--complete--> DONE
+ *      v | complete                             v incomplete
+ *     UNFINISHED --only new topics are left--> UNFINISHED_TOPICS --complete--> DONE
+ *
+ * A refresh is incomplete if it lacks time or quota. A complete one can also end in LOOKUPS. In the
+ * two states on the right, other clients have caused the work: see grp_second_account. */
+enum grp_refresh {
+    GRP_REFRESH_DONE,
+    GRP_REFRESH_LOOKUPS, /* as DONE, but start offsets wait until a running lookup has ended */
+    GRP_REFRESH_NEW_TOPICS,
+    GRP_REFRESH_UNFINISHED,
+    GRP_REFRESH_UNFINISHED_TOPICS
+};
+
 struct grp_group {
     struct hash_node by_name;
     struct list_node node; /* in table->all */
@@ -204,7 +224,8 @@ struct grp_group {
     int32_t past_epoch;   /* the epoch that stores the past subscriptions */
     bool split;           /* members and past subscriptions have their own records */
     struct grp_charge charge;
-    struct grp_classic *classic; /* see classic.h; NULL: the group is server-driven */
+    enum grp_kind_id kind;
+    struct grp_classic *classic; /* see classic.h; NULL in groups of other kinds */
     struct grp_member *removed;  /* members whose removal is not stored yet, the newest first */
     uint32_t member_count, topic_count;
     struct grp_member **members; /* unsorted */
@@ -217,12 +238,10 @@ struct grp_group {
     int64_t active_ms; /* wall-clock time of the last commit, or when the last member left */
     /* The shard manages the following fields. */
     struct grp_group *sent_next;
-    bool dirty;             /* the group must be reconciled, and any change stored */
-    bool queued;            /* a task of grp_refresh_later waits */
-    int32_t assigned_epoch; /* `epoch` when the targets were last computed */
-    bool starting;  /* topics wait for a lookup of start offsets, because others are running */
-    bool behind;    /* the last grp_refresh has left work for a later task */
-    bool following; /* changes of topics cause the work of the pending refresh */
+    bool dirty; /* the group must be reconciled, and any change stored */
+    enum grp_refresh refresh;
+    bool refresh_queued;     /* a task of grp_refresh_later waits; possible in each state */
+    int32_t assigned_epoch;  /* `epoch` when the targets were last computed */
     uint64_t refresh_serial; /* shard->refresh_serial after its last complete refresh */
     uint64_t created_index;  /* subscriptions are matched with the topics up to this index */
     char *cause;             /* principal, client ID and peer that pay for the rebalance, or NULL */

@@ -76,7 +76,7 @@ static void init_stored(struct sti_group_call *call)
         topic->ready = true;
         topic->start_us = 0;
         grp_mark_dirty(query->shard, group);
-        if (group->starting) { /* the next round can be late, because other clients delay it */
+        if (group->refresh == GRP_REFRESH_LOOKUPS) { /* other clients can delay the next round */
             grp_refresh_later(query->shard, group, "");
         }
     }
@@ -244,11 +244,10 @@ static uint32_t mark_unstarted(struct grp_group *group, const struct cat_image *
     return count;
 }
 
-bool grp_init_offsets(struct grp_shard *shard, struct grp_group *group,
-                      const struct cat_image *image)
+enum grp_refresh grp_init_offsets(struct grp_shard *shard, struct grp_group *group,
+                                  const struct cat_image *image)
 {
     uint32_t left = mark_unstarted(group, image);
-    group->starting = false;
     for (uint32_t i = 0; left > 0 && i < group->member_count; i++) {
         const struct grp_member *member = group->members[i];
         const struct grp_subscription *s = member->subscription;
@@ -259,18 +258,17 @@ bool grp_init_offsets(struct grp_shard *shard, struct grp_group *group,
             }
             if (member->start.timestamp_ms == STI_OFFSET_LATEST && /* it searches subscriptions */
                 grp_slice_is_over(shard)) {
-                return false;
+                return GRP_REFRESH_UNFINISHED;
             }
             if (!start_topic(shard, group, topic, member,
                              cat_created_index(cat_find(image, topic->name)))) {
-                group->starting = true;
-                return true;
+                return GRP_REFRESH_LOOKUPS;
             }
             topic->matched = false;
             left--;
         }
     }
-    return true;
+    return GRP_REFRESH_DONE;
 }
 
 /* ---- offsets that an operator sets --------------------------------------------------------- */

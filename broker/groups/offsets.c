@@ -123,7 +123,7 @@ static int reader_check(const struct grp_group *group, const struct sti_group_ca
                         struct sti_err *err)
 {
     const struct grp_member *member;
-    if (group == NULL || group->member_count == 0 || group->classic != NULL ||
+    if (group == NULL || group->member_count == 0 || group->kind != GRP_SERVER_DRIVEN ||
         (call->member_id[0] == '\0' && call->member_epoch < 0)) {
         return STI_OK;
     }

@@ -306,7 +306,7 @@ static void write_member(struct writing *w, const struct holdings *h,
 /* Have all parts written if the group is new, or was loaded from a single record. */
 static void split(struct grp_group *group)
 {
-    for (uint32_t i = 0; group->classic == NULL && i < group->member_count; i++) {
+    for (uint32_t i = 0; group->kind == GRP_SERVER_DRIVEN && i < group->member_count; i++) {
         group->members[i]->join_epoch = group->epoch;
     }
     group->past_epoch = group->epoch;
@@ -328,7 +328,7 @@ int grp_write_group(struct sti_batch_builder *builder, struct grp_group *group, 
     }
     write_header(&w);
     write_removed(&w); /* first, because a static member may be back under the same key */
-    for (uint32_t i = 0; group->classic == NULL && i < group->member_count; i++) {
+    for (uint32_t i = 0; group->kind == GRP_SERVER_DRIVEN && i < group->member_count; i++) {
         write_member(&w, &h, group->members[i]);
     }
     if (group->past_epoch > group->stored_epoch) {

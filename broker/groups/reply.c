@@ -172,22 +172,6 @@ void grp_notify_member(struct grp_shard *shard, const struct grp_group *group,
     }
 }
 
-bool grp_notify(struct grp_shard *shard, struct grp_group *group)
-{
-    STI_ASSERT_ON_STRAND(&shard->base.strand);
-    uint64_t before = shard->steps;
-    for (uint32_t i = 0; i < group->member_count; i++) {
-        if (group->members[i]->poll == NULL) {
-            continue;
-        }
-        if (shard->steps > before && grp_slice_is_over(shard)) {
-            return false;
-        }
-        grp_notify_member(shard, group, group->members[i]);
-    }
-    return true;
-}
-
 uint64_t grp_answer_due(const struct sti_request *request, uint64_t now_us, uint64_t wait_us)
 {
     uint64_t deadline = brk_deadline_us(request);

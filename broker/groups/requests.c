@@ -683,7 +683,7 @@ static void call_prepare(struct grp_shard *shard, struct sti_group_call *call, b
     if (group != NULL && !group->deleting && (deletes || group->member_count == 0)) {
         shard->on_executor = deletes; /* see brk_group_call */
         /* Work that other clients have caused stays in its own tasks, or the caller would pay. */
-        bool is_following = group->following && group->behind && group->stale;
+        bool is_following = group->refresh == GRP_REFRESH_UNFINISHED_TOPICS && group->stale;
         refreshed = is_following ? false : grp_refresh(shard, group);
         shard->on_executor = false;
         grp_mark_dirty(shard, group);

@@ -63,11 +63,7 @@ static void unload(struct coordinator_shard *base, int32_t leader, const struct 
     overdraft_end(shard);
     GRP_FOR_EACH (group, &shard->groups) {
         for (uint32_t k = 0; k < group->member_count; k++) {
-            if (group->members[k]->poll != NULL) {
-                group->members[k]->poll->leader_hint = leader;
-                grp_poll_end(shard, group->members[k], err->code, err);
-            }
-            grp_classic_fail(shard, group->members[k], leader, err);
+            shard->kinds[group->kind]->fail_member(shard, group->members[k], leader, err);
         }
     }
     grp_fail_commits(shard, err->code, leader, err);
@@ -117,19 +113,7 @@ static bool loaded(struct coordinator_shard *base, int status, const struct sti_
         for (uint32_t t = 0; group->member_count == 0 && t < group->topic_count; t++) {
             group->topics[t]->used_ms = group->active_ms;
         }
-        for (uint32_t k = 0; k < group->member_count; k++) {
-            struct grp_member *member = group->members[k];
-            grp_free_loaded(member);
-            member->restored = true;
-            member->session_due_us = now + member->session_ms * UINT64_C(1000);
-            if (member->revoking > 0) {
-                member->revoke_due_us =
-                    member->session_due_us + member->rebalance_ms * UINT64_C(1000);
-            }
-        }
-        if (group->classic != NULL) {
-            grp_classic_restart(group, now);
-        }
+        shard->kinds[group->kind]->loaded(group, now);
     }
     if (shard->groups.by_name.count > 0) {
         sti_log(shard->broker->host, STI_LOG_INFO, "groups_loaded",
@@ -259,32 +243,22 @@ bool grp_refresh(struct grp_shard *shard, struct grp_group *group)
     uint64_t created_index = grp_last_created(shard, image);
     (void)grp_skip_new_topics(shard, group, image);
     /* A refresh of several slices would never end if each new topic made it start again. */
-    group->created_index = group->behind ? group->created_index : created_index;
+    group->created_index = grp_is_unfinished(group) ? group->created_index : created_index;
     shard->spender[0] = '\0';
-    bool done = follow_topics(shard, group, image), assigned = true, started = true;
-    bool searches = false; /* only the search among new topics is left */
-    if (group->classic != NULL) {
-        done = done && grp_classic_refresh(shard, group, image);
-    } else if (done && grp_may_assign(shard, group)) {
-        /* Other clients can make a search among new topics long. Known topics do not wait for it. */
-        bool settled = match_members(shard, group, image, false);
-        done = settled && match_members(shard, group, image, true);
-        if (group->stale && (done || (settled && group->epoch != group->assigned_epoch))) {
-            assigned = assign(shard, group, image);
-        }
-        searches = settled && !done && assigned;
-        started = !done || grp_init_offsets(shard, group, image);
-    } else {
-        done = false;
-    }
+    enum grp_refresh left = GRP_REFRESH_UNFINISHED;
+    bool done = follow_topics(shard, group, image) &&
+                shard->kinds[group->kind]->refresh(shard, group, image, &left);
     cat_unref(image);
-    group->behind = !done || !assigned || !started;
+    if (left == GRP_REFRESH_UNFINISHED) {
+        grp_set_unfinished(group);
+    } else {
+        group->refresh = left;
+    }
     group->stale = group->stale || !done || group->created_index < created_index;
-    group->following = (group->following || searches) && group->behind;
     group->refresh_serial = done ? ++shard->refresh_serial : group->refresh_serial;
-    if (group->behind && grp_slice_is_over(shard)) {
+    if (grp_is_unfinished(group) && grp_slice_is_over(shard)) {
         grp_refresh_later(shard, group, shard->spender);
-    } else if (group->behind || group->created_index < created_index) {
+    } else if (grp_is_unfinished(group) || group->created_index < created_index) {
         coordinator_schedule(&shard->base, MAX(shard->round_us, sti_now_us(shard->broker->host)));
     }
     return done;
@@ -304,11 +278,15 @@ static void refresh_run(struct sti_task *task)
     struct grp_group *group =
         shard->base.state == COORDINATOR_SERVING ? grp_find(&shard->groups, refresh->group) : NULL;
     free(refresh);
-    if (group == NULL) {
-        return;
+    if (group != NULL) {
+        group->refresh_queued = false;
+        shard->run_refresh(shard, group);
     }
-    group->queued = false;
-    if (group->cause != NULL && !group->following) {
+}
+
+void grp_run_refresh(struct grp_shard *shard, struct grp_group *group)
+{
+    if (group->cause != NULL && !grp_follows_topics(group)) {
         const struct sti_request cause = grp_cause_request(group->cause);
         brk_journal_measure(&shard->base.calls, &cause);
     }
@@ -320,21 +298,24 @@ static void refresh_run(struct sti_task *task)
 
 void grp_refresh_later(struct grp_shard *shard, struct grp_group *group, const char *owner)
 {
+    if (group->refresh_queued) {
+        return;
+    }
     size_t len = strlen(group->name) + 1;
-    struct refresh *refresh = group->queued ? NULL : malloc(sizeof *refresh + len);
+    struct refresh *refresh = malloc(sizeof *refresh + len);
     if (refresh == NULL) {
-        group->behind = group->behind || !group->queued; /* the timer tries again */
+        grp_set_unfinished(group);
         return;
     }
     *refresh = (struct refresh){.task.run = refresh_run, .shard = shard};
     memcpy(refresh->group, group->name, len);
-    group->queued = true;
+    group->refresh_queued = true;
     const struct grp_charge *payer =
         group->member_count > 0 ? &group->members[0]->charge : &group->charge;
     char name[CLIENT_NAME_SIZE];
     owner = owner[0] != '\0' ? owner : grp_owner(payer);
     const struct sti_request request = {
-        .principal = group->following ? grp_second_account(owner, name) : owner};
+        .principal = grp_follows_topics(group) ? grp_second_account(owner, name) : owner};
     coordinator_enqueue(&shard->base, &request, &refresh->task);
 }
 
@@ -366,20 +347,12 @@ void grp_evict(struct grp_shard *shard, struct grp_group *group, struct grp_memb
                      sti_now_us(shard->broker->host));
     sti_err_set(&err, STI_E_UNKNOWN_MEMBER, "group %s: %s", group->name,
                 reason == NULL ? "the member has left" : reason);
-    grp_classic_fail(shard, member, -1, &err);
-    if (member->poll != NULL) {
-        grp_poll_end(shard, member, STI_E_UNKNOWN_MEMBER, &err);
-    }
+    shard->kinds[group->kind]->fail_member(shard, member, -1, &err);
     if (reason != NULL) {
         grp_set_cause(group, &request);
     }
     shard->steps += grp_scan_steps(group);
-    if (group->classic != NULL) {
-        grp_classic_remove(group, member, sti_now_us(shard->broker->host));
-    } else {
-        grp_remove_member(group, member);
-        group->prepaid = false;
-    }
+    shard->kinds[group->kind]->remove_member(group, member, sti_now_us(shard->broker->host));
     if (group->member_count == 0) {
         group->active_ms = brk_clock_stamp(shard->broker);
     }
@@ -436,7 +409,9 @@ void grp_evict_denied(struct grp_shard *shard, struct grp_group *group)
     }
     for (uint32_t i = 0, removed = 0; i < group->member_count; i++) {
         struct grp_member *member = group->members[i];
-        group->behind = group->behind || grp_has_old_rules(broker, member);
+        if (grp_has_old_rules(broker, member)) {
+            grp_set_unfinished(group);
+        }
         if (member->charge.account == allowed || grp_owner(&member->charge)[0] == '\0') {
             continue;
         }
@@ -484,9 +459,6 @@ static void excuse_pause(struct grp_group *group, uint64_t now, uint64_t late_us
     }
 }
 
-/* Evict the members that have missed a deadline, and answer the polls that have timed out.
- * @param not_serving  the error for polls if the shard cannot serve, else NULL; sessions then restart
- * @return the next deadline in the group */
 static uint64_t check_timeouts(struct grp_shard *shard, struct grp_group *group, uint64_t now,
                                const struct sti_err *not_serving)
 {
@@ -597,14 +569,14 @@ static void expire(struct grp_shard *shard, uint64_t now)
 static bool plan_refresh(struct grp_shard *shard, struct grp_group *group,
                          const struct cat_image *image, bool is_round)
 {
-    bool waits = group->behind || group->moving > 0;
+    bool waits = grp_is_unfinished(group) || group->moving > 0;
     if (image->index != shard->changes.since_index &&
         (!is_round || grp_is_concerned(shard, group, image))) {
         bool was_idle = !waits && !group->stale && shard->changes.since_index != 0;
-        group->following = group->following || (is_round && was_idle);
+        group->refresh = is_round && was_idle ? GRP_REFRESH_NEW_TOPICS : group->refresh;
         waits = true;
     }
-    if ((waits && is_round) || (group->stale && !group->behind)) {
+    if ((waits && is_round) || (group->stale && !grp_is_unfinished(group))) {
         grp_refresh_later(shard, group, "");
         return false;
     }
@@ -639,9 +611,7 @@ static uint64_t tick(struct coordinator_shard *base, uint64_t *visited)
         if (now > base->tick_due_us + LATE_US) {
             excuse_pause(group, now, now - base->tick_due_us);
         }
-        uint64_t group_due = group->classic != NULL
-                                 ? grp_classic_tick(shard, group, now, not_serving)
-                                 : check_timeouts(shard, group, now, not_serving);
+        uint64_t group_due = shard->kinds[group->kind]->tick(shard, group, now, not_serving);
         due = MIN(due, group_due);
         if (plan_refresh(shard, group, image, is_round)) {
             due = MIN(due, shard->round_us);
@@ -673,20 +643,7 @@ void grp_end_cancelled_polls(struct grp_shard *shard)
     sti_err_set(&err, STI_E_CANCELLED, "the call was cancelled");
     GRP_FOR_EACH (group, &shard->groups) {
         visited += 1u + group->member_count;
-        if (group->classic != NULL) {
-            grp_classic_end_cancelled(shard, group, &err);
-        }
-        for (uint32_t k = 0; k < group->member_count; k++) {
-            struct grp_member *member = group->members[k];
-            if (member->poll == NULL || !atomic_load(&grp_poll_state(member->poll)->cancelled)) {
-                continue;
-            }
-            if (member->instance_id[0] == '\0' && !member->kafka &&
-                atomic_load(&grp_poll_state(member->poll)->client_gone)) {
-                member->session_due_us = MIN(member->session_due_us, soon);
-            }
-            grp_poll_end(shard, member, STI_E_CANCELLED, &err);
-        }
+        shard->kinds[group->kind]->end_cancelled(shard, group, &err);
     }
     if (visited > SEARCH_FREE) {
         shard->cancels_us = now + brk_journal_tick_gap_us(visited);
@@ -694,7 +651,119 @@ void grp_end_cancelled_polls(struct grp_shard *shard)
     coordinator_schedule(&shard->base, soon);
 }
 
+static void members_loaded(struct grp_group *group, uint64_t now)
+{
+    for (uint32_t k = 0; k < group->member_count; k++) {
+        struct grp_member *member = group->members[k];
+        grp_free_loaded(member);
+        member->restored = true;
+        member->session_due_us = now + member->session_ms * UINT64_C(1000);
+        if (member->revoking > 0) {
+            member->revoke_due_us = member->session_due_us + member->rebalance_ms * UINT64_C(1000);
+        }
+    }
+}
+
+static bool match_and_assign(struct grp_shard *shard, struct grp_group *group,
+                             const struct cat_image *image, enum grp_refresh *left)
+{
+    /* Other clients can make a search among new topics long. Known topics do not wait for it. */
+    bool settled = grp_may_assign(shard, group) && match_members(shard, group, image, false);
+    bool done = settled && match_members(shard, group, image, true);
+    bool assigns = group->stale && (done || (settled && group->epoch != group->assigned_epoch));
+    bool failed = assigns && !assign(shard, group, image);
+    *left = done ? grp_init_offsets(shard, group, image) : GRP_REFRESH_UNFINISHED_TOPICS;
+    if (!settled || failed) {
+        *left = GRP_REFRESH_UNFINISHED;
+    }
+    return done;
+}
+
+static void end_cancelled(struct grp_shard *shard, struct grp_group *group,
+                          const struct sti_err *err)
+{
+    uint64_t soon = sti_now_us(shard->broker->host) + GRP_RECONNECT_US;
+    for (uint32_t k = 0; k < group->member_count; k++) {
+        struct grp_member *member = group->members[k];
+        if (member->poll == NULL || !atomic_load(&grp_poll_state(member->poll)->cancelled)) {
+            continue;
+        }
+        if (member->instance_id[0] == '\0' && !member->kafka &&
+            atomic_load(&grp_poll_state(member->poll)->client_gone)) {
+            member->session_due_us = MIN(member->session_due_us, soon);
+        }
+        grp_poll_end(shard, member, STI_E_CANCELLED, err);
+    }
+}
+
+/* A later task answers the polls that do not fit into the slice. */
+static void notify(struct grp_shard *shard, struct grp_group *group)
+{
+    STI_ASSERT_ON_STRAND(&shard->base.strand);
+    uint64_t before = shard->steps;
+    for (uint32_t i = 0; i < group->member_count; i++) {
+        if (group->members[i]->poll == NULL) {
+            continue;
+        }
+        if (shard->steps > before && grp_slice_is_over(shard)) {
+            grp_refresh_later(shard, group, "");
+            return;
+        }
+        grp_notify_member(shard, group, group->members[i]);
+    }
+}
+
+static void fail_member(struct grp_shard *shard, struct grp_member *member, int32_t leader,
+                        const struct sti_err *err)
+{
+    if (member->poll != NULL) {
+        member->poll->leader_hint = leader;
+        grp_poll_end(shard, member, err->code, err);
+    }
+}
+
+static void remove_member(struct grp_group *group, struct grp_member *member, uint64_t now)
+{
+    (void)now;
+    grp_remove_member(group, member);
+    group->prepaid = false;
+}
+
+static void describe(const struct grp_group *group, struct sti_group_info *info)
+{
+    info->state = grp_is_stalled(group)               ? STI_GROUP_STALLED
+                  : group->moving > 0 || group->stale ? STI_GROUP_REBALANCING
+                                                      : STI_GROUP_STABLE;
+    info->epoch = group->epoch;
+    /* As in Kafka, a group that has only offsets counts as classic. */
+    info->kind = group->epoch == 0 ? STI_GROUP_CLASSIC : STI_GROUP_SERVER_DRIVEN;
+    info->protocol_type = info->protocol = "";
+}
+
+static void describe_member(const struct grp_group *group, const struct grp_member *member,
+                            struct sti_group_member *info)
+{
+    (void)group;
+    info->epoch = member->epoch;
+    info->regex = grp_regex_of(member->subscription);
+    info->rack = member->rack;
+}
+
+const struct grp_kind grp_server_driven_kind = {.loaded = members_loaded,
+                                                .tick = check_timeouts,
+                                                .end_cancelled = end_cancelled,
+                                                .refresh = match_and_assign,
+                                                .reconcile = grp_reconcile,
+                                                .notify = notify,
+                                                .fail_member = fail_member,
+                                                .remove_member = remove_member,
+                                                .describe = describe,
+                                                .describe_member = describe_member};
+
 /* ---- lifecycle ------------------------------------------------------------------------------ */
+
+static const struct grp_kind *const kinds[GRP_KINDS] = {
+    [GRP_SERVER_DRIVEN] = &grp_server_driven_kind, [GRP_CLASSIC] = &grp_classic_kind};
 
 static void check(struct coordinator_shard *base)
 {
@@ -712,6 +781,8 @@ static void init(struct coordinator_shard *base)
 {
     struct grp_shard *shard = grp_shard_of(base);
     shard->broker = base->coordinator->broker;
+    shard->kinds = kinds;
+    shard->run_refresh = grp_run_refresh;
     shard->groups.pool = &shard->broker->groups->state;
     pool_init(&shard->queued, &(struct pool_limits){.resource = "queued_commit_bytes"});
 }

@@ -19,6 +19,7 @@
 #define STREAMIT_BROKER_GROUPS_SHARD_H
 
 #include "broker/groups/groups.h"
+#include "broker/groups/kind.h"
 #include "broker/groups/records.h"
 #include "lib/base/assert.h"
 
@@ -119,6 +120,8 @@ enum { GRP_STAGED_SLOTS = 256 };
 struct grp_shard {
     struct coordinator_shard base;
     struct broker *broker;
+    const struct grp_kind *const *kinds; /* indexed by group->kind */
+    void (*run_refresh)(struct grp_shard *shard, struct grp_group *group); /* grp_run_refresh */
     _Atomic bool cancels; /* a poll was cancelled since the last check */
     /* A round is a tick that refreshes all groups with work left, not only those that have just
  * changed. This is the earliest time of the next one. */
@@ -167,6 +170,27 @@ static inline struct grp_shard *grp_shard_of(struct coordinator_shard *base)
 static inline bool grp_slice_is_over(const struct grp_shard *shard)
 {
     return shard->steps >= GRP_SLICE_STEPS;
+}
+
+/* True if the last refresh has left work for a later task. */
+static inline bool grp_is_unfinished(const struct grp_group *group)
+{
+    return group->refresh == GRP_REFRESH_UNFINISHED ||
+           group->refresh == GRP_REFRESH_UNFINISHED_TOPICS;
+}
+
+/* True if changes of topics, and not the members, have caused the pending refresh. */
+static inline bool grp_follows_topics(const struct grp_group *group)
+{
+    return group->refresh == GRP_REFRESH_NEW_TOPICS ||
+           group->refresh == GRP_REFRESH_UNFINISHED_TOPICS;
+}
+
+/* Have the next round refresh the group. */
+static inline void grp_set_unfinished(struct grp_group *group)
+{
+    group->refresh =
+        grp_follows_topics(group) ? GRP_REFRESH_UNFINISHED_TOPICS : GRP_REFRESH_UNFINISHED;
 }
 
 /* ---- state.c ---- */
@@ -274,10 +298,7 @@ struct sti_request grp_member_request(const struct grp_member *member);
 
 /* ---- reply.c ---- */
 
-/* Answer the waiting polls of members whose assignment has changed and is stored.
- * @return false if the slice has ended first */
-bool grp_notify(struct grp_shard *shard, struct grp_group *group);
-/* The same for one member, which has a waiting poll. */
+/* Answer the waiting poll of a member if its assignment has changed and is stored. */
 void grp_notify_member(struct grp_shard *shard, const struct grp_group *group,
                        struct grp_member *member);
 /* Answer the waiting poll of a member with an error, or with STI_OK for "unchanged". A heartbeat
@@ -334,8 +355,10 @@ void grp_evict_denied(struct grp_shard *shard, struct grp_group *group);
  * needed. A member is removed if its owner has no room for its topics.
  * @return false if that must wait (grp_slice_is_over, grp_may_assign); only known topics may then move */
 bool grp_refresh(struct grp_shard *shard, struct grp_group *group);
+/* The work of a task of grp_refresh_later. */
+void grp_run_refresh(struct grp_shard *shard, struct grp_group *group);
 /* Refresh and reconcile a group in a task of its own, which takes a turn of `owner`, or of its
- * second account if the group is `following`.
+ * second account if grp_follows_topics.
  * @param owner  "" selects the owner of the first member, or else the creator of the group */
 void grp_refresh_later(struct grp_shard *shard, struct grp_group *group, const char *owner);
 
@@ -344,27 +367,11 @@ void grp_refresh_later(struct grp_shard *shard, struct grp_group *group, const c
 /* Complete a call, which can then no longer be cancelled. @thread any */
 void grp_classic_complete(struct broker *broker, struct sti_group_classic *call, int status,
                           const struct sti_err *err);
-/* Fail the waiting call of a member, if it is classic and has one. `leader` is a hint, or -1. */
+/* Fail the waiting call of a member, if it has one. `leader` is a hint, or -1. */
 void grp_classic_fail(struct grp_shard *shard, struct grp_member *member, int32_t leader,
                       const struct sti_err *err);
-/* If the group is classic, answer the waiting calls that need not wait any longer. */
-void grp_classic_notify(struct grp_shard *shard, struct grp_group *group);
 /* After a change: start the next generation if it is due, and answer waiting calls. */
 void grp_classic_advance(struct grp_shard *shard, struct grp_group *group);
-/* Give all members a full session, and the rebalance its full time. */
-void grp_classic_restart(struct grp_group *group, uint64_t now);
-/* Evict the members that have missed a deadline. @return the next deadline of a member
- * @param not_serving  the error for waiting calls if the shard cannot serve, else NULL; all deadlines
- * then restart */
-uint64_t grp_classic_tick(struct grp_shard *shard, struct grp_group *group, uint64_t now,
-                          const struct sti_err *not_serving);
-/* Fail the cancelled calls of a classic group with `err`. */
-void grp_classic_end_cancelled(struct grp_shard *shard, struct grp_group *group,
-                               const struct sti_err *err);
-/* Set `subscribed` and the assignees from the bytes of the members, if these have changed or a
- * topic is new. @return as grp_refresh */
-bool grp_classic_refresh(struct grp_shard *shard, struct grp_group *group,
-                         const struct cat_image *image);
 
 /* ---- writer.c ---- */
 
@@ -515,9 +522,9 @@ void grp_query_send(struct grp_offset_query *query);
 
 /* Look up and store the missing start offsets of a server-driven group, whose subscriptions are
  * matched. The first subscriber that has polled decides, and pays.
- * @return false if that has to wait (grp_slice_is_over) */
-bool grp_init_offsets(struct grp_shard *shard, struct grp_group *group,
-                      const struct cat_image *image);
+ * @return GRP_REFRESH_DONE, GRP_REFRESH_LOOKUPS, or GRP_REFRESH_UNFINISHED (grp_slice_is_over) */
+enum grp_refresh grp_init_offsets(struct grp_shard *shard, struct grp_group *group,
+                                  const struct cat_image *image);
 /* Run STI_GROUP_RESET on a group without members, and complete the call. */
 void grp_reset(struct grp_shard *shard, struct sti_group_call *call);
 

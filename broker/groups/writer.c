@@ -309,23 +309,16 @@ static void restart_epochs(struct grp_shard *shard, struct grp_group *group)
     grp_restart_epochs(group);
 }
 
-/* Answer the waiting polls. A later task answers those that do not fit into the slice. */
-static void notify(struct grp_shard *shard, struct grp_group *group)
-{
-    if (!grp_notify(shard, group)) {
-        grp_refresh_later(shard, group, "");
-    }
-}
-
 /* Refresh a stale group if that is cheap. Otherwise the timer does it: not on a network thread, and
  * once for many changes. */
 static void refresh(struct grp_shard *shard, struct grp_group *group, uint64_t now)
 {
-    if (!group->behind && !grp_slice_is_over(shard) && !grp_is_large(group)) {
+    if (!grp_is_unfinished(group) && !grp_slice_is_over(shard) && !grp_is_large(group)) {
         grp_refresh(shard, group);
         shard->steps += GRP_FIND_STEPS * (uint64_t)group->topic_count + grp_scan_steps(group);
-    } else if (!group->queued) {
-        coordinator_schedule(&shard->base, group->behind ? MAX(now, shard->round_us) : now);
+    } else if (!group->refresh_queued) {
+        coordinator_schedule(&shard->base,
+                             grp_is_unfinished(group) ? MAX(now, shard->round_us) : now);
     }
 }
 
@@ -334,6 +327,7 @@ static int send_change(struct grp_shard *shard, struct grp_group *group, int64_t
                        struct sti_err *err)
 {
     uint64_t now = sti_now_us(shard->broker->host);
+    const struct grp_kind *kind = shard->kinds[group->kind];
     group->dirty = false;
     if (group->deleting) {
         return STI_OK;
@@ -341,8 +335,8 @@ static int send_change(struct grp_shard *shard, struct grp_group *group, int64_t
     if (group->epoch > GRP_EPOCH_MAX) {
         restart_epochs(shard, group);
     }
-    if (group->classic != NULL) {
-        grp_classic_advance(shard, group);
+    if (kind->advance != NULL) {
+        kind->advance(shard, group);
     }
     if (group->stale) {
         refresh(shard, group, now);
@@ -350,12 +344,12 @@ static int send_change(struct grp_shard *shard, struct grp_group *group, int64_t
     if (group->dirty) {
         return STI_OK; /* a member was removed, which has queued the group again */
     }
-    if (group->classic == NULL) {
-        grp_reconcile(group, now);
+    if (kind->reconcile != NULL) {
+        kind->reconcile(group, now);
     }
     grp_track_rebalance(shard, group, now);
     if (group->epoch == group->stored_epoch) {
-        notify(shard, group);
+        kind->notify(shard, group);
         return STI_OK;
     }
     int rc = write_group(shard, group, now_ms, err);
@@ -615,8 +609,7 @@ void grp_written(struct coordinator_shard *base)
         next_group = groups->sent_next;
         if (stored) {
             grp_set_stored(groups, groups->sent_epoch);
-            notify(shard, groups);
-            grp_classic_notify(shard, groups);
+            shard->kinds[groups->kind]->notify(shard, groups);
         } else {
             groups->cleared = NULL; /* the change must go first again */
         }

@@ -210,7 +210,8 @@ static void members_that_were_never_matched_are_limited_after_a_load(void **stat
     assert_int_equal(join_as(fix, &r, &eve, "g", "none"), STI_OK);
     virtual_host_run(vh, TICK_US);
     struct grp_group *group = grp_find(&shard_of_g(fix)->groups, "g");
-    group->behind = group->queued = true;         /* no refresh runs */
+    grp_set_unfinished(group);
+    group->refresh_queued = true;                 /* no refresh runs */
     while (held(fix, &eve) < SHARE - SHARE / 4) { /* the rest is for the topics of the group */
         assert_int_equal(join_as(fix, &r, &eve, "g", "t*"), STI_OK);
     }

@@ -75,7 +75,7 @@ static void new_and_deleted_topics_are_handled_in_slices(void **state)
     assert_in_range(group->topic_count, TOPICS / 2, TOPICS - 1);
     virtual_host_run(vh, TOPICS * TICK_US);
     assert_int_equal(group->topic_count, 0);
-    assert_false(group->stale || group->behind);
+    assert_false(group->stale || grp_is_unfinished(group));
 }
 
 /* Runs on the strand between the other tasks, and notes the most members that one has removed. */
@@ -138,7 +138,7 @@ static void a_topic_created_before_the_first_refresh_is_read_from_its_start(void
     reader_await(fix, &first, 1);
     virtual_host_run(vh, TICK_US);
     struct grp_group *group = grp_find(&shard_of_g(fix)->groups, "g");
-    group->behind = true;
+    grp_set_unfinished(group);
     shard_of_g(fix)->round_us = GRP_NEVER;
     reader_init(&r, "g", "u");
     r.call.start.timestamp_ms = STI_OFFSET_LATEST;

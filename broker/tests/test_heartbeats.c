@@ -233,7 +233,7 @@ static void a_search_among_new_topics_does_not_delay_a_rebalance(void **state)
     assert_int_equal(reader_poll(fix, &second), STI_OK);
     reader_await(fix, &first, 2);
     const struct grp_group *group = grp_find(&shard_of_g(fix)->groups, "g");
-    assert_true(group->behind && group->following);
+    assert_true(grp_is_unfinished(group) && grp_follows_topics(group));
 }
 
 static int allow_no_cluster(void *self, const struct sti_request *request, int operation,
@@ -483,7 +483,7 @@ static void a_deletion_of_offsets_waits_for_new_topics(void **state)
     o.call.flags = STI_GROUP_KAFKA;
     assert_int_equal(fix->vt->group_call(fix->self, &o.call, NULL), STI_OK);
     virtual_host_run(vh, RETRY_US);
-    assert_true(grp_find(&shard->groups, "g")->behind);
+    assert_true(grp_is_unfinished(grp_find(&shard->groups, "g")));
     flag_wait(&o.done, 1);
     assert_int_equal(o.call.status, STI_OK);
     reader_send(fix, &r);

@@ -1,0 +1,48 @@
+/* kind.h -- what a shard does differently for each kind of group.
+ *
+ * A new kind needs a value of enum grp_kind_id, this struct, a row in the table of shard.c, and
+ * its requests. If it stores more than offsets, it also needs its records.
+ */
+#ifndef STREAMIT_BROKER_GROUPS_KIND_H
+#define STREAMIT_BROKER_GROUPS_KIND_H
+
+#include "broker/catalog/image.h"
+#include "broker/groups/group.h"
+
+struct grp_shard;
+
+/* All functions run on the strand of the shard. */
+struct grp_kind {
+    /* Give the members their full timeouts, after a load. */
+    void (*loaded)(struct grp_group *group, uint64_t now);
+    /* Evict the members that have missed a deadline, and answer the calls that have timed out.
+     * @param not_serving  the error for calls if the shard cannot serve, else NULL; deadlines restart
+     * @return the next deadline in the group */
+    uint64_t (*tick)(struct grp_shard *shard, struct grp_group *group, uint64_t now,
+                     const struct sti_err *not_serving);
+    /* Fail the cancelled calls of the members with `err`. */
+    void (*end_cancelled)(struct grp_shard *shard, struct grp_group *group,
+                          const struct sti_err *err);
+    /* Find the topics of the members, and assign them. Deleted topics are already dropped.
+     * @param left  out: the remaining work @return as grp_refresh */
+    bool (*refresh)(struct grp_shard *shard, struct grp_group *group, const struct cat_image *image,
+                    enum grp_refresh *left);
+    /* Continue the rebalance of a dirty group, before and after its refresh. Either may be NULL. */
+    void (*advance)(struct grp_shard *shard, struct grp_group *group);
+    void (*reconcile)(struct grp_group *group, uint64_t now);
+    /* Answer the waiting calls whose result is stored. */
+    void (*notify)(struct grp_shard *shard, struct grp_group *group);
+    /* Fail the waiting call of a member, if it has one. `leader` is a hint, or -1. */
+    void (*fail_member)(struct grp_shard *shard, struct grp_member *member, int32_t leader,
+                        const struct sti_err *err);
+    /* Remove a member that has no waiting call. */
+    void (*remove_member)(struct grp_group *group, struct grp_member *member, uint64_t now);
+    /* Add to a description the fields that depend on the kind. Strings are borrowed. */
+    void (*describe)(const struct grp_group *group, struct sti_group_info *info);
+    void (*describe_member)(const struct grp_group *group, const struct grp_member *member,
+                            struct sti_group_member *info);
+};
+
+extern const struct grp_kind grp_server_driven_kind, grp_classic_kind;
+
+#endif /* STREAMIT_BROKER_GROUPS_KIND_H */
