@@ -300,6 +300,7 @@ static int broker_create(const struct sti_host *host, const void *options, void 
     broker->partitions->callbacks = &partition_callbacks;
     broker->cluster->callbacks = &cluster_callbacks;
     broker->topics->removals_changed = brk_tiering_on_removals;
+    broker->transactions->offsets_topic = &broker->groups->coordinator.topic;
     broker->topics->create_internal = create_internal_topic;
     bool ok = broker->pending != NULL;
     for (const struct brk_module *m = modules; m < modules + MODULES; m++) {

@@ -49,8 +49,8 @@ LAYERS = {
 # The order of the folders inside a layer. A folder may include itself and the folders before it. Files that lie
 # directly in the layer come last.
 FOLDER_ORDER = {
-    "broker": ["common", "catalog", "limits", "partition", "cluster", "users", "compaction", "topics", "tiering", "requests", "coordinator", "groups",
-               "transactions"],
+    "broker": ["common", "catalog", "limits", "partition", "cluster", "users", "compaction", "topics", "tiering", "requests", "coordinator", "transactions",
+               "groups"],
     "lib": ["base", "limits", "datadir", "tls", "net", "http2", "peer", "metadata_log", "console", "objects"],
 }
 
@@ -69,7 +69,7 @@ FILE_ORDER = {
 
     "broker/coordinator": ["topic", "replay", "writer", "write_queue", "call_queue", "runtime"],
 
-    "broker/groups": ["memory", "churn", "pattern", "regex", "member_index", "topics", "group", "assign", "classic", "classic_records", "records", "state", "topic_changes", "admission", "reply",
+    "broker/groups": ["memory", "churn", "pattern", "member_index", "topics", "group", "assign", "classic", "classic_records", "records", "state", "topic_changes", "admission", "reply",
                       "shard matching writer transactional_offsets log_offsets offset_reset lag cluster_lag classic_shard", "offsets", "consumer_heartbeat", "describe", "requests", "classic_requests", "groups"],
 
     "broker/topics": ["limits", "validate", "settings", "metrics", "admin", "applied_index", "create", "alter", "delete", "autocreate", "declared",

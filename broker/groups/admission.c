@@ -31,36 +31,11 @@ enum {
 
 /* ---- the produce quota ---------------------------------------------------------------------- */
 
-static bool has_quota(const struct broker *broker, const struct sti_request *request)
-{
-    return request != &brk_internal_request &&
-           quota_active(&broker->limits->quota, QUOTA_PRODUCE_BYTES);
-}
-
 int grp_quota_check(struct grp_shard *shard, const struct sti_request *request,
                     uint32_t *retry_after_ms, struct sti_err *err)
 {
-    struct broker *broker = shard->broker;
-    struct quota_refusal refusal;
-    if (brk_backlog_admit(&shard->base.backlog, request, retry_after_ms, err) != STI_OK) {
-        return STI_E_THROTTLED;
-    }
-    if (!has_quota(broker, request) ||
-        quota_take(&broker->limits->quota, request, QUOTA_PRODUCE_BYTES, 0,
-                   sti_now_us(broker->host), &refusal)) {
-        return brk_reserve_check(broker, request, retry_after_ms, err);
-    }
-    *retry_after_ms = refusal.retry_after_ms;
-    return brk_quota_refused(request, &refusal, err);
-}
-
-void grp_quota_charge(struct broker *broker, const struct sti_request *request, size_t bytes)
-{
-    brk_reserve_charge(broker, request, bytes);
-    if (has_quota(broker, request)) {
-        quota_charge(&broker->limits->quota, request, QUOTA_PRODUCE_BYTES, bytes,
-                     sti_now_us(broker->host));
-    }
+    int rc = brk_backlog_admit(&shard->base.backlog, request, retry_after_ms, err);
+    return rc != STI_OK ? rc : brk_write_quota_check(shard->broker, request, retry_after_ms, err);
 }
 
 void grp_set_cause(struct grp_group *group, const struct sti_request *request)
@@ -107,28 +82,7 @@ static struct sti_request payer_request(const struct grp_group *group)
 void grp_charge_change(struct broker *broker, const struct grp_group *group, size_t bytes)
 {
     const struct sti_request request = payer_request(group);
-    grp_quota_charge(broker, &request, bytes);
-}
-
-/* True if the client cannot pay for a rebalance. An empty bucket is not enough for that, because
- * the client's producers keep it empty. */
-static bool is_over_quota(struct broker *broker, const struct sti_request *request,
-                          struct quota_refusal *refusal)
-{
-    return has_quota(broker, request) &&
-           quota_is_overdrawn(&broker->limits->quota, request, QUOTA_PRODUCE_BYTES,
-                              sti_now_us(broker->host), refusal);
-}
-
-int grp_overdraft_check(struct broker *broker, const struct sti_request *request,
-                        uint32_t *retry_after_ms, struct sti_err *err)
-{
-    struct quota_refusal refusal;
-    if (!is_over_quota(broker, request, &refusal)) {
-        return brk_reserve_check(broker, request, retry_after_ms, err);
-    }
-    *retry_after_ms = refusal.retry_after_ms - QUOTA_GRACE_MS;
-    return brk_quota_refused(request, &refusal, err);
+    brk_write_quota_charge(broker, &request, bytes);
 }
 
 /* Check that somebody can pay for storing a new assignment: the cause of the rebalance, or else the
@@ -141,12 +95,12 @@ static int check_rebalance(struct broker *broker, struct grp_group *group,
     if (group->cause != NULL) {
         const struct sti_request cause = grp_cause_request(group->cause);
         uint32_t unused;
-        if (!is_over_quota(broker, &cause, &(struct quota_refusal){0}) &&
+        if (!brk_is_overdrawn(broker, &cause, &(struct quota_refusal){0}) &&
             brk_reserve_check(broker, &cause, &unused, NULL) == STI_OK) {
             return STI_OK;
         }
     }
-    int rc = grp_overdraft_check(broker, member, retry_after_ms, err);
+    int rc = brk_overdraft_check(broker, member, retry_after_ms, err);
     if (rc == STI_OK) {
         grp_set_cause(group, member);
     }
@@ -344,7 +298,7 @@ int grp_admit_poll(struct grp_shard *shard, struct grp_group *group, struct sti_
         rc = grp_quota_check(shard, call->request, &call->retry_after_ms, err);
     }
     if (rc == STI_OK) {
-        grp_quota_charge(broker, call->request, len);
+        brk_write_quota_charge(broker, call->request, len);
         group->prepaid = true;
         grp_set_cause(group, call->request);
     }
@@ -359,7 +313,7 @@ int grp_run_poll(struct broker *broker, struct grp_group *group, const struct st
     uint32_t revoking = member == NULL ? 0 : member->revoking;
     struct quota_refusal refusal;
     if (revoking > 0) {
-        member->over_quota = is_over_quota(broker, call->request, &refusal);
+        member->over_quota = brk_is_overdrawn(broker, call->request, &refusal);
     }
     int rc = grp_poll(group, call, times, new_id, payer, out, err);
     if (rc == STI_OK && (*out)->revoking > 0 && (*out)->revoking < revoking) {

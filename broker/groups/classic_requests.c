@@ -314,10 +314,10 @@ static int join_validate(struct broker *broker, struct sti_group_classic *call, 
             (long long)conf->session_timeout_min_ms, (long long)conf->session_timeout_max_ms);
     }
     bool valid = call->entry_count <= STI_CLASSIC_PROTOCOLS_MAX && call->protocol_type != NULL &&
-                 grp_is_text(call->protocol_type, GRP_NAME_MAX) &&
-                 grp_is_text(call->instance_id, GRP_NAME_MAX);
+                 brk_is_text(call->protocol_type, GRP_NAME_MAX) &&
+                 brk_is_text(call->instance_id, GRP_NAME_MAX);
     for (uint32_t i = 0; valid && i < call->entry_count; i++) {
-        valid = grp_is_text(call->entries[i]->name, GRP_NAME_MAX);
+        valid = brk_is_text(call->entries[i]->name, GRP_NAME_MAX);
     }
     if (!valid) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
@@ -342,7 +342,7 @@ static int validate(struct broker *broker, struct sti_group_classic *call, struc
     if (call->operation < STI_CLASSIC_JOIN || call->operation > STI_CLASSIC_LEAVE) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "unknown group operation %d", call->operation);
     }
-    int rc = grp_name_check(call->group, err);
+    int rc = brk_group_name_check(call->group, err);
     if (rc != STI_OK) {
         call->refusal = STI_CLASSIC_BAD_GROUP;
         return rc;

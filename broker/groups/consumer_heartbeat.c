@@ -4,7 +4,7 @@
  * *view*, which is an ordinary poll. The response waits until the changes are stored, because the
  * member will not send them again.
  */
-#include "broker/groups/regex.h"
+#include "broker/common/regex.h"
 #include "broker/groups/shard.h"
 
 #include <stdio.h>
@@ -113,12 +113,12 @@ static bool is_known(const struct beat *beat)
 static int regex_entry(struct beat *beat, const char *text, struct sti_err *err)
 {
     const char *principal = beat->call->request == NULL ? "" : beat->call->request->principal;
-    struct grp_regex *regex;
+    struct brk_regex *regex;
     if (strchr(text, GRP_REGEX_MARK) != NULL) {
         return sti_err_set(err, STI_E_CONFIG, "a regular expression must not have line breaks");
     }
-    int rc = grp_regex_new(text, &regex, err);
-    grp_regex_free(regex);
+    int rc = brk_regex_new(text, &regex, err);
+    brk_regex_free(regex);
     if (rc != STI_OK) {
         return rc;
     }

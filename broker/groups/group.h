@@ -20,6 +20,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+#include "broker/coordinator/record_fields.h"
 #include "broker/groups/churn.h"
 #include "broker/groups/memory.h"
 #include "broker/groups/pattern.h"
@@ -31,7 +32,7 @@
 #define GRP_NEVER UINT64_MAX
 
 enum {
-    GRP_NAME_MAX = 255, /* bytes of a group name, member id, client id or host */
+    GRP_NAME_MAX = BRK_GROUP_NAME_MAX, /* also of a member id, client id or host */
     /* Limits on past subscriptions, which no member uses any more: their number, and bytes of
      * each. */
     GRP_PAST_MAX = 8,

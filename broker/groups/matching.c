@@ -1,5 +1,5 @@
 /* matching.c -- finds the topics of a subscription: by name, and by a search that runs in slices. */
-#include "broker/groups/regex.h"
+#include "broker/common/regex.h"
 #include "broker/groups/shard.h"
 
 #include <sys/param.h>
@@ -38,18 +38,18 @@ static int add_match(struct grp_group *group, const struct grp_member *member,
  * @param regex  is compiled when it is first needed */
 static int match_regex(struct broker *broker, const struct grp_group *group,
                        const struct grp_member *member, const struct cat_topic *cat,
-                       struct grp_regex **regex, bool *matches, struct sti_err *err)
+                       struct brk_regex **regex, bool *matches, struct sti_err *err)
 {
     const struct sti_request request = grp_member_request(member);
     if (!brk_is_authorized(broker, &request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, cat->name)) {
         return STI_OK;
     }
     int rc =
-        *regex != NULL ? STI_OK : grp_regex_new(grp_regex_of(member->subscription), regex, err);
+        *regex != NULL ? STI_OK : brk_regex_new(grp_regex_of(member->subscription), regex, err);
     if (rc != STI_OK) {
         return rc;
     }
-    rc = grp_regex_match(*regex, cat->name, matches, err);
+    rc = brk_regex_match(*regex, cat->name, matches, err);
     if (rc == STI_OK || cat->owner[0] == '\0' ||
         strcmp(cat->owner, grp_owner(&member->charge)) == 0) {
         return rc;
@@ -72,7 +72,7 @@ static int search_slice(struct grp_shard *shard, struct grp_group *group,
     struct cat_cursor at = {s->search.page, s->search.slot};
     bool has_regex = grp_regex_of(s) != NULL;
     const struct cat_topic *cat;
-    struct grp_regex *regex = NULL;
+    struct brk_regex *regex = NULL;
     uint64_t steps = CAT_PAGES;
     int rc = STI_OK;
     *work = steps;
@@ -88,12 +88,12 @@ static int search_slice(struct grp_shard *shard, struct grp_group *group,
             steps += GRP_FIND_STEPS;
             rc = add_match(group, member, cat, err);
         }
-        *work = steps + patterns->steps + grp_regex_steps(regex);
+        *work = steps + patterns->steps + brk_regex_steps(regex);
         rc = rc == STI_OK && shard->steps + *work >= GRP_SLICE_STEPS ? STI_E_THROTTLED : rc;
     }
     s->search.page = at.page;
     s->search.slot = at.slot;
-    grp_regex_free(regex);
+    brk_regex_free(regex);
     return rc;
 }
 

@@ -3,7 +3,7 @@
 
 #include <string.h>
 
-#include "broker/coordinator/share.h"
+#include "broker/coordinator/charge.h"
 #include "streamit/status.h"
 
 /* Metadata is charged in steps, so that a client at its share can commit a slightly longer text. */

@@ -64,8 +64,9 @@ static void init_stored(struct sti_group_call *call)
     free(call);
     if (stored) { /* also if the topic is gone */
         const struct sti_request payer = grp_cause_request(query->user);
-        grp_quota_charge(query->shard->broker, &payer,
-                         query->count * grp_offset_len(query->rows[0].group, query->rows[0].topic));
+        brk_write_quota_charge(query->shard->broker, &payer,
+                               query->count *
+                                   grp_offset_len(query->rows[0].group, query->rows[0].topic));
     }
     if (topic != NULL && !stored) { /* retry with the same offsets: the log end may have moved */
         init_resolved(query);
@@ -141,7 +142,7 @@ static struct grp_offset_query *start_query_open(struct grp_shard *shard,
     struct grp_offset_query *query = NULL;
     struct sti_err err;
     uint32_t wait_ms = 0;
-    if (grp_overdraft_check(shard->broker, &request, &wait_ms, &err) == STI_OK) {
+    if (brk_overdraft_check(shard->broker, &request, &wait_ms, &err) == STI_OK) {
         (void)grp_query_open(shard, &request, (size_t)topic->count, text_len, init_resolved, &query,
                              &wait_ms, &err);
     }
@@ -347,7 +348,7 @@ static int reset_admit(const struct grp_offset_query *query, struct sti_group_ca
         len += grp_offset_len(call->group, row->topic);
     }
     if (rc == STI_OK) {
-        grp_quota_charge(shard->broker, call->request, len);
+        brk_write_quota_charge(shard->broker, call->request, len);
     }
     pool_close(payer);
     return rc;

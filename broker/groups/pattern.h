@@ -11,14 +11,15 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+#include "broker/common/regex.h"
+
 enum {
     GRP_PATTERNS_LEN_MAX = 500, /* characters of all patterns of a subscription */
-    GRP_REGEX_MAX = 4096,       /* bytes of a regular expression */
     /* The last entry of a subscription may be a regular expression (regex.h): this mark, a
      * principal, the mark again, and the expression. The principal keeps members with different
      * permissions from sharing their matches. */
     GRP_REGEX_MARK = '\n',
-    GRP_ENTRY_SIZE = GRP_REGEX_MAX + 258, /* room for any entry */
+    GRP_ENTRY_SIZE = BRK_REGEX_MAX + 258, /* room for any entry */
     GRP_PREFIX_SIZE = 16,
     GRP_PATTERN_WORDS = (2 * GRP_PATTERNS_LEN_MAX + 63) / 64
 };

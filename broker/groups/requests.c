@@ -34,29 +34,9 @@ int grp_dispatch(struct broker *broker, const struct sti_request *request, const
 
 /* ---- polls --------------------------------------------------------------------------------- */
 
-bool grp_is_text(const char *text, size_t max)
-{
-    size_t len = strlen(text);
-    for (size_t i = 0; i < len; i++) {
-        if ((uint8_t)text[i] < ' ' || text[i] == 127) {
-            return false;
-        }
-    }
-    return len <= max;
-}
-
 static bool is_set(const char *text)
 {
     return text != NULL && text[0] != '\0';
-}
-
-int grp_name_check(const char *group, struct sti_err *err)
-{
-    return is_set(group) && grp_is_text(group, GRP_NAME_MAX)
-               ? STI_OK
-               : sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                             "a group name must have 1 to %d bytes and no control characters",
-                             GRP_NAME_MAX);
 }
 
 static uint32_t timeout_of(uint32_t requested, int64_t normal, int64_t min, int64_t max)
@@ -188,7 +168,7 @@ static int topics_check(struct broker *broker, const struct sti_group_poll *call
     int rc = STI_OK;
     size_t len = 0; /* total length of the patterns */
     for (uint32_t i = 0; rc == STI_OK && i < call->topic_count; i++) {
-        if (!grp_is_text(call->topics[i], STI_TOPIC_NAME_MAX) || call->topics[i][0] == '\0') {
+        if (!brk_is_text(call->topics[i], STI_TOPIC_NAME_MAX) || call->topics[i][0] == '\0') {
             rc = sti_err_set(err, STI_E_INVALID_ARGUMENT,
                              "a subscription is the name of a topic or a pattern, of at most %u "
                              "characters",
@@ -248,10 +228,10 @@ static int refuse_without_assignment(struct broker *broker, struct sti_group_pol
 static int poll_check(struct broker *broker, const struct sti_group_poll *call, struct sti_err *err)
 {
     bool idle = call->topic_count == 0 && !grp_is_heartbeat(call);
-    int rc = grp_name_check(call->group, err);
+    int rc = brk_group_name_check(call->group, err);
     if (rc == STI_OK && (idle || call->member_id == NULL || call->instance_id == NULL ||
-                         !grp_is_text(call->member_id, GRP_NAME_MAX) ||
-                         !grp_is_text(call->instance_id, GRP_NAME_MAX))) {
+                         !brk_is_text(call->member_id, GRP_NAME_MAX) ||
+                         !brk_is_text(call->instance_id, GRP_NAME_MAX))) {
         rc = sti_err_set(err, STI_E_INVALID_ARGUMENT,
                          idle ? "a member must subscribe to at least one topic"
                               : "the id of a member has at most 255 bytes");
@@ -535,8 +515,8 @@ static void charge_tombstones(struct grp_shard *shard, const struct sti_group_ca
     for (int32_t i = 0; i < topic->count; i++) {
         count += topic->partitions[i].offset >= 0;
     }
-    grp_quota_charge(shard->broker, call->request,
-                     count * grp_offset_len(call->group, topic->name));
+    brk_write_quota_charge(shard->broker, call->request,
+                           count * grp_offset_len(call->group, topic->name));
 }
 
 static int delete_begin(struct grp_shard *shard, struct sti_group_call *call, struct sti_err *err)
@@ -564,7 +544,7 @@ static int delete_begin(struct grp_shard *shard, struct sti_group_call *call, st
     for (uint32_t t = 0; t < group->topic_count; t++) {
         charge_tombstones(shard, call, group->topics[t]);
     }
-    grp_quota_charge(shard->broker, call->request, grp_offset_len(call->group, ""));
+    brk_write_quota_charge(shard->broker, call->request, grp_offset_len(call->group, ""));
     call->row_count = 0;
     grp_delete(shard, group, call);
     return STI_OK;
@@ -734,7 +714,7 @@ static void value_check(struct broker *broker, const struct sti_group_call *call
     } else if (row->offset < 0) {
         grp_row_fail(row, STI_E_INVALID_ARGUMENT, "an offset cannot be negative");
     } else if (!is_kafka(call) && row->metadata != NULL &&
-               !grp_is_text(row->metadata, GRP_METADATA_MAX)) {
+               !brk_is_text(row->metadata, GRP_METADATA_MAX)) {
         grp_row_fail(row, STI_E_INVALID_ARGUMENT,
                      "metadata can have at most 4096 bytes and no control characters");
     } else if (!is_storable(broker, row)) {
@@ -742,21 +722,12 @@ static void value_check(struct broker *broker, const struct sti_group_call *call
     }
 }
 
-int grp_transactional_id_check(const char *id, struct sti_err *err)
-{
-    return is_set(id) && grp_is_text(id, STI_TRANSACTIONAL_ID_MAX)
-               ? STI_OK
-               : sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                             "a transactional id has 1 to %u bytes, and no control characters",
-                             STI_TRANSACTIONAL_ID_MAX);
-}
-
 /* The coordinator of the transaction checks later that the producer belongs to the id. */
 static int transaction_check(struct broker *broker, struct sti_group_call *call,
                              struct sti_err *err)
 {
     const struct sti_transaction *t = call->transaction;
-    int rc = grp_transactional_id_check(t->id, err);
+    int rc = brk_transactional_id_check(t->id, err);
     if (rc == STI_OK) {
         rc = brk_authorize_action(broker, call->request, STI_OP_WRITE,
                                   STI_RESOURCE_TRANSACTIONAL_ID, t->id, NULL, err);
@@ -791,7 +762,7 @@ static int call_check(struct broker *broker, struct sti_group_call *call, struct
     bool deletes = call->operation == STI_GROUP_DELETE_OFFSETS;
     int rc = grp_transaction_of(call) == NULL ? STI_OK : transaction_check(broker, call, err);
     if (rc == STI_OK) {
-        rc = grp_name_check(call->group, err);
+        rc = brk_group_name_check(call->group, err);
     }
     if (rc == STI_OK) {
         rc = brk_authorize_action(broker, call->request, operations[call->operation],

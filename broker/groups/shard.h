@@ -279,11 +279,6 @@ int grp_admit_query(struct broker *broker, const struct sti_request *request, si
  * @return STI_OK, STI_E_THROTTLED */
 int grp_quota_check(struct grp_shard *shard, const struct sti_request *request,
                     uint32_t *retry_after_ms, struct sti_err *err);
-/* Like grp_quota_check, but the quota may be overdrawn by some seconds, because producers use it up. */
-int grp_overdraft_check(struct broker *broker, const struct sti_request *request,
-                        uint32_t *retry_after_ms, struct sti_err *err);
-/* Charge written bytes to the produce quota of the caller. */
-void grp_quota_charge(struct broker *broker, const struct sti_request *request, size_t bytes);
 /* Note who pays for the writes and the time of the group, until its rebalance ends. */
 void grp_set_cause(struct grp_group *group, const struct sti_request *request);
 /* A request in the name of a cause: a principal, a client ID and a peer, each ended by a zero byte.
@@ -600,12 +595,6 @@ void grp_list(struct broker *broker, struct sti_group_call *call);
 
 /* ---- requests.c ---- */
 
-/* True if the text has at most `max` bytes, and no control characters. */
-bool grp_is_text(const char *text, size_t max);
-/* Check the name of a group. @return STI_OK, STI_E_INVALID_ARGUMENT */
-int grp_name_check(const char *group, struct sti_err *err);
-/* Check a transactional id. @return STI_OK, STI_E_INVALID_ARGUMENT */
-int grp_transactional_id_check(const char *id, struct sti_err *err);
 /* Run a task on the strand of the group's shard: see coordinator_submit. @thread any
  * @return STI_OK (the task is posted or has run), STI_E_COORDINATOR_MOVED, STI_E_UNAVAILABLE */
 int grp_dispatch(struct broker *broker, const struct sti_request *request, const char *group,

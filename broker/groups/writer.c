@@ -109,7 +109,7 @@ void grp_commit_rows(struct grp_shard *shard, struct sti_group_call *call, size_
     char owner[CLIENT_NAME_SIZE];
     client_name_of(call->request, owner);
     struct pool_account *account = pool_open(&shard->queued, owner);
-    grp_quota_charge(shard->broker, call->request, len);
+    brk_write_quota_charge(shard->broker, call->request, len);
     commit_for(shard, call, account, len);
     pool_close(account);
 }

@@ -162,4 +162,19 @@ void brk_retry_after(const struct sti_request *request, uint32_t retry_after_ms)
 void brk_log_change(struct broker *broker, const struct sti_topic_change *call, int operation,
                     int status, const struct sti_err *err);
 
+/* ---- write_quota.c -------------------------------------------------------------------------- */
+
+/* Check that a client is within its produce quota, and within its limit on a full disk.
+ * @return STI_OK, STI_E_THROTTLED */
+int brk_write_quota_check(struct broker *broker, const struct sti_request *request,
+                          uint32_t *retry_after_ms, struct sti_err *err);
+/* The same, but the quota may be overdrawn by some seconds, because producers use it up. */
+int brk_overdraft_check(struct broker *broker, const struct sti_request *request,
+                        uint32_t *retry_after_ms, struct sti_err *err);
+/* Charge written bytes to the produce quota of the caller. */
+void brk_write_quota_charge(struct broker *broker, const struct sti_request *request, size_t bytes);
+/* True if the produce quota of a client is overdrawn by more than those seconds. */
+bool brk_is_overdrawn(struct broker *broker, const struct sti_request *request,
+                      struct quota_refusal *refusal);
+
 #endif /* STREAMIT_BROKER_LIMITS_LIMITS_H */

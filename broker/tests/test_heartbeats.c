@@ -2,7 +2,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "broker/groups/regex.h"
+#include "broker/common/regex.h"
 #include "broker/groups/shard.h"
 #include "broker/users/users.h"
 #include "group_fixture.h"
@@ -386,15 +386,15 @@ static void a_prefix_with_hidden_topics_does_not_filter_new_topics(void **state)
 /* @return 1 if it matches, 0 if not, or an error */
 static int match(const char *text, const char *name)
 {
-    struct grp_regex *regex;
+    struct brk_regex *regex;
     struct sti_err err;
     bool matches = false;
-    int rc = grp_regex_new(text, &regex, &err);
+    int rc = brk_regex_new(text, &regex, &err);
     if (rc == STI_OK) {
-        rc = grp_regex_match(regex, name, &matches, &err);
-        assert_true(grp_regex_steps(regex) < 4000000);
+        rc = brk_regex_match(regex, name, &matches, &err);
+        assert_true(brk_regex_steps(regex) < 4000000);
     }
-    grp_regex_free(regex);
+    brk_regex_free(regex);
     return rc == STI_OK ? matches : rc;
 }
 
@@ -431,7 +431,7 @@ static void regular_expressions_have_the_syntax_of_re2_and_bounded_work(void **s
     char wrong[] = "( ) [ [a [b-a] a\\ * a** a++ a|? a{2,1} (a{100}){10000} (a)\\1 (?R) (?=a) "
                    "(?<!a) (?>a) (?<>a) (?x)a (?i (*ACCEPT) \\K \\x{100} \\x{1 \\p \\p{L "
                    "[[:<:]] [[:alpha] \\p{aaaaaaaaaaaaaaaaaaaa}";
-    char text[GRP_REGEX_MAX + 2] = "", name[STI_TOPIC_NAME_MAX + 1] = "", *rest = wrong;
+    char text[BRK_REGEX_MAX + 2] = "", name[STI_TOPIC_NAME_MAX + 1] = "", *rest = wrong;
     (void)state;
     for (const char *one; (one = strtok_r(rest, " ", &rest)) != NULL;) {
         assert_int_equal(match(one, "a"), STI_E_CONFIG);
@@ -441,10 +441,10 @@ static void regular_expressions_have_the_syntax_of_re2_and_bounded_work(void **s
     assert_int_equal(match(".*a.*a.*a.*b|a*", name), 1);
     assert_int_equal(match("(a|){0,1000}b", name), STI_E_CONFIG);
     for (const char *c = "(|."; *c != '\0'; c++) {
-        memset(text, *c, GRP_REGEX_MAX);
+        memset(text, *c, BRK_REGEX_MAX);
         assert_true(match(text, name) <= 0);
     }
-    text[GRP_REGEX_MAX] = '.';
+    text[BRK_REGEX_MAX] = '.';
     assert_int_equal(match(text, name), STI_E_CONFIG);
 }
 

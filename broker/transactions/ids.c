@@ -3,7 +3,7 @@
 #include <string.h>
 
 #include "broker/cluster/cluster.h"
-#include "broker/coordinator/share.h"
+#include "broker/coordinator/charge.h"
 #include "broker/transactions/shard.h"
 #include "lib/base/siphash.h"
 

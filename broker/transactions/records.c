@@ -3,7 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "broker/groups/fields.h"
+#include "broker/coordinator/record_fields.h"
 #include "broker/transactions/shard.h"
 
 enum {

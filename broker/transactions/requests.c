@@ -6,8 +6,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "broker/groups/regex.h"
-#include "broker/groups/shard.h"
+#include "broker/common/regex.h"
+#include "broker/coordinator/record_fields.h"
 #include "broker/transactions/shard.h"
 
 enum { TIMEOUT_DEFAULT_MS = 60000, STARTED = 1 /* the call completes later */ };
@@ -50,7 +50,7 @@ static void request_end(struct txn_request *request)
     struct broker *broker = request->broker;
     call->err = request->err;
     call->leader_hint = request->leader;
-    grp_regex_free(request->listing.regex);
+    brk_regex_free(request->listing.regex);
     free(request);
     call_end(broker, call);
 }
@@ -119,7 +119,7 @@ static int list(struct broker *broker, struct sti_transaction_call *call)
         return rc != STI_OK ? rc : no_memory(call);
     }
     if (pattern != NULL && pattern[0] != '\0') {
-        (void)grp_regex_new(pattern, &request->listing.regex, &request->err);
+        (void)brk_regex_new(pattern, &request->listing.regex, &request->err);
     }
     request->index = request->leader = -1;
     request->done = listing_post;
@@ -257,9 +257,9 @@ static int resolve_group(struct broker *broker, const struct cat_image *image,
                          struct txn_request *request)
 {
     struct sti_transaction_call *call = request->call;
-    const struct cat_topic *topic = cat_find(image, BRK_OFFSETS_TOPIC);
+    const struct cat_topic *topic = cat_find(image, CAT_OFFSETS_TOPIC);
     int32_t index, leader;
-    int rc = grp_name_check(call->group, &call->err);
+    int rc = brk_group_name_check(call->group, &call->err);
     if (rc == STI_OK) {
         rc = brk_authorize_action(broker, call->request, STI_OP_READ, STI_RESOURCE_GROUP,
                                   call->group, NULL, &call->err);
@@ -268,11 +268,11 @@ static int resolve_group(struct broker *broker, const struct cat_image *image,
         call->refused = STI_TRANSACTION_PART_GROUP;
         return rc;
     }
-    (void)brk_journal_find(&broker->groups->coordinator.topic, call->group, &index, &leader, NULL);
+    (void)brk_journal_find(broker->transactions->offsets_topic, call->group, &index, &leader, NULL);
     if (topic == NULL) {
         call->leader_hint = broker->host->node->node_id;
         return sti_err_set(&call->err, STI_E_UNAVAILABLE,
-                           "the topic " BRK_OFFSETS_TOPIC " is being created; try again");
+                           "the topic " CAT_OFFSETS_TOPIC " is being created; try again");
     }
     request->rows[request->row_count++] = txn_joined_of(topic, index);
     return STI_OK;
@@ -285,7 +285,7 @@ static int check_call(struct broker *broker, const struct cat_image *image,
     int operation = call->operation;
     int64_t max_ms = broker->transactions->conf->timeout_max_ms;
     bool describes = operation == STI_TRANSACTION_FIND || operation == STI_TRANSACTION_DESCRIBE;
-    if (grp_transactional_id_check(id, &call->err) != STI_OK) {
+    if (brk_transactional_id_check(id, &call->err) != STI_OK) {
         return call->err.code;
     }
     int rc = brk_authorize_action(broker, call->request,

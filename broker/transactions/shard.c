@@ -3,8 +3,6 @@
 
 #include <stdlib.h>
 
-#include "broker/groups/shard.h"
-
 #define COUNTER_MASK ((UINT64_C(1) << TXN_COUNTER_BITS) - 1)
 
 /* ---- answers --------------------------------------------------------------------------------- */
@@ -77,7 +75,7 @@ static int check_quota(struct txn_shard *shard, struct txn_request *request)
     const struct sti_request *client = txn_client(request);
     uint32_t unused, *retry_ms = request->call != NULL ? &request->call->retry_after_ms : &unused;
     int rc = brk_backlog_admit(&shard->base.backlog, client, retry_ms, &request->err);
-    return rc != STI_OK ? rc : grp_overdraft_check(shard->broker, client, retry_ms, &request->err);
+    return rc != STI_OK ? rc : brk_overdraft_check(shard->broker, client, retry_ms, &request->err);
 }
 
 /* Charge the client for the record that its request has queued, and in advance for its markers.
@@ -86,8 +84,8 @@ static void charge_quota(struct txn_shard *shard, struct txn_request *request,
                          const struct txn *queued)
 {
     if (request->call != NULL || request->question->kind == BRK_ASK_JOIN) {
-        grp_quota_charge(shard->broker, txn_client(request),
-                         txn_record_len(queued) + request->marker_bytes);
+        brk_write_quota_charge(shard->broker, txn_client(request),
+                               txn_record_len(queued) + request->marker_bytes);
     }
 }
 

@@ -89,11 +89,11 @@ struct txn {
     char id[];
 };
 
-struct grp_regex;
+struct brk_regex;
 
 /* The progress of a LIST, which visits each shard in slices. */
 struct txn_listing {
-    struct grp_regex *regex; /* NULL: every id matches */
+    struct brk_regex *regex; /* NULL: every id matches */
     uint32_t bucket;         /* the next one; 0 at the start and the end of a shard */
     uint32_t generation;     /* of the shard, at the last slice */
     struct sti_task next;

@@ -5,7 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "broker/groups/regex.h"
+#include "broker/common/regex.h"
 #include "broker/partition/clock.h"
 #include "broker/transactions/shard.h"
 
@@ -497,7 +497,7 @@ static int list_ids(struct txn_shard *shard, struct txn_request *request)
 {
     struct sti_transaction_call *call = request->call;
     struct txn_listing *listing = &request->listing;
-    uint64_t steps = 0, before = grp_regex_steps(listing->regex);
+    uint64_t steps = 0, before = brk_regex_steps(listing->regex);
     int rc = STI_OK;
     if (listing->bucket != 0 && listing->generation != shard->base.generation) {
         return sti_err_set(&request->err, STI_E_UNAVAILABLE,
@@ -514,7 +514,7 @@ static int list_ids(struct txn_shard *shard, struct txn_request *request)
                                            STI_RESOURCE_TRANSACTIONAL_ID, txn->id);
             steps += ID_STEPS;
             if (shown && listing->regex != NULL) {
-                rc = grp_regex_match(listing->regex, txn->id, &shown, &request->err);
+                rc = brk_regex_match(listing->regex, txn->id, &shown, &request->err);
             }
             if (shown) {
                 steps += SHOW_STEPS + (uint64_t)txn->row_count * ROW_STEPS;
@@ -523,7 +523,7 @@ static int list_ids(struct txn_shard *shard, struct txn_request *request)
         }
         steps += BUCKET_STEPS;
         listing->bucket = bucket_after(shard, listing->bucket);
-        uint64_t work = steps + grp_regex_steps(listing->regex) - before;
+        uint64_t work = steps + brk_regex_steps(listing->regex) - before;
         more = rc == STI_OK && listing->bucket != 0 && work < SLICE_STEPS;
     }
     return rc;

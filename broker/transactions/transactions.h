@@ -16,7 +16,8 @@ struct brk_transactions_conf {
 struct brk_transactions {
     const struct brk_transactions_conf *conf;
     struct coordinator coordinator;
-    struct resource_pool state; /* the bytes of all ids */
+    struct brk_journal_topic *offsets_topic; /* that of the groups; plugin.c sets it */
+    struct resource_pool state;              /* the bytes of all ids */
     struct resource_pool
         questions; /* the bytes of the questions that this node's leaders have asked */
     struct fair_queue inquiring; /* listings and descriptions: requests.c */

@@ -4,24 +4,26 @@
  *
  * No call takes much more than 3 ms, whatever the expression (decision 0078).
  */
-#ifndef STREAMIT_BROKER_GROUPS_REGEX_H
-#define STREAMIT_BROKER_GROUPS_REGEX_H
+#ifndef STREAMIT_BROKER_COMMON_REGEX_H
+#define STREAMIT_BROKER_COMMON_REGEX_H
 
 #include <stdbool.h>
 #include <stdint.h>
 
 #include "streamit/status.h"
 
-struct grp_regex;
+enum { BRK_REGEX_MAX = 4096 /* bytes of an expression */ };
+
+struct brk_regex;
 
 /* Compile an expression. One thread at a time may use the result.
  * @return STI_OK, STI_E_CONFIG (not valid, or too large), STI_E_NO_MEMORY */
-int grp_regex_new(const char *text, struct grp_regex **out, struct sti_err *err);
+int brk_regex_new(const char *text, struct brk_regex **out, struct sti_err *err);
 /* NULL is allowed. */
-void grp_regex_free(struct grp_regex *regex);
+void brk_regex_free(struct brk_regex *regex);
 /* Match a name of at most 255 bytes. @return STI_OK, STI_E_CONFIG (too much work) */
-int grp_regex_match(struct grp_regex *regex, const char *name, bool *matches, struct sti_err *err);
-/* The work so far, including the compilation, in the unit of grp_patterns.steps. 0 for NULL. */
-uint64_t grp_regex_steps(const struct grp_regex *regex);
+int brk_regex_match(struct brk_regex *regex, const char *name, bool *matches, struct sti_err *err);
+/* The work so far, including the compilation, in steps of a few nanoseconds. 0 for NULL. */
+uint64_t brk_regex_steps(const struct brk_regex *regex);
 
-#endif /* STREAMIT_BROKER_GROUPS_REGEX_H */
+#endif /* STREAMIT_BROKER_COMMON_REGEX_H */

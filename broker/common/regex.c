@@ -1,5 +1,5 @@
 /* regex.c -- compiles and runs a regular expression within limits. */
-#include "broker/groups/regex.h"
+#include "broker/common/regex.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -7,8 +7,6 @@
 
 #define PCRE2_CODE_UNIT_WIDTH 8
 #include <pcre2.h>
-
-#include "broker/groups/pattern.h"
 
 /* The limits count points. One point is about the work of trying one simple item of an expression. */
 enum {
@@ -34,7 +32,7 @@ static const struct {
     uint32_t points, paths;
 } attempts[] = {{1 << 11, 24}, {1 << 14, 64}, {1 << 16, PATHS_MAX}};
 
-struct grp_regex {
+struct brk_regex {
     char *text;
     pcre2_code *code;
     pcre2_match_data *data;
@@ -184,7 +182,7 @@ static size_t count_levels(const char *text)
  * repeated class with a thousand members reads a whole name without any. */
 static int on_item(pcre2_callout_block *block, void *user)
 {
-    struct grp_regex *regex = user;
+    struct brk_regex *regex = user;
     size_t pos = block->pattern_position, len = block->next_item_length, characters = 1;
     for (const char *c = regex->text + pos; c < regex->text + pos + len && *c != '\0'; c++) {
         if (*c == '*' || *c == '+' || *c == '{') {
@@ -198,7 +196,7 @@ static int on_item(pcre2_callout_block *block, void *user)
 }
 
 /* PCRE2's optimizations are off: they take quadratic time, and skip callouts. */
-static int compile(struct grp_regex *regex, struct sti_err *err)
+static int compile(struct brk_regex *regex, struct sti_err *err)
 {
     const uint32_t options = PCRE2_ANCHORED | PCRE2_NEVER_UTF | PCRE2_AUTO_CALLOUT |
                              PCRE2_NO_AUTO_POSSESS | PCRE2_NO_START_OPTIMIZE;
@@ -226,18 +224,18 @@ static int compile(struct grp_regex *regex, struct sti_err *err)
     return STI_OK;
 }
 
-int grp_regex_new(const char *text, struct grp_regex **out, struct sti_err *err)
+int brk_regex_new(const char *text, struct brk_regex **out, struct sti_err *err)
 {
     *out = NULL;
-    if (strnlen(text, GRP_REGEX_MAX + 1) > GRP_REGEX_MAX) {
+    if (strnlen(text, BRK_REGEX_MAX + 1) > BRK_REGEX_MAX) {
         return sti_err_set(err, STI_E_CONFIG, "a regular expression has at most %d bytes",
-                           GRP_REGEX_MAX);
+                           BRK_REGEX_MAX);
     }
-    struct grp_regex *regex = calloc(1, sizeof *regex);
+    struct brk_regex *regex = calloc(1, sizeof *regex);
     if (regex == NULL || (regex->data = pcre2_match_data_create(1, NULL)) == NULL ||
         (regex->context = pcre2_match_context_create(NULL)) == NULL ||
         (regex->text = calloc(2, strlen(text) + 1)) == NULL) {
-        grp_regex_free(regex);
+        brk_regex_free(regex);
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
     int rc =
@@ -245,7 +243,7 @@ int grp_regex_new(const char *text, struct grp_regex **out, struct sti_err *err)
             ? compile(regex, err)
             : sti_err_set(err, STI_E_CONFIG, "the regular expression is not valid in RE2 syntax");
     if (rc != STI_OK) {
-        grp_regex_free(regex);
+        brk_regex_free(regex);
         return rc;
     }
     size_t frame_bytes = 0;
@@ -263,7 +261,7 @@ int grp_regex_new(const char *text, struct grp_regex **out, struct sti_err *err)
     return STI_OK;
 }
 
-void grp_regex_free(struct grp_regex *regex)
+void brk_regex_free(struct brk_regex *regex)
 {
     if (regex != NULL) {
         pcre2_code_free(regex->code);
@@ -275,7 +273,7 @@ void grp_regex_free(struct grp_regex *regex)
 }
 
 /* Match with backtracking, which is fastest for most names. @return as pcre2_match */
-static int match_one_path(struct grp_regex *regex, const char *name, size_t len, uint32_t points)
+static int match_one_path(struct brk_regex *regex, const char *name, size_t len, uint32_t points)
 {
     regex->points_max = regex->points + points;
     regex->pos = 0;
@@ -287,7 +285,7 @@ static int match_one_path(struct grp_regex *regex, const char *name, size_t len,
 /* Match without backtracking. A plain expression such as `.*a.*a.*b` needs this for a long name,
  * which another client may have chosen. It is charged the most that it can cost.
  * @return as pcre2_match */
-static int match_all_paths(struct grp_regex *regex, const char *name, size_t len, size_t paths)
+static int match_all_paths(struct brk_regex *regex, const char *name, size_t len, size_t paths)
 {
     enum { HEADER = 2, PER_PATH = 6 }; /* the numbers in the workspace */
     int workspace[HEADER + PER_PATH * PATHS_MAX];
@@ -308,7 +306,7 @@ static bool is_decided(int result)
     return result >= 0 || result == PCRE2_ERROR_NOMATCH;
 }
 
-int grp_regex_match(struct grp_regex *regex, const char *name, bool *matches, struct sti_err *err)
+int brk_regex_match(struct brk_regex *regex, const char *name, bool *matches, struct sti_err *err)
 {
     size_t len = strlen(name);
     int result = PCRE2_ERROR_MATCHLIMIT;
@@ -326,7 +324,7 @@ int grp_regex_match(struct grp_regex *regex, const char *name, bool *matches, st
                              "the regular expression takes too long to match: make it simpler");
 }
 
-uint64_t grp_regex_steps(const struct grp_regex *regex)
+uint64_t brk_regex_steps(const struct brk_regex *regex)
 {
     return regex == NULL ? 0 : regex->points * POINT_STEPS;
 }

@@ -1,11 +1,11 @@
-/* share.h -- charges new state of a coordinator to the share of its client.
+/* charge.h -- charges new state of a coordinator to the share of its client.
  *
  * A client has a share on each node. After a failover, one node may have to load several of these
  * shares, which can be more than its total. That must not stop the other clients. So what the largest
  * holder has beyond its share does not count against them; that client itself can add nothing.
  */
-#ifndef STREAMIT_BROKER_COORDINATOR_SHARE_H
-#define STREAMIT_BROKER_COORDINATOR_SHARE_H
+#ifndef STREAMIT_BROKER_COORDINATOR_CHARGE_H
+#define STREAMIT_BROKER_COORDINATOR_CHARGE_H
 
 #include "lib/limits/resource_pool.h"
 
@@ -30,4 +30,4 @@ static inline enum pool_verdict brk_journal_charge(struct pool_account *account,
     return POOL_OK;
 }
 
-#endif /* STREAMIT_BROKER_COORDINATOR_SHARE_H */
+#endif /* STREAMIT_BROKER_COORDINATOR_CHARGE_H */
