@@ -157,7 +157,7 @@ static const struct brk_module modules[] = {
      .start = brk_transactions_start, .drain = brk_transactions_drain,
      .stop = brk_transactions_stop, .wait = brk_transactions_stopped, .fini = brk_transactions_fini,
      .on_role = brk_transactions_on_role,
-     .peer_methods = {{"question", brk_transactions_serve_question},
+     .peer_methods = {{"question", brk_transactions_serve_verification},
                       {"markers", brk_transactions_serve_markers}}},
 };
 

@@ -1,4 +1,4 @@
-/* charge.h -- charges new state of a coordinator to the share of its client.
+/* charge.h -- charges new state of a coordinator to its client.
  *
  * A client has a share on each node. After a failover, one node may have to load several of these
  * shares, which can be more than its total. That must not stop the other clients. So what the largest

@@ -189,7 +189,7 @@ void grp_reconcile(struct grp_group *group, uint64_t now_us)
                 changed = reconcile_assignee(group, p, epoch, now_us) || changed;
             }
             if (p->assignee == NULL && p->target != NULL &&
-                p->commits_pending == (p->target->kafka ? p->staged : 0) &&
+                p->commits_pending == (p->target->kafka ? p->txn_pending : 0) &&
                 (p->target->kafka ||
                  (topic->ready && (p->offset >= 0 || i >= topic->start_count)))) {
                 p->assignee = p->target;

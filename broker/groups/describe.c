@@ -83,7 +83,7 @@ static void wait_add(struct causes *causes, int32_t kind, struct brk_open_transa
 static void causes_fill(const struct grp_offset_query *query, const struct grp_group *group,
                         uint64_t now_us, struct causes *causes, struct sti_group_info *info)
 {
-    wait_add(causes, STI_WAIT_OFFSETS, grp_oldest_staged(group, now_us), "", 0);
+    wait_add(causes, STI_WAIT_OFFSETS, grp_txn_oldest(group, now_us), "", 0);
     for (int32_t kind = STI_WAIT_RECORDS; kind <= STI_WAIT_AHEAD; kind++) {
         for (uint32_t i = 0; i < query->count; i++) {
             const struct grp_log_offset *row = &query->rows[i];

@@ -188,7 +188,7 @@ void grp_drop(struct grp_table *table, struct grp_group *group)
     grp_classic_end(group);
     grp_set_stored(group, INT32_MAX);
     grp_forget_callers(group);
-    while (list_pop_front(&group->staged) != NULL || list_pop_front(&group->waiters) != NULL) {
+    while (list_pop_front(&group->txn_commits) != NULL || list_pop_front(&group->waiters) != NULL) {
         /* the shard frees them */
     }
     grp_charge_end(&group->charge);
@@ -509,15 +509,15 @@ static bool reports_assignment(struct grp_group *group, const struct grp_member 
 }
 
 /* Release the member's partitions that were revoked up to `epoch` and are not `reported`.
- * @param staged  also those with a commit in an open transaction */
+ * @param in_txn  also those with a commit in an open transaction */
 static void release_revoked(struct grp_group *group, const struct grp_member *member, int32_t epoch,
-                            bool staged)
+                            bool in_txn)
 {
     for (uint32_t t = 0; t < group->topic_count; t++) {
         for (int32_t i = 0; i < group->topics[t]->count; i++) {
             struct grp_partition *p = &group->topics[t]->partitions[i];
             bool revoked = p->revoke_epoch != 0 && p->revoke_epoch <= epoch && !p->reported;
-            if (p->assignee == member && (revoked || (staged && p->staged > 0))) {
+            if (p->assignee == member && (revoked || (in_txn && p->txn_pending > 0))) {
                 grp_release(group, p);
             }
         }

@@ -145,12 +145,12 @@ struct grp_partition {
     struct grp_member *target;   /* the member that the plugin has chosen, or NULL */
     int32_t assign_epoch;        /* the epoch in which the assignee got it */
     int32_t revoke_epoch;        /* the epoch in which it was revoked; 0: not revoked */
-    uint32_t commits_pending;    /* commits that are queued, being written or staged */
-    uint32_t staged;    /* those of them that belong to a transaction: transactional_offsets.c */
-    int32_t last_epoch; /* leader epoch of the record before `offset`; -1: not known */
-    int64_t offset;     /* the committed offset; -1: none */
-    int64_t stored_at;  /* where the record of `offset` is in the offsets topic */
-    char *metadata;     /* the metadata of the commit, or NULL */
+    uint32_t commits_pending;    /* commits that are queued, being written, or in a transaction */
+    uint32_t txn_pending;        /* those of them that are in a transaction */
+    int32_t last_epoch;          /* leader epoch of the record before `offset`; -1: not known */
+    int64_t offset;              /* the committed offset; -1: none */
+    int64_t stored_at;           /* where the record of `offset` is in the offsets topic */
+    char *metadata;              /* the metadata of the commit, or NULL */
     uint32_t metadata_len;
     struct grp_charge charge; /* for `metadata`, and for that of pending commits */
     int64_t skipped_to;       /* the log start offset at the last warning about skipped records */
@@ -262,7 +262,7 @@ struct grp_group {
     /* When the log has last named a consumer that waits to join with Kafka's other protocol; or 0. */
     uint64_t waiter_logged_us;
     /* transactional_offsets.c */
-    struct list staged;         /* commits in transactions that have not ended, the oldest first */
+    struct list txn_commits;    /* commits in transactions that have not ended, the oldest first */
     struct list waiters;        /* calls that wait for the end of one of them */
     struct grp_caller *callers; /* the connections of producers, the longest unused first */
     uint32_t caller_count;

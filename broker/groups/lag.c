@@ -8,7 +8,7 @@
  * the memory does not grow with the offsets, and no round waits for that of another owner. An owner
  * with many offsets rests longer between its rounds.
  *
- * At most broker.metrics_topics_max pairs of group and topic have their own series, in equal shares
+ * At most broker.metrics_topics_max pairs of group and topic have their own series, in equal parts
  * for the owners that need them. The others are combined under group="*", topic="*".
  */
 #include "broker/groups/shard.h"
@@ -378,15 +378,15 @@ void grp_lag_labels(char *labels, const char *group, const char *topic)
     (void)label(at, "topic", topic);
 }
 
-/* Count the series if each client gets at most `share`. @locks groups->lags_mu held */
-static uint64_t series_count(const struct brk_groups *groups, uint32_t share)
+/* Count the series if each client gets at most `each`. @locks groups->lags_mu held */
+static uint64_t series_count(const struct brk_groups *groups, uint32_t each)
 {
     STI_ASSERT_LOCKED(&groups->lags_mu);
     const struct pool_account *account = NULL;
     uint64_t count = 0;
-    uint32_t left = share;
+    uint32_t left = each;
     LIST_FOR_EACH (owner, &groups->lags, struct lag_owner, in_node) {
-        left = owner->account == account ? left : share;
+        left = owner->account == account ? left : each;
         account = owner->account;
         uint32_t taken = owner->result == NULL ? 0 : MIN(owner->result->count, left);
         count += taken;
@@ -397,11 +397,11 @@ static uint64_t series_count(const struct brk_groups *groups, uint32_t share)
 
 /* How the series are divided. */
 struct division {
-    uint32_t share; /* each client gets up to this many */
+    uint32_t each;  /* each client gets up to this many */
     uint32_t spare; /* this many clients that need more get one more */
 };
 
-/* Find the largest share for which the series are within their limit. @locks groups->lags_mu held */
+/* Find the largest `each` for which the series are within their limit. @locks groups->lags_mu held */
 static struct division divide(const struct brk_groups *groups)
 {
     uint32_t max = (uint32_t)groups->broker->topics->conf->metrics_topics_max, low = 0, high = max;
@@ -413,7 +413,7 @@ static struct division divide(const struct brk_groups *groups)
             high = middle - 1;
         }
     }
-    return (struct division){.share = low, .spare = max - (uint32_t)series_count(groups, low)};
+    return (struct division){.each = low, .spare = max - (uint32_t)series_count(groups, low)};
 }
 
 void grp_lags_visit(const struct brk_groups *groups, grp_lag_fn *visit, void *arg)
@@ -429,8 +429,8 @@ void grp_lags_visit(const struct brk_groups *groups, grp_lag_fn *visit, void *ar
         account = owner->account;
         for (uint32_t k = 0; result != NULL && k < result->count; k++, taken++) {
             const struct lag_row *row = &result->rows[k];
-            if (taken < division.share + (division.spare > 0)) {
-                division.spare -= taken == division.share;
+            if (taken < division.each + (division.spare > 0)) {
+                division.spare -= taken == division.each;
                 visit(arg, row->group, row->topic, &row->lag);
             } else {
                 lag_add(&rest, &row->lag);

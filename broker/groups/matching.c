@@ -222,14 +222,14 @@ static int authorize_again(struct grp_shard *shard, struct grp_member *member, s
 /* A loaded member keeps its topics, although its client may have had a share on each node. But it
  * may never have been matched before, so the limit is one share for each node. One more is added, so that a restart
  * with a somewhat lower limit per client removes no member. */
-static bool may_exceed_share(const struct grp_member *member, const struct cat_image *image)
+static bool may_exceed_limit(const struct grp_member *member, const struct cat_image *image)
 {
     const struct pool_account *account = member->charge.account;
     if (!member->restored || account == NULL || account->pool->limits.per_client == 0) {
         return member->restored;
     }
-    uint64_t shares = (image->nodes == NULL ? 1 : MAX(image->nodes->count, 1u)) + 1;
-    return pool_held(account) / shares <= account->pool->limits.per_client;
+    uint64_t nodes = (image->nodes == NULL ? 1 : MAX(image->nodes->count, 1u)) + 1;
+    return pool_held(account) / nodes <= account->pool->limits.per_client;
 }
 
 int grp_match_topics(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,
@@ -249,7 +249,7 @@ int grp_match_topics(struct grp_shard *shard, struct grp_group *group, struct gr
         return rc;
     }
     /* The matches of an unfinished search count too. */
-    if (!may_exceed_share(member, image) && grp_check_room(&member->charge, member->charge.account,
+    if (!may_exceed_limit(member, image) && grp_check_room(&member->charge, member->charge.account,
                                                            grp_member_cost(s), err) != STI_OK) {
         return STI_E_RESOURCE_EXHAUSTED;
     }

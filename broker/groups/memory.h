@@ -35,7 +35,7 @@ enum {
     GRP_MATCH_BYTES = 16,         /* for each member and each topic that it subscribes to */
     GRP_TOPIC_BYTES = 256,        /* plus the name */
     GRP_PARTITION_BYTES = 192,
-    GRP_STAGED_BYTES = 2048 /* for a commit in a transaction, plus its rows */
+    GRP_TXN_COMMIT_BYTES = 2048 /* for a commit in a transaction, plus its rows */
 };
 
 /* What one piece of state is charged. It holds a reference to the account. */

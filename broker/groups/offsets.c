@@ -53,7 +53,7 @@ static void row_fill(struct sti_group_row *row, const struct grp_topic *topic, b
 {
     const struct grp_partition *p = &topic->partitions[row->partition];
     memcpy(row->topic_id, topic->id, sizeof topic->id);
-    if (strict && p->staged > 0) {
+    if (strict && p->txn_pending > 0) {
         grp_row_clear(row);
         grp_row_fail(row, STI_E_UNSTABLE_OFFSET,
                      "an open transaction has committed an offset; try again");
@@ -90,11 +90,11 @@ int grp_kafka_committer_check(const struct grp_group *group, const struct sti_gr
 {
     const struct grp_member *member;
     const char *instance_id = call->instance_id == NULL ? "" : call->instance_id;
-    bool staged = grp_transaction_of(call) != NULL;
+    bool in_txn = grp_transaction_of(call) != NULL;
     *limited = NULL;
     if (call->member_epoch < 0 &&
         (group == NULL || group->member_count == 0 ||
-         (staged && call->member_id[0] == '\0' && instance_id[0] == '\0'))) {
+         (in_txn && call->member_id[0] == '\0' && instance_id[0] == '\0'))) {
         return STI_OK;
     }
     if (group == NULL) {
@@ -104,7 +104,7 @@ int grp_kafka_committer_check(const struct grp_group *group, const struct sti_gr
         int rc = grp_classic_check_commit(group, call->member_id, instance_id, call->member_epoch,
                                           now_us, err);
         /* As in Kafka, the generation is enough in a transaction: that error ends a producer. */
-        return staged && rc == STI_E_REBALANCE_IN_PROGRESS ? STI_OK : rc;
+        return in_txn && rc == STI_E_REBALANCE_IN_PROGRESS ? STI_OK : rc;
     }
     int rc = member_find(group, call, &member, err);
     if (member == NULL) {
@@ -183,7 +183,8 @@ static int send_all(struct broker *broker, const struct grp_group *group,
             is_current(image, topic) && brk_is_authorized(broker, call->request, STI_OP_DESCRIBE,
                                                           STI_RESOURCE_TOPIC, topic->name);
         for (int32_t i = 0; shown && i < topic->count; i++) {
-            if (topic->partitions[i].offset >= 0 || (strict && topic->partitions[i].staged > 0)) {
+            if (topic->partitions[i].offset >= 0 ||
+                (strict && topic->partitions[i].txn_pending > 0)) {
                 struct sti_group_row *row = &rows[info.row_count];
                 *row = (struct sti_group_row){
                     .struct_size = sizeof *row, .partition = i, .topic = topic->name};

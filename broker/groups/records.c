@@ -62,12 +62,12 @@ static void put_tag(struct buffer *out, uint32_t tag, const void *data, size_t l
 }
 
 static void put_offset_tags(struct buffer *out, const struct grp_group *group,
-                            const struct sti_group_row *row, const struct grp_charge *staged)
+                            const struct sti_group_row *row, const struct grp_charge *txn)
 {
     const struct grp_topic *topic = group == NULL ? NULL : grp_find_topic(group, row->topic);
     const char *owner = topic == NULL ? "" : grp_owner(&topic->charge), *other = owner;
-    if (staged != NULL) {
-        other = grp_owner(staged);
+    if (txn != NULL) {
+        other = grp_owner(txn);
     } else if (topic != NULL && row->partition < topic->count && grp_metadata_len(row) > 0) {
         other = grp_owner(&topic->partitions[row->partition].charge);
     }
@@ -82,7 +82,7 @@ static void put_offset_tags(struct buffer *out, const struct grp_group *group,
 
 int grp_write_offset(struct sti_batch_builder *builder, const char *name,
                      const struct grp_group *group, const struct sti_group_row *row,
-                     const struct grp_charge *staged, int64_t now_ms, struct sti_err *err)
+                     const struct grp_charge *txn, int64_t now_ms, struct sti_err *err)
 {
     struct buffer key = {.len = 0}, value = {.len = 0};
     buffer_put16(&key, KEY_OFFSET);
@@ -96,7 +96,7 @@ int grp_write_offset(struct sti_batch_builder *builder, const char *name,
         buffer_put_uvarint(&value, grp_metadata_len(row) + 1);
         buffer_put(&value, row->metadata, grp_metadata_len(row));
         buffer_put64(&value, (uint64_t)now_ms);
-        put_offset_tags(&value, group, row, staged);
+        put_offset_tags(&value, group, row, txn);
     }
     return append_record(builder, &key, &value, now_ms, err);
 }
@@ -374,7 +374,7 @@ static bool is_left_over(const struct grp_group *group)
 {
     return group->topic_count == 0 && group->member_count == 0 && group->epoch == 0 &&
            !group->split && group->classic == NULL && group->subscriptions == NULL &&
-           list_is_empty(&group->staged);
+           list_is_empty(&group->txn_commits);
 }
 
 /* Free the topics and groups that later records have emptied. Otherwise a load would hold all that
@@ -462,9 +462,9 @@ static struct grp_topic *offset_topic(struct grp_table *table, const char *name,
 }
 
 /* @param at  the offset of the record in the log
- * @param staged  out, for a record that takes effect later; else NULL */
+ * @param txn  out, for a record that takes effect later; else NULL */
 static int read_offset(struct grp_table *table, const char *name, struct cursor *key,
-                       struct cursor *value, int64_t at, struct grp_staged_row *staged,
+                       struct cursor *value, int64_t at, struct grp_txn_offset *txn,
                        struct sti_err *err)
 {
     char topic_name[GRP_NAME_MAX + 1];
@@ -508,7 +508,7 @@ static int read_offset(struct grp_table *table, const char *name, struct cursor 
                                 .last_epoch = last_epoch,
                                 .metadata = (const char *)metadata,
                                 .metadata_len = metadata == NULL ? 0 : (uint32_t)len};
-    if (staged == NULL) {
+    if (txn == NULL) {
         grp_set_offset(p, &row, at);
         grp_charge_metadata(p, payer);
     } else {
@@ -517,8 +517,8 @@ static int read_offset(struct grp_table *table, const char *name, struct cursor 
             grp_charge_set(&p->charge, payer, MAX(cost, p->charge.bytes));
         }
         memcpy(row.topic_id, topic->id, sizeof row.topic_id);
-        *staged = (struct grp_staged_row){.group = group, .row = row};
-        (void)snprintf(staged->owner, sizeof staged->owner, "%s",
+        *txn = (struct grp_txn_offset){.group = group, .row = row};
+        (void)snprintf(txn->owner, sizeof txn->owner, "%s",
                        other == NULL ? tags.topic_owner : tags.metadata_owner);
     }
     pool_close(other);
@@ -920,9 +920,9 @@ static int read_part(struct grp_table *table, const char *name, int64_t kind, st
     return rc;
 }
 
-/* @param staged  as with read_offset */
+/* @param txn  as with read_offset */
 static int read_any(struct grp_table *table, const struct sti_record *record,
-                    struct grp_staged_row *staged, struct sti_err *err)
+                    struct grp_txn_offset *txn, struct sti_err *err)
 {
     char name[GRP_NAME_MAX + 1];
     struct cursor key = cursor_of_bytes(record->key, record->key_len);
@@ -934,7 +934,7 @@ static int read_any(struct grp_table *table, const struct sti_record *record,
     get_name(&key, name);
     bool is_part = version >= KEY_MEMBER && version <= KEY_PAST;
     if ((!is_part && (version < 0 || version > KEY_GROUP)) ||
-        (staged != NULL && version > KEY_OFFSET)) {
+        (txn != NULL && version > KEY_OFFSET)) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "a record with a key of version %lld",
                            (long long)version);
     }
@@ -947,9 +947,8 @@ static int read_any(struct grp_table *table, const struct sti_record *record,
     if (is_part) {
         return read_part(table, name, version, &key, &value, err);
     }
-    return version == KEY_GROUP
-               ? read_group(table, name, &value, err)
-               : read_offset(table, name, &key, &value, record->offset, staged, err);
+    return version == KEY_GROUP ? read_group(table, name, &value, err)
+                                : read_offset(table, name, &key, &value, record->offset, txn, err);
 }
 
 int grp_read_record(struct grp_table *table, const struct sti_record *record, struct sti_err *err)
@@ -957,8 +956,8 @@ int grp_read_record(struct grp_table *table, const struct sti_record *record, st
     return read_any(table, record, NULL, err);
 }
 
-int grp_read_staged(struct grp_table *table, const struct sti_record *record,
-                    struct grp_staged_row *out, struct sti_err *err)
+int grp_read_txn_offset(struct grp_table *table, const struct sti_record *record,
+                        struct grp_txn_offset *out, struct sti_err *err)
 {
     out->group = NULL;
     return read_any(table, record, out, err);

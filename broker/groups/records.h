@@ -59,11 +59,11 @@
 
 /* Append the record of a committed offset, or a tombstone if the offset of the row is -1.
  * @param group  the group of that name, for the owners; may be NULL
- * @param staged  the charge of a commit in a transaction, else NULL
+ * @param txn  the charge of a commit in a transaction, else NULL
  * @return STI_OK, STI_E_NO_MEMORY, or an error of sti_batch_builder_append */
 int grp_write_offset(struct sti_batch_builder *builder, const char *name,
                      const struct grp_group *group, const struct sti_group_row *row,
-                     const struct grp_charge *staged, int64_t now_ms, struct sti_err *err);
+                     const struct grp_charge *txn, int64_t now_ms, struct sti_err *err);
 /* Append the record of a group that has changed, and those of its parts that are not stored yet.
  * @return as grp_write_offset */
 int grp_write_group(struct sti_batch_builder *builder, struct grp_group *group, int64_t now_ms,
@@ -81,15 +81,15 @@ int grp_read_record(struct grp_table *table, const struct sti_record *record, st
 int grp_read_end(struct grp_table *table, struct sti_err *err);
 
 /* The record of an offset in a transaction. The pointers are borrowed from the table or the record. */
-struct grp_staged_row {
+struct grp_txn_offset {
     struct grp_group *group;      /* NULL: it deletes an offset that does not exist */
     char owner[GRP_NAME_MAX + 1]; /* of the commit; "" for a tombstone, which names none */
     struct sti_group_row row;
 };
 /* Decode such a record, and create its partition. The offset of the partition stays.
  * @return as grp_read_record */
-int grp_read_staged(struct grp_table *table, const struct sti_record *record,
-                    struct grp_staged_row *out, struct sti_err *err);
+int grp_read_txn_offset(struct grp_table *table, const struct sti_record *record,
+                        struct grp_txn_offset *out, struct sti_err *err);
 
 /* ---- classic_records.c ---- */
 

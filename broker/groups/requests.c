@@ -404,14 +404,15 @@ static int committer_check(const struct grp_group *group, const struct sti_group
 }
 
 /* Queue all rows of a commit in a transaction, or none. @param len  of the valid rows */
-static int stage(struct grp_shard *shard, struct grp_group *group, struct sti_group_call *call,
-                 size_t len, struct pool_account *payer, struct sti_err *err)
+static int commit_in_transaction(struct grp_shard *shard, struct grp_group *group,
+                                 struct sti_group_call *call, size_t len,
+                                 struct pool_account *payer, struct sti_err *err)
 {
     bool valid = true;
     for (uint32_t i = 0; i < call->row_count; i++) {
         valid = valid && call->rows[i]->status == STI_OK;
     }
-    int rc = valid ? grp_stage(shard, group, call, len, payer, err) : STI_OK;
+    int rc = valid ? grp_txn_commit_rows(shard, group, call, len, payer, err) : STI_OK;
     if (valid && rc == STI_OK) {
         return STI_OK;
     }
@@ -471,7 +472,7 @@ static int commit_begin(struct grp_shard *shard, struct sti_group_call *call, in
         size_t len = rows_admit(shard, group, member, call, payer);
         group->active_ms = brk_clock_stamp(shard->broker);
         if (transaction != NULL) {
-            rc = stage(shard, group, call, len, payer, err);
+            rc = commit_in_transaction(shard, group, call, len, payer, err);
         } else {
             grp_commit_rows(shard, call, len);
         }

@@ -67,7 +67,7 @@ static void unload(struct coordinator_shard *base, int32_t leader, const struct 
         }
     }
     grp_fail_commits(shard, err->code, leader, err);
-    grp_staged_clear(shard);
+    grp_txn_clear(shard);
     grp_changes_reset(shard, NULL);
     grp_clear(&shard->groups);
     shard->sent_groups = NULL;
@@ -95,7 +95,7 @@ static bool loaded(struct coordinator_shard *base, int status, const struct sti_
     }
     overdraft_end(shard);
     if (status == STI_E_THROTTLED) { /* see load_has_room; the timer starts it again */
-        grp_staged_clear(shard);
+        grp_txn_clear(shard);
         grp_clear(&shard->groups);
         coordinator_schedule(base, now + BRK_JOURNAL_WAIT_US);
         return false;
@@ -544,7 +544,7 @@ static void expire(struct grp_shard *shard, uint64_t now)
         }
         grp_expire_callers(group, now);
         if (group->member_count > 0 || group->deleting || list_is_linked(&group->turn) ||
-            !list_is_empty(&group->staged)) {
+            !list_is_empty(&group->txn_commits)) {
             continue;
         }
         if (grp_is_empty(group)) {
@@ -599,7 +599,7 @@ static uint64_t tick(struct coordinator_shard *base, uint64_t *visited)
     if (atomic_exchange(&shard->cancels, false)) {
         grp_end_cancelled_polls(shard);
     }
-    grp_settle(shard, true);
+    grp_txn_settle(shard, true);
     if (not_serving == NULL) {
         grp_evict_transactions(shard, now);
     }
@@ -773,7 +773,7 @@ static void check(struct coordinator_shard *base)
     }
     coordinator_schedule(base, sti_now_us(shard->broker->host) + GRP_TICK_US);
     if (base->state == COORDINATOR_SERVING) {
-        grp_settle(shard, false);
+        grp_txn_settle(shard, false);
     }
 }
 
@@ -810,7 +810,7 @@ const struct coordinator_ops grp_coordinator_ops = {.key_name = "group",
                                                     .tick = tick,
                                                     .fill_batch = grp_fill_batch,
                                                     .written = grp_written,
-                                                    .write_started = grp_write_staged,
+                                                    .write_started = grp_txn_write,
                                                     .task_ended = grp_task_ended,
                                                     .is_idle = is_idle,
                                                     .may_load = may_load};

@@ -115,7 +115,7 @@ struct grp_changes {
     struct grp_names hashes; /* of `created` */
 };
 
-enum { GRP_STAGED_SLOTS = 256 };
+enum { GRP_TXN_SLOTS = 256 };
 
 struct grp_shard {
     struct coordinator_shard base;
@@ -153,12 +153,12 @@ struct grp_shard {
     struct sti_err failure; /* why the last finished write has failed; STI_OK if it has not */
     /* transactional_offsets.c */
     struct list unwritten, writing; /* commits in transactions, before and during their writes */
-    struct list staged;             /* the first one of each producer that awaits its marker */
-    uint64_t staged_serial;         /* counts these commits */
+    struct list unmarked;           /* the first one of each producer that awaits its marker */
+    uint64_t txn_serial;            /* counts these commits */
     struct grp_ended ended;         /* since the last check. @locks coordinator.mu */
     struct list waiters;            /* calls that wait for the end of transactions */
     struct list woken; /* waiters in whose group a transaction has ended since their last check */
-    struct list staged_slots[GRP_STAGED_SLOTS]; /* `staged`, hashed by producer ID */
+    struct list txn_slots[GRP_TXN_SLOTS]; /* `unmarked`, hashed by producer ID */
 };
 
 static inline struct grp_shard *grp_shard_of(struct coordinator_shard *base)
@@ -373,7 +373,7 @@ void grp_classic_advance(struct grp_shard *shard, struct grp_group *group);
 /* Queue a call in its group, which must exist. Rows with status STI_OK are written; then `done` runs. */
 void grp_commit(struct grp_shard *shard, struct sti_group_call *call);
 /* Count a pending commit in the partition of a row, if the row is valid. */
-void grp_hold_row(const struct grp_group *group, const struct sti_group_row *row, bool staged);
+void grp_hold_row(const struct grp_group *group, const struct sti_group_row *row, bool in_txn);
 /* Like grp_commit, for rows that a client has named. Their `len` bytes count while they wait. */
 void grp_commit_rows(struct grp_shard *shard, struct sti_group_call *call, size_t len);
 /* Allocate a commit for partitions 0 to `count` - 1. Its offsets are -1, which deletes the stored
@@ -416,15 +416,16 @@ void grp_delete_topic(struct grp_shard *shard, struct grp_group *group, struct g
 
 /* Like grp_commit_rows, for a commit in a transaction whose rows are all valid.
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_UNAVAILABLE */
-int grp_stage(struct grp_shard *shard, struct grp_group *group, struct sti_group_call *call,
-              size_t len, struct pool_account *payer, struct sti_err *err);
+int grp_txn_commit_rows(struct grp_shard *shard, struct grp_group *group,
+                        struct sti_group_call *call, size_t len, struct pool_account *payer,
+                        struct sti_err *err);
 /* Take over such a commit from the queue. */
-void grp_staged_dequeue(struct grp_shard *shard, struct sti_group_call *copy);
+void grp_txn_dequeue(struct grp_shard *shard, struct sti_group_call *copy);
 /* Start the writes of those commits. The batch with the earlier commits must have been started. */
-void grp_write_staged(struct coordinator_shard *base);
+void grp_txn_write(struct coordinator_shard *base);
 /* Fail the writes of a group. None of them follows a later write in the log.
  * @return the number of its commits in transactions */
-uint32_t grp_cancel_staged(struct grp_group *group);
+uint32_t grp_txn_cancel(struct grp_group *group);
 /* Apply a record of the load. */
 int grp_replay(struct grp_shard *shard, const struct sti_batch_header *header,
                const struct sti_record *record, struct sti_err *err);
@@ -440,13 +441,13 @@ void grp_await_refresh(struct grp_shard *shard, struct sti_group_call *call, grp
 int grp_check_stable(const struct grp_group *group, struct sti_err *err);
 /* Apply the outcomes of transactions, and end the waits that are over. It may read the log.
  * @param all  false: only for shard->ended and shard->woken */
-void grp_settle(struct grp_shard *shard, bool all);
-/* Discard the staged commits of a shard that is being unloaded, and fail the waiting calls. */
-void grp_staged_clear(struct grp_shard *shard);
+void grp_txn_settle(struct grp_shard *shard, bool all);
+/* Discard the transactional commits of a shard that is being unloaded, and fail the waiting calls. */
+void grp_txn_clear(struct grp_shard *shard);
 /* Abort the transactions that block the compaction of a long log. The shard must be serving. */
 void grp_evict_transactions(struct grp_shard *shard, uint64_t now);
 /* The oldest transaction that has committed offsets of a group; all zero: none. */
-struct brk_open_transaction grp_oldest_staged(const struct grp_group *group, uint64_t now_us);
+struct brk_open_transaction grp_txn_oldest(const struct grp_group *group, uint64_t now_us);
 /* Apply the rule of STI_TRANSACTION_SAME_CONNECTION. @param leader  out, after a refusal by it
  * @return STI_OK, STI_E_UNAVAILABLE, STI_E_RESOURCE_EXHAUSTED */
 int grp_admit_caller(struct grp_shard *shard, struct grp_group *group,

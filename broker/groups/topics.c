@@ -297,7 +297,7 @@ bool grp_is_read(const struct grp_topic *topic)
 
 bool grp_needs_start(const struct grp_partition *p)
 {
-    return p->offset < 0 && p->staged == 0 && (p->target == NULL || !p->target->kafka);
+    return p->offset < 0 && p->txn_pending == 0 && (p->target == NULL || !p->target->kafka);
 }
 
 bool grp_is_empty(const struct grp_group *group)

@@ -1,10 +1,10 @@
 /* transactional_offsets.c -- commits of offsets in a transaction.
  *
- * Such a commit is *staged*, and its partitions are *pending*, from its check until its transaction
+ * Such a commit and its partitions are *pending* from its check until its transaction
  * ends. It takes effect when a commit marker is below the high watermark, in those partitions that
  * have no later record.
  *
- *     group->calls -> unwritten -> writing -> the client is answered -> staged -> the marker
+ *     group->calls -> unwritten -> writing -> the client is answered -> unmarked -> the marker
  *
  * It passes through the queue of its group, so that it overtakes no earlier commit. Then it gets a
  * batch and a writer of its own, because that batch may wait for the coordinator of the transaction.
@@ -30,11 +30,11 @@ enum {
     CALLER_IDLE_S = 3600
 };
 
-struct grp_staged {
+struct grp_txn_commit {
     struct list_node node;     /* in a list of the shard, or in `later` of another one */
-    struct list_node in_group; /* in group->staged */
-    struct list_node in_slot;  /* while it is in shard->staged: in shard->staged_slots */
-    struct list later;         /* while it is in shard->staged: the others of its producer */
+    struct list_node in_group; /* in group->txn_commits */
+    struct list_node in_slot;  /* while it is in shard->unmarked: in shard->txn_slots */
+    struct list later;         /* while it is in shard->unmarked: the others of its producer */
     struct grp_shard *shard;
     uint32_t generation;
     uint64_t serial;
@@ -49,13 +49,14 @@ struct grp_staged {
     struct brk_journal_writer writer;
 };
 
-_Static_assert(sizeof(struct grp_staged) + sizeof(struct sti_group_call) <= GRP_STAGED_BYTES,
+_Static_assert(sizeof(struct grp_txn_commit) + sizeof(struct sti_group_call) <=
+                   GRP_TXN_COMMIT_BYTES,
                "the cost covers the memory");
 
-/* The cost of a staged commit whose records take `len` bytes. They are in its copy and its batch. */
+/* The cost of a transactional commit whose records take `len` bytes. They are in its copy and its batch. */
 static size_t cost_of(uint32_t rows, size_t len)
 {
-    return GRP_STAGED_BYTES + rows * (sizeof(struct sti_group_row) + sizeof(void *)) + 2 * len;
+    return GRP_TXN_COMMIT_BYTES + rows * (sizeof(struct sti_group_row) + sizeof(void *)) + 2 * len;
 }
 
 /* Queue the waiting calls of a group for a check. A long list is left to the timer, which rests. */
@@ -72,61 +73,61 @@ static void wake_waiters(struct grp_shard *shard, struct grp_group *group)
     }
 }
 
-static void staged_free(struct grp_staged *staged)
+static void commit_free(struct grp_txn_commit *commit)
 {
-    struct grp_group *group = grp_find(&staged->shard->groups, staged->copy->group);
+    struct grp_group *group = grp_find(&commit->shard->groups, commit->copy->group);
     if (group != NULL) {
-        wake_waiters(staged->shard, group);
+        wake_waiters(commit->shard, group);
     }
-    list_remove(&staged->node);
-    list_remove(&staged->in_group);
-    list_remove(&staged->in_slot);
-    grp_charge_end(&staged->charge);
-    free(staged->copy);
-    free(staged);
+    list_remove(&commit->node);
+    list_remove(&commit->in_group);
+    list_remove(&commit->in_slot);
+    grp_charge_end(&commit->charge);
+    free(commit->copy);
+    free(commit);
 }
 
 /* The queue of commits has failed the copy. */
 static void on_refused(struct sti_group_call *copy)
 {
-    struct grp_staged *staged = copy->user;
-    grp_call_end(staged->client, copy->status, copy->leader_hint, &copy->err);
-    staged_free(staged);
+    struct grp_txn_commit *commit = copy->user;
+    grp_call_end(commit->client, copy->status, copy->leader_hint, &copy->err);
+    commit_free(commit);
 }
 
 /* @param copy  given; may be NULL @return NULL if memory has run out */
-static struct grp_staged *staged_new(struct grp_shard *shard, struct grp_group *group,
-                                     struct sti_group_call *copy)
+static struct grp_txn_commit *commit_new(struct grp_shard *shard, struct grp_group *group,
+                                         struct sti_group_call *copy)
 {
-    struct grp_staged *staged = copy == NULL ? NULL : calloc(1, sizeof *staged);
-    if (staged == NULL) {
+    struct grp_txn_commit *commit = copy == NULL ? NULL : calloc(1, sizeof *commit);
+    if (commit == NULL) {
         free(copy);
         return NULL;
     }
-    staged->shard = shard;
-    staged->generation = shard->base.generation;
-    staged->serial = ++shard->staged_serial;
-    staged->created_us = sti_now_us(shard->broker->host);
-    staged->copy = copy;
-    staged->text = copy->user;
-    copy->user = staged;
-    copy->transaction = &staged->transaction;
-    list_push_back(&group->staged, &staged->in_group);
-    return staged;
+    commit->shard = shard;
+    commit->generation = shard->base.generation;
+    commit->serial = ++shard->txn_serial;
+    commit->created_us = sti_now_us(shard->broker->host);
+    commit->copy = copy;
+    commit->text = copy->user;
+    copy->user = commit;
+    copy->transaction = &commit->transaction;
+    list_push_back(&group->txn_commits, &commit->in_group);
+    return commit;
 }
 
 /* ---- outcomes ------------------------------------------------------------------------------ */
 
 static struct list *slot_of(struct grp_shard *shard, int64_t producer_id)
 {
-    return &shard->staged_slots[siphash_slot((uint64_t)producer_id, "", 0) % GRP_STAGED_SLOTS];
+    return &shard->txn_slots[siphash_slot((uint64_t)producer_id, "", 0) % GRP_TXN_SLOTS];
 }
 
-/* Return the first staged commit of a producer that is in the log, or NULL. */
-static struct grp_staged *first_of(struct grp_shard *shard, int64_t producer_id)
+/* Return the first transactional commit of a producer that is in the log, or NULL. */
+static struct grp_txn_commit *first_of(struct grp_shard *shard, int64_t producer_id)
 {
     struct list *slot = slot_of(shard, producer_id);
-    LIST_FOR_EACH (first, slot, struct grp_staged, in_slot) {
+    LIST_FOR_EACH (first, slot, struct grp_txn_commit, in_slot) {
         if (first->transaction.producer_id == producer_id) {
             return first;
         }
@@ -135,37 +136,38 @@ static struct grp_staged *first_of(struct grp_shard *shard, int64_t producer_id)
 }
 
 /* Let a commit that is in the log wait for its marker. @return the first one of its producer */
-static struct grp_staged *await_marker(struct grp_staged *staged, int64_t offset)
+static struct grp_txn_commit *await_marker(struct grp_txn_commit *commit, int64_t offset)
 {
-    struct grp_staged *first = first_of(staged->shard, staged->transaction.producer_id);
-    staged->offset = offset;
+    struct grp_txn_commit *first = first_of(commit->shard, commit->transaction.producer_id);
+    commit->offset = offset;
     if (first != NULL) {
-        list_push_back(&first->later, &staged->node);
+        list_push_back(&first->later, &commit->node);
         return first;
     }
-    list_push_back(&staged->shard->staged, &staged->node);
-    list_push_back(slot_of(staged->shard, staged->transaction.producer_id), &staged->in_slot);
-    return staged;
+    list_push_back(&commit->shard->unmarked, &commit->node);
+    list_push_back(slot_of(commit->shard, commit->transaction.producer_id), &commit->in_slot);
+    return commit;
 }
 
-/* Apply or discard a staged commit, and free it. @return the next one of its producer, or NULL */
-static struct grp_staged *finish(struct grp_staged *staged, bool commit, int64_t now_ms)
+/* Apply or discard a transactional commit, and free it. @return the next one of its producer, or NULL */
+static struct grp_txn_commit *finish(struct grp_txn_commit *commit, bool applies, int64_t now_ms)
 {
-    struct grp_staged *next = LIST_OBJECT(list_pop_front(&staged->later), struct grp_staged, node);
+    struct grp_txn_commit *next =
+        LIST_OBJECT(list_pop_front(&commit->later), struct grp_txn_commit, node);
     if (next != NULL) {
-        next->since = staged->since;
-        list_move_all(&next->later, &staged->later);
-        list_insert_after(&staged->node, &next->node);
-        list_insert_after(&staged->in_slot, &next->in_slot);
+        next->since = commit->since;
+        list_move_all(&next->later, &commit->later);
+        list_insert_after(&commit->node, &next->node);
+        list_insert_after(&commit->in_slot, &next->in_slot);
     }
-    grp_apply_call(staged->shard, staged->copy, commit ? staged->offset : -1, now_ms);
-    staged_free(staged);
+    grp_apply_call(commit->shard, commit->copy, applies ? commit->offset : -1, now_ms);
+    commit_free(commit);
     return next;
 }
 
 /* Finish those commits of a producer whose transactions have ended.
  * @param store  as with brk_transaction_outcome */
-static void settle(struct grp_staged *first, struct sti_storage_partition *store)
+static void settle(struct grp_txn_commit *first, struct sti_storage_partition *store)
 {
     struct grp_shard *shard = first == NULL ? NULL : first->shard;
     enum sti_outcome outcome;
@@ -181,36 +183,38 @@ static void settle(struct grp_staged *first, struct sti_storage_partition *store
 
 /* ---- writing ------------------------------------------------------------------------------- */
 
-int grp_stage(struct grp_shard *shard, struct grp_group *group, struct sti_group_call *call,
-              size_t len, struct pool_account *payer, struct sti_err *err)
+int grp_txn_commit_rows(struct grp_shard *shard, struct grp_group *group,
+                        struct sti_group_call *call, size_t len, struct pool_account *payer,
+                        struct sti_err *err)
 {
     size_t cost = cost_of(call->row_count, len) + WRITER_BYTES;
     int rc = grp_check_room(NULL, payer, cost, err);
-    struct grp_staged *staged = rc == STI_OK ? staged_new(shard, group, grp_call_copy(call)) : NULL;
-    if (staged == NULL) {
+    struct grp_txn_commit *commit =
+        rc == STI_OK ? commit_new(shard, group, grp_call_copy(call)) : NULL;
+    if (commit == NULL) {
         return rc != STI_OK ? rc : sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
     }
-    grp_charge_set(&staged->charge, payer, cost);
-    staged->transaction = *call->transaction;
-    staged->client = call;
-    staged->copy->request = call->request;
-    staged->copy->done = on_refused;
-    grp_call_state(staged->copy)->shard = &shard->base; /* a client waits for this commit */
-    grp_commit_rows(shard, staged->copy, len);
+    grp_charge_set(&commit->charge, payer, cost);
+    commit->transaction = *call->transaction;
+    commit->client = call;
+    commit->copy->request = call->request;
+    commit->copy->done = on_refused;
+    grp_call_state(commit->copy)->shard = &shard->base; /* a client waits for this commit */
+    grp_commit_rows(shard, commit->copy, len);
     return STI_OK;
 }
 
-void grp_staged_dequeue(struct grp_shard *shard, struct sti_group_call *copy)
+void grp_txn_dequeue(struct grp_shard *shard, struct sti_group_call *copy)
 {
-    struct grp_staged *staged = copy->user;
-    list_push_back(&shard->unwritten, &staged->node);
+    struct grp_txn_commit *commit = copy->user;
+    list_push_back(&shard->unwritten, &commit->node);
 }
 
-static void answer(struct grp_staged *staged)
+static void answer(struct grp_txn_commit *commit)
 {
-    struct sti_group_call *call = staged->client;
-    struct sti_err err = staged->writer.err;
-    int rc = staged->writer.status;
+    struct sti_group_call *call = commit->client;
+    struct sti_err err = commit->writer.err;
+    int rc = commit->writer.status;
     int32_t leader = -1;
     call->transaction_refused = rc == STI_E_FENCED || rc == STI_E_UNKNOWN_PRODUCER ||
                                 rc == STI_E_NO_TRANSACTION || rc == STI_E_INVALID_ARGUMENT ||
@@ -219,85 +223,85 @@ static void answer(struct grp_staged *staged)
     if (rc == STI_E_THROTTLED) {
         call->retry_after_ms = GRP_RETRY_US / 1000;
     } else if (rc != STI_OK && !call->transaction_refused) {
-        rc = grp_write_error(staged->shard, &staged->writer, &leader, &err);
+        rc = grp_write_error(commit->shard, &commit->writer, &leader, &err);
     }
-    staged->client = NULL;
-    staged->transaction.id = NULL;
-    staged->copy->request = NULL;
+    commit->client = NULL;
+    commit->transaction.id = NULL;
+    commit->copy->request = NULL;
     grp_call_end(call, rc, leader, &err);
 }
 
 /* A batch in the log shares the outcome of its transaction, even if its client got an error.
  * @return the first commit of its producer that awaits a marker, if this one now does; else NULL */
-static struct grp_staged *write_ended(struct grp_staged *staged)
+static struct grp_txn_commit *write_ended(struct grp_txn_commit *commit)
 {
-    list_remove(&staged->node);
-    brk_journal_writer_fini(&staged->writer);
-    grp_charge_set(&staged->charge, staged->charge.account, staged->charge.bytes - WRITER_BYTES);
-    answer(staged);
-    if (staged->generation != staged->shard->base.generation) {
-        staged_free(staged);
-    } else if (brk_journal_is_appended(&staged->writer)) {
-        return await_marker(staged, staged->writer.batch.entry.base_offset);
+    list_remove(&commit->node);
+    brk_journal_writer_fini(&commit->writer);
+    grp_charge_set(&commit->charge, commit->charge.account, commit->charge.bytes - WRITER_BYTES);
+    answer(commit);
+    if (commit->generation != commit->shard->base.generation) {
+        commit_free(commit);
+    } else if (brk_journal_is_appended(&commit->writer)) {
+        return await_marker(commit, commit->writer.batch.entry.base_offset);
     } else {
-        (void)finish(staged, false, 0);
+        (void)finish(commit, false, 0);
     }
     return NULL;
 }
 
 static void on_written(struct brk_journal_writer *writer)
 {
-    settle(write_ended(STI_CONTAINER_OF(writer, struct grp_staged, writer)), NULL);
+    settle(write_ended(STI_CONTAINER_OF(writer, struct grp_txn_commit, writer)), NULL);
 }
 
-static int fill_batch(struct grp_staged *staged, int64_t now_ms, struct sti_err *err)
+static int fill_batch(struct grp_txn_commit *commit, int64_t now_ms, struct sti_err *err)
 {
-    const struct sti_group_call *copy = staged->copy;
-    const struct grp_group *group = grp_find(&staged->shard->groups, copy->group);
-    int rc = coordinator_writer_init(&staged->shard->base, &staged->writer, on_written)
+    const struct sti_group_call *copy = commit->copy;
+    const struct grp_group *group = grp_find(&commit->shard->groups, copy->group);
+    int rc = coordinator_writer_init(&commit->shard->base, &commit->writer, on_written)
                  ? STI_OK
                  : sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     for (uint32_t i = 0; rc == STI_OK && i < copy->row_count; i++) {
         const struct sti_group_row *row = copy->rows[i];
         /* The tombstones of a deleted topic may already be in the log. */
         if (grp_find_partition(group, row->topic, row->topic_id, row->partition) != NULL) {
-            rc = grp_write_offset(staged->writer.builder, copy->group, group, row, &staged->charge,
+            rc = grp_write_offset(commit->writer.builder, copy->group, group, row, &commit->charge,
                                   now_ms, err);
         }
     }
     return rc;
 }
 
-void grp_write_staged(struct coordinator_shard *base)
+void grp_txn_write(struct coordinator_shard *base)
 {
     struct grp_shard *shard = grp_shard_of(base);
     for (struct list_node *node; (node = list_pop_front(&shard->unwritten)) != NULL;) {
-        struct grp_staged *staged = STI_CONTAINER_OF(node, struct grp_staged, node);
+        struct grp_txn_commit *commit = STI_CONTAINER_OF(node, struct grp_txn_commit, node);
         list_push_back(&shard->writing, node);
-        staged->writer.status =
-            fill_batch(staged, brk_clock_stamp(shard->broker), &staged->writer.err);
-        if (staged->writer.status != STI_OK ||
-            brk_journal_write(&staged->writer, base->part, &staged->transaction,
-                              staged->client->request)) {
-            settle(write_ended(staged), NULL);
+        commit->writer.status =
+            fill_batch(commit, brk_clock_stamp(shard->broker), &commit->writer.err);
+        if (commit->writer.status != STI_OK ||
+            brk_journal_write(&commit->writer, base->part, &commit->transaction,
+                              commit->client->request)) {
+            settle(write_ended(commit), NULL);
         }
     }
 }
 
 /* This can run while a batch is filled. So it settles nothing: that could queue a group again which
  * the batch already has. The marker of an unacknowledged write is still to come anyway. */
-static void cancel(struct grp_staged *staged)
+static void cancel(struct grp_txn_commit *commit)
 {
-    if (brk_journal_cancel(&staged->writer)) {
-        (void)write_ended(staged);
+    if (brk_journal_cancel(&commit->writer)) {
+        (void)write_ended(commit);
     }
 }
 
-uint32_t grp_cancel_staged(struct grp_group *group)
+uint32_t grp_txn_cancel(struct grp_group *group)
 {
     uint32_t count = 0;
-    LIST_FOR_EACH_SAFE (staged, &group->staged, struct grp_staged, in_group) {
-        cancel(staged); /* has no effect before and after the write */
+    LIST_FOR_EACH_SAFE (commit, &group->txn_commits, struct grp_txn_commit, in_group) {
+        cancel(commit); /* has no effect before and after the write */
         count++;
     }
     return count;
@@ -305,55 +309,56 @@ uint32_t grp_cancel_staged(struct grp_group *group)
 
 /* ---- loading ------------------------------------------------------------------------------- */
 
-/* Find or add the staged commit of a batch. @return NULL if memory has run out */
-static struct grp_staged *staged_of(struct grp_shard *shard, const struct sti_batch_header *header,
-                                    const struct grp_staged_row *from)
+/* Find or add the transactional commit of a batch. @return NULL if memory has run out */
+static struct grp_txn_commit *commit_of(struct grp_shard *shard,
+                                        const struct sti_batch_header *header,
+                                        const struct grp_txn_offset *from)
 {
     static const uint8_t any[16];
-    struct grp_staged *staged = first_of(shard, header->producer_id);
-    if (staged != NULL && !list_is_empty(&staged->later)) {
-        staged = LIST_OBJECT(list_last(&staged->later), struct grp_staged, node);
+    struct grp_txn_commit *commit = first_of(shard, header->producer_id);
+    if (commit != NULL && !list_is_empty(&commit->later)) {
+        commit = LIST_OBJECT(list_last(&commit->later), struct grp_txn_commit, node);
     }
-    if (staged != NULL && staged->offset == header->base_offset) {
-        return staged;
+    if (commit != NULL && commit->offset == header->base_offset) {
+        return commit;
     }
     size_t len = (size_t)header->total_len;
-    staged =
-        staged_new(shard, from->group,
+    commit =
+        commit_new(shard, from->group,
                    grp_internal_call(from->group->name, "", any, header->record_count, len, NULL));
-    if (staged != NULL) {
+    if (commit != NULL) {
         struct pool_account *payer = pool_open(shard->groups.pool, from->owner);
-        grp_charge_set(&staged->charge, payer, cost_of(staged->copy->row_count, len));
+        grp_charge_set(&commit->charge, payer, cost_of(commit->copy->row_count, len));
         pool_close(payer);
-        staged->transaction.producer_id = header->producer_id;
-        staged->since =
+        commit->transaction.producer_id = header->producer_id;
+        commit->since =
             shard->base.replay.end; /* if its marker is earlier, the replay finishes it */
-        staged->text_end = staged->text + len;
-        staged->copy->row_count = 0;
-        (void)await_marker(staged, header->base_offset);
+        commit->text_end = commit->text + len;
+        commit->copy->row_count = 0;
+        (void)await_marker(commit, header->base_offset);
     }
-    return staged;
+    return commit;
 }
 
-static int replay_staged(struct grp_shard *shard, const struct sti_batch_header *header,
+static int replay_offset(struct grp_shard *shard, const struct sti_batch_header *header,
                          const struct sti_record *record, struct sti_err *err)
 {
-    struct grp_staged_row from;
-    int rc = grp_read_staged(&shard->groups, record, &from, err);
+    struct grp_txn_offset from;
+    int rc = grp_read_txn_offset(&shard->groups, record, &from, err);
     if (rc != STI_OK || from.group == NULL) {
         return rc;
     }
-    struct grp_staged *staged = staged_of(shard, header, &from);
-    if (staged == NULL) {
+    struct grp_txn_commit *commit = commit_of(shard, header, &from);
+    if (commit == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
-    struct sti_group_call *copy = staged->copy;
+    struct sti_group_call *copy = commit->copy;
     if (strcmp(copy->group, from.group->name) != 0 ||
-        grp_row_text_len(&from.row) > (size_t)(staged->text_end - staged->text)) {
+        grp_row_text_len(&from.row) > (size_t)(commit->text_end - commit->text)) {
         return sti_err_set(err, STI_E_UNSUPPORTED,
                            "a transactional batch is compressed, or has several groups");
     }
-    grp_row_copy(copy->rows[copy->row_count++], &from.row, &staged->text);
+    grp_row_copy(copy->rows[copy->row_count++], &from.row, &commit->text);
     grp_hold_row(from.group, &from.row, true);
     return STI_OK;
 }
@@ -362,19 +367,19 @@ int grp_replay(struct grp_shard *shard, const struct sti_batch_header *header,
                const struct sti_record *record, struct sti_err *err)
 {
     if ((header->attributes & STI_BATCH_CONTROL) != 0) {
-        for (struct grp_staged *first = first_of(shard, header->producer_id); first != NULL;) {
+        for (struct grp_txn_commit *first = first_of(shard, header->producer_id); first != NULL;) {
             first = finish(first, header->base_sequence != 0, header->max_timestamp);
         }
         return STI_OK;
     }
     return (header->attributes & STI_BATCH_TRANSACTIONAL) != 0
-               ? replay_staged(shard, header, record, err)
+               ? replay_offset(shard, header, record, err)
                : grp_read_record(&shard->groups, record, err);
 }
 
 /* ---- calls that wait ----------------------------------------------------------------------- */
 
-/* A call that waits for the commits that were staged before it. Later ones could starve it.
+/* A call that waits for the commits that have arrived before it. Later ones could starve it.
  * With `refreshes`, it waits for a refresh of its group instead, which each tick checks. */
 struct waiter {
     struct list_node node;     /* in shard->waiters */
@@ -389,14 +394,14 @@ struct waiter {
     bool stable, refreshes;
 };
 
-struct brk_open_transaction grp_oldest_staged(const struct grp_group *group, uint64_t now_us)
+struct brk_open_transaction grp_txn_oldest(const struct grp_group *group, uint64_t now_us)
 {
-    const struct grp_staged *staged =
-        LIST_OBJECT(list_first(&group->staged), struct grp_staged, in_group);
+    const struct grp_txn_commit *commit =
+        LIST_OBJECT(list_first(&group->txn_commits), struct grp_txn_commit, in_group);
     struct brk_open_transaction oldest = {.age_ms = 0};
-    if (staged != NULL) {
-        oldest.producer_id = staged->transaction.producer_id;
-        oldest.age_ms = (int64_t)(now_us - staged->created_us) / 1000;
+    if (commit != NULL) {
+        oldest.producer_id = commit->transaction.producer_id;
+        oldest.age_ms = (int64_t)(now_us - commit->created_us) / 1000;
     }
     return oldest;
 }
@@ -405,7 +410,7 @@ static bool is_pending(const struct grp_group *group, const struct sti_group_row
 {
     const struct grp_topic *topic = grp_find_topic(group, row->topic);
     return row->status == STI_OK && topic != NULL && row->partition >= 0 &&
-           row->partition < topic->count && topic->partitions[row->partition].staged > 0;
+           row->partition < topic->count && topic->partitions[row->partition].txn_pending > 0;
 }
 
 /* @param group  of the call; may be NULL */
@@ -415,8 +420,10 @@ static bool must_wait(const struct grp_group *group, struct waiter *w)
     if (w->refreshes) {
         return group != NULL && group->stale && group->refresh_serial <= w->serial;
     }
-    const struct grp_staged *oldest =
-        group == NULL ? NULL : LIST_OBJECT(list_first(&group->staged), struct grp_staged, in_group);
+    const struct grp_txn_commit *oldest =
+        group == NULL
+            ? NULL
+            : LIST_OBJECT(list_first(&group->txn_commits), struct grp_txn_commit, in_group);
     if (oldest == NULL || oldest->serial > w->serial) {
         return false;
     }
@@ -468,8 +475,7 @@ static void wait_begin(struct grp_shard *shard, struct waiter wanted)
 
 void grp_await_stable(struct grp_shard *shard, struct sti_group_call *call, grp_resume_fn *resume)
 {
-    wait_begin(shard,
-               (struct waiter){.call = call, .resume = resume, .serial = shard->staged_serial});
+    wait_begin(shard, (struct waiter){.call = call, .resume = resume, .serial = shard->txn_serial});
 }
 
 void grp_await_refresh(struct grp_shard *shard, struct sti_group_call *call, grp_resume_fn *resume)
@@ -504,7 +510,7 @@ static void waiter_check(struct grp_shard *shard, struct waiter *w, uint64_t now
     list_remove(&w->node);
     w->task.run = waiter_run;
     w->generation = shard->base.generation;
-    /* An unload discards the staged commits, and the next load can end before the task runs. */
+    /* An unload discards the transactional commits, and the next load can end before the task runs. */
     w->stable = stable && shard->base.state == COORDINATOR_SERVING;
     coordinator_enqueue(&shard->base, w->call->request, &w->task);
 }
@@ -524,7 +530,7 @@ static void resume_waiters(struct grp_shard *shard, bool all, uint64_t now)
 
 int grp_check_stable(const struct grp_group *group, struct sti_err *err)
 {
-    return group == NULL || list_is_empty(&group->staged)
+    return group == NULL || list_is_empty(&group->txn_commits)
                ? STI_OK
                : sti_err_set(err, STI_E_UNSTABLE_OFFSET,
                              "an open transaction has committed offsets of group %.80s: wait for "
@@ -544,15 +550,15 @@ void grp_evict_transactions(struct grp_shard *shard, uint64_t now)
     }
 }
 
-void grp_settle(struct grp_shard *shard, bool all)
+void grp_txn_settle(struct grp_shard *shard, bool all)
 {
     STI_ASSERT_ON_STRAND(&shard->base.strand);
     uint64_t now = sti_now_us(shard->broker->host);
-    LIST_FOR_EACH_SAFE (staged, &shard->writing, struct grp_staged, node) {
-        if (now < staged->writer.batch.started_us + WAIT_US) {
+    LIST_FOR_EACH_SAFE (commit, &shard->writing, struct grp_txn_commit, node) {
+        if (now < commit->writer.batch.started_us + WAIT_US) {
             break;
         }
-        cancel(staged);
+        cancel(commit);
     }
     pthread_mutex_lock(&shard->broker->groups->coordinator.mu);
     const struct grp_ended ended = shard->ended;
@@ -560,9 +566,9 @@ void grp_settle(struct grp_shard *shard, bool all)
     shard->ended.count = 0;
     pthread_mutex_unlock(&shard->broker->groups->coordinator.mu);
     struct sti_storage_partition *store =
-        list_is_empty(&shard->staged) ? NULL : brk_partition_read_begin(shard->base.part);
+        list_is_empty(&shard->unmarked) ? NULL : brk_partition_read_begin(shard->base.part);
     if (all || ended.all) {
-        LIST_FOR_EACH_SAFE (first, &shard->staged, struct grp_staged, node) {
+        LIST_FOR_EACH_SAFE (first, &shard->unmarked, struct grp_txn_commit, node) {
             settle(first, store);
         }
     }
@@ -575,13 +581,13 @@ void grp_settle(struct grp_shard *shard, bool all)
     resume_waiters(shard, all, now);
 }
 
-void grp_staged_clear(struct grp_shard *shard)
+void grp_txn_clear(struct grp_shard *shard)
 {
-    LIST_FOR_EACH_SAFE (staged, &shard->writing, struct grp_staged, node) {
-        cancel(staged);
+    LIST_FOR_EACH_SAFE (commit, &shard->writing, struct grp_txn_commit, node) {
+        cancel(commit);
     }
-    for (struct list_node *node; (node = list_first(&shard->staged)) != NULL;) {
-        (void)finish(STI_CONTAINER_OF(node, struct grp_staged, node), false, 0);
+    for (struct list_node *node; (node = list_first(&shard->unmarked)) != NULL;) {
+        (void)finish(STI_CONTAINER_OF(node, struct grp_txn_commit, node), false, 0);
     }
     resume_waiters(shard, true, GRP_NEVER);
 }

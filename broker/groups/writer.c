@@ -73,12 +73,12 @@ static void calls_fail(struct sti_group_call *call, int status, int32_t leader,
     }
 }
 
-void grp_hold_row(const struct grp_group *group, const struct sti_group_row *row, bool staged)
+void grp_hold_row(const struct grp_group *group, const struct sti_group_row *row, bool in_txn)
 {
     struct grp_partition *p = row_partition(group, row);
     if (p != NULL) {
         p->commits_pending++;
-        p->staged += staged;
+        p->txn_pending += in_txn;
     }
 }
 
@@ -247,13 +247,13 @@ void grp_delete_topic(struct grp_shard *shard, struct grp_group *group, struct g
     sti_log(shard->broker->host, STI_LOG_INFO, "group_topic_deleted",
             "a topic was deleted, and with it the offsets of the group",
             STI_F_STR("group", group->name), STI_F_STR("topic", topic->name));
-    uint64_t staged = grp_cancel_staged(group); /* or offsets could follow their tombstones */
+    uint64_t commits = grp_txn_cancel(group); /* or offsets could follow their tombstones */
     delete_offsets(shard, group, topic, topic->charge.account);
     /* Keep a past subscription, so that a new topic with this name is read from its start. This
      * also covers a topic that the group only committed offsets for. */
     const char *name = topic->name;
     uint64_t steps =
-        ((uint64_t)topic->count + group->member_count + 4) * ROW_STEPS + staged * GRP_FIND_STEPS;
+        ((uint64_t)topic->count + group->member_count + 4) * ROW_STEPS + commits * GRP_FIND_STEPS;
     struct grp_subscription *subscription =
         grp_subscribed_before(group, topic, UINT64_MAX, &steps)
             ? NULL
@@ -375,7 +375,7 @@ static int send_call(struct grp_shard *shard, struct grp_group *group,
     grp_charge_end(&state->queued);
     if (grp_transaction_of(call) != NULL) {
         brk_backlog_charge(&shard->base.backlog, len);
-        grp_staged_dequeue(shard, call);
+        grp_txn_dequeue(shard, call);
         return STI_OK;
     }
     state->next = NULL;
@@ -472,7 +472,7 @@ void grp_apply_call(struct grp_shard *shard, const struct sti_group_call *call, 
             continue;
         }
         p->commits_pending -= p->commits_pending > 0;
-        p->staged -= p->staged > 0 && grp_transaction_of(call) != NULL;
+        p->txn_pending -= p->txn_pending > 0 && grp_transaction_of(call) != NULL;
         if (stored && at >= p->stored_at) { /* the later record wins, as in compaction */
             grp_set_offset(p, row, at);
             sti_metric_add(shard->broker->groups->commits, serves);
@@ -484,7 +484,7 @@ void grp_apply_call(struct grp_shard *shard, const struct sti_group_call *call, 
         if (p->commits_pending == 0) {
             grp_charge_metadata(p, p->charge.account);
         }
-        if (serves && p->commits_pending == p->staged && p->assignee != p->target) {
+        if (serves && p->commits_pending == p->txn_pending && p->assignee != p->target) {
             grp_mark_dirty(shard, group); /* the target may be waiting for this commit */
         }
     }

@@ -326,7 +326,7 @@ static void an_empty_group_changes_its_kind_and_keeps_its_offsets(void **state)
     assert_int_equal(commit(fix, &r, 1, 8), STI_OK);
 }
 
-static void members_and_unused_ids_count_against_the_share(void **state)
+static void members_and_unused_ids_count_against_the_limit(void **state)
 {
     struct fixture *fix = *state;
     struct member a, b, c;
@@ -578,7 +578,7 @@ int main(void)
         TEST(a_static_member_that_returns_before_the_sync_starts_a_rebalance),
         TEST(a_cancelled_join_leaves_no_member_without_an_id),
         TEST(an_empty_group_changes_its_kind_and_keeps_its_offsets),
-        TEST(members_and_unused_ids_count_against_the_share),
+        TEST(members_and_unused_ids_count_against_the_limit),
         TEST(an_empty_classic_group_is_charged_for_all_its_memory),
         TEST(the_sync_after_a_departure_needs_quota),
         TEST(the_write_after_the_deletion_of_a_topic_needs_quota),

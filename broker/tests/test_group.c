@@ -473,7 +473,7 @@ static void patterns_match_topic_names(void **state)
     assert_true(matches("__consumer_offsets", "__consumer_offsets"));
 }
 
-static void a_thousand_members_of_a_thousand_topics_fit_into_the_default_share(void **state)
+static void a_thousand_members_of_a_thousand_topics_fit_into_the_default_limit(void **state)
 {
     (void)state;
     const char *name = "a.topic.name.of.32.characters.v1";
@@ -629,7 +629,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(patterns_match_like_fnmatch_and_read_a_name_once),
         cmocka_unit_test(chosen_names_do_not_collide_and_groups_keep_their_order),
         cmocka_unit_test(a_group_in_one_record_is_read_and_then_written_in_parts),
-        cmocka_unit_test(a_thousand_members_of_a_thousand_topics_fit_into_the_default_share),
+        cmocka_unit_test(a_thousand_members_of_a_thousand_topics_fit_into_the_default_limit),
         cmocka_unit_test(a_past_subscription_pays_for_its_memory),
     };
     if (argc > 1) {

@@ -5,8 +5,8 @@
 #include "broker/groups/shard.h"
 #include "transaction_fixture.h"
 
-static void stage_init(struct offsets *o, struct producer *p, const struct reader *r,
-                       int32_t partition, int64_t offset)
+static void txn_commit_init(struct offsets *o, struct producer *p, const struct reader *r,
+                            int32_t partition, int64_t offset)
 {
     offsets_init(o, STI_GROUP_COMMIT, "g", r);
     offsets_add(o, "t", partition, offset);
@@ -15,17 +15,18 @@ static void stage_init(struct offsets *o, struct producer *p, const struct reade
     o->call.request = &p->request;
 }
 
-static int stage(struct fixture *fix, struct producer *p, const struct reader *r, int32_t partition,
-                 int64_t offset)
+static int txn_commit(struct fixture *fix, struct producer *p, const struct reader *r,
+                      int32_t partition, int64_t offset)
 {
     struct offsets o;
-    stage_init(&o, p, r, partition, offset);
+    txn_commit_init(&o, p, r, partition, offset);
     int rc = offsets_run(fix, &o);
     return rc != STI_OK ? rc : o.rows[0].status;
 }
 
-#define STAGE(p, r, partition, offset) assert_int_equal(stage(fix, p, r, partition, offset), STI_OK)
-#define END(p, commit)                 assert_int_equal(end(fix, p, commit), STI_OK)
+#define TXN_COMMIT(p, r, partition, offset)                                                        \
+    assert_int_equal(txn_commit(fix, p, r, partition, offset), STI_OK)
+#define END(p, commit) assert_int_equal(end(fix, p, commit), STI_OK)
 
 /* Return the offset of a partition, or the error of its row. */
 static int64_t stable(struct fixture *fix, int32_t partition, uint32_t flag)
@@ -53,8 +54,8 @@ static void offsets_count_with_the_commit_marker(void **state)
     for (int64_t offset = 2; offset < 6; offset++) { /* aborts and commits; two with a restart */
         bool commits = offset % 2 == 1;
         int64_t before = committed(fix, 0);
-        STAGE(&p, NULL, 0, 100);
-        STAGE(&p, NULL, 0, offset);
+        TXN_COMMIT(&p, NULL, 0, 100);
+        TXN_COMMIT(&p, NULL, 0, offset);
         if (offset > 3) {
             fix_restart(fix);
         }
@@ -66,7 +67,7 @@ static void offsets_count_with_the_commit_marker(void **state)
         fix_restart(fix);
         assert_int_equal(stable(fix, 0, STI_GROUP_REQUIRE_STABLE), commits ? offset : before);
     }
-    STAGE(&p, NULL, 1, 7);
+    TXN_COMMIT(&p, NULL, 1, 7);
     offsets_init(&o, STI_GROUP_OFFSETS, "g", NULL);
     o.call.flags = STI_GROUP_KAFKA | STI_GROUP_REQUIRE_STABLE;
     o.call.rows = NULL;
@@ -82,10 +83,10 @@ static void the_later_record_wins(void **state)
 {
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", 0), q = start(fix, "b", 0);
-    STAGE(&p, NULL, 0, 1);
-    STAGE(&p, NULL, 1, 1);
+    TXN_COMMIT(&p, NULL, 0, 1);
+    TXN_COMMIT(&p, NULL, 1, 1);
     assert_int_equal(commit(fix, NULL, 0, 2), STI_OK);
-    STAGE(&q, NULL, 1, 3);
+    TXN_COMMIT(&q, NULL, 1, 3);
     END(&q, true);
     END(&p, true);
     for (int i = 0; i < 2; i++) {
@@ -100,12 +101,12 @@ static void a_commit_overtakes_no_earlier_one(void **state)
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", 0);
     struct offsets o;
-    STAGE(&p, NULL, 0, 1);
+    TXN_COMMIT(&p, NULL, 0, 1);
     shard_of_g(fix)->retry_us = sti_now_us(&fix->host) + TICK_US;
     offsets_init(&o, STI_GROUP_COMMIT, "g", NULL);
     offsets_add(&o, "t", 0, 2);
     send_call(fix, &o);
-    STAGE(&p, NULL, 0, 3);
+    TXN_COMMIT(&p, NULL, 0, 3);
     END(&p, true);
     flag_wait(&o.done, 1);
     assert_int_equal(stable(fix, 0, STI_GROUP_AWAIT_STABLE), 3);
@@ -117,16 +118,16 @@ static void a_refused_commit_changes_nothing(void **state)
     struct producer zombie = start(fix, "a", 0), p = start(fix, "a", 0);
     struct producer old = start(fix, "b", STI_TRANSACTION_EXPLICIT);
     struct offsets o;
-    stage_init(&o, &p, NULL, 0, 1);
+    txn_commit_init(&o, &p, NULL, 0, 1);
     offsets_add(&o, "t", 2, 1);
     assert_int_equal(offsets_run(fix, &o), STI_OK);
     assert_true(o.rows[0].status == STI_E_CANCELLED && o.rows[1].status == STI_E_UNKNOWN_PARTITION);
-    stage_init(&o, &zombie, NULL, 0, 1);
+    txn_commit_init(&o, &zombie, NULL, 0, 1);
     assert_int_equal(offsets_run(fix, &o), STI_E_FENCED);
     assert_true(o.call.transaction_refused);
-    assert_int_equal(stage(fix, &old, NULL, 0, 1), STI_E_NO_TRANSACTION);
+    assert_int_equal(txn_commit(fix, &old, NULL, 0, 1), STI_E_NO_TRANSACTION);
     p.t.id = "b";
-    assert_int_equal(stage(fix, &p, NULL, 0, 1), STI_E_UNKNOWN_PRODUCER);
+    assert_int_equal(txn_commit(fix, &p, NULL, 0, 1), STI_E_UNKNOWN_PRODUCER);
     assert_int_equal(stable(fix, 0, STI_GROUP_REQUIRE_STABLE), -1);
     virtual_host_run(vh, 2 * TICK_US);
     assert_int_equal(atomic_load(&((struct broker *)fix->self)->groups->state.used), 0);
@@ -141,7 +142,7 @@ static void a_pending_partition_goes_to_no_grpc_member(void **state)
         reader_init(&a, "g", "t");
         a.call.instance_id = "i";
         reader_await(fix, &a, 2);
-        STAGE(&p, &a, 1, round);
+        TXN_COMMIT(&p, &a, 1, round);
         if (round < 3) {
             leave(fix, &a);
         }
@@ -152,8 +153,8 @@ static void a_pending_partition_goes_to_no_grpc_member(void **state)
         b.call.instance_id = "i";
         reader_await(fix, &b, 1);
         assert_int_equal(b.rows[0].partition, 0);
-        assert_int_equal(stage(fix, &p, &a, 1, 9), STI_E_UNKNOWN_MEMBER);
-        assert_int_equal(stage(fix, &p, &b, 1, 9), STI_E_FENCED);
+        assert_int_equal(txn_commit(fix, &p, &a, 1, 9), STI_E_UNKNOWN_MEMBER);
+        assert_int_equal(txn_commit(fix, &p, &b, 1, 9), STI_E_FENCED);
         END(&p, true);
         reader_await(fix, &b, 2);
         assert_int_equal(b.rows[1].offset, round);
@@ -168,14 +169,14 @@ static void a_kafka_member_gets_a_pending_partition(void **state)
     struct producer p = start(fix, "a", 0);
     struct reader r;
     struct offsets o;
-    STAGE(&p, NULL, 0, 1);
+    TXN_COMMIT(&p, NULL, 0, 1);
     reader_init(&r, "g", "t");
     snprintf(r.id, sizeof r.id, "k");
     r.call.heartbeat = &heartbeat;
     reader_await(fix, &r, 2);
     const int32_t epochs[] = {r.epoch + 1, r.epoch, -1}; /* the last one names no member */
     for (int i = 0; i < 3; i++) {
-        stage_init(&o, &p, i < 2 ? &r : NULL, 0, i);
+        txn_commit_init(&o, &p, i < 2 ? &r : NULL, 0, i);
         o.call.flags = STI_GROUP_KAFKA;
         o.call.member_epoch = epochs[i];
         assert_int_equal(offsets_run(fix, &o), i == 0 ? STI_E_UNKNOWN_EPOCH : STI_OK);
@@ -190,7 +191,7 @@ static void reset_deletion_and_expiry_wait(void **state)
     struct producer p = start(fix, "a", 0);
     struct offsets o;
     fix->conf.groups.retention_ms = 1000;
-    STAGE(&p, NULL, 0, 1);
+    TXN_COMMIT(&p, NULL, 0, 1);
     offsets_init(&o, STI_GROUP_RESET, "g", NULL);
     offsets_add(&o, "t", 0, 0);
     assert_int_equal(offsets_run(fix, &o), STI_E_UNSTABLE_OFFSET);
@@ -203,7 +204,7 @@ static void reset_deletion_and_expiry_wait(void **state)
     assert_int_equal(o.call.status, STI_OK);
     fix_restart(fix);
     assert_int_equal(committed(fix, 0), -1);
-    STAGE(&p, NULL, 0, 1);
+    TXN_COMMIT(&p, NULL, 0, 1);
     offsets_init(&o, STI_GROUP_DELETE, "g", NULL);
     send_call(fix, &o);
     fix_restart(fix); /* it ends the wait */
@@ -215,12 +216,12 @@ static void later_transactions_do_not_starve_a_read(void **state)
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", 0), q = start(fix, "b", 0);
     struct offsets o;
-    STAGE(&p, NULL, 0, 1);
+    TXN_COMMIT(&p, NULL, 0, 1);
     offsets_init(&o, STI_GROUP_OFFSETS, "g", NULL);
     offsets_add(&o, "t", 0, 0);
     o.call.flags = STI_GROUP_AWAIT_STABLE;
     send_call(fix, &o);
-    STAGE(&q, NULL, 0, 2);
+    TXN_COMMIT(&q, NULL, 0, 2);
     END(&p, true);
     flag_wait(&o.done, 1);
     assert_true(o.rows[0].status == STI_OK && o.rows[0].offset == 1);
@@ -231,7 +232,7 @@ static void a_read_that_resumes_after_a_reload_is_not_stable(void **state)
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", 0);
     struct offsets o;
-    STAGE(&p, NULL, 0, 1);
+    TXN_COMMIT(&p, NULL, 0, 1);
     offsets_init(&o, STI_GROUP_OFFSETS, "g", NULL);
     offsets_add(&o, "t", 0, 0);
     o.call.flags = STI_GROUP_AWAIT_STABLE;
@@ -253,8 +254,8 @@ static void a_marker_checks_only_the_waiting_calls_of_its_group(void **state)
     const struct broker *broker = fix->self;
     struct producer p = start(fix, "a", 0), q = start(fix, "b", 0);
     struct offsets o, other;
-    STAGE(&p, NULL, 0, 1);
-    stage_init(&other, &q, NULL, 0, 2);
+    TXN_COMMIT(&p, NULL, 0, 1);
+    txn_commit_init(&other, &q, NULL, 0, 2);
     other.call.group = "e"; /* in the same shard */
     assert_int_equal(offsets_run(fix, &other), STI_OK);
     struct grp_shard *shard = shard_of_g(fix);
@@ -268,7 +269,7 @@ static void a_marker_checks_only_the_waiting_calls_of_its_group(void **state)
     gone.cancelled = 1;
     END(&q, true);
     virtual_host_run(vh, MOMENT_US);
-    assert_true(list_is_empty(&grp_find(&shard->groups, "e")->staged));
+    assert_true(list_is_empty(&grp_find(&shard->groups, "e")->txn_commits));
     assert_int_equal(flag_get(&o.done), 0);
     END(&p, true);
     virtual_host_run(vh, MOMENT_US);
@@ -281,7 +282,7 @@ static void many_waiting_calls_of_a_group_are_resumed(void **state)
     static struct offsets o[CALLS];
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", 0);
-    STAGE(&p, NULL, 0, 1);
+    TXN_COMMIT(&p, NULL, 0, 1);
     for (int i = 0; i < CALLS; i++) {
         offsets_init(&o[i], STI_GROUP_OFFSETS, "g", NULL);
         offsets_add(&o[i], "t", 0, 0);
@@ -299,7 +300,7 @@ static void a_deleted_topic_takes_its_pending_offsets_along(void **state)
 {
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", 0);
-    STAGE(&p, NULL, 0, 1);
+    TXN_COMMIT(&p, NULL, 0, 1);
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
     virtual_host_run(vh, TICK_US);
@@ -322,7 +323,7 @@ static void a_cancelled_write_puts_no_group_into_a_batch_twice(void **state)
     struct reader a, b, c;
     struct offsets o;
     assert_int_equal(fix_create(fix, "u", 1, NULL, NULL), STI_OK);
-    STAGE(&p, NULL, 1, 1);
+    TXN_COMMIT(&p, NULL, 1, 1);
     reader_init(&a, "g", "t");
     reader_await(fix, &a, 1);
     struct grp_shard *shard = shard_of_g(fix);
@@ -331,7 +332,7 @@ static void a_cancelled_write_puts_no_group_into_a_batch_twice(void **state)
     END(&p, true);
     assert_int_equal(call(fix, &p, STI_TRANSACTION_ADD_GROUP, 0), STI_OK);
     FAKE_SET(fix->fr, hold, true);
-    stage_init(&o, &p, NULL, 0, 1);
+    txn_commit_init(&o, &p, NULL, 0, 1);
     o.call.group = "i";
     o.rows[0].topic = "u";
     send_call(fix, &o);
@@ -357,9 +358,9 @@ static void a_batch_that_is_not_acknowledged_stays_pending(void **state)
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", 0);
     struct offsets o;
-    STAGE(&p, NULL, 0, 1);
+    TXN_COMMIT(&p, NULL, 0, 1);
     FAKE_SET(fix->fr, hold, true);
-    stage_init(&o, &p, NULL, 1, 2);
+    txn_commit_init(&o, &p, NULL, 1, 2);
     send_call(fix, &o);
     flag_wait(&o.done, 1);
     assert_int_equal(o.call.status, STI_E_UNAVAILABLE);
@@ -379,7 +380,7 @@ static void a_delayed_commit_is_refused(void **state)
     for (int i = 0; i < 3; i++) {
         p.request.connection = connections[i];
         p.request.received_us = sti_now_us(&fix->host);
-        stage_init(&o, &p, NULL, 0, i);
+        txn_commit_init(&o, &p, NULL, 0, i);
         send_call(fix, &o);
         assert_int_equal(o.call.status, i == 1 ? STI_OK : STI_E_UNAVAILABLE);
         assert_int_equal(o.call.leader_hint, i == 1 ? -1 : 1);
@@ -389,7 +390,7 @@ static void a_delayed_commit_is_refused(void **state)
     assert_int_equal(stable(fix, 0, STI_GROUP_AWAIT_STABLE), 1);
 }
 
-static void pending_offsets_count_against_the_share(void **state)
+static void pending_offsets_count_against_the_limit(void **state)
 {
     struct fixture *fix = *state;
     fix->conf.groups.bytes_max = fix_total_for(fix, 20000);
@@ -397,18 +398,18 @@ static void pending_offsets_count_against_the_share(void **state)
     struct producer eve = start(fix, "a", 0), bob = start(fix, "b", 0);
     int count = 0;
     eve.request.principal = "User:eve";
-    while (stage(fix, &eve, NULL, 0, count) == STI_OK) {
+    while (txn_commit(fix, &eve, NULL, 0, count) == STI_OK) {
         count++;
     }
-    assert_in_range(count, 2, 20000 / GRP_STAGED_BYTES);
+    assert_in_range(count, 2, 20000 / GRP_TXN_COMMIT_BYTES);
     fix_restart(fix);
-    assert_int_equal(stage(fix, &eve, NULL, 0, 1), STI_E_RESOURCE_EXHAUSTED);
-    STAGE(&bob, NULL, 1, 1);
+    assert_int_equal(txn_commit(fix, &eve, NULL, 0, 1), STI_E_RESOURCE_EXHAUSTED);
+    TXN_COMMIT(&bob, NULL, 1, 1);
     END(&bob, true);
     assert_int_equal(stable(fix, 1, STI_GROUP_AWAIT_STABLE), 1);
     END(&eve, false);
     virtual_host_run(vh, MOMENT_US);
-    STAGE(&eve, NULL, 0, 1);
+    TXN_COMMIT(&eve, NULL, 0, 1);
 }
 
 static uint64_t held_by(struct fixture *fix, const char *owner)
@@ -426,17 +427,17 @@ static void a_commit_pays_for_its_batch_until_it_is_written(void **state)
     struct producer eve = start(fix, "a", 0);
     struct offsets o;
     eve.request.principal = "User:eve";
-    STAGE(&eve, NULL, 0, 1);
+    TXN_COMMIT(&eve, NULL, 0, 1);
     uint64_t before = held_by(fix, "User:eve");
     shard_of_g(fix)->retry_us = sti_now_us(&fix->host) + TICK_US;
-    stage_init(&o, &eve, NULL, 0, 2);
+    txn_commit_init(&o, &eve, NULL, 0, 2);
     send_call(fix, &o);
     uint64_t waiting = held_by(fix, "User:eve") - before;
     virtual_host_run(vh, 2 * TICK_US);
     flag_wait(&o.done, 1);
     assert_int_equal(o.call.status, STI_OK);
-    assert_true(waiting > GRP_STAGED_BYTES + BUILDER_BYTES);
-    assert_in_range(held_by(fix, "User:eve") - before, GRP_STAGED_BYTES, BUILDER_BYTES);
+    assert_true(waiting > GRP_TXN_COMMIT_BYTES + BUILDER_BYTES);
+    assert_in_range(held_by(fix, "User:eve") - before, GRP_TXN_COMMIT_BYTES, BUILDER_BYTES);
 }
 
 static void a_load_does_not_charge_pending_offsets_to_the_owner_of_their_topic(void **state)
@@ -446,12 +447,12 @@ static void a_load_does_not_charge_pending_offsets_to_the_owner_of_their_topic(v
     struct offsets o;
     eve.request.principal = "User:eve";
     bob.request.principal = "User:bob";
-    STAGE(&bob, NULL, 1, 1);
+    TXN_COMMIT(&bob, NULL, 1, 1);
     END(&bob, true);
     assert_int_equal(stable(fix, 1, STI_GROUP_AWAIT_STABLE), 1);
     uint64_t before = held_by(fix, "User:bob");
     for (int64_t offset = -1; offset < 1; offset++) { /* the first is a tombstone */
-        stage_init(&o, &eve, NULL, 0, offset);
+        txn_commit_init(&o, &eve, NULL, 0, offset);
         o.rows[0].metadata = NULL;
         o.call.flags = STI_GROUP_KAFKA;
         o.call.member_epoch = -1;
@@ -460,7 +461,7 @@ static void a_load_does_not_charge_pending_offsets_to_the_owner_of_their_topic(v
     fix_restart(fix);
     assert_int_equal(stable(fix, 0, STI_GROUP_REQUIRE_STABLE), STI_E_UNSTABLE_OFFSET);
     assert_int_equal(held_by(fix, "User:bob"), before);
-    assert_true(held_by(fix, "User:eve") > GRP_STAGED_BYTES);
+    assert_true(held_by(fix, "User:eve") > GRP_TXN_COMMIT_BYTES);
 }
 
 static void marked(struct brk_marker *marker, int status)
@@ -503,7 +504,7 @@ static void lag_skips_markers_and_aborted_batches(void **state)
     struct producer p = start(fix, "a", 0);
     struct offsets o;
     SEND(&p, 0);
-    STAGE(&p, NULL, 0, 1);
+    TXN_COMMIT(&p, NULL, 0, 1);
     END(&p, true);
     SEND(&p, 0);
     END(&p, false);
@@ -549,7 +550,7 @@ static void a_description_has_only_old_transactions_that_delay_the_group(void **
         assert_int_equal(wait_kind(fix, &p), kinds[i]);
     }
     END(&p, false);
-    STAGE(&p, NULL, 1, 0);
+    TXN_COMMIT(&p, NULL, 1, 0);
     assert_int_equal(wait_kind(fix, &p), -1);
     virtual_host_run(vh, 5100000);
     assert_int_equal(wait_kind(fix, &p), STI_WAIT_OFFSETS);
@@ -577,7 +578,7 @@ int main(void)
         TEST(a_cancelled_write_puts_no_group_into_a_batch_twice),
         TEST(a_batch_that_is_not_acknowledged_stays_pending),
         TEST(a_delayed_commit_is_refused),
-        TEST(pending_offsets_count_against_the_share),
+        TEST(pending_offsets_count_against_the_limit),
         TEST(a_commit_pays_for_its_batch_until_it_is_written),
         TEST(a_load_does_not_charge_pending_offsets_to_the_owner_of_their_topic),
         TEST(markers_do_not_delay_a_load),

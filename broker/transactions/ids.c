@@ -9,7 +9,7 @@
 
 enum {
     ID_BYTES = 512,   /* plus the name */
-    ROW_BYTES = 1024, /* with the leader's join, and the marker while it is written */
+    ROW_BYTES = 1024, /* with the leader's entry, and the marker while it is written */
     SPARE_PART = 8,   /* a new id must leave room for this fraction of what its client holds */
     VISITS_MAX = 1000 /* idle ids that one tick drops */
 };

@@ -1,8 +1,8 @@
-/* peer_window.c -- sends questions and markers to other nodes, without letting one client fill the
+/* peer_window.c -- sends verifications and markers to other nodes, without letting one client fill the
  * connection.
  *
  * A *lane* has the calls of one method, for one client and one node. Only some of them are in
- * flight, and the others wait in order. Markers have their own lanes, because a question may wait
+ * flight, and the others wait in order. Markers have their own lanes, because a verification may wait
  * for them.
  */
 #include <stdlib.h>
@@ -22,7 +22,7 @@ struct lane {
     struct list waiting;
 };
 
-struct relayed {
+struct lane_call {
     struct sti_peer_call call;
     struct sti_task task;
     struct list_node node;
@@ -38,7 +38,7 @@ struct relayed {
 static void lane_leave(struct broker *broker, struct lane *lane)
 {
     pthread_mutex_lock(&broker->transactions->coordinator.mu);
-    struct relayed *next = LIST_OBJECT(list_pop_front(&lane->waiting), struct relayed, node);
+    struct lane_call *next = LIST_OBJECT(list_pop_front(&lane->waiting), struct lane_call, node);
     if (next == NULL && --lane->flying == 0) {
         list_remove(&lane->node);
         free(lane);
@@ -51,7 +51,7 @@ static void lane_leave(struct broker *broker, struct lane *lane)
 
 static void on_done(struct sti_peer_call *call, int status, const struct sti_err *err)
 {
-    struct relayed *r = STI_CONTAINER_OF(call, struct relayed, call);
+    struct lane_call *r = STI_CONTAINER_OF(call, struct lane_call, call);
     struct sti_work *pending = r->broker->transactions->coordinator.pending;
     lane_leave(r->broker, r->lane);
     r->original->response = call->response;
@@ -63,7 +63,7 @@ static void on_done(struct sti_peer_call *call, int status, const struct sti_err
 
 static void send_run(struct sti_task *task)
 {
-    struct relayed *r = STI_CONTAINER_OF(task, struct relayed, task);
+    struct lane_call *r = STI_CONTAINER_OF(task, struct lane_call, task);
     int rc = sti_now_us(r->broker->host) >= r->due_us
                  ? STI_E_TIMED_OUT
                  : brk_query_call(r->broker, r->lane->node_id, &r->call);
@@ -89,12 +89,12 @@ static struct lane *lane_get(struct brk_transactions *all, int32_t node_id, uint
     return lane;
 }
 
-bool txn_relay(struct broker *broker, int32_t node_id, uint64_t owner, struct sti_peer_call *call,
-               const struct ProtobufCMessage *message)
+bool txn_peer_send(struct broker *broker, int32_t node_id, uint64_t owner,
+                   struct sti_peer_call *call, const struct ProtobufCMessage *message)
 {
     struct brk_transactions *all = broker->transactions;
     size_t len = protobuf_c_message_get_packed_size(message);
-    struct relayed *r = calloc(1, sizeof *r + len);
+    struct lane_call *r = calloc(1, sizeof *r + len);
     if (r == NULL) {
         return false;
     }

@@ -127,20 +127,21 @@ static int list(struct broker *broker, struct sti_transaction_call *call)
     return STARTED;
 }
 
-/* A call that runs as a question, or as a task of a partition. */
-struct errand {
-    struct brk_verification question;
+/* A call that runs as a verification, or as a task of a partition. */
+struct detached_call {
+    struct brk_verification verification;
     struct broker *broker;
     struct sti_transaction_call *call;
 };
 
-static void errand_end(struct brk_verification *question)
+static void detached_end(struct brk_verification *verification)
 {
-    struct errand *errand = STI_CONTAINER_OF(question, struct errand, question);
-    struct sti_transaction_call *call = errand->call;
-    struct broker *broker = errand->broker;
-    call->err = question->err;
-    free(errand);
+    struct detached_call *detached =
+        STI_CONTAINER_OF(verification, struct detached_call, verification);
+    struct sti_transaction_call *call = detached->call;
+    struct broker *broker = detached->broker;
+    call->err = verification->err;
+    free(detached);
     call_end(broker, call);
 }
 
@@ -152,28 +153,30 @@ static int abort_producer(struct broker *broker, struct sti_transaction_call *ca
                          !producer_id_is_transactional(call->transaction.producer_id))) {
         rc = sti_err_set(&call->err, STI_E_NO_TRANSACTION, "no such transaction is open");
     }
-    struct errand *errand = rc == STI_OK ? malloc(sizeof *errand) : NULL;
-    if (errand == NULL) {
+    struct detached_call *detached = rc == STI_OK ? malloc(sizeof *detached) : NULL;
+    if (detached == NULL) {
         return rc != STI_OK ? rc : no_memory(call);
     }
-    *errand = (struct errand){.question = {.kind = BRK_ASK_ABORT,
-                                           .producer_id = call->transaction.producer_id,
-                                           .epoch = call->transaction.epoch,
-                                           .done = errand_end},
-                              .broker = broker,
-                              .call = call};
-    brk_transactions_ask(broker, &errand->question);
+    *detached =
+        (struct detached_call){.verification = {.kind = BRK_ASK_ABORT,
+                                                .producer_id = call->transaction.producer_id,
+                                                .epoch = call->transaction.epoch,
+                                                .done = detached_end},
+                               .broker = broker,
+                               .call = call};
+    brk_transactions_ask(broker, &detached->verification);
     return STARTED;
 }
 
 static void producers_run(struct sti_task *task)
 {
-    struct errand *errand = STI_CONTAINER_OF(task, struct errand, question.task);
-    struct brk_partition *part = errand->question.part;
-    (void)brk_producers_describe(part, errand->call, &errand->question.err);
+    struct detached_call *detached =
+        STI_CONTAINER_OF(task, struct detached_call, verification.task);
+    struct brk_partition *part = detached->verification.part;
+    (void)brk_producers_describe(part, detached->call, &detached->verification.err);
     brk_producers_release(part);
     brk_partition_unref(part);
-    errand_end(&errand->question);
+    detached_end(&detached->verification);
 }
 
 static int producers(struct broker *broker, struct sti_transaction_call *call)
@@ -192,23 +195,25 @@ static int producers(struct broker *broker, struct sti_transaction_call *call)
         rc = brk_partition_check_serving(part, -1, &now, &call->err);
         /* Kafka's find-hanging asks a node about all its replicas, and ends at any error. */
         if (rc == STI_E_NOT_LEADER && now.state == BRK_PART_ONLINE) {
-            rc = STI_OK; /* errand_end replaces the error */
+            rc = STI_OK; /* detached_end replaces the error */
         }
     }
     if (rc == STI_E_NOT_LEADER) {
         (void)brk_not_leader_error(broker, row->topic, row->partition, &call->leader_hint, &epoch,
                                    &call->err);
     }
-    struct errand *errand = rc == STI_OK ? malloc(sizeof *errand) : NULL;
-    if (errand != NULL) {
-        *errand = (struct errand){
-            .question = {.part = part, .task.run = producers_run}, .broker = broker, .call = call};
-        if ((rc = brk_producers_hold(part, &errand->question.task, &call->err)) == STI_OK) {
+    struct detached_call *detached = rc == STI_OK ? malloc(sizeof *detached) : NULL;
+    if (detached != NULL) {
+        *detached =
+            (struct detached_call){.verification = {.part = part, .task.run = producers_run},
+                                   .broker = broker,
+                                   .call = call};
+        if ((rc = brk_producers_hold(part, &detached->verification.task, &call->err)) == STI_OK) {
             return STARTED;
         }
         call->retry_after_ms = BRK_RETRY_AFTER_MS;
     }
-    free(errand);
+    free(detached);
     if (part != NULL) {
         brk_partition_unref(part);
     }
@@ -235,17 +240,17 @@ static bool resolve_rows(struct broker *broker, const struct cat_image *image,
                           ? STI_E_UNKNOWN_PARTITION
                           : STI_OK;
         if (row->status == STI_OK) {
-            request->rows[count++] = txn_joined_of(topic, row->partition);
+            request->rows[count++] = txn_partition_of(topic, row->partition);
         }
     }
     for (uint32_t i = 0; count < call->row_count && i < call->row_count; i++) {
         call->rows[i]->status =
             call->rows[i]->status == STI_OK ? STI_E_CANCELLED : call->rows[i]->status;
     }
-    qsort(request->rows, count, sizeof *request->rows, txn_joined_compare);
+    qsort(request->rows, count, sizeof *request->rows, txn_partition_compare);
     for (uint32_t i = 0; i < count; i++) {
         if (i == 0 ||
-            txn_joined_compare(&request->rows[request->row_count - 1], &request->rows[i]) != 0) {
+            txn_partition_compare(&request->rows[request->row_count - 1], &request->rows[i]) != 0) {
             request->rows[request->row_count++] = request->rows[i];
         }
     }
@@ -274,7 +279,7 @@ static int resolve_group(struct broker *broker, const struct cat_image *image,
         return sti_err_set(&call->err, STI_E_UNAVAILABLE,
                            "the topic " CAT_OFFSETS_TOPIC " is being created; try again");
     }
-    request->rows[request->row_count++] = txn_joined_of(topic, index);
+    request->rows[request->row_count++] = txn_partition_of(topic, index);
     return STI_OK;
 }
 

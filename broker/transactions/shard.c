@@ -83,7 +83,7 @@ static int check_quota(struct txn_shard *shard, struct txn_request *request)
 static void charge_quota(struct txn_shard *shard, struct txn_request *request,
                          const struct txn *queued)
 {
-    if (request->call != NULL || request->question->kind == BRK_ASK_JOIN) {
+    if (request->call != NULL || request->verification->kind == BRK_ASK_JOIN) {
         brk_write_quota_charge(shard->broker, txn_client(request),
                                txn_record_len(queued) + request->marker_bytes);
     }
@@ -137,7 +137,7 @@ static void unload(struct coordinator_shard *base, int32_t leader, const struct 
     LIST_FOR_EACH (txn, &shard->active, struct txn, node) {
         list_move_all(&requests, &txn->blocked);
     }
-    list_move_all(&requests, &shard->needy);
+    list_move_all(&requests, &shard->awaiting_id);
     list_move_all(&requests, &shard->sent);
     list_move_all(&requests, &shard->unsent);
     list_move_all(&requests, &shard->waiting);
@@ -312,7 +312,7 @@ static uint64_t tick(struct coordinator_shard *base, uint64_t *visited)
     atomic_store(&shard->open_count, open_count);
     sti_err_set(&err, STI_E_UNAVAILABLE,
                 "the cluster has not given out a producer id yet; try again");
-    (void)fail_old(shard, &shard->needy, TXN_BLOCKED_US, &err);
+    (void)fail_old(shard, &shard->awaiting_id, TXN_BLOCKED_US, &err);
     sti_err_set(&err, STI_E_UNAVAILABLE,
                 CAT_TRANSACTIONS_TOPIC "-%d has not stored the change yet; try again", base->index);
     err.traits |= STI_TRAIT_INDEFINITE;
@@ -322,7 +322,8 @@ static uint64_t tick(struct coordinator_shard *base, uint64_t *visited)
     if (writes) {
         txn_expire(shard);
     }
-    bool has_work = shard->ids.count > 0 || base->writer.busy || !list_is_empty(&shard->needy);
+    bool has_work =
+        shard->ids.count > 0 || base->writer.busy || !list_is_empty(&shard->awaiting_id);
     return has_work ? due : BRK_NEVER;
 }
 
@@ -351,8 +352,8 @@ void txn_submit(struct txn_request *request, int32_t index)
 static void check(struct coordinator_shard *base)
 {
     struct txn_shard *shard = txn_shard_of(base);
-    while (!list_is_empty(&shard->needy) && txn_has_id(shard)) {
-        run(shard, STI_CONTAINER_OF(list_pop_front(&shard->needy), struct txn_request, node));
+    while (!list_is_empty(&shard->awaiting_id) && txn_has_id(shard)) {
+        run(shard, STI_CONTAINER_OF(list_pop_front(&shard->awaiting_id), struct txn_request, node));
     }
 }
 

@@ -37,7 +37,8 @@ enum txn_marker { TXN_MARKER_DUE = 0, TXN_MARKER_SENT = 1, TXN_MARKER_WRITTEN = 
 struct txn_row {
     struct brk_joined joined; /* must be first */
     enum txn_marker marker;
-    bool replicated; /* it had several replicas when it joined, so its batches may not be synced */
+    bool
+        replicated; /* it had several replicas when it was added, so its batches may not be synced */
 };
 
 /* A client that has ids in a shard. */
@@ -68,7 +69,7 @@ struct txn {
     int64_t started_ms, used_ms;
     struct pool_account *account; /* of the client that has called init; `owner` holds it */
     uint32_t row_count;
-    struct txn_row *rows; /* sorted by txn_joined_compare */
+    struct txn_row *rows; /* sorted by txn_partition_compare */
 
     uint64_t charged;
     /* The timeout, the next attempt of markers, or when to store their completion. */
@@ -99,7 +100,7 @@ struct txn_listing {
     struct sti_task next;
 };
 
-/* The call of a client, or the question of a leader. */
+/* The call of a client, or the verification of a leader. */
 struct txn_request {
     struct sti_task task;
     struct list_node node;
@@ -107,8 +108,8 @@ struct txn_request {
     struct coordinator_shard *shard;
     int32_t index;                     /* of the shard */
     struct sti_transaction_call *call; /* one of these two is NULL */
-    struct brk_verification *question;
-    struct sti_request asker; /* the client of `question` */
+    struct brk_verification *verification;
+    struct sti_request client; /* the client of `verification` */
     uint64_t arrived_us;
     struct txn_listing listing;
     size_t marker_bytes;    /* result: what the partitions that it has added will cost */
@@ -139,7 +140,7 @@ struct txn_shard {
     int64_t spare_id; /* 0: none */
     bool id_requested;
     struct sti_init_producer id_call;
-    struct list needy; /* requests that wait for a producer ID */
+    struct list awaiting_id; /* requests that wait for a producer ID */
     /* the journal */
     uint64_t changes;         /* counts the ids that have become dirty */
     struct list dropped;      /* ids whose tombstones go before the backlog */
@@ -160,7 +161,7 @@ static inline bool txn_is_ending(const struct txn *txn)
 
 static inline const struct sti_request *txn_client(const struct txn_request *request)
 {
-    return request->call != NULL ? request->call->request : &request->asker;
+    return request->call != NULL ? request->call->request : &request->client;
 }
 
 static inline struct list *txn_writers(struct txn_shard *shard, int64_t producer_id)
@@ -216,9 +217,9 @@ struct txn_producer txn_take_id(struct txn_shard *shard);
 
 /* ---- state_machine.c ---- */
 
-int txn_joined_compare(const void *a, const void *b);
+int txn_partition_compare(const void *a, const void *b);
 /* Describe a partition for a transaction, as the image has it. */
-struct brk_joined txn_joined_of(const struct cat_topic *topic, int32_t partition);
+struct brk_joined txn_partition_of(const struct cat_topic *topic, int32_t partition);
 /* Apply a request to the state, and fill in its results.
  * @param subject  out: the id that the answer is about, or NULL
  * @return the status of the answer; TXN_BLOCKED: the request is in a list, and runs again later */
@@ -235,8 +236,8 @@ void txn_adopt(struct txn_shard *shard, struct txn *txn);
 struct ProtobufCMessage;
 /* Like brk_query_send, but the call may first wait for others of the same owner. `done` may run
  * before this returns. @return false if it never runs @thread any */
-bool txn_relay(struct broker *broker, int32_t node_id, uint64_t owner, struct sti_peer_call *call,
-               const struct ProtobufCMessage *message);
+bool txn_peer_send(struct broker *broker, int32_t node_id, uint64_t owner,
+                   struct sti_peer_call *call, const struct ProtobufCMessage *message);
 
 /* ---- markers.c ---- */
 

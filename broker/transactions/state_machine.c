@@ -148,7 +148,7 @@ void txn_adopt(struct txn_shard *shard, struct txn *txn)
 
 /* ---- partitions ------------------------------------------------------------------------------ */
 
-int txn_joined_compare(const void *a, const void *b)
+int txn_partition_compare(const void *a, const void *b)
 {
     const struct brk_joined *one = a, *other = b;
     int order = memcmp(one->topic_id, other->topic_id, sizeof one->topic_id);
@@ -156,7 +156,7 @@ int txn_joined_compare(const void *a, const void *b)
                       : (one->partition > other->partition) - (one->partition < other->partition);
 }
 
-struct brk_joined txn_joined_of(const struct cat_topic *topic, int32_t partition)
+struct brk_joined txn_partition_of(const struct cat_topic *topic, int32_t partition)
 {
     struct brk_joined joined = {.partition = partition,
                                 .leader_epoch = topic->partitions[partition].leader_epoch,
@@ -167,9 +167,9 @@ struct brk_joined txn_joined_of(const struct cat_topic *topic, int32_t partition
 
 static struct txn_row *row_find(const struct txn *txn, const struct brk_joined *joined)
 {
-    return txn->row_count == 0
-               ? NULL
-               : bsearch(joined, txn->rows, txn->row_count, sizeof *txn->rows, txn_joined_compare);
+    return txn->row_count == 0 ? NULL
+                               : bsearch(joined, txn->rows, txn->row_count, sizeof *txn->rows,
+                                         txn_partition_compare);
 }
 
 /* Return a partition as the image has it, or NULL. */
@@ -194,7 +194,7 @@ static void merge_rows(struct txn_shard *shard, struct txn *txn, const struct br
 {
     const struct cat_image *image = cat_get(shard->broker->catalog);
     for (uint32_t old = txn->row_count, at = total; at > old;) {
-        int order = old == 0 ? -1 : txn_joined_compare(&txn->rows[old - 1], &rows[count - 1]);
+        int order = old == 0 ? -1 : txn_partition_compare(&txn->rows[old - 1], &rows[count - 1]);
         txn->rows[--at] = order >= 0 ? txn->rows[--old] : row_of(image, &rows[count - 1]);
         count -= order <= 0;
     }
@@ -244,7 +244,7 @@ static int add(struct txn_shard *shard, struct txn_request *request, struct txn 
     return STI_OK;
 }
 
-/* True if a partition may have lost records since it joined. A single replica on a disk syncs the
+/* True if a partition may have lost records since it was added. A single replica on a disk syncs the
  * batches of transactions, and loses none. */
 static bool has_loss(struct txn_shard *shard, const struct txn *txn)
 {
@@ -295,7 +295,7 @@ static int init(struct txn_shard *shard, struct txn_request *request, struct txn
         return STI_OK;
     }
     if ((resumes ? txn->current.epoch == TXN_EPOCH_SPENT : needs_id(txn)) && !txn_has_id(shard)) {
-        return block(&shard->needy, request);
+        return block(&shard->awaiting_id, request);
     }
     int rc = txn_admit(shard, call->transaction.id, call->request, subject, &request->err);
     if (rc != STI_OK) {
@@ -404,7 +404,7 @@ static int end(struct txn_shard *shard, struct txn_request *request, struct txn 
         return block(&txn->blocked, request);
     }
     if (!keeps_epoch(call) && needs_id(txn) && !txn_has_id(shard)) {
-        return block(&shard->needy, request);
+        return block(&shard->awaiting_id, request);
     }
     return end_now(shard, request, txn);
 }
@@ -422,7 +422,7 @@ static int abort_open(struct txn_shard *shard, struct txn *txn, int kind, struct
     if (txn == NULL || txn->state != STI_TRANSACTION_OPEN) {
         return sti_err_set(err, STI_E_NO_TRANSACTION, "no such transaction is open");
     }
-    /* In the old protocol, a delayed question can meet the next transaction of its producer. */
+    /* In the old protocol, a delayed verification can meet the next transaction of its producer. */
     if (kind == BRK_ASK_EVICT &&
         sti_now_ms(shard->broker->host) < txn->started_ms + BRK_EVICT_US / 1000) {
         return sti_err_set(err, STI_E_NO_TRANSACTION, "the transaction is too young");
@@ -558,25 +558,25 @@ static int apply_call(struct txn_shard *shard, struct txn_request *request, stru
     }
 }
 
-/* ---- questions of leaders -------------------------------------------------------------------- */
+/* ---- verifications of leaders ---------------------------------------------------------------- */
 
-static int join(struct txn_shard *shard, struct txn_request *request, struct txn *txn)
+static int verify_partition(struct txn_shard *shard, struct txn_request *request, struct txn *txn)
 {
-    const struct brk_verification *q = request->question;
-    const struct txn_producer producer = {.id = q->producer_id, .epoch = q->epoch};
+    const struct brk_verification *v = request->verification;
+    const struct txn_producer producer = {.id = v->producer_id, .epoch = v->epoch};
     if (!is_current(txn, producer)) {
         return refuse(txn, producer, &request->err);
     }
-    struct txn_row *row = txn->state == STI_TRANSACTION_OPEN ? row_find(txn, &q->joined) : NULL;
+    struct txn_row *row = txn->state == STI_TRANSACTION_OPEN ? row_find(txn, &v->joined) : NULL;
     if (row == NULL) {
-        return q->must_be_added
+        return v->must_be_added
                    ? sti_err_set(&request->err, STI_E_NO_TRANSACTION,
                                  "the partition was not added to an open transaction of %.120s",
                                  txn->id)
-                   : add(shard, request, txn, &q->joined, 1);
+                   : add(shard, request, txn, &v->joined, 1);
     }
-    if (q->joined.added > row->joined.added) { /* it has taken the ID of a deleted topic */
-        row->joined = q->joined;
+    if (v->joined.added > row->joined.added) { /* it has taken the ID of a deleted topic */
+        row->joined = v->joined;
         txn_changed(shard, txn);
     }
     return STI_OK;
@@ -604,29 +604,29 @@ static struct txn *find_writer(struct txn_shard *shard, struct txn_producer prod
     return NULL;
 }
 
-static int apply_question(struct txn_shard *shard, struct txn_request *request,
-                          struct txn **subject)
+static int apply_verification(struct txn_shard *shard, struct txn_request *request,
+                              struct txn **subject)
 {
-    struct brk_verification *q = request->question;
+    struct brk_verification *v = request->verification;
     uint64_t now = sti_now_us(shard->broker->host);
     struct txn *txn = *subject =
-        q->kind == BRK_ASK_JOIN
-            ? txn_find(shard, q->id)
-            : find_writer(shard, (struct txn_producer){q->producer_id, q->epoch});
-    int rc = q->kind == BRK_ASK_JOIN ? join(shard, request, txn)
-             : q->kind == BRK_ASK_ABORT || q->kind == BRK_ASK_EVICT
-                 ? abort_open(shard, txn, q->kind, &request->err)
+        v->kind == BRK_ASK_JOIN
+            ? txn_find(shard, v->id)
+            : find_writer(shard, (struct txn_producer){v->producer_id, v->epoch});
+    int rc = v->kind == BRK_ASK_JOIN ? verify_partition(shard, request, txn)
+             : v->kind == BRK_ASK_ABORT || v->kind == BRK_ASK_EVICT
+                 ? abort_open(shard, txn, v->kind, &request->err)
                  : STI_OK;
-    struct txn_row *row = rc == STI_OK && txn != NULL ? row_find(txn, &q->joined) : NULL;
+    struct txn_row *row = rc == STI_OK && txn != NULL ? row_find(txn, &v->joined) : NULL;
     if (row != NULL) {
-        if (txn->state == STI_TRANSACTION_OPEN && q->joined.is_volatile &&
+        if (txn->state == STI_TRANSACTION_OPEN && v->joined.is_volatile &&
             !row->joined.is_volatile) {
-            set_volatile(shard, txn, row, q->joined.leader_epoch);
+            set_volatile(shard, txn, row, v->joined.leader_epoch);
         }
-        q->number = txn->number;
-        q->owner = txn_owner_key(txn);
-        q->outcome = txn_is_ending(txn) ? (int)txn->outcome : STI_OUTCOME_NONE;
-        q->left_ms = txn->due_us > now ? (uint32_t)((txn->due_us - now) / 1000) : 0;
+        v->number = txn->number;
+        v->owner = txn_owner_key(txn);
+        v->outcome = txn_is_ending(txn) ? (int)txn->outcome : STI_OUTCOME_NONE;
+        v->left_ms = txn->due_us > now ? (uint32_t)((txn->due_us - now) / 1000) : 0;
     }
     return rc;
 }
@@ -635,7 +635,7 @@ bool txn_is_exempt(const struct txn_shard *shard, const struct txn_request *requ
 {
     const struct sti_transaction_call *call = request->call;
     if (call == NULL) {
-        return request->question->kind != BRK_ASK_JOIN;
+        return request->verification->kind != BRK_ASK_JOIN;
     }
     const struct txn *txn =
         call->operation == STI_TRANSACTION_END ? txn_find(shard, call->transaction.id) : NULL;
@@ -647,5 +647,5 @@ int txn_apply(struct txn_shard *shard, struct txn_request *request, struct txn *
 {
     *subject = NULL;
     return request->call != NULL ? apply_call(shard, request, subject)
-                                 : apply_question(shard, request, subject);
+                                 : apply_verification(shard, request, subject);
 }

@@ -20,7 +20,7 @@ bool brk_transactions_init(struct broker *broker, const void *options)
     struct pool_limits limits = all->state.limits;
     limits.resource = "transaction_question_bytes";
     limits.what = "bytes of partitions that wait to join transactions";
-    pool_init(&all->questions, &limits);
+    pool_init(&all->verifications, &limits);
     fair_queue_init(&all->inquiring, broker->host, INQUIRIES_MAX, 1);
     brk_journal_topic_init(&all->coordinator.topic, broker, CAT_TRANSACTIONS_TOPIC,
                            PRODUCER_ID_COORDINATORS, "transactions_in_memory");
@@ -32,7 +32,7 @@ void brk_transactions_fini(struct broker *broker)
     struct brk_transactions *all = broker->transactions;
     coordinator_fini(&all->coordinator);
     pool_fini(&all->state);
-    pool_fini(&all->questions);
+    pool_fini(&all->verifications);
     fair_queue_fini(&all->inquiring);
 }
 
@@ -69,7 +69,7 @@ void brk_transactions_start(struct broker *broker)
     const struct sti_host *host = broker->host;
     struct brk_transactions *all = broker->transactions;
     pool_publish(&all->state, host);
-    pool_publish(&all->questions, host);
+    pool_publish(&all->verifications, host);
     all->collector.collect = collect;
     host->collector_add(host->ctx, &all->collector);
     brk_journal_topic_start(&all->coordinator.topic);
@@ -85,7 +85,7 @@ void brk_transactions_stop(struct broker *broker)
     struct brk_transactions *all = broker->transactions;
     const struct sti_host *host = broker->host;
     pool_unpublish(&all->state);
-    pool_unpublish(&all->questions);
+    pool_unpublish(&all->verifications);
     host->collector_remove(host->ctx, &all->collector);
     coordinator_stop(&all->coordinator);
 }

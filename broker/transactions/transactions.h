@@ -18,9 +18,8 @@ struct brk_transactions {
     struct coordinator coordinator;
     struct brk_journal_topic *offsets_topic; /* that of the groups; plugin.c sets it */
     struct resource_pool state;              /* the bytes of all ids */
-    struct resource_pool
-        questions; /* the bytes of the questions that this node's leaders have asked */
-    struct fair_queue inquiring; /* listings and descriptions: requests.c */
+    struct resource_pool verifications; /* the bytes of those that this node's leaders wait for */
+    struct fair_queue inquiring;        /* listings and descriptions: requests.c */
     struct sti_collector collector;
     struct broker *broker; /* for the collector */
     struct list lanes;     /* see peer_window.c. @locks coordinator.mu */
@@ -40,9 +39,9 @@ bool brk_transactions_stopped(struct broker *broker, uint32_t deadline_ms);
 void brk_transactions_on_role(struct brk_partition *part);
 
 /* The callback `ask` of broker/partition. */
-void brk_transactions_ask(struct broker *broker, struct brk_verification *question);
+void brk_transactions_ask(struct broker *broker, struct brk_verification *verification);
 /* Answer the calls of other nodes. */
-void brk_transactions_serve_question(struct broker *broker, struct sti_peer_incoming *incoming);
+void brk_transactions_serve_verification(struct broker *broker, struct sti_peer_incoming *incoming);
 void brk_transactions_serve_markers(struct broker *broker, struct sti_peer_incoming *incoming);
 /* Implements sti_broker.transaction. */
 int brk_transaction(void *self, struct sti_transaction_call *call, struct sti_err *err);

@@ -1,4 +1,4 @@
-/* verification.c -- carries the question of a leader to the coordinator of its producer, and back. */
+/* verification.c -- carries the verification of a leader to the coordinator of its producer, and back. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -9,170 +9,170 @@
 
 enum {
     TIMEOUT_MS = TXN_ANSWER_US / 1000 + TXN_TICK_US / 1000,
-    QUESTION_BYTES = 4096 /* with its join, and its request on either node */
+    VERIFICATION_BYTES = 4096 /* with the leader's entry, and its request on either node */
 };
 
-/* Complete a question. To a producer, any failure to reach the coordinator is UNAVAILABLE. */
-static void complete(struct brk_verification *q, int status, const struct sti_err *err)
+/* Complete a verification. To a producer, any failure to reach the coordinator is UNAVAILABLE. */
+static void complete(struct brk_verification *v, int status, const struct sti_err *err)
 {
     bool verdict = status == STI_OK || status == STI_E_FENCED || status == STI_E_UNKNOWN_PRODUCER ||
                    status == STI_E_NO_TRANSACTION || status == STI_E_CONCURRENT_TRANSACTIONS ||
                    status == STI_E_RESOURCE_EXHAUSTED || status == STI_E_THROTTLED;
-    if (q->account != NULL) {
-        pool_give(q->account, QUESTION_BYTES);
-        pool_close(q->account);
+    if (v->account != NULL) {
+        pool_give(v->account, VERIFICATION_BYTES);
+        pool_close(v->account);
     }
-    q->status = status;
+    v->status = status;
     if (status != STI_OK) {
-        q->status =
-            sti_err_set(&q->err, verdict ? status : STI_E_UNAVAILABLE, "%s%.200s",
+        v->status =
+            sti_err_set(&v->err, verdict ? status : STI_E_UNAVAILABLE, "%s%.200s",
                         verdict ? "" : "no answer from the transaction coordinator: ",
                         err != NULL && err->msg[0] != '\0' ? err->msg : sti_status_text(status));
     }
-    q->done(q);
+    v->done(v);
 }
 
 static void answered_here(struct txn_request *request)
 {
-    complete(request->question, request->err.code, &request->err);
+    complete(request->verification, request->err.code, &request->err);
     free(request);
 }
 
-static void ask_here(struct broker *broker, struct brk_verification *q)
+static void ask_here(struct broker *broker, struct brk_verification *v)
 {
     struct txn_request *request = calloc(1, sizeof *request);
     if (request == NULL) {
-        complete(q, STI_E_NO_MEMORY, NULL);
+        complete(v, STI_E_NO_MEMORY, NULL);
         return;
     }
     *request = (struct txn_request){.broker = broker,
-                                    .question = q,
-                                    .asker = brk_verification_request(q),
+                                    .verification = v,
+                                    .client = brk_verification_request(v),
                                     .done = answered_here};
-    txn_submit(request, (int32_t)(q->producer_id % PRODUCER_ID_COORDINATORS));
+    txn_submit(request, (int32_t)(v->producer_id % PRODUCER_ID_COORDINATORS));
 }
 
 static void answered_there(struct sti_peer_call *call, int status, const struct sti_err *err)
 {
-    struct brk_verification *q = call->user;
+    struct brk_verification *v = call->user;
     Streamit__Internal__QuestionAnswer *m =
         status != STI_OK ? NULL
                          : brk_peer_unpack(&streamit__internal__question_answer__descriptor,
                                            call->response, call->response_count);
     if (m != NULL) {
-        q->number = m->number;
-        q->outcome = m->outcome;
-        q->left_ms = m->left_ms;
-        q->owner = m->owner;
+        v->number = m->number;
+        v->outcome = m->outcome;
+        v->left_ms = m->left_ms;
+        v->owner = m->owner;
     }
-    complete(q, status == STI_OK && m == NULL ? STI_E_NO_MEMORY : status, err);
+    complete(v, status == STI_OK && m == NULL ? STI_E_NO_MEMORY : status, err);
     streamit__internal__question_answer__free_unpacked(m, NULL);
     free(call);
 }
 
-static void ask_there(struct broker *broker, struct brk_verification *q, int32_t node)
+static void ask_there(struct broker *broker, struct brk_verification *v, int32_t node)
 {
     Streamit__Internal__Question m = STREAMIT__INTERNAL__QUESTION__INIT;
     struct sti_peer_call *call = malloc(sizeof *call);
-    const struct sti_request asker = brk_verification_request(q);
-    m.principal = q->principal;
-    m.client_id = q->client_id;
-    m.peer = q->peer;
-    m.kind = q->kind;
-    m.producer_id = q->producer_id;
-    m.epoch = q->epoch;
-    m.transactional_id = q->id;
-    m.must_be_added = q->must_be_added;
+    const struct sti_request client = brk_verification_request(v);
+    m.principal = v->principal;
+    m.client_id = v->client_id;
+    m.peer = v->peer;
+    m.kind = v->kind;
+    m.producer_id = v->producer_id;
+    m.epoch = v->epoch;
+    m.transactional_id = v->id;
+    m.must_be_added = v->must_be_added;
     m.topic_id =
-        (ProtobufCBinaryData){.len = sizeof q->joined.topic_id, .data = q->joined.topic_id};
-    m.partition = q->joined.partition;
-    m.leader_epoch = q->joined.leader_epoch;
-    m.added = q->joined.added;
-    m.is_volatile = q->joined.is_volatile;
+        (ProtobufCBinaryData){.len = sizeof v->joined.topic_id, .data = v->joined.topic_id};
+    m.partition = v->joined.partition;
+    m.leader_epoch = v->joined.leader_epoch;
+    m.added = v->joined.added;
+    m.is_volatile = v->joined.is_volatile;
     if (call != NULL) {
         *call = (struct sti_peer_call){
-            .timeout_ms = TIMEOUT_MS, .method = "question", .done = answered_there, .user = q};
+            .timeout_ms = TIMEOUT_MS, .method = "question", .done = answered_there, .user = v};
     }
-    if (call == NULL || !txn_relay(broker, node, client_key_of(&asker), call, &m.base)) {
+    if (call == NULL || !txn_peer_send(broker, node, client_key_of(&client), call, &m.base)) {
         free(call);
-        complete(q, STI_E_UNAVAILABLE, NULL);
+        complete(v, STI_E_UNAVAILABLE, NULL);
     }
 }
 
-/* Charge a question to its client: it outlives a batch that times out. */
-static int admit(struct broker *broker, struct brk_verification *q, struct sti_err *err)
+/* Charge a verification to its client: it outlives a batch that times out. */
+static int admit(struct broker *broker, struct brk_verification *v, struct sti_err *err)
 {
-    const struct sti_request asker = brk_verification_request(q);
+    const struct sti_request client = brk_verification_request(v);
     char owner[CLIENT_NAME_SIZE];
-    client_name_of(&asker, owner);
-    struct pool_account *account = pool_open(&broker->transactions->questions, owner);
+    client_name_of(&client, owner);
+    struct pool_account *account = pool_open(&broker->transactions->verifications, owner);
     if (account == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
-    enum pool_verdict verdict = pool_check(account, QUESTION_BYTES, 0);
+    enum pool_verdict verdict = pool_check(account, VERIFICATION_BYTES, 0);
     if (verdict != POOL_OK) {
         int rc = pool_refusal(account, verdict, STI_E_THROTTLED, err);
         pool_close(account);
         return rc;
     }
-    pool_force(account, QUESTION_BYTES);
-    q->account = account;
+    pool_force(account, VERIFICATION_BYTES);
+    v->account = account;
     return STI_OK;
 }
 
-void brk_transactions_ask(struct broker *broker, struct brk_verification *q)
+void brk_transactions_ask(struct broker *broker, struct brk_verification *v)
 {
     struct sti_err err;
-    if (q->kind == BRK_ASK_JOIN && admit(broker, q, &err) != STI_OK) {
-        complete(q, err.code, &err);
+    if (v->kind == BRK_ASK_JOIN && admit(broker, v, &err) != STI_OK) {
+        complete(v, err.code, &err);
         return;
     }
     const struct cat_image *image = cat_get(broker->catalog);
     const struct cat_topic *journal = cat_find(image, CAT_TRANSACTIONS_TOPIC);
-    const struct cat_topic *topic = cat_find_id(image, q->joined.topic_id);
-    int32_t index = (int32_t)(q->producer_id % PRODUCER_ID_COORDINATORS);
+    const struct cat_topic *topic = cat_find_id(image, v->joined.topic_id);
+    int32_t index = (int32_t)(v->producer_id % PRODUCER_ID_COORDINATORS);
     int32_t node = journal != NULL && index < journal->partition_count
                        ? journal->partitions[index].leader
                        : -1;
-    if (topic != NULL && q->joined.partition < topic->partition_count) {
-        q->joined.added = topic->partitions[q->joined.partition].added;
-    } else if (q->kind == BRK_ASK_JOIN) {
+    if (topic != NULL && v->joined.partition < topic->partition_count) {
+        v->joined.added = topic->partitions[v->joined.partition].added;
+    } else if (v->kind == BRK_ASK_JOIN) {
         node = -1; /* the partition is opened before its image is published */
     }
     cat_unref(image);
     if (node < 0) {
-        complete(q, STI_E_UNAVAILABLE, NULL);
+        complete(v, STI_E_UNAVAILABLE, NULL);
     } else if (node == broker->host->node->node_id) {
-        ask_here(broker, q);
+        ask_here(broker, v);
     } else {
-        ask_there(broker, q, node);
+        ask_there(broker, v, node);
     }
 }
 
-/* The question of another node. */
+/* The verification of another node. */
 struct incoming {
-    struct brk_verification question;
+    struct brk_verification verification;
     struct broker *broker;
     struct sti_peer_incoming *call;
 };
 
-static void served(struct brk_verification *q)
+static void served(struct brk_verification *v)
 {
-    struct incoming *in = STI_CONTAINER_OF(q, struct incoming, question);
+    struct incoming *in = STI_CONTAINER_OF(v, struct incoming, verification);
     Streamit__Internal__QuestionAnswer m = STREAMIT__INTERNAL__QUESTION_ANSWER__INIT;
-    m.number = q->number;
-    m.outcome = q->outcome;
-    m.left_ms = q->left_ms;
-    m.owner = q->owner;
-    if (q->status == STI_OK) {
+    m.number = v->number;
+    m.outcome = v->outcome;
+    m.left_ms = v->left_ms;
+    m.owner = v->owner;
+    if (v->status == STI_OK) {
         brk_peer_reply(in->broker, in->call, &m.base);
     } else {
-        sti_peer_of(&in->broker->cluster->peer)->respond(in->call, q->status, &q->err, NULL, 0);
+        sti_peer_of(&in->broker->cluster->peer)->respond(in->call, v->status, &v->err, NULL, 0);
     }
     free(in);
 }
 
-void brk_transactions_serve_question(struct broker *broker, struct sti_peer_incoming *incoming)
+void brk_transactions_serve_verification(struct broker *broker, struct sti_peer_incoming *incoming)
 {
     Streamit__Internal__Question *m = brk_peer_unpack(&streamit__internal__question__descriptor,
                                                       incoming->request, incoming->request_count);
@@ -182,23 +182,25 @@ void brk_transactions_serve_question(struct broker *broker, struct sti_peer_inco
     if (in == NULL) {
         sti_peer_of(&broker->cluster->peer)->respond(incoming, STI_E_UNAVAILABLE, NULL, NULL, 0);
     } else {
-        *in = (struct incoming){.question = {.kind = m->kind,
-                                             .producer_id = m->producer_id,
-                                             .epoch = m->epoch,
-                                             .joined = {.partition = m->partition,
-                                                        .leader_epoch = m->leader_epoch,
-                                                        .added = m->added,
-                                                        .is_volatile = m->is_volatile != 0},
-                                             .must_be_added = m->must_be_added != 0,
-                                             .done = served},
+        *in = (struct incoming){.verification = {.kind = m->kind,
+                                                 .producer_id = m->producer_id,
+                                                 .epoch = m->epoch,
+                                                 .joined = {.partition = m->partition,
+                                                            .leader_epoch = m->leader_epoch,
+                                                            .added = m->added,
+                                                            .is_volatile = m->is_volatile != 0},
+                                                 .must_be_added = m->must_be_added != 0,
+                                                 .done = served},
                                 .broker = broker,
                                 .call = incoming};
-        memcpy(in->question.joined.topic_id, m->topic_id.data, m->topic_id.len);
-        (void)snprintf(in->question.id, sizeof in->question.id, "%s", m->transactional_id);
-        (void)snprintf(in->question.principal, sizeof in->question.principal, "%s", m->principal);
-        (void)snprintf(in->question.client_id, sizeof in->question.client_id, "%s", m->client_id);
-        (void)snprintf(in->question.peer, sizeof in->question.peer, "%s", m->peer);
-        ask_here(broker, &in->question);
+        memcpy(in->verification.joined.topic_id, m->topic_id.data, m->topic_id.len);
+        (void)snprintf(in->verification.id, sizeof in->verification.id, "%s", m->transactional_id);
+        (void)snprintf(in->verification.principal, sizeof in->verification.principal, "%s",
+                       m->principal);
+        (void)snprintf(in->verification.client_id, sizeof in->verification.client_id, "%s",
+                       m->client_id);
+        (void)snprintf(in->verification.peer, sizeof in->verification.peer, "%s", m->peer);
+        ask_here(broker, &in->verification);
     }
     streamit__internal__question__free_unpacked(m, NULL);
 }

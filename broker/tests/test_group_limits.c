@@ -1,4 +1,4 @@
-/* test_group_shares.c -- what one client may hold, write and query in consumer groups. */
+/* test_group_limits.c -- what one client may hold, write and query in consumer groups. */
 #include <stdio.h>
 #include <string.h>
 
@@ -14,7 +14,7 @@ static uint64_t held(struct fixture *fix, const struct sti_request *who)
     return bytes;
 }
 
-static void a_client_at_its_share_adds_nothing_and_can_free_state(void **state)
+static void a_client_at_its_limit_adds_nothing_and_can_free_state(void **state)
 {
     struct fixture *fix = *state;
     struct reader r, refused;
@@ -69,7 +69,7 @@ static void a_client_at_its_share_adds_nothing_and_can_free_state(void **state)
     assert_int_equal(held(fix, &eve), 0);
 }
 
-static void new_partitions_do_not_take_a_member_beyond_its_share(void **state)
+static void new_partitions_do_not_take_a_member_beyond_its_limit(void **state)
 {
     struct fixture *fix = *state;
     struct reader r;
@@ -108,7 +108,7 @@ static void the_offsets_topic_is_created_beyond_the_limits(void **state)
 }
 
 /* The restart with lower limits stands for a failover. */
-static void several_loaded_shares_do_not_stop_another_client(void **state)
+static void loaded_state_beyond_a_limit_does_not_stop_another_client(void **state)
 {
     struct fixture *fix = *state;
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
@@ -197,7 +197,7 @@ static void a_throttled_member_keeps_its_session(void **state)
 
 static void members_that_were_never_matched_are_limited_after_a_load(void **state)
 {
-    enum { SHARE = 1000000, TOPICS = 400 };
+    enum { LIMIT = 1000000, TOPICS = 400 };
     struct fixture *fix = *state;
     struct reader r;
     char name[16];
@@ -205,20 +205,20 @@ static void members_that_were_never_matched_are_limited_after_a_load(void **stat
         snprintf(name, sizeof name, "t%d", i);
         assert_int_equal(fix_create(fix, name, 1, NULL, NULL), STI_OK);
     }
-    fix->conf.groups.bytes_max = fix_total_for(fix, SHARE);
+    fix->conf.groups.bytes_max = fix_total_for(fix, LIMIT);
     fix_restart(fix);
     assert_int_equal(join_as(fix, &r, &eve, "g", "none"), STI_OK);
     virtual_host_run(vh, TICK_US);
     struct grp_group *group = grp_find(&shard_of_g(fix)->groups, "g");
     grp_set_unfinished(group);
     group->refresh_queued = true;                 /* no refresh runs */
-    while (held(fix, &eve) < SHARE - SHARE / 4) { /* the rest is for the topics of the group */
+    while (held(fix, &eve) < LIMIT - LIMIT / 4) { /* the rest is for the topics of the group */
         assert_int_equal(join_as(fix, &r, &eve, "g", "t*"), STI_OK);
     }
     fix_restart(fix);
     assert_int_equal(run_as(fix, &bob, STI_GROUP_LIST, NULL, NULL), STI_OK);
     virtual_host_run(vh, 10 * TICK_US);
-    assert_in_range(held(fix, &eve), SHARE / 2, 2 * SHARE + SHARE / 10);
+    assert_in_range(held(fix, &eve), LIMIT / 2, 2 * LIMIT + LIMIT / 10);
 }
 
 /* Make the group "g", in which r[0] of eve must release 4 of its 8 partitions to r[1] of bob. */
@@ -693,7 +693,7 @@ static struct series lag_after_a_round(struct fixture *fix)
     return series;
 }
 
-static void clients_share_the_series_of_lag_and_only_a_large_one_waits(void **state)
+static void clients_divide_the_series_of_lag_and_only_a_large_one_waits(void **state)
 {
     struct fixture *fix = *state;
     char name[16];
@@ -830,11 +830,11 @@ static void only_one_load_at_a_time_exceeds_the_limit(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        TEST(a_client_at_its_share_adds_nothing_and_can_free_state),
-        TEST(new_partitions_do_not_take_a_member_beyond_its_share),
+        TEST(a_client_at_its_limit_adds_nothing_and_can_free_state),
+        TEST(new_partitions_do_not_take_a_member_beyond_its_limit),
         TEST(one_client_cannot_use_up_the_groups_or_members),
         TEST(the_offsets_topic_is_created_beyond_the_limits),
-        TEST(several_loaded_shares_do_not_stop_another_client),
+        TEST(loaded_state_beyond_a_limit_does_not_stop_another_client),
         TEST(members_that_were_never_matched_are_limited_after_a_load),
         TEST(a_release_in_parts_needs_quota),
         TEST(frequent_ticks_do_not_refresh_a_waiting_group),
@@ -849,7 +849,7 @@ int main(void)
         TEST(the_start_offsets_of_a_deleted_group_do_not_reach_its_successor),
         TEST(clients_take_turns_at_a_shard),
         TEST(only_one_load_at_a_time_exceeds_the_limit),
-        TEST(clients_share_the_series_of_lag_and_only_a_large_one_waits),
+        TEST(clients_divide_the_series_of_lag_and_only_a_large_one_waits),
         TEST(tombstones_count_while_they_wait),
         TEST(owners_take_turns_and_a_group_keeps_its_order),
         TEST(a_large_shard_pauses_between_searches_for_cancelled_polls),

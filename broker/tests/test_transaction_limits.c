@@ -1,4 +1,4 @@
-/* test_transaction_shares.c -- the rights of transactions, and what one user may hold and write. */
+/* test_transaction_limits.c -- the rights of transactions, and what one user may hold and write. */
 #include <stdio.h>
 #include <string.h>
 #include <time.h>
@@ -143,7 +143,7 @@ static void a_user_neither_uses_up_nor_replaces_the_ids_of_others(void **state)
     assert_int_equal(call(fix, &eve, STI_TRANSACTION_INIT, 0), STI_OK);
 }
 
-static void ids_and_questions_have_shares(void **state)
+static void ids_and_verifications_have_limits(void **state)
 {
     struct fixture *fix = *state;
     fix->conf.transactions.bytes_max = fix_total_for(fix, 1600);
@@ -155,7 +155,7 @@ static void ids_and_questions_have_shares(void **state)
     struct producer bob = start_as(fix, "User:bob", "c");
     assert_int_equal(end(fix, &eve, true), STI_OK);
     struct broker *broker = fix->self;
-    struct pool_account *asked = pool_open(&broker->transactions->questions, "User:eve");
+    struct pool_account *asked = pool_open(&broker->transactions->verifications, "User:eve");
     pool_force(asked, 1600);
     virtual_host_run(vh, MOMENT_US);
     assert_int_equal(send_one(fix, &eve, 0), STI_E_THROTTLED);
@@ -165,7 +165,7 @@ static void ids_and_questions_have_shares(void **state)
 }
 
 /* The restart with lower limits stands for a failover. */
-static void several_loaded_shares_do_not_stop_another_client(void **state)
+static void loaded_state_beyond_a_limit_does_not_stop_another_client(void **state)
 {
     struct fixture *fix = *state;
     for (char id[] = "a"; id[0] <= 'j'; id[0]++) {
@@ -428,7 +428,7 @@ static void batches_with_a_stolen_producer_id_do_not_delay_its_owner(void **stat
     }
     /* The leader has refused the last ones itself: it had already asked for bob. */
     assert_null(strstr(calls[FLOOD - 1].rows[0].err.msg, "expired"));
-    assert_int_equal(atomic_load(&broker->transactions->questions.used), 0);
+    assert_int_equal(atomic_load(&broker->transactions->verifications.used), 0);
 }
 
 static void pending_offsets_hold_back_no_other_reader(void **state)
@@ -682,7 +682,7 @@ static void fetch_committed(struct fixture *fix, struct fetch_call *f,
     fetch_wait(f);
 }
 
-static void lists_of_aborted_transactions_have_shares(void **state)
+static void lists_of_aborted_transactions_have_limits(void **state)
 {
     struct fixture *fix = *state;
     fix->conf.requests.fetch_copy_bytes_max = fix_total_for(fix, sizeof(struct sti_aborted));
@@ -875,7 +875,7 @@ static void descriptions_of_producers_do_not_keep_appends_waiting(void **state)
     brk_partition_unref(part);
 }
 
-static void aborted_transactions_have_a_share_and_give_it_back(void **state)
+static void aborted_transactions_have_a_limit_and_free_their_memory(void **state)
 {
     struct fixture *fix = *state;
     struct brk_partitions *parts = ((struct broker *)fix->self)->partitions;
@@ -927,7 +927,7 @@ static void a_long_transaction_needs_no_scan_of_merged_aborts(void **state)
     brk_partition_unref(part);
 }
 
-static void a_user_has_a_share_of_the_reserve_of_a_full_disk(void **state)
+static void a_user_has_a_part_of_the_reserve_of_a_full_disk(void **state)
 {
     struct fixture *fix = *state;
     struct producer eve = start_as(fix, "User:eve", "a"), bob = start_as(fix, "User:bob", "b");
@@ -963,8 +963,8 @@ int main(void)
     const struct CMUnitTest tests[] = {
         TEST(each_call_needs_its_right),
         TEST(a_user_neither_uses_up_nor_replaces_the_ids_of_others),
-        TEST(ids_and_questions_have_shares),
-        TEST(several_loaded_shares_do_not_stop_another_client),
+        TEST(ids_and_verifications_have_limits),
+        TEST(loaded_state_beyond_a_limit_does_not_stop_another_client),
         TEST(open_transactions_keep_their_owner_after_a_restart),
         TEST(transactions_of_unknown_owners_keep_the_reserve_closed),
         TEST(a_new_leader_asks_about_a_few_transactions_at_a_time),
@@ -982,16 +982,16 @@ int main(void)
         TEST(a_tombstone_is_written_before_the_next_use_of_its_id),
         TEST(a_load_continues_above_the_stored_numbers),
         TEST(lists_of_aborted_transactions_end_a_fetch),
-        TEST(lists_of_aborted_transactions_have_shares),
+        TEST(lists_of_aborted_transactions_have_limits),
         TEST(syncs_wait_for_their_turn),
         TEST(scans_for_aborted_transactions_wait_for_their_turn),
         TEST(a_stolen_producer_id_with_many_epochs_does_not_delay_its_owner),
         TEST(each_producer_has_its_own_parked_batches),
         TEST(a_batch_does_not_pay_for_the_transactions_of_others),
         TEST(descriptions_of_producers_do_not_keep_appends_waiting),
-        TEST(aborted_transactions_have_a_share_and_give_it_back),
+        TEST(aborted_transactions_have_a_limit_and_free_their_memory),
         TEST(a_long_transaction_needs_no_scan_of_merged_aborts),
-        TEST(a_user_has_a_share_of_the_reserve_of_a_full_disk),
+        TEST(a_user_has_a_part_of_the_reserve_of_a_full_disk),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
