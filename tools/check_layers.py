@@ -69,8 +69,11 @@ FILE_ORDER = {
 
     "broker/coordinator": ["topic", "replay", "writer", "write_queue", "call_queue", "runtime"],
 
-    "broker/groups": ["memory", "churn", "pattern", "member_index", "topics", "group", "assign", "classic", "classic_records", "records", "state", "topic_changes", "admission", "reply",
-                      "shard matching writer transactional_offsets log_offsets offset_reset lag cluster_lag classic_shard", "offsets", "consumer_heartbeat", "describe", "requests", "classic_requests", "groups"],
+    "broker/groups": ["state/memory", "state/churn", "state/pattern", "state/member_index", "state/topics", "state/group", "state/assign", "state/classic",
+        "state/classic_records", "state/records", "shard", "admission", "reply", "subscriptions/topic_changes", "subscriptions/matching",
+        "eviction", "commits", "transactional_offsets", "refresh", "lag/log_offsets", "lag/offset_reset", "lag/lag", "lag/cluster_lag",
+        "kind_server_driven", "kind_classic", "writer", "timeouts", "coordinator", "offsets", "consumer_heartbeat", "describe", "requests",
+        "classic_requests", "groups"],
 
     "broker/topics": ["limits", "validate", "settings", "metrics", "admin", "applied_index", "create", "alter", "delete", "autocreate", "declared",
                       "describe", "apply", "orphans", "topics"],
@@ -86,6 +89,8 @@ FILE_ORDER = {
 # Members of a shared struct whose fields only one folder may use. Each row has the folder that is searched, the member, and the
 # folder of its fields. Other files may take the member's address, or compare a pointer with NULL.
 FIELD_OWNERS = [
+    ("broker/groups", "shard->changes", "broker/groups/subscriptions"),
+    ("broker/groups", "shard->lag", "broker/groups/lag"),
 ]
 
 # The host that the tests of every folder may use.

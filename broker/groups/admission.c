@@ -12,7 +12,7 @@
  * of a part of the revoked partitions. The tombstones of deleted topics and expired offsets are
  * free: each replaces a record that was paid for.
  */
-#include "broker/groups/shard.h"
+#include "broker/groups/admission.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -397,14 +397,6 @@ int grp_admit_assignments(struct broker *broker, struct grp_group *group,
 uint32_t grp_names_max(const struct broker *broker)
 {
     return (uint32_t)MAX(broker->topics->conf->topics_max, (int64_t)GRP_NAMES_MAX);
-}
-
-const char *grp_second_account(const char *owner, char name[CLIENT_NAME_SIZE])
-{
-    static const char suffix[] = " (topic changes)";
-    (void)snprintf(name, CLIENT_NAME_SIZE, "%.*s%s", (int)(CLIENT_NAME_SIZE - sizeof suffix), owner,
-                   suffix);
-    return name;
 }
 
 void grp_spend(struct grp_shard *shard, const struct grp_charge *payer, uint64_t steps)

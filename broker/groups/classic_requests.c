@@ -3,7 +3,8 @@
  * As in requests.c, the calling thread validates and authorizes a call, and the rest runs on the
  * strand of the group's shard.
  */
-#include "broker/groups/shard.h"
+#include "broker/groups/admission.h"
+#include "broker/groups/requests.h"
 
 #include <string.h>
 #include <sys/param.h>

@@ -5,7 +5,8 @@
  * member will not send them again.
  */
 #include "broker/common/regex.h"
-#include "broker/groups/shard.h"
+#include "broker/groups/admission.h"
+#include "broker/groups/requests.h"
 
 #include <stdio.h>
 #include <stdlib.h>

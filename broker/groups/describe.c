@@ -7,7 +7,7 @@
  * The auth plugin decides about one name at a time. So a shard keeps a *view* for the principals
  * that have just listed: their next listings check only its names, and the groups that are newer.
  */
-#include "broker/groups/shard.h"
+#include "broker/groups/admission.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -15,6 +15,8 @@
 #include <sys/param.h>
 
 #include "broker/cluster/cluster.h"
+#include "broker/groups/commits.h"
+#include "broker/groups/requests.h"
 #include "broker/users/users.h"
 
 enum {

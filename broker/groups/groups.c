@@ -148,9 +148,39 @@ void brk_groups_on_role(struct brk_partition *part)
     brk_groups_on_marker(part, -1);
 }
 
+static void collect(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,
+                    void *arg)
+{
+    struct brk_groups *groups = STI_CONTAINER_OF(collector, struct brk_groups, collector);
+    if (visitor->value != NULL) {
+        pthread_mutex_lock(&groups->lags_mu);
+        grp_lags_export(groups, visitor, arg);
+        grp_reports_export(groups, visitor, arg);
+        pthread_mutex_unlock(&groups->lags_mu);
+    }
+}
+
+static void metrics_start(struct broker *broker)
+{
+    const struct sti_host *host = broker->host;
+    struct brk_groups *groups = broker->groups;
+    groups->rebalances = brk_metric(
+        broker, STI_METRIC_COUNTER, "streamit_group_rebalances_total", NULL,
+        "Rebalances: times that partitions of a consumer group were given to other members");
+    groups->commits = brk_metric(broker, STI_METRIC_COUNTER, "streamit_group_commits_total", NULL,
+                                 "Offsets committed by consumer groups");
+    groups->skipped = brk_metric(broker, STI_METRIC_COUNTER, "streamit_group_records_skipped_total",
+                                 NULL, "Records deleted before a consumer group had read them");
+    groups->rebalance_us = host->histogram(
+        host->ctx, "streamit_group_rebalance_seconds", NULL,
+        "Duration of a rebalance, until every partition of the group had its member");
+    groups->collector.collect = collect;
+    host->collector_add(host->ctx, &groups->collector);
+}
+
 void brk_groups_start(struct broker *broker)
 {
-    grp_metrics_start(broker);
+    metrics_start(broker);
     pool_publish(&broker->groups->state, broker->host);
     pool_publish(&broker->groups->queries, broker->host);
     pool_publish(&broker->groups->lookups, broker->host);
@@ -168,7 +198,7 @@ void brk_groups_drain(struct broker *broker)
 
 void brk_groups_stop(struct broker *broker)
 {
-    grp_metrics_stop(broker);
+    broker->host->collector_remove(broker->host->ctx, &broker->groups->collector);
     pool_unpublish(&broker->groups->state);
     pool_unpublish(&broker->groups->queries);
     pool_unpublish(&broker->groups->lookups);

@@ -4,7 +4,7 @@
 
 #include "broker/catalog/catalog.h"
 #include "broker/coordinator/coordinator.h"
-#include "broker/groups/group.h"
+#include "broker/groups/state/group.h"
 #include "broker/limits/quota.h"
 #include "broker/requests/requests.h"
 #include "lib/limits/resource_pool.h"

@@ -1,13 +1,13 @@
 /* kind.h -- what a shard does differently for each kind of group.
  *
- * A new kind needs a value of enum grp_kind_id, this struct, a row in the table of shard.c, and
+ * A new kind needs a value of enum grp_kind_id, this struct, a row in the table of coordinator.c, and
  * its requests. If it stores more than offsets, it also needs its records.
  */
 #ifndef STREAMIT_BROKER_GROUPS_KIND_H
 #define STREAMIT_BROKER_GROUPS_KIND_H
 
 #include "broker/catalog/image.h"
-#include "broker/groups/group.h"
+#include "broker/groups/state/group.h"
 
 struct grp_shard;
 

@@ -1,5 +1,7 @@
 /* offsets.c -- reads committed offsets, and applies Kafka's rules for commits and deletions. */
-#include "broker/groups/shard.h"
+#include "broker/groups/admission.h"
+#include "broker/groups/commits.h"
+#include "broker/groups/requests.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -1,5 +1,5 @@
 /* reply.c -- completes the polls and the other group calls of clients. */
-#include "broker/groups/shard.h"
+#include "broker/groups/admission.h"
 
 #include <stdlib.h>
 #include <string.h>

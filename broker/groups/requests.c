@@ -3,12 +3,14 @@
  * The calling thread validates and authorizes a request, and dispatches it to the shard of the
  * group. The rest runs on the strand of that shard, including the `done` callback.
  */
-#include "broker/groups/shard.h"
+#include "broker/groups/admission.h"
 
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 
+#include "broker/groups/commits.h"
+#include "broker/groups/requests.h"
 #include "broker/partition/producers/producer_id.h"
 
 enum {

@@ -13,7 +13,8 @@
  * But compaction ends at that offset, and a load reads all records after it. So a transaction is
  * aborted if it stays open for BRK_EVICT_US, and broker.coordinator_log_bytes_max are written meanwhile.
  */
-#include "broker/groups/shard.h"
+#include "broker/groups/admission.h"
+#include "broker/groups/commits.h"
 
 #include <stdlib.h>
 #include <string.h>

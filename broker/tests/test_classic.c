@@ -2,8 +2,8 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "broker/groups/churn.h"
 #include "broker/groups/shard.h"
+#include "broker/groups/state/churn.h"
 #include "group_fixture.h"
 #include "streamit/broker_classic.h"
 

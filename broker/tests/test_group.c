@@ -21,7 +21,7 @@
 
 #include <cmocka.h>
 
-#include "broker/groups/records.h"
+#include "broker/groups/state/records.h"
 #include "fakes.h"
 #include "lib/base/hash.h"
 

@@ -1,4 +1,5 @@
 /* test_group_quota.c -- the produce quota limits what groups write without a commit or a join. */
+#include "broker/groups/admission.h"
 #include "group_users.h"
 
 static void the_assignment_after_a_departure_needs_quota(void **state)

@@ -29,10 +29,10 @@ endfunction()
 streamit_fuzzer(batch LINK streamit_batch)
 streamit_fuzzer(files SOURCES "${PROJECT_SOURCE_DIR}/broker/partition/producers/producer_state.c" LINK streamit_batch
   INCLUDE "${PROJECT_SOURCE_DIR}")
-streamit_fuzzer(groups SOURCES "${PROJECT_SOURCE_DIR}/broker/groups/memory.c" "${PROJECT_SOURCE_DIR}/broker/groups/pattern.c"
-  "${PROJECT_SOURCE_DIR}/broker/groups/member_index.c" "${PROJECT_SOURCE_DIR}/broker/groups/topics.c"
-  "${PROJECT_SOURCE_DIR}/broker/groups/group.c" "${PROJECT_SOURCE_DIR}/broker/groups/records.c"
-  "${PROJECT_SOURCE_DIR}/broker/groups/classic.c" "${PROJECT_SOURCE_DIR}/broker/groups/classic_records.c"
+streamit_fuzzer(groups SOURCES "${PROJECT_SOURCE_DIR}/broker/groups/state/memory.c" "${PROJECT_SOURCE_DIR}/broker/groups/state/pattern.c"
+  "${PROJECT_SOURCE_DIR}/broker/groups/state/member_index.c" "${PROJECT_SOURCE_DIR}/broker/groups/state/topics.c"
+  "${PROJECT_SOURCE_DIR}/broker/groups/state/group.c" "${PROJECT_SOURCE_DIR}/broker/groups/state/records.c"
+  "${PROJECT_SOURCE_DIR}/broker/groups/state/classic.c" "${PROJECT_SOURCE_DIR}/broker/groups/state/classic_records.c"
   LINK streamit_batch INCLUDE "${PROJECT_SOURCE_DIR}")
 streamit_fuzzer(storage WORLD LINK storage_mmap_tested streamit_batch)
 streamit_fuzzer(metadata WORLD SOURCES "${PROJECT_SOURCE_DIR}/plugins/metadata_local/plugin.c" LINK metadata_local_code

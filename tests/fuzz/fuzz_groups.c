@@ -6,7 +6,7 @@
  */
 #include <string.h>
 
-#include "broker/groups/records.h"
+#include "broker/groups/state/records.h"
 #include "fuzz.h"
 
 enum { PARTITIONS_MAX = 64 };

@@ -194,7 +194,7 @@ def block(data):
 
 
 def groups():
-    """Records of __consumer_offsets: broker/groups/records.h."""
+    """Records of __consumer_offsets: broker/groups/state/records.h."""
     def record(key, value):
         return struct.pack(">BHH", value is None, len(key), len(value or b"")) + key + (value or b"")
 

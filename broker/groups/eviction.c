@@ -1,0 +1,108 @@
+/* eviction.c -- removes members from groups of any kind. */
+#include "broker/groups/admission.h"
+
+#include "broker/users/users.h"
+
+bool grp_may_evict(struct grp_shard *shard, uint32_t *removed)
+{
+    if (*removed > 0 && grp_slice_is_over(shard)) {
+        coordinator_schedule(&shard->base, sti_now_us(shard->broker->host));
+        return false;
+    }
+    ++*removed;
+    return true;
+}
+
+void grp_evict(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,
+               const char *reason)
+{
+    STI_ASSERT_ON_STRAND(&shard->base.strand);
+    const struct sti_request request = grp_member_request(member);
+    struct sti_err err;
+    sti_log(shard->broker->host, reason == NULL ? STI_LOG_INFO : STI_LOG_WARN,
+            reason == NULL ? "group_member_left" : "group_member_removed",
+            reason == NULL ? "a member has left its group" : reason,
+            STI_F_STR("group", group->name), STI_F_STR("member", member->id),
+            STI_F_STR("client_id", member->client_id), STI_F_STR("host", member->host),
+            STI_F_STR("principal", request.principal));
+    grp_churn_depart(&group->churn, member->client_id, member->host, reason != NULL,
+                     sti_now_us(shard->broker->host));
+    sti_err_set(&err, STI_E_UNKNOWN_MEMBER, "group %s: %s", group->name,
+                reason == NULL ? "the member has left" : reason);
+    shard->kinds[group->kind]->fail_member(shard, member, -1, &err);
+    if (reason != NULL) {
+        grp_set_cause(group, &request);
+    }
+    shard->steps += grp_scan_steps(group);
+    shard->kinds[group->kind]->remove_member(group, member, sti_now_us(shard->broker->host));
+    if (group->member_count == 0) {
+        group->active_ms = brk_clock_stamp(shard->broker);
+    }
+    grp_mark_dirty(shard, group);
+}
+
+int grp_change_protocol(struct grp_shard *shard, struct grp_group *group,
+                        const struct sti_request *request, const char *instance_id,
+                        struct sti_err *err)
+{
+    struct grp_member *former = grp_find_instance(group, instance_id);
+    if (former != NULL && (former->classic != NULL || former->paused)) {
+        grp_set_cause(group, request);
+        grp_evict(shard, group, former, NULL);
+        coordinator_schedule(&shard->base, sti_now_us(shard->broker->host));
+    }
+    if (group->member_count == 0) {
+        return STI_OK;
+    }
+    const char *protocol = group->classic != NULL ? "classic" : "consumer";
+    uint64_t now_us = sti_now_us(shard->broker->host);
+    if (group->waiter_logged_us == 0 || now_us >= group->waiter_logged_us + GRP_WAITER_LOG_US) {
+        group->waiter_logged_us = now_us;
+        sti_log(
+            shard->broker->host, STI_LOG_WARN, "group_member_waits",
+            "a consumer with another group.protocol waits until all members have left its group",
+            STI_F_STR("group", group->name), STI_F_STR("protocol", protocol),
+            STI_F_UINT("members", group->member_count), STI_F_STR("client_id", request->client_id),
+            STI_F_STR("peer", request->peer));
+    }
+    return sti_err_set(err, STI_E_UNAVAILABLE,
+                       "group %.80s still has members with group.protocol=%s; try again",
+                       group->name, protocol);
+}
+
+void grp_evict_denied(struct grp_shard *shard, struct grp_group *group)
+{
+    struct broker *broker = shard->broker;
+    const struct pool_account *allowed = NULL;
+    /* Only rules that the cluster manages are known to depend on the principal alone. */
+    if (brk_managed_auth(broker) == NULL || brk_check_serving(broker, NULL) != STI_OK) {
+        return;
+    }
+    for (uint32_t i = 0, removed = 0; i < group->member_count; i++) {
+        struct grp_member *member = group->members[i];
+        if (grp_has_old_rules(broker, member)) {
+            grp_set_unfinished(group);
+        }
+        if (member->charge.account == allowed || grp_owner(&member->charge)[0] == '\0') {
+            continue;
+        }
+        const struct sti_request request = grp_member_request(member);
+        if (brk_is_authorized(broker, &request, STI_OP_READ, STI_RESOURCE_GROUP, group->name)) {
+            allowed = member->charge.account;
+            continue;
+        }
+        if (!grp_may_evict(shard, &removed)) {
+            shard->denied_left = true;
+            return;
+        }
+        if (member->poll != NULL) {
+            struct sti_err err;
+            sti_err_set(&err, STI_E_PERMISSION_DENIED,
+                        "%.60s was deleted, or may no longer read group %.120s", request.principal,
+                        group->name);
+            grp_poll_end(shard, member, STI_E_PERMISSION_DENIED, &err);
+        }
+        grp_evict(shard, group, member, "the user was deleted, or may no longer read the group");
+        i--;
+    }
+}

@@ -1,0 +1,234 @@
+/* kind_server_driven.c -- runs a group whose members poll, and whose partitions a plugin assigns. */
+#include "broker/groups/admission.h"
+
+#include <sys/param.h>
+
+/* True if the topics of a member are authorized and matched, except perhaps for new ones. */
+static bool is_settled(struct broker *broker, const struct grp_member *member)
+{
+    return member->subscription->checked_index != 0 && member->subscription->named_index != 0 &&
+           !grp_has_old_rules(broker, member);
+}
+
+/* Match the subscriptions of all members, or of those that are not settled. A member whose topics are
+ * forbidden is removed. So is one whose owner has no room for them: it would miss their records.
+ * @return false if a subscription must wait for the next slice */
+static bool match_members(struct grp_shard *shard, struct grp_group *group,
+                          const struct cat_image *image, bool with_settled)
+{
+    struct sti_err err;
+    bool all = true;
+    for (uint32_t i = 0, removed = 0; i < group->member_count; i++) {
+        struct grp_member *member = group->members[i];
+        int rc = with_settled || !is_settled(shard->broker, member)
+                     ? grp_match_topics(shard, group, member, image, &err)
+                     : STI_OK;
+        all = all && rc != STI_E_THROTTLED;
+        if (rc != STI_E_RESOURCE_EXHAUSTED && rc != STI_E_CONFIG && rc != STI_E_PERMISSION_DENIED) {
+            continue;
+        }
+        if (!grp_may_evict(shard, &removed)) {
+            return false;
+        }
+        if (member->poll != NULL && grp_is_heartbeat(member->poll)) {
+            member->poll->heartbeat->topic_denied = rc == STI_E_PERMISSION_DENIED;
+        }
+        if (member->poll != NULL) {
+            grp_poll_end(shard, member, rc, &err);
+        }
+        grp_evict(shard, group, member, err.msg);
+        i--;
+    }
+    return all;
+}
+
+/* Call the plugin that the members ask for, or else that of this node, if it has one. */
+static int plugin_assign(struct brk_groups *groups, struct grp_group *group, struct sti_err *err)
+{
+    groups->assigning++; /* first, so that a reload either waits for this call or is seen */
+    const struct sti_binding *plugins = groups->assignors->of;
+    enum grp_assignor assignor = grp_assignor_of(group);
+    assignor = plugins[assignor].vtable != NULL ? assignor : GRP_ASSIGNOR_DEFAULT;
+    groups->wanted[assignor] = true;
+    int rc = plugins[assignor].vtable != NULL ? grp_assign(group, &plugins[assignor], err) : STI_OK;
+    groups->assigning--;
+    return rc;
+}
+
+/* Compute the assignment of a stale group. @return false if the plugin has failed */
+static bool assign(struct grp_shard *shard, struct grp_group *group, const struct cat_image *image)
+{
+    struct broker *broker = shard->broker;
+    struct sti_err err;
+    group->prepaid = false;
+    group->assigned_epoch = group->epoch;
+    grp_mark_subscribed(group);
+    bool failed = plugin_assign(broker->groups, group, &err) != STI_OK;
+    if (failed) {
+        sti_log(broker->host, STI_LOG_ERROR, "group_not_assigned", err.msg,
+                STI_F_STR("group", group->name));
+    }
+    /* A topic can have grown since a search that took several slices has found it. */
+    for (uint32_t t = 0; t < group->topic_count && !group->stale; t++) {
+        const struct grp_topic *topic = group->topics[t];
+        const struct cat_topic *cat = topic->subscribed ? cat_find(image, topic->name) : NULL;
+        group->stale = cat != NULL && topic->count < cat->partition_count;
+    }
+    return !failed;
+}
+
+static bool match_and_assign(struct grp_shard *shard, struct grp_group *group,
+                             const struct cat_image *image, enum grp_refresh *left)
+{
+    /* Other clients can make a search among new topics long. Known topics do not wait for it. */
+    bool settled = grp_may_assign(shard, group) && match_members(shard, group, image, false);
+    bool done = settled && match_members(shard, group, image, true);
+    bool assigns = group->stale && (done || (settled && group->epoch != group->assigned_epoch));
+    bool failed = assigns && !assign(shard, group, image);
+    *left = done ? grp_init_offsets(shard, group, image) : GRP_REFRESH_UNFINISHED_TOPICS;
+    if (!settled || failed) {
+        *left = GRP_REFRESH_UNFINISHED;
+    }
+    return done;
+}
+
+static void members_loaded(struct grp_group *group, uint64_t now)
+{
+    for (uint32_t k = 0; k < group->member_count; k++) {
+        struct grp_member *member = group->members[k];
+        grp_free_loaded(member);
+        member->restored = true;
+        member->session_due_us = now + member->session_ms * UINT64_C(1000);
+        if (member->revoking > 0) {
+            member->revoke_due_us = member->session_due_us + member->rebalance_ms * UINT64_C(1000);
+        }
+    }
+}
+
+/* Return the error of the last write if a member without partitions waits for it, else NULL. The
+ * first poll of a member succeeds, because an error does not carry the member's id. */
+static const struct sti_err *wait_error(const struct grp_shard *shard,
+                                        const struct grp_group *group,
+                                        const struct sti_group_poll *poll)
+{
+    bool waits =
+        poll->member_id[0] != '\0' && poll->owned_count == 0 && group->epoch != group->stored_epoch;
+    return waits && shard->failure.code != STI_OK ? &shard->failure : NULL;
+}
+
+static uint64_t check_timeouts(struct grp_shard *shard, struct grp_group *group, uint64_t now,
+                               const struct sti_err *not_serving)
+{
+    uint64_t due = GRP_NEVER;
+    for (uint32_t i = 0, removed = 0; i < group->member_count; i++) {
+        struct grp_member *member = group->members[i];
+        if (not_serving != NULL) {
+            uint64_t session = now + member->session_ms * UINT64_C(1000);
+            member->session_due_us = MAX(member->session_due_us, session);
+            if (member->revoke_due_us != GRP_NEVER) {
+                member->revoke_due_us = session + member->rebalance_ms * UINT64_C(1000);
+            }
+        }
+        uint64_t session_us = grp_session_due(shard, member, now);
+        if (MIN(session_us, member->revoke_due_us) <= now && grp_may_evict(shard, &removed)) {
+            grp_evict(shard, group, member,
+                      session_us <= now
+                          ? "the member has not polled within its session timeout"
+                          : "the member has not released a partition within its rebalance timeout");
+            i--;
+            continue;
+        }
+        if (member->poll != NULL && member->poll_due_us <= now) {
+            const struct sti_err *err =
+                not_serving != NULL ? not_serving : wait_error(shard, group, member->poll);
+            grp_poll_end(shard, member, err == NULL ? STI_OK : err->code, err);
+        }
+        due = MIN(due, session_us);
+        due = MIN(due, member->revoke_due_us);
+        if (member->poll != NULL) {
+            due = MIN(due, member->poll_due_us);
+        }
+    }
+    return due;
+}
+
+static void end_cancelled(struct grp_shard *shard, struct grp_group *group,
+                          const struct sti_err *err)
+{
+    uint64_t soon = sti_now_us(shard->broker->host) + GRP_RECONNECT_US;
+    for (uint32_t k = 0; k < group->member_count; k++) {
+        struct grp_member *member = group->members[k];
+        if (member->poll == NULL || !atomic_load(&grp_poll_state(member->poll)->cancelled)) {
+            continue;
+        }
+        if (member->instance_id[0] == '\0' && !member->kafka &&
+            atomic_load(&grp_poll_state(member->poll)->client_gone)) {
+            member->session_due_us = MIN(member->session_due_us, soon);
+        }
+        grp_poll_end(shard, member, STI_E_CANCELLED, err);
+    }
+}
+
+/* A later task answers the polls that do not fit into the slice. */
+static void notify(struct grp_shard *shard, struct grp_group *group)
+{
+    STI_ASSERT_ON_STRAND(&shard->base.strand);
+    uint64_t before = shard->steps;
+    for (uint32_t i = 0; i < group->member_count; i++) {
+        if (group->members[i]->poll == NULL) {
+            continue;
+        }
+        if (shard->steps > before && grp_slice_is_over(shard)) {
+            grp_refresh_later(shard, group, "");
+            return;
+        }
+        grp_notify_member(shard, group, group->members[i]);
+    }
+}
+
+static void fail_member(struct grp_shard *shard, struct grp_member *member, int32_t leader,
+                        const struct sti_err *err)
+{
+    if (member->poll != NULL) {
+        member->poll->leader_hint = leader;
+        grp_poll_end(shard, member, err->code, err);
+    }
+}
+
+static void remove_member(struct grp_group *group, struct grp_member *member, uint64_t now)
+{
+    (void)now;
+    grp_remove_member(group, member);
+    group->prepaid = false;
+}
+
+static void describe(const struct grp_group *group, struct sti_group_info *info)
+{
+    info->state = grp_is_stalled(group)               ? STI_GROUP_STALLED
+                  : group->moving > 0 || group->stale ? STI_GROUP_REBALANCING
+                                                      : STI_GROUP_STABLE;
+    info->epoch = group->epoch;
+    /* As in Kafka, a group that has only offsets counts as classic. */
+    info->kind = group->epoch == 0 ? STI_GROUP_CLASSIC : STI_GROUP_SERVER_DRIVEN;
+    info->protocol_type = info->protocol = "";
+}
+
+static void describe_member(const struct grp_group *group, const struct grp_member *member,
+                            struct sti_group_member *info)
+{
+    (void)group;
+    info->epoch = member->epoch;
+    info->regex = grp_regex_of(member->subscription);
+    info->rack = member->rack;
+}
+
+const struct grp_kind grp_server_driven_kind = {.loaded = members_loaded,
+                                                .tick = check_timeouts,
+                                                .end_cancelled = end_cancelled,
+                                                .refresh = match_and_assign,
+                                                .reconcile = grp_reconcile,
+                                                .notify = notify,
+                                                .fail_member = fail_member,
+                                                .remove_member = remove_member,
+                                                .describe = describe,
+                                                .describe_member = describe_member};

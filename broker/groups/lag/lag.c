@@ -1,0 +1,495 @@
+/* lag.c -- the metrics of groups: lag, rebalances and skipped records.
+ *
+ * Every five seconds a shard makes a round over the groups of each owner. It queries the leaders of
+ * all partitions with committed offsets, and the result replaces the previous one. An unknown lag
+ * has no series, because 0 would be wrong.
+ *
+ * Fairness. A shard has one small query at a time, and owners take turns to add a topic to it. So
+ * the memory does not grow with the offsets, and no round waits for that of another owner. An owner
+ * with many offsets rests longer between its rounds.
+ *
+ * At most broker.metrics_topics_max pairs of group and topic have their own series, in equal parts
+ * for the owners that need them. The others are combined under group="*", topic="*".
+ */
+#include "broker/groups/shard.h"
+
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+enum {
+    REFRESH_US = 5000000,
+    ROW_US = 100,    /* the least rest of an owner, for each offset that it has on this node */
+    QUERY_ROWS = 512 /* a query ends with the topic that reaches this many partitions */
+};
+
+/* A pair of group and topic that can get its own series. */
+struct lag_row {
+    const char *group, *topic;
+    struct grp_lag lag;
+};
+
+/* The result of a round. The names follow the rows. */
+struct lag_result {
+    uint32_t groups, members, count;
+    struct grp_lag rest; /* of the pairs beyond broker.metrics_topics_max */
+    struct lag_row rows[];
+};
+
+/* The groups that one client has created in one shard. */
+struct lag_owner {
+    struct list_node in_node;       /* in groups->lags. @locks lags_mu */
+    struct list_node in_shard;      /* in shard->lag.owners */
+    struct list_node turn;          /* in shard->lag.turns */
+    struct pool_account *account;   /* holds a reference; may be NULL */
+    struct list unvisited, visited; /* of struct grp_group */
+    bool in_round;
+    uint64_t due_us;           /* the time of the next round */
+    struct lag_result *result; /* or NULL. @locks lags_mu */
+};
+
+int64_t grp_lag_records(const struct grp_log_offset *row)
+{
+    /* What was deleted or aborted at the committed offset is no lag. */
+    return row->status != STI_OK || row->from.offset < 0 ? -1 : row->end - row->offset;
+}
+
+int64_t grp_lag_ms(const struct grp_log_offset *row, int64_t now_ms)
+{
+    int64_t lag = grp_lag_records(row);
+    if (lag <= 0) {
+        return lag;
+    }
+    return row->time_ms < 0 ? -1 : now_ms > row->time_ms ? now_ms - row->time_ms : 0;
+}
+
+static void lag_add(struct grp_lag *to, const struct grp_lag *from)
+{
+    to->records += from->records;
+    to->records_max = MAX(to->records_max, from->records_max);
+    to->ms = MAX(to->ms, from->ms);
+}
+
+/* ---- owners -------------------------------------------------------------------------------- */
+
+/* Find or add the owner of an account. @return NULL if memory has run out */
+static struct lag_owner *owner_get(struct grp_shard *shard, struct pool_account *account)
+{
+    struct brk_groups *groups = shard->broker->groups;
+    LIST_FOR_EACH (owner, &shard->lag.owners, struct lag_owner, in_shard) {
+        if (owner->account == account) {
+            return owner;
+        }
+    }
+    struct lag_owner *owner = calloc(1, sizeof *owner), *sibling = NULL;
+    if (owner == NULL) {
+        return NULL;
+    }
+    owner->account = account == NULL ? NULL : pool_ref(account);
+    list_push_back(&shard->lag.owners, &owner->in_shard);
+    pthread_mutex_lock(&groups->lags_mu);
+    LIST_FOR_EACH (other, &groups->lags, struct lag_owner, in_node) {
+        sibling = other->account == account ? other : sibling;
+    }
+    if (sibling != NULL) {
+        list_insert_after(&sibling->in_node, &owner->in_node);
+    } else {
+        list_push_back(&groups->lags, &owner->in_node);
+    }
+    pthread_mutex_unlock(&groups->lags_mu);
+    return owner;
+}
+
+static bool has_groups(const struct lag_owner *owner)
+{
+    return !list_is_empty(&owner->unvisited) || !list_is_empty(&owner->visited);
+}
+
+static void owner_free(struct brk_groups *groups, struct lag_owner *owner)
+{
+    STI_ASSERT(!has_groups(owner));
+    pthread_mutex_lock(&groups->lags_mu);
+    list_remove(&owner->in_node);
+    pthread_mutex_unlock(&groups->lags_mu);
+    list_remove(&owner->in_shard);
+    list_remove(&owner->turn);
+    pool_close(owner->account);
+    free(owner->result);
+    free(owner);
+}
+
+void grp_lags_clear(struct grp_shard *shard)
+{
+    LIST_FOR_EACH_SAFE (owner, &shard->lag.owners, struct lag_owner, in_shard) {
+        owner_free(shard->broker->groups, owner);
+    }
+}
+
+/* ---- rounds -------------------------------------------------------------------------------- */
+
+/* Copy the known lags of the visited groups. @return NULL if memory has run out */
+static struct lag_result *result_new(const struct lag_owner *owner, uint32_t rows_max)
+{
+    size_t count = 0, text = 0;
+    LIST_FOR_EACH (group, &owner->visited, struct grp_group, lag_node) {
+        for (uint32_t t = 0; t < group->topic_count && count < rows_max; t++) {
+            if (group->topics[t]->lag.known) {
+                count++;
+                text += strlen(group->name) + strlen(group->topics[t]->name) + 2;
+            }
+        }
+    }
+    struct lag_result *result = calloc(1, sizeof *result + count * sizeof *result->rows + text);
+    if (result == NULL) {
+        return NULL;
+    }
+    char *at = (char *)(result->rows + count);
+    LIST_FOR_EACH (group, &owner->visited, struct grp_group, lag_node) {
+        result->groups++;
+        result->members += group->member_count;
+        for (uint32_t t = 0; t < group->topic_count; t++) {
+            const struct grp_topic *topic = group->topics[t];
+            if (topic->lag.known && result->count < count) {
+                char *name = stpcpy(at, group->name) + 1;
+                result->rows[result->count++] = (struct lag_row){at, name, topic->lag};
+                at = stpcpy(name, topic->name) + 1;
+            } else if (topic->lag.known) {
+                lag_add(&result->rest, &topic->lag);
+                result->rest.known = true;
+            }
+        }
+    }
+    return result;
+}
+
+/* Export the result of a round, and prepare the next one. */
+static void round_end(struct grp_shard *shard, struct lag_owner *owner)
+{
+    struct broker *broker = shard->broker;
+    struct lag_result *result =
+        result_new(owner, (uint32_t)broker->topics->conf->metrics_topics_max);
+    pthread_mutex_lock(&broker->groups->lags_mu);
+    struct lag_result *old = owner->result;
+    owner->result = result;
+    pthread_mutex_unlock(&broker->groups->lags_mu);
+    free(old);
+    /* The account covers all shards, so it is no use to spread the groups over them. */
+    const struct pool_account *account = owner->account;
+    uint64_t offsets = account == NULL ? 0 : pool_held(account) / GRP_PARTITION_BYTES;
+    owner->due_us = MAX(owner->due_us, sti_now_us(broker->host) + offsets * ROW_US);
+    owner->in_round = false;
+    list_move_all(&owner->visited, &owner->unvisited); /* new groups go last */
+    list_move_all(&owner->unvisited, &owner->visited);
+}
+
+/* Count and log the records that retention has deleted before the group committed them. */
+static void report_skipped(struct grp_shard *shard, struct grp_topic *topic,
+                           const struct grp_log_offset *row)
+{
+    struct grp_partition *p = &topic->partitions[row->partition];
+    int64_t skipped = row->start - row->from.offset;
+    if (row->status != STI_OK || skipped <= 0 || p->skipped_to == row->start) {
+        return;
+    }
+    skipped -= p->skipped_to > row->from.offset ? p->skipped_to - row->from.offset : 0;
+    p->skipped_to = row->start;
+    sti_metric_add(shard->broker->groups->skipped, (uint64_t)skipped);
+    sti_log(shard->broker->host, STI_LOG_WARN, "group_records_skipped",
+            "records were deleted before the group had read them", STI_F_STR("group", row->group),
+            STI_F_STR("topic", row->topic), STI_F_INT("partition", row->partition),
+            STI_F_INT("records", skipped), STI_F_STR("principal", grp_owner(&topic->charge)));
+}
+
+static void query_next(struct grp_shard *shard);
+
+/* Add the partitions to their topics. The lag of a topic is unknown if that of a partition is. */
+static void lag_resolved(struct grp_offset_query *query)
+{
+    struct grp_shard *shard = query->shard;
+    int64_t now_ms = sti_now_ms(shard->broker->host);
+    struct grp_topic *topic = NULL;
+    for (uint32_t i = 0; query->generation == shard->base.generation && i < query->count; i++) {
+        const struct grp_log_offset *row = &query->rows[i];
+        if (i == 0 || row->topic != query->rows[i - 1].topic) {
+            const struct grp_group *group = grp_find(&shard->groups, row->group);
+            topic = group == NULL ? NULL : grp_find_topic(group, row->topic);
+            if (topic != NULL) {
+                topic->lag = (struct grp_lag){.known = true};
+            }
+        }
+        if (topic != NULL && row->partition < topic->count) {
+            int64_t records = grp_lag_records(row), ms = grp_lag_ms(row, now_ms);
+            report_skipped(shard, topic, row);
+            lag_add(&topic->lag, &(struct grp_lag){records, records, ms, true});
+            topic->lag.known = topic->lag.known && records >= 0 && ms >= 0;
+        }
+    }
+    free(query);
+    shard->lag.querying = false;
+    LIST_FOR_EACH (owner, &shard->lag.owners, struct lag_owner, in_shard) {
+        if (owner->in_round && !list_is_linked(&owner->turn)) {
+            round_end(shard, owner);
+        }
+    }
+    query_next(shard);
+}
+
+/* A topic of a group. */
+struct pair {
+    const struct grp_group *group;
+    struct grp_topic *topic;
+};
+
+/* Take the next topic of the owner whose turn it is. The topic is NULL if its group has no more. */
+static struct pair take_turn(struct grp_shard *shard)
+{
+    struct lag_owner *owner =
+        LIST_OBJECT(list_pop_front(&shard->lag.turns), struct lag_owner, turn);
+    struct grp_group *group =
+        LIST_OBJECT(list_first(&owner->unvisited), struct grp_group, lag_node);
+    struct pair pair = {.group = group};
+    if (group != NULL && group->lag_topic < group->topic_count) {
+        pair.topic = group->topics[group->lag_topic++];
+    }
+    if (group != NULL && group->lag_topic >= group->topic_count) {
+        group->lag_topic = 0;
+        list_remove(&group->lag_node);
+        list_push_back(&owner->visited, &group->lag_node);
+    }
+    if (!list_is_empty(&owner->unvisited)) {
+        list_push_back(&shard->lag.turns, &owner->turn);
+    }
+    return pair;
+}
+
+/* Add a row for each partition that has an offset. Listings show the old lag until the result. */
+static void query_add(struct grp_offset_query *query, const struct pair *pair)
+{
+    struct grp_topic *topic = pair->topic;
+    uint32_t before = query->count;
+    const char *group = grp_query_text(query, pair->group->name);
+    const char *name = grp_query_text(query, topic->name);
+    for (int32_t i = 0; i < topic->count; i++) {
+        const struct sti_group_start from = {.offset = topic->partitions[i].offset};
+        if (from.offset >= 0) {
+            struct grp_log_offset *row = grp_query_add(query, name, topic->id, i, from);
+            row->group = group;
+            row->with_time = true;
+        }
+    }
+    topic->lag.known = topic->lag.known && query->count > before;
+}
+
+/* Send the next query, unless one is in progress or all rounds have ended. */
+static void query_next(struct grp_shard *shard)
+{
+    struct pair pairs[QUERY_ROWS];
+    size_t count = 0, rows = 0, text = 0;
+    if (shard->lag.querying || shard->base.ending || list_is_empty(&shard->lag.turns)) {
+        return;
+    }
+    while (MAX(rows, count) < QUERY_ROWS && !list_is_empty(&shard->lag.turns)) {
+        struct pair pair = take_turn(shard);
+        if (pair.topic != NULL) {
+            pairs[count++] = pair;
+            rows += (size_t)pair.topic->count;
+            text += strlen(pair.group->name) + strlen(pair.topic->name) + 2;
+        }
+    }
+    struct grp_offset_query *query = grp_query_new(shard, rows, text, lag_resolved);
+    for (size_t i = 0; query != NULL && i < count; i++) {
+        query_add(query, &pairs[i]);
+    }
+    if (query != NULL) {
+        shard->lag.querying = true;
+        grp_query_send(query);
+    }
+}
+
+void grp_lag_refresh(struct grp_shard *shard, uint64_t now_us)
+{
+    STI_ASSERT_ON_STRAND(&shard->base.strand);
+    GRP_FOR_EACH (group, &shard->groups) {
+        struct lag_owner *owner =
+            list_is_linked(&group->lag_node) ? NULL : owner_get(shard, group->charge.account);
+        if (owner != NULL) {
+            list_push_back(&owner->unvisited, &group->lag_node);
+        }
+    }
+    LIST_FOR_EACH_SAFE (owner, &shard->lag.owners, struct lag_owner, in_shard) {
+        /* Without a query, an owner is also in a round if memory has run out. */
+        bool is_idle = !owner->in_round || !shard->lag.querying;
+        if (!has_groups(owner)) {
+            owner_free(shard->broker->groups, owner);
+        } else if (is_idle && now_us >= owner->due_us && !list_is_linked(&owner->turn)) {
+            owner->in_round = true;
+            owner->due_us = now_us + REFRESH_US;
+            list_push_back(&shard->lag.turns, &owner->turn);
+        }
+    }
+    query_next(shard);
+}
+
+void grp_track_rebalance(struct grp_shard *shard, struct grp_group *group, uint64_t now_us)
+{
+    struct brk_groups *groups = shard->broker->groups;
+    bool starts = group->moving > 0 && group->rebalance_start_us == 0;
+    /* Rebalances can overlap, or take no time, so their starts alone do not count them. */
+    if (group->classic != NULL ? group->classic->generation != group->churn.generation
+                               : starts || group->member_count != group->churn.members) {
+        group->churn.generation = group->classic != NULL ? group->classic->generation : 0;
+        grp_churn_note(&group->churn, group->member_count, now_us);
+    }
+    if (starts) {
+        group->rebalance_start_us = now_us;
+        sti_metric_add(groups->rebalances, 1);
+    } else if (group->moving == 0 && group->rebalance_start_us != 0) {
+        uint64_t took_us = now_us - group->rebalance_start_us;
+        group->rebalance_start_us = 0;
+        sti_histogram_record(groups->rebalance_us, took_us);
+        sti_log(shard->broker->host, STI_LOG_INFO, "group_stable",
+                "every partition of the group is assigned to its member",
+                STI_F_STR("group", group->name), STI_F_UINT("members", group->member_count),
+                STI_F_INT("epoch", group->epoch), STI_F_UINT("ms", took_us / 1000));
+    }
+}
+
+/* ---- metrics ------------------------------------------------------------------------------- */
+
+/* Append a label, with quotes and backslashes escaped. */
+static char *label(char *at, const char *name, const char *value)
+{
+    at = stpcpy(stpcpy(at, name), "=\"");
+    for (; *value != '\0'; value++) {
+        if (*value == '"' || *value == '\\') {
+            *at++ = '\\';
+        }
+        *at++ = *value;
+    }
+    *at++ = '"';
+    *at = '\0';
+    return at;
+}
+
+void grp_lag_labels(char *labels, const char *group, const char *topic)
+{
+    char *at = label(labels, "group", group);
+    *at++ = ',';
+    (void)label(at, "topic", topic);
+}
+
+/* Count the series if each client gets at most `each`. @locks groups->lags_mu held */
+static uint64_t series_count(const struct brk_groups *groups, uint32_t each)
+{
+    STI_ASSERT_LOCKED(&groups->lags_mu);
+    const struct pool_account *account = NULL;
+    uint64_t count = 0;
+    uint32_t left = each;
+    LIST_FOR_EACH (owner, &groups->lags, struct lag_owner, in_node) {
+        left = owner->account == account ? left : each;
+        account = owner->account;
+        uint32_t taken = owner->result == NULL ? 0 : MIN(owner->result->count, left);
+        count += taken;
+        left -= taken;
+    }
+    return count;
+}
+
+/* How the series are divided. */
+struct division {
+    uint32_t each;  /* each client gets up to this many */
+    uint32_t spare; /* this many clients that need more get one more */
+};
+
+/* Find the largest `each` for which the series are within their limit. @locks groups->lags_mu held */
+static struct division divide(const struct brk_groups *groups)
+{
+    uint32_t max = (uint32_t)groups->broker->topics->conf->metrics_topics_max, low = 0, high = max;
+    while (low < high) {
+        uint32_t middle = high - (high - low) / 2;
+        if (series_count(groups, middle) <= max) {
+            low = middle;
+        } else {
+            high = middle - 1;
+        }
+    }
+    return (struct division){.each = low, .spare = max - (uint32_t)series_count(groups, low)};
+}
+
+void grp_lags_visit(const struct brk_groups *groups, grp_lag_fn *visit, void *arg)
+{
+    STI_ASSERT_LOCKED(&groups->lags_mu);
+    struct division division = divide(groups);
+    const struct pool_account *account = NULL;
+    struct grp_lag rest = {.known = false};
+    uint32_t taken = 0;
+    LIST_FOR_EACH (owner, &groups->lags, struct lag_owner, in_node) {
+        const struct lag_result *result = owner->result;
+        taken = owner->account == account ? taken : 0;
+        account = owner->account;
+        for (uint32_t k = 0; result != NULL && k < result->count; k++, taken++) {
+            const struct lag_row *row = &result->rows[k];
+            if (taken < division.each + (division.spare > 0)) {
+                division.spare -= taken == division.each;
+                visit(arg, row->group, row->topic, &row->lag);
+            } else {
+                lag_add(&rest, &row->lag);
+                rest.known = true;
+            }
+        }
+        if (result != NULL && result->rest.known) {
+            lag_add(&rest, &result->rest);
+            rest.known = true;
+        }
+    }
+    if (rest.known) {
+        visit(arg, "*", "*", &rest);
+    }
+}
+
+/* The export of one field of struct grp_lag. */
+struct gauge {
+    size_t field;
+    double scale;
+    const char *name, *help;
+    const struct sti_metrics_visitor *visitor;
+    void *arg;
+};
+
+static void gauge_row(void *arg, const char *group, const char *topic, const struct grp_lag *lag)
+{
+    const struct gauge *gauge = arg;
+    char labels[GRP_LABELS_MAX];
+    int64_t value;
+    memcpy(&value, (const char *)lag + gauge->field, sizeof value);
+    grp_lag_labels(labels, group, topic);
+    gauge->visitor->value(gauge->arg, STI_METRIC_GAUGE, gauge->name, labels, gauge->help,
+                          (double)value * gauge->scale);
+}
+
+void grp_lags_export(const struct brk_groups *groups, const struct sti_metrics_visitor *visitor,
+                     void *arg)
+{
+    struct gauge gauges[] = {
+        {offsetof(struct grp_lag, records), 1, "streamit_group_lag_records",
+         "Lag of a consumer group: records of a topic that it has not committed yet", visitor, arg},
+        {offsetof(struct grp_lag, records_max), 1, "streamit_group_lag_records_max",
+         "Lag of a consumer group in the partition of a topic that is furthest behind, in records",
+         visitor, arg},
+        {offsetof(struct grp_lag, ms), 0.001, "streamit_group_lag_seconds",
+         "Lag of a consumer group in time: age of the oldest record of a topic that it has not "
+         "committed yet",
+         visitor, arg}};
+    uint64_t count = 0, members = 0;
+    LIST_FOR_EACH (owner, &groups->lags, struct lag_owner, in_node) {
+        count += owner->result == NULL ? 0 : owner->result->groups;
+        members += owner->result == NULL ? 0 : owner->result->members;
+    }
+    visitor->value(arg, STI_METRIC_GAUGE, "streamit_groups", NULL,
+                   "Consumer groups owned by this node", (double)count);
+    visitor->value(arg, STI_METRIC_GAUGE, "streamit_group_members", NULL,
+                   "Members of the consumer groups owned by this node", (double)members);
+    for (size_t i = 0; i < sizeof gauges / sizeof gauges[0]; i++) {
+        grp_lags_visit(groups, gauge_row, &gauges[i]);
+    }
+}

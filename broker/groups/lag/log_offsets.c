@@ -1,0 +1,574 @@
+/* log_offsets.c -- queries the leaders of partitions for offsets and timestamps.
+ *
+ * A query starts on the strand of a shard. It sends one request to each remote leader, over the
+ * peer service "cluster". Each leader, including this node, runs a lookup: it searches timestamps
+ * with requests/list_offsets.c, and takes the other offsets from the state of the partition.
+ *
+ * Fairness. A lookup takes turns as the client that has caused it, and ends when that client no
+ * longer waits. The open queries of a client are limited, so that it cannot fill the connection to
+ * a leader. A query stays open until the leaders answer, however short the client's deadline is.
+ */
+#include "broker/cluster/cluster.h"
+#include "broker/groups/admission.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "streamit/internal/control.pb-c.h"
+
+enum {
+    TIMEOUT_MS = 2000,
+    HIDDEN_MAX = 64, /* markers and aborted batches that the lag of one partition skips */
+    ROW_BYTES = 384  /* memory for one row of a client's query, with its lookup and its answer */
+};
+
+/* ---- lookups on the leader ------------------------------------------------------------------ */
+
+/* A lookup of partitions that this node leads. It shares one allocation with its arrays. */
+struct lookup {
+    struct fair_task turn;
+    struct sti_request request; /* the owner and the deadline, if there is no client's request */
+    struct broker *broker;
+    void (*done)(struct lookup *lookup); /* runs on the executor, and frees the lookup */
+    void *user;
+    struct grp_log_offset **rows;
+    uint32_t count;
+    uint32_t resolved, found;     /* how many rows have their answer, and how many had a search */
+    struct sti_list_offsets list; /* the search for the rows that have a timestamp */
+    struct sti_list_offsets_row *searches, **search_rows;
+};
+
+static int on_header(void *arg, const struct sti_batch_header *header)
+{
+    *(struct sti_batch_header *)arg = *header;
+    return 1;
+}
+
+/* Read the header of the batch that holds an offset. @return false if it cannot be read */
+static bool header_at(struct brk_partition *part, int64_t offset, struct sti_batch_header *header)
+{
+    struct sti_storage_partition *store = brk_partition_read_begin(part);
+    struct sti_err err;
+    bool found = false;
+    if (store != NULL) {
+        found = brk_storage_of(part, store)
+                    ->headers(store, offset, offset + 1, on_header, header, &err) == 1;
+        brk_partition_read_end(part);
+    }
+    return found;
+}
+
+/* The first batches from an offset on, up to the first one that every reader gets. */
+struct leading {
+    uint32_t count;
+    struct sti_batch_header headers[HIDDEN_MAX + 1];
+};
+
+static int on_leading(void *arg, const struct sti_batch_header *header)
+{
+    struct leading *leading = arg;
+    leading->headers[leading->count++] = *header;
+    return leading->count > HIDDEN_MAX ||
+           ((header->attributes & STI_BATCH_TRANSACTIONAL) == 0 && header->record_count > 0);
+}
+
+/* True if a reader of committed records will never get a record of this batch. */
+static bool is_hidden(struct brk_partition *part, const struct sti_batch_header *header)
+{
+    enum sti_outcome outcome;
+    return (header->attributes & STI_BATCH_CONTROL) != 0 || header->record_count == 0 ||
+           ((header->attributes & STI_BATCH_TRANSACTIONAL) != 0 &&
+            brk_transaction_outcome(part, NULL, header->producer_id, header->base_offset, NULL,
+                                    &outcome) == STI_OK &&
+            outcome == STI_OUTCOME_ABORT);
+}
+
+/* Move the offset of a row to the first batch that a reader gets, and find its time. Otherwise the
+ * last marker would be the lag of an idle group forever. */
+static void find_unread(struct brk_partition *part, struct grp_log_offset *row)
+{
+    struct sti_storage_partition *store = brk_partition_read_begin(part);
+    struct leading leading;
+    struct sti_err err;
+    leading.count = 0;
+    if (store != NULL) { /* after an error, the time is not known */
+        (void)brk_storage_of(part, store)
+            ->headers(store, row->offset, row->end, on_leading, &leading, &err);
+        brk_partition_read_end(part);
+    }
+    for (uint32_t i = 0; i < leading.count; i++) {
+        const struct sti_batch_header *header = &leading.headers[i];
+        if (i == HIDDEN_MAX || !is_hidden(part, header)) {
+            /* The base timestamp may be a delete horizon, or any number of a client. */
+            row->time_ms = (header->attributes & STI_BATCH_LOG_APPEND_TIME) != 0
+                               ? header->max_timestamp
+                               : MIN(header->base_timestamp, header->max_timestamp);
+            return;
+        }
+        row->offset = MIN(sti_batch_last_offset(header) + 1, row->end);
+    }
+}
+
+/* Fill in the answer of a row. @param found  the result of its timestamp search, or NULL */
+static void resolve_row(const struct lookup *lookup, struct grp_log_offset *row,
+                        const struct sti_list_offsets_row *found)
+{
+    struct broker *broker = lookup->broker;
+    struct brk_partition *part;
+    struct sti_err err;
+    struct sti_batch_header header;
+    row->status =
+        found == NULL ? brk_request_check_alive(broker, lookup->list.request) : found->status;
+    row->time_ms = -1;
+    row->last_epoch = -1;
+    if (row->status == STI_OK) {
+        row->status = brk_lookup(broker, row->topic, row->topic_id, row->partition, &part, &err);
+    }
+    if (row->status != STI_OK) {
+        return;
+    }
+    struct brk_partition_snapshot snapshot;
+    row->status = brk_partition_check_serving(part, -1, &snapshot, &err);
+    if (row->status == STI_OK && (!snapshot.readable || !snapshot.high_known)) {
+        row->status = STI_E_UNAVAILABLE;
+    }
+    row->start = snapshot.log_start;
+    row->end = snapshot.high_watermark;
+    row->open = brk_oldest_transaction(part);
+    int32_t end_epoch = row->end == snapshot.written_end ? snapshot.last_epoch : -1;
+    bool to_end = found != NULL ? found->offset < 0 : row->from.timestamp_ms == STI_OFFSET_LATEST;
+    /* A group that starts at the end gets the transactions that are open now. */
+    row->offset = row->from.offset >= 0 ? row->from.offset
+                  : to_end              ? brk_stable_offset_load(part)
+                  : found != NULL       ? found->offset
+                                        : row->start;
+    if (row->status == STI_OK && row->offset < 0) {
+        row->status = STI_E_UNAVAILABLE;
+    }
+    row->offset = MAX(row->offset, row->start);
+    row->offset = MIN(row->offset, row->end);
+    if (row->status == STI_OK && row->with_time && row->offset < row->end) {
+        find_unread(part, row);
+    }
+    if (row->offset == row->end && end_epoch >= 0) {
+        row->last_epoch = end_epoch;
+    } else if (row->status == STI_OK && !row->with_time && row->offset > row->start &&
+               header_at(part, row->offset - 1, &header)) {
+        row->last_epoch = header.leader_epoch;
+    }
+    brk_partition_unref(part);
+}
+
+static bool needs_search(const struct grp_log_offset *row)
+{
+    return row->from.offset < 0 && row->from.timestamp_ms >= 0;
+}
+
+static void lookup_searched(struct sti_list_offsets *list)
+{
+    struct lookup *lookup = list->user;
+    fair_queue_enter(&lookup->broker->queues.cpu, &lookup->turn);
+}
+
+static void lookup_run(struct sti_task *task)
+{
+    struct lookup *lookup = STI_CONTAINER_OF(task, struct lookup, turn.task);
+    const struct sti_host *host = lookup->broker->host;
+    uint64_t began_us = sti_now_us(host), now = began_us;
+    struct quota_timer timer;
+    quota_timer_start(&timer, &lookup->broker->limits->quota, lookup->list.request);
+    while (now < began_us + FAIR_SLICE_US && lookup->resolved < lookup->count) {
+        struct grp_log_offset *row = lookup->rows[lookup->resolved++];
+        resolve_row(lookup, row, needs_search(row) ? &lookup->searches[lookup->found++] : NULL);
+        now = sti_now_us(host);
+    }
+    quota_timer_stop(&timer);
+    fair_queue_leave(&lookup->broker->queues.cpu, lookup->turn.owner);
+    if (lookup->resolved < lookup->count) {
+        lookup_searched(&lookup->list);
+    } else {
+        lookup->done(lookup);
+    }
+}
+
+/* Allocate a lookup; the caller sets `rows` before lookup_start. @return NULL if memory has run
+ * out */
+static struct lookup *lookup_new(struct broker *broker, uint32_t count,
+                                 void (*done)(struct lookup *lookup))
+{
+    size_t search = sizeof(struct sti_list_offsets_row) + 2 * sizeof(void *);
+    struct lookup *lookup = calloc(1, sizeof *lookup + count * search);
+    if (lookup != NULL) {
+        lookup->turn.task.run = lookup_run;
+        lookup->request = brk_internal_request;
+        lookup->broker = broker;
+        lookup->done = done;
+        lookup->count = count;
+        lookup->searches = (struct sti_list_offsets_row *)(void *)(lookup + 1);
+        lookup->search_rows = (struct sti_list_offsets_row **)(void *)(lookup->searches + count);
+        lookup->rows = (struct grp_log_offset **)(void *)(lookup->search_rows + count);
+    }
+    return lookup;
+}
+
+/* @param request  borrowed until the lookup is done */
+static void lookup_start(struct lookup *lookup, const struct sti_request *request)
+{
+    struct sti_err err;
+    uint32_t searches = 0;
+    for (uint32_t i = 0; i < lookup->count; i++) {
+        const struct grp_log_offset *row = lookup->rows[i];
+        if (needs_search(row)) {
+            struct sti_list_offsets_row *search = &lookup->searches[searches];
+            *search = (struct sti_list_offsets_row){.struct_size = sizeof *search,
+                                                    .partition = row->partition,
+                                                    .topic = row->topic,
+                                                    .timestamp_ms = row->from.timestamp_ms,
+                                                    .status = STI_E_UNAVAILABLE};
+            memcpy(search->topic_id, row->topic_id, sizeof search->topic_id);
+            lookup->search_rows[searches++] = search;
+        }
+    }
+    lookup->turn.owner = client_key_of(request);
+    lookup->list = (struct sti_list_offsets){.struct_size = sizeof lookup->list,
+                                             .row_count = searches,
+                                             .request = request,
+                                             .rows = lookup->search_rows,
+                                             .done = lookup_searched,
+                                             .user = lookup};
+    if (searches == 0 || brk_search_offsets(lookup->broker, &lookup->list, &err) != STI_OK) {
+        lookup_searched(&lookup->list);
+    }
+}
+
+/* ---- requests from other nodes -------------------------------------------------------------- */
+
+/* The request of another node. The rows borrow their topic names from `image`. */
+struct peer_query {
+    struct sti_peer_incoming *incoming;
+    const struct cat_image *image;
+    char owner[CLIENT_NAME_SIZE];
+    struct grp_log_offset rows[];
+};
+
+static void peer_query_done(struct lookup *lookup)
+{
+    struct peer_query *peer_query = lookup->user;
+    struct broker *broker = lookup->broker;
+    Streamit__Internal__PositionsAnswer m = STREAMIT__INTERNAL__POSITIONS_ANSWER__INIT;
+    m.rows = cat_alloc_rows(lookup->count, sizeof **m.rows);
+    m.n_rows = m.rows == NULL ? 0 : lookup->count; /* the sender ignores a response without rows */
+    for (uint32_t i = 0; i < m.n_rows; i++) {
+        const struct grp_log_offset *row = lookup->rows[i];
+        streamit__internal__position__init(m.rows[i]);
+        m.rows[i]->status = row->status;
+        m.rows[i]->start = row->start;
+        m.rows[i]->end = row->end;
+        m.rows[i]->offset = row->offset;
+        m.rows[i]->time_ms = row->time_ms;
+        m.rows[i]->epoch = (uint32_t)row->last_epoch + 1u;
+        m.rows[i]->open_ms = row->open.age_ms;
+        m.rows[i]->open_producer_id = row->open.producer_id;
+        m.rows[i]->open_offset = row->open.offset;
+    }
+    brk_peer_reply(broker, peer_query->incoming, &m.base);
+    free(m.rows);
+    cat_unref(peer_query->image);
+    free(peer_query);
+    free(lookup);
+    sti_work_end(broker->groups->coordinator.pending);
+}
+
+void brk_groups_serve_log_offsets(struct broker *broker, struct sti_peer_incoming *incoming)
+{
+    Streamit__Internal__PositionsRequest *request =
+        brk_peer_unpack(&streamit__internal__positions_request__descriptor, incoming->request,
+                        incoming->request_count);
+    size_t count = request == NULL ? 0 : request->n_rows;
+    struct peer_query *peer_query =
+        calloc(1, sizeof *peer_query + count * sizeof *peer_query->rows);
+    struct lookup *lookup = lookup_new(broker, (uint32_t)count, peer_query_done);
+    if (request == NULL || peer_query == NULL || lookup == NULL) {
+        free(peer_query);
+        free(lookup);
+        streamit__internal__positions_request__free_unpacked(request, NULL);
+        sti_peer_of(&broker->cluster->peer)->respond(incoming, STI_E_UNAVAILABLE, NULL, NULL, 0);
+        return;
+    }
+    peer_query->incoming = incoming;
+    peer_query->image = cat_get(broker->catalog);
+    for (size_t i = 0; i < count; i++) {
+        const Streamit__Internal__PositionOf *from = request->rows[i];
+        struct grp_log_offset *row = &peer_query->rows[i];
+        const struct cat_topic *topic =
+            from->topic_id.len == 16 ? cat_find_id(peer_query->image, from->topic_id.data) : NULL;
+        *row = (struct grp_log_offset){
+            .topic = topic == NULL ? "" : topic->name,
+            .partition = from->partition,
+            .with_time = from->with_time,
+            .from = {.timestamp_ms = from->timestamp_ms, .offset = from->offset}};
+        if (topic != NULL) {
+            memcpy(row->topic_id, topic->id, sizeof row->topic_id);
+        }
+        lookup->rows[i] = row;
+    }
+    uint64_t timeout_ms = request->timeout_ms != 0 ? request->timeout_ms : TIMEOUT_MS;
+    (void)snprintf(peer_query->owner, sizeof peer_query->owner, "%s", request->owner);
+    streamit__internal__positions_request__free_unpacked(request, NULL);
+    lookup->request.principal = peer_query->owner;
+    lookup->request.deadline_us = sti_now_us(broker->host) + timeout_ms * 1000u;
+    lookup->user = peer_query;
+    sti_work_begin(broker->groups->coordinator.pending);
+    lookup_start(lookup, &lookup->request);
+}
+
+/* ---- queries of this node ------------------------------------------------------------------- */
+
+/* The part of a query that goes to one remote leader. */
+struct peer_request {
+    struct sti_peer_call call;
+    struct grp_offset_query *query;
+    uint32_t count;
+    struct grp_log_offset *rows[];
+};
+
+/* Count one part of a query as complete. The last part posts the query to its strand. If a client
+ * waits for it, the query takes a turn of that client, because encoding the response is expensive. */
+static void query_part_done(struct grp_offset_query *query)
+{
+    if (atomic_fetch_sub(&query->pending, 1) == 1) {
+        coordinator_operation_end(&query->operation, query->request);
+    }
+}
+
+static void query_done(struct coordinator_operation *op)
+{
+    struct grp_offset_query *query = STI_CONTAINER_OF(op, struct grp_offset_query, operation);
+    grp_charge_end(&query->place);
+    brk_journal_measure(&op->shard->calls, query->request);
+    query->done(query);
+}
+
+static void local_lookup_done(struct lookup *lookup)
+{
+    struct grp_offset_query *query = lookup->user;
+    free(lookup);
+    query_part_done(query);
+}
+
+static void peer_request_done(struct sti_peer_call *call, int status, const struct sti_err *err)
+{
+    struct peer_request *req = STI_CONTAINER_OF(call, struct peer_request, call);
+    struct grp_offset_query *query = req->query;
+    (void)err;
+    Streamit__Internal__PositionsAnswer *answer =
+        status != STI_OK ? NULL
+                         : brk_peer_unpack(&streamit__internal__positions_answer__descriptor,
+                                           call->response, call->response_count);
+    for (uint32_t i = 0; answer != NULL && answer->n_rows == req->count && i < req->count; i++) {
+        const Streamit__Internal__Position *from = answer->rows[i];
+        req->rows[i]->status = from->status;
+        req->rows[i]->start = from->start;
+        req->rows[i]->end = from->end;
+        req->rows[i]->offset = from->offset;
+        req->rows[i]->time_ms = from->time_ms;
+        req->rows[i]->last_epoch = (int32_t)(from->epoch - 1u);
+        req->rows[i]->open = (struct brk_open_transaction){.producer_id = from->open_producer_id,
+                                                           .offset = from->open_offset,
+                                                           .age_ms = from->open_ms};
+    }
+    streamit__internal__positions_answer__free_unpacked(answer, NULL);
+    free(req);
+    query_part_done(query);
+}
+
+/* The time for which the client of a query still waits, from 1 ms to TIMEOUT_MS. */
+static uint32_t remaining_ms(const struct grp_offset_query *query)
+{
+    uint64_t now_us = sti_now_us(query->shard->broker->host);
+    uint64_t left_us = MAX(brk_deadline_us(query->request), now_us) - now_us;
+    return (uint32_t)MIN(left_us / 1000u + 1u, (uint64_t)TIMEOUT_MS);
+}
+
+/* Send a request to another node. @return false on failure; the rows keep STI_E_UNAVAILABLE */
+static bool peer_request_send(struct peer_request *req, int32_t node)
+{
+    Streamit__Internal__PositionsRequest m = STREAMIT__INTERNAL__POSITIONS_REQUEST__INIT;
+    m.rows = cat_alloc_rows(req->count, sizeof **m.rows);
+    m.n_rows = req->count;
+    m.owner = (char *)(uintptr_t)grp_owner(&req->query->place);
+    m.timeout_ms = remaining_ms(req->query);
+    for (uint32_t i = 0; m.rows != NULL && i < req->count; i++) {
+        streamit__internal__position_of__init(m.rows[i]);
+        m.rows[i]->topic_id = (ProtobufCBinaryData){.len = sizeof req->rows[i]->topic_id,
+                                                    .data = req->rows[i]->topic_id};
+        m.rows[i]->partition = req->rows[i]->partition;
+        m.rows[i]->timestamp_ms = req->rows[i]->from.timestamp_ms;
+        m.rows[i]->offset = req->rows[i]->from.offset;
+        m.rows[i]->with_time = req->rows[i]->with_time;
+    }
+    req->call = (struct sti_peer_call){
+        .timeout_ms = TIMEOUT_MS, .method = "positions", .done = peer_request_done};
+    bool sent = m.rows != NULL &&
+                brk_query_send(req->query->shard->broker, node, &req->call, &m.base) == STI_OK;
+    free(m.rows);
+    return sent;
+}
+
+struct grp_offset_query *grp_query_new(struct grp_shard *shard, size_t rows, size_t text_len,
+                                       void (*done)(struct grp_offset_query *query))
+{
+    STI_ASSERT_ON_STRAND(&shard->base.strand);
+    struct grp_offset_query *query =
+        calloc(1, sizeof *query + rows * sizeof *query->rows + text_len);
+    if (query != NULL) {
+        query->shard = shard;
+        query->generation = shard->base.generation;
+        query->done = done;
+        query->text = (char *)(query->rows + rows);
+        atomic_init(&query->pending, 1);
+    }
+    return query;
+}
+
+/* Count a query among the open ones of a client. @return as grp_query_open */
+static int place_take(struct grp_offset_query *query, const struct sti_request *request,
+                      uint32_t *retry_after_ms, struct sti_err *err)
+{
+    char owner[CLIENT_NAME_SIZE];
+    client_name_of(request, owner);
+    struct pool_account *account = pool_open(&query->shard->broker->groups->lookups, owner);
+    if (account == NULL) {
+        return sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
+    }
+    enum pool_verdict verdict = pool_take(account, 1);
+    if (verdict != POOL_OK) {
+        int rc = pool_refusal(account, verdict, STI_E_THROTTLED, err);
+        *retry_after_ms = GRP_RETRY_US / 1000;
+        pool_close(account);
+        return rc;
+    }
+    query->place = (struct grp_charge){.account = account, .bytes = 1};
+    return STI_OK;
+}
+
+int grp_query_open(struct grp_shard *shard, const struct sti_request *request, size_t rows,
+                   size_t text_len, void (*done)(struct grp_offset_query *query),
+                   struct grp_offset_query **query, uint32_t *retry_after_ms, struct sti_err *err)
+{
+    struct grp_charge charge;
+    int rc = grp_admit_query(shard->broker, request, (rows + 1) * ROW_BYTES + text_len, &charge,
+                             retry_after_ms, err);
+    *query = rc == STI_OK ? grp_query_new(shard, rows, text_len, done) : NULL;
+    if (*query == NULL) {
+        grp_charge_end(&charge);
+        return rc != STI_OK ? rc : sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
+    }
+    (*query)->charge = charge;
+    rc = place_take(*query, request, retry_after_ms, err);
+    if (rc != STI_OK) {
+        grp_query_free(*query);
+        *query = NULL;
+    }
+    return rc;
+}
+
+int grp_query_for(struct grp_shard *shard, struct sti_group_call *call, size_t rows,
+                  size_t text_len, void (*done)(struct grp_offset_query *query),
+                  struct grp_offset_query **query, struct sti_err *err)
+{
+    int rc = grp_query_open(shard, call->request, rows, text_len, done, query,
+                            &call->retry_after_ms, err);
+    if (*query != NULL) {
+        (*query)->user = call;
+        (*query)->request = call->request;
+    }
+    return rc;
+}
+
+void grp_query_free(struct grp_offset_query *query)
+{
+    grp_charge_end(&query->charge);
+    free(query);
+}
+
+const char *grp_query_text(struct grp_offset_query *query, const char *text)
+{
+    size_t len = strlen(text) + 1;
+    char *copy = memcpy(query->text, text, len);
+    query->text += len;
+    return copy;
+}
+
+struct grp_log_offset *grp_query_add(struct grp_offset_query *query, const char *topic,
+                                     const uint8_t topic_id[16], int32_t partition,
+                                     struct sti_group_start from)
+{
+    struct grp_log_offset *row = &query->rows[query->count++];
+    *row = (struct grp_log_offset){.topic = topic, .partition = partition, .from = from};
+    memcpy(row->topic_id, topic_id, sizeof row->topic_id);
+    return row;
+}
+
+/* Query a node for all rows that it leads, and set their entries in `leaders` to -1. */
+static void query_node(struct grp_offset_query *query, int32_t *leaders, int32_t node)
+{
+    struct broker *broker = query->shard->broker;
+    uint32_t count = 0;
+    for (uint32_t i = 0; i < query->count; i++) {
+        count += leaders[i] == node;
+    }
+    bool self = node == broker->host->node->node_id;
+    struct lookup *lookup = self ? lookup_new(broker, count, local_lookup_done) : NULL;
+    struct peer_request *req = self ? NULL : calloc(1, sizeof *req + count * sizeof req->rows[0]);
+    struct grp_log_offset **rows = lookup != NULL ? lookup->rows : req != NULL ? req->rows : NULL;
+    for (uint32_t i = 0, at = 0; i < query->count; i++) {
+        if (leaders[i] == node) {
+            leaders[i] = -1;
+            if (rows != NULL) {
+                rows[at++] = &query->rows[i];
+            }
+        }
+    }
+    if (lookup != NULL) {
+        lookup->user = query;
+        lookup->request.principal = grp_owner(&query->place);
+        atomic_fetch_add(&query->pending, 1);
+        lookup_start(lookup, query->request != NULL ? query->request : &lookup->request);
+    } else if (req != NULL) {
+        req->query = query;
+        req->count = count;
+        atomic_fetch_add(&query->pending, 1);
+        if (!peer_request_send(req, node)) {
+            free(req);
+            atomic_fetch_sub(&query->pending, 1); /* grp_query_send still holds a count */
+        }
+    }
+}
+
+void grp_query_send(struct grp_offset_query *query)
+{
+    int32_t *leaders = calloc(query->count + 1u, sizeof *leaders);
+    const struct cat_image *image = cat_get(query->shard->broker->catalog);
+    for (uint32_t i = 0; i < query->count; i++) {
+        struct grp_log_offset *row = &query->rows[i];
+        const struct cat_topic *topic = cat_find_id(image, row->topic_id);
+        bool exists = topic != NULL && row->partition < topic->partition_count;
+        row->status = exists ? STI_E_UNAVAILABLE : STI_E_UNKNOWN_TOPIC;
+        row->start = row->end = row->offset = row->time_ms = row->last_epoch = -1;
+        if (leaders != NULL) {
+            leaders[i] = exists ? topic->partitions[row->partition].leader : -1;
+        }
+    }
+    cat_unref(image);
+    coordinator_operation_begin(&query->shard->base, &query->operation, query_done);
+    for (uint32_t i = 0; leaders != NULL && i < query->count; i++) {
+        if (leaders[i] >= 0) {
+            query_node(query, leaders, leaders[i]);
+        }
+    }
+    free(leaders);
+    query_part_done(query);
+}

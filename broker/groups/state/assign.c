@@ -1,0 +1,210 @@
+/* assign.c -- calls the assignment plugin for a group, and moves partitions to their targets. */
+#include "broker/groups/state/internal.h"
+#include "broker/groups/state/topics.h"
+
+#include <stdlib.h>
+
+const char *const grp_assignor_names[GRP_ASSIGNORS] = {"", "uniform", "range"};
+
+enum grp_assignor grp_assignor_of(const struct grp_group *group)
+{
+    uint32_t votes[GRP_ASSIGNORS] = {0};
+    for (uint32_t i = 0; i < group->member_count; i++) {
+        votes[group->members[i]->assignor]++;
+    }
+    return votes[GRP_ASSIGNOR_RANGE] > votes[GRP_ASSIGNOR_UNIFORM] ? GRP_ASSIGNOR_RANGE
+           : votes[GRP_ASSIGNOR_UNIFORM] > 0                       ? GRP_ASSIGNOR_UNIFORM
+                                                                   : GRP_ASSIGNOR_DEFAULT;
+}
+
+/* The input of the assignment plugin, the arrays that it points to, and the output. */
+struct assignor_input {
+    struct sti_assignment_input input;
+    struct sti_assignment_topic *topics;
+    struct sti_assignment_member *members;
+    const struct sti_assignment_topic **topic_rows;
+    const struct sti_assignment_member **member_rows;
+    struct grp_topic **from; /* the subscribed topics */
+    uint32_t *topic_indexes; /* the topic lists of all subscriptions */
+    uint32_t *current, *assignees;
+};
+
+static void input_free(struct assignor_input *in)
+{
+    free(in->topics);
+    free(in->members);
+    free((void *)in->topic_rows);
+    free((void *)in->member_rows);
+    free(in->from);
+    free(in->topic_indexes);
+    free(in->current);
+    free(in->assignees);
+}
+
+static void input_add_topic(struct assignor_input *in, uint32_t t)
+{
+    const struct grp_topic *topic = in->from[t];
+    uint32_t first = in->input.partition_count;
+    in->from[t]->index = t;
+    in->topics[t] = (struct sti_assignment_topic){.struct_size = sizeof in->topics[t],
+                                                  .first = first,
+                                                  .partition_count = (uint32_t)topic->count,
+                                                  .name = topic->name};
+    in->topic_rows[t] = &in->topics[t];
+    for (int32_t i = 0; i < topic->count; i++) {
+        const struct grp_partition *p = &topic->partitions[i];
+        const struct grp_member *current = p->target != NULL      ? p->target
+                                           : p->revoke_epoch == 0 ? p->assignee
+                                                                  : NULL;
+        in->current[first + (uint32_t)i] = current == NULL ? STI_ASSIGNMENT_NOBODY : current->index;
+    }
+    in->input.partition_count += (uint32_t)topic->count;
+}
+
+static void input_add_members(struct assignor_input *in, const struct grp_group *group)
+{
+    uint32_t *at = in->topic_indexes;
+    for (struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
+        s->topic_indexes = at;
+        for (uint32_t i = 0; i < s->match_count; i++) {
+            *at++ = s->matches[i]->index;
+        }
+    }
+    for (uint32_t i = 0; i < group->member_count; i++) {
+        const struct grp_member *member = group->members[i];
+        in->members[i] =
+            (struct sti_assignment_member){.struct_size = sizeof in->members[i],
+                                           .member_id = member->id,
+                                           .instance_id = member->instance_id,
+                                           .topics = member->subscription->topic_indexes,
+                                           .topic_count = member->subscription->match_count};
+        in->member_rows[i] = &in->members[i];
+    }
+}
+
+static bool input_init(struct assignor_input *in, const struct grp_group *group)
+{
+    size_t members = group->member_count + 1u, topics = group->topic_count + 1u, partitions = 1;
+    size_t match_count = 1;
+    for (const struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
+        match_count += s->match_count;
+    }
+    for (uint32_t t = 0; t < group->topic_count; t++) {
+        partitions += (size_t)group->topics[t]->count;
+    }
+    *in = (struct assignor_input){.topics = calloc(topics, sizeof *in->topics),
+                                  .members = calloc(members, sizeof *in->members),
+                                  .topic_rows = calloc(topics, sizeof(*in->topic_rows)),
+                                  .member_rows = calloc(members, sizeof(*in->member_rows)),
+                                  .from = calloc(topics, sizeof(*in->from)),
+                                  .topic_indexes = calloc(match_count, sizeof *in->topic_indexes),
+                                  .current = calloc(partitions, sizeof *in->current),
+                                  .assignees = calloc(partitions, sizeof *in->assignees)};
+    in->input = (struct sti_assignment_input){.struct_size = sizeof in->input,
+                                              .member_count = group->member_count,
+                                              .members = in->member_rows,
+                                              .topics = in->topic_rows,
+                                              .current = in->current};
+    if (in->topics == NULL || in->members == NULL || in->topic_rows == NULL ||
+        in->member_rows == NULL || in->from == NULL || in->topic_indexes == NULL ||
+        in->current == NULL || in->assignees == NULL) {
+        return false;
+    }
+    for (uint32_t t = 0; t < group->topic_count; t++) {
+        if (group->topics[t]->subscribed) {
+            in->from[in->input.topic_count++] = group->topics[t];
+        }
+    }
+    for (uint32_t t = 0; t < in->input.topic_count; t++) {
+        input_add_topic(in, t);
+    }
+    input_add_members(in, group);
+    return true;
+}
+
+int grp_assign(struct grp_group *group, const struct sti_binding *assignment, struct sti_err *err)
+{
+    struct assignor_input in;
+    int rc = STI_OK;
+    if (!input_init(&in, group)) {
+        rc = sti_err_set(err, STI_E_NO_MEMORY, "group %s: out of memory", group->name);
+    } else if (group->member_count > 0) {
+        const struct sti_assignment *vt = (const void *)assignment->vtable;
+        rc = vt->assign(assignment->self, &in.input, in.assignees, err);
+    }
+    for (uint32_t t = 0; rc == STI_OK && t < group->topic_count; t++) {
+        for (int32_t i = 0; i < group->topics[t]->count; i++) {
+            group->topics[t]->partitions[i].target = NULL;
+        }
+    }
+    for (uint32_t t = 0; rc == STI_OK && group->member_count > 0 && t < in.input.topic_count; t++) {
+        for (int32_t i = 0; i < in.from[t]->count; i++) {
+            uint32_t assignee = in.assignees[in.topics[t].first + (uint32_t)i];
+            in.from[t]->partitions[i].target =
+                assignee < group->member_count ? group->members[assignee] : NULL;
+        }
+    }
+    group->stale = group->stale && rc != STI_OK;
+    input_free(&in);
+    return rc;
+}
+
+/* ---- moving partitions --------------------------------------------------------------------- */
+
+/* Revoke a partition whose target is another member, or cancel a revocation that was not sent.
+ * @return true if the assignment of the assignee has changed */
+static bool reconcile_assignee(const struct grp_group *group, struct grp_partition *p,
+                               int32_t epoch, uint64_t now_us)
+{
+    struct grp_member *assignee = p->assignee;
+    bool stays = p->target == assignee;
+    if (stays == (p->revoke_epoch == 0) || (stays && p->revoke_epoch <= assignee->notified_epoch)) {
+        return false; /* no change, or the revocation was sent and must complete first */
+    }
+    assignee->epoch = epoch;
+    if (stays) { /* the revocation was not sent yet */
+        p->revoke_epoch = 0;
+        assignee->revoking--;
+    } else if (p->assign_epoch > assignee->notified_epoch || assignee->paused) { /* not read */
+        grp_release(group, p);
+    } else {
+        p->revoke_epoch = epoch;
+        assignee->revoking++;
+        if (assignee->revoke_due_us == GRP_NEVER) {
+            assignee->revoke_due_us = now_us + assignee->rebalance_ms * UINT64_C(1000);
+        }
+    }
+    return true;
+}
+
+void grp_reconcile(struct grp_group *group, uint64_t now_us)
+{
+    int32_t epoch = grp_next_epoch(group);
+    bool changed = false;
+    group->moving = 0;
+    for (uint32_t t = 0; t < group->topic_count; t++) {
+        struct grp_topic *topic = group->topics[t];
+        for (int32_t i = 0; i < topic->count; i++) {
+            struct grp_partition *p = &topic->partitions[i];
+            if (p->assignee != NULL) {
+                changed = reconcile_assignee(group, p, epoch, now_us) || changed;
+            }
+            if (p->assignee == NULL && p->target != NULL &&
+                p->commits_pending == (p->target->kafka ? p->txn_pending : 0) &&
+                (p->target->kafka ||
+                 (topic->ready && (p->offset >= 0 || i >= topic->start_count)))) {
+                p->assignee = p->target;
+                p->assign_epoch = p->assignee->epoch = epoch;
+                changed = true;
+            }
+            group->moving += p->assignee != p->target || p->revoke_epoch != 0;
+        }
+    }
+    group->epoch = changed ? epoch : group->epoch;
+}
+
+bool grp_is_assignee(const struct grp_partition *partition, const struct grp_member *member,
+                     int32_t epoch)
+{
+    return partition->assignee == member && epoch >= partition->assign_epoch;
+}

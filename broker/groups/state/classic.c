@@ -1,0 +1,609 @@
+/* classic.c -- the state machine of a classic group: members, protocols and generations. */
+#include "broker/groups/state/classic.h"
+#include "broker/groups/state/internal.h"
+
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "lib/base/cursor.h"
+#include "lib/base/siphash.h"
+
+enum {
+    STORE_WAIT_US = 5000000,  /* how long calls wait for a write of the group */
+    ABSENT_WAIT_US = 1000000, /* added to a repeated wait, so that it is never a busy loop */
+    MEMBER_RECORD_BYTES = 32  /* the numbers and lengths of a member in the record */
+};
+
+/* ---- parts --------------------------------------------------------------------------------- */
+
+bool grp_classic_begin(struct grp_group *group)
+{
+    if (group->classic == NULL) {
+        STI_ASSERT(group->member_count == 0);
+        group->classic = calloc(1, sizeof *group->classic);
+        if (group->classic == NULL) {
+            return false;
+        }
+        grp_charge_set(&group->charge, group->charge.account,
+                       group->charge.bytes + GRP_CLASSIC_BYTES);
+        group->kind = GRP_CLASSIC;
+        grp_classic_set_phase(group, GRP_EMPTY, 0);
+    }
+    return true;
+}
+
+struct grp_member *grp_classic_add(struct grp_group *group, const char *id, const char *instance_id,
+                                   const char *client_id, const char *host)
+{
+    struct grp_classic_member *classic = calloc(1, sizeof *classic);
+    struct grp_member *member =
+        classic == NULL ? NULL : grp_add_member(group, id, instance_id, client_id, host);
+    if (member == NULL) {
+        free(classic);
+        return NULL;
+    }
+    member->classic = classic;
+    return member;
+}
+
+size_t grp_entries_len(const struct sti_classic_entry *const *entries, uint32_t count)
+{
+    size_t len = 0;
+    for (uint32_t i = 0; i < count; i++) {
+        len += sizeof *entries[i] + strlen(entries[i]->name) + 1 + entries[i]->len;
+    }
+    return len;
+}
+
+size_t grp_metadata_len_max(const struct sti_classic_entry *const *protocols, uint32_t count)
+{
+    uint32_t len = 0;
+    for (uint32_t i = 0; i < count; i++) {
+        len = MAX(len, protocols[i]->len);
+    }
+    return len;
+}
+
+bool grp_classic_set_protocols(struct grp_member *member,
+                               const struct sti_classic_entry *const *protocols, uint32_t count,
+                               struct pool_account *payer)
+{
+    size_t len = grp_entries_len(protocols, count);
+    struct sti_classic_entry *copies = malloc(len + 1);
+    if (copies == NULL) {
+        return false;
+    }
+    uint8_t *at = (uint8_t *)(copies + count);
+    for (uint32_t i = 0; i < count; i++) {
+        size_t name_len = strlen(protocols[i]->name) + 1;
+        copies[i] = (struct sti_classic_entry){.len = protocols[i]->len, .data = at + name_len};
+        copies[i].name = memcpy(at, protocols[i]->name, name_len);
+        if (protocols[i]->len > 0) {
+            memcpy(at + name_len, protocols[i]->data, protocols[i]->len);
+        }
+        at += name_len + protocols[i]->len;
+    }
+    free(member->classic->protocols);
+    member->classic->protocols = copies;
+    member->classic->protocol_count = count;
+    member->classic->may_offer_more = false;
+    member->classic->metadata_len = grp_metadata_len_max(protocols, count);
+    grp_charge_set(&member->charge, payer, GRP_MEMBER_BYTES + len);
+    member->classic->len = MEMBER_RECORD_BYTES + member->classic->metadata_len +
+                           strlen(member->id) + strlen(member->instance_id) +
+                           strlen(member->client_id) + strlen(member->host) +
+                           strlen(grp_owner(&member->charge));
+    return true;
+}
+
+bool grp_classic_set_assignment(struct grp_member *member, const uint8_t *data, uint32_t len)
+{
+    uint8_t *copy = len == 0 ? NULL : malloc(len);
+    if (len > 0 && copy == NULL) {
+        return false;
+    }
+    free(member->classic->assignment);
+    member->classic->assignment = len == 0 ? NULL : memcpy(copy, data, len);
+    member->classic->assignment_len = len;
+    return true;
+}
+
+size_t grp_classic_len(const struct grp_group *group)
+{
+    size_t len = 0;
+    for (uint32_t i = 0; i < group->member_count; i++) {
+        len += group->members[i]->classic->len;
+    }
+    return len;
+}
+
+bool grp_pending_add(struct grp_group *group, const char *id, uint64_t due_us,
+                     struct pool_account *payer)
+{
+    size_t len = strlen(id) + 1;
+    struct grp_pending *pending = calloc(1, sizeof *pending + len);
+    if (pending == NULL) {
+        return false;
+    }
+    memcpy(pending->id, id, len);
+    pending->due_us = due_us;
+    grp_charge_set(&pending->charge, payer, GRP_MEMBER_BYTES);
+    pending->next = group->classic->pending;
+    group->classic->pending = pending;
+    group->classic->pending_count++;
+    return true;
+}
+
+struct grp_pending **grp_pending_find(const struct grp_group *group, const char *id)
+{
+    if (group == NULL || group->classic == NULL) {
+        return NULL;
+    }
+    struct grp_pending **at = &group->classic->pending;
+    while (*at != NULL && strcmp((*at)->id, id) != 0) {
+        at = &(*at)->next;
+    }
+    return *at == NULL ? NULL : at;
+}
+
+void grp_pending_remove(struct grp_group *group, struct grp_pending **at)
+{
+    struct grp_pending *pending = *at;
+    *at = pending->next;
+    group->classic->pending_count--;
+    grp_charge_end(&pending->charge);
+    free(pending);
+}
+
+/* ---- phases -------------------------------------------------------------------------------- */
+
+void grp_classic_set_phase(struct grp_group *group, enum grp_phase phase, uint64_t now_us)
+{
+    struct grp_classic *classic = group->classic;
+    uint32_t longest_ms = 0;
+    for (uint32_t i = 0; i < group->member_count; i++) {
+        longest_ms = MAX(longest_ms, group->members[i]->rebalance_ms);
+    }
+    classic->phase = phase;
+    classic->phase_due_us = phase == GRP_EMPTY ? GRP_NEVER : now_us + longest_ms * UINT64_C(1000);
+    classic->parsed_index = 0;
+    group->moving = phase == GRP_JOINING || phase == GRP_SYNCING;
+    group->stale = true;
+}
+
+bool grp_classic_is_stable(const struct grp_group *group)
+{
+    return group->classic->phase == GRP_STABLE &&
+           group->classic->assigned_epoch <= group->stored_epoch;
+}
+
+/* Have the group stored. @return the epoch that stores it */
+static int32_t store(struct grp_group *group, uint64_t now_us)
+{
+    group->classic->store_due_us = now_us + STORE_WAIT_US;
+    return grp_raise_epoch(group);
+}
+
+void grp_classic_rebalance(struct grp_group *group, uint64_t now_us)
+{
+    if (group->classic->phase == GRP_JOINING) {
+        return;
+    }
+    for (uint32_t i = 0; i < group->member_count; i++) {
+        struct grp_classic_member *member = group->members[i]->classic;
+        member->joined = member->call != NULL && member->call->operation == STI_CLASSIC_JOIN;
+    }
+    grp_classic_set_phase(group, GRP_JOINING, now_us);
+}
+
+static void count_generation(struct grp_classic *classic)
+{
+    classic->generation = classic->generation < INT32_MAX ? classic->generation + 1 : 1;
+    classic->delay_due_us = 0;
+}
+
+void grp_classic_remove(struct grp_group *group, struct grp_member *member, uint64_t now_us)
+{
+    struct grp_classic *classic = group->classic;
+    STI_ASSERT(member->classic->call == NULL);
+    if (classic->leader == member) {
+        classic->leader = NULL;
+    }
+    grp_remove_member(group, member);
+    if (group->member_count > 0) {
+        grp_classic_rebalance(group, now_us);
+        return;
+    }
+    count_generation(classic);
+    classic->protocol[0] = '\0';
+    grp_charge_end(&classic->charge);
+    grp_classic_set_phase(group, GRP_EMPTY, now_us);
+    (void)store(group, now_us);
+}
+
+/* ---- checks -------------------------------------------------------------------------------- */
+
+int grp_find_named(const struct grp_group *group, const char *member_id, const char *instance_id,
+                   struct grp_member **out, struct sti_err *err)
+{
+    *out = group == NULL            ? NULL
+           : instance_id[0] != '\0' ? grp_find_instance(group, instance_id)
+                                    : grp_find_member(group, member_id);
+    if (*out == NULL) {
+        sti_err_set(err, STI_E_UNKNOWN_MEMBER, "the group has no member %.80s", member_id);
+        return STI_E_UNKNOWN_MEMBER;
+    }
+    if (strcmp((*out)->id, member_id) != 0) {
+        *out = NULL;
+        sti_err_set(err, STI_E_FENCED, "another member has taken over the instance id %.80s",
+                    instance_id);
+        return STI_E_FENCED;
+    }
+    return STI_OK;
+}
+
+int grp_classic_find(const struct grp_group *group, const char *member_id, const char *instance_id,
+                     struct grp_member **out, struct sti_err *err)
+{
+    bool is_classic = group != NULL && group->classic != NULL;
+    return grp_find_named(is_classic ? group : NULL, member_id, instance_id, out, err);
+}
+
+int grp_classic_touch(const struct grp_group *group, const char *member_id, const char *instance_id,
+                      int32_t generation, uint64_t now_us, struct grp_member **out,
+                      struct sti_err *err)
+{
+    int rc = grp_classic_find(group, member_id, instance_id, out, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    if (generation != group->classic->generation) {
+        return sti_err_set(err, STI_E_STALE_EPOCH, "group %.80s is in generation %d, not %d",
+                           group->name, group->classic->generation, generation);
+    }
+    (*out)->session_due_us = now_us + (*out)->session_ms * UINT64_C(1000);
+    return STI_OK;
+}
+
+int grp_classic_check_commit(const struct grp_group *group, const char *member_id,
+                             const char *instance_id, int32_t generation, uint64_t now_us,
+                             struct sti_err *err)
+{
+    struct grp_member *member;
+    int rc = grp_classic_touch(group, member_id, instance_id, generation, now_us, &member, err);
+    /* While the group is JOINING, members commit what they have read before they join again. */
+    if (rc == STI_OK && group->classic->phase != GRP_JOINING && !grp_classic_is_stable(group)) {
+        rc = sti_err_set(err, STI_E_REBALANCE_IN_PROGRESS,
+                         "group %.80s waits for the assignments of its leader", group->name);
+    }
+    return rc;
+}
+
+/* ---- protocols ----------------------------------------------------------------------------- */
+
+const struct sti_classic_entry *grp_classic_metadata(const struct grp_member *member,
+                                                     const char *protocol)
+{
+    for (uint32_t i = 0; i < member->classic->protocol_count; i++) {
+        if (strcmp(member->classic->protocols[i].name, protocol) == 0) {
+            return &member->classic->protocols[i];
+        }
+    }
+    return NULL;
+}
+
+enum support { NOT_COMMON, MAYBE_COMMON, COMMON };
+
+/* Find out whether all members that have protocols offer this one. `except` may be NULL. */
+static enum support support_of(const struct grp_group *group, const struct grp_member *except,
+                               const char *protocol)
+{
+    enum support support = COMMON;
+    for (uint32_t i = 0; support != NOT_COMMON && i < group->member_count; i++) {
+        const struct grp_member *member = group->members[i];
+        if (member != except && member->classic->protocol_count > 0 &&
+            grp_classic_metadata(member, protocol) == NULL) {
+            support = member->classic->may_offer_more ? MAYBE_COMMON : NOT_COMMON;
+        }
+    }
+    return support;
+}
+
+int grp_classic_check_protocols(const struct grp_group *group, const struct sti_group_classic *call,
+                                struct sti_err *err)
+{
+    bool empty = group == NULL || group->member_count == 0, maybe = false;
+    if (!empty && group->classic == NULL) {
+        return sti_err_set(err, STI_E_PRECONDITION,
+                           "the server assigns the partitions of group %.80s: stop its members "
+                           "before classic members join",
+                           call->group);
+    }
+    if (call->protocol_type[0] == '\0' || strcmp(call->protocol_type, GRP_SERVER_TYPE) == 0 ||
+        (!empty && strcmp(call->protocol_type, group->classic->protocol_type) != 0)) {
+        return sti_err_set(err, STI_E_PRECONDITION,
+                           "the protocol type \"%.80s\" does not fit group %.80s",
+                           call->protocol_type, call->group);
+    }
+    const struct grp_member *self = empty ? NULL
+                                    : call->instance_id[0] != '\0'
+                                        ? grp_find_instance(group, call->instance_id)
+                                        : grp_find_member(group, call->member_id);
+    for (uint32_t i = 0; i < call->entry_count; i++) {
+        enum support support = empty ? COMMON : support_of(group, self, call->entries[i]->name);
+        if (support == COMMON) {
+            return STI_OK;
+        }
+        maybe = maybe || support == MAYBE_COMMON;
+    }
+    return maybe
+               ? sti_err_set(err, STI_E_UNAVAILABLE,
+                             "the members of group %.80s must join again first; try again",
+                             call->group)
+               : sti_err_set(err, STI_E_PRECONDITION,
+                             "the member has no protocol in common with group %.80s", call->group);
+}
+
+/* Each member votes for the first of its protocols that all offer. A tie goes to the preference of
+ * `first`, whose protocols must be known. */
+static const char *elect_protocol(const struct grp_group *group, const struct grp_member *first)
+{
+    const struct sti_classic_entry *candidates = first->classic->protocols;
+    uint32_t votes[STI_CLASSIC_PROTOCOLS_MAX] = {0}, best = 0;
+    bool common[STI_CLASSIC_PROTOCOLS_MAX] = {false};
+    for (uint32_t k = 0; k < first->classic->protocol_count; k++) {
+        common[k] = support_of(group, NULL, candidates[k].name) == COMMON;
+    }
+    for (uint32_t i = 0; i < group->member_count; i++) {
+        const struct grp_classic_member *member = group->members[i]->classic;
+        for (uint32_t k = 0; k < member->protocol_count; k++) {
+            const struct sti_classic_entry *candidate =
+                grp_classic_metadata(first, member->protocols[k].name);
+            if (candidate != NULL && common[candidate - candidates]) {
+                votes[candidate - candidates]++;
+                break;
+            }
+        }
+    }
+    for (uint32_t k = 1; k < first->classic->protocol_count; k++) {
+        best = votes[k] > votes[best] ? k : best;
+    }
+    return candidates[best].name;
+}
+
+static bool has_protocols(const struct grp_classic_member *member,
+                          const struct sti_group_classic *call)
+{
+    bool same = member->protocol_count == call->entry_count;
+    for (uint32_t i = 0; same && i < call->entry_count; i++) {
+        const struct sti_classic_entry *old = &member->protocols[i], *new = call->entries[i];
+        same = strcmp(old->name, new->name) == 0 && old->len == new->len &&
+               (old->len == 0 || memcmp(old->data, new->data, old->len) == 0);
+    }
+    return same;
+}
+
+/* ---- joining ------------------------------------------------------------------------------- */
+
+/* Copy the ids, protocols and timeouts of a JOIN to its member. */
+static bool member_update(struct grp_group *group, struct grp_member *member, const char *id,
+                          const struct sti_group_classic *call, const struct grp_joiner *joiner)
+{
+    if (!grp_rename_member(group, member, id, call->request->client_id, call->request->peer) ||
+        !grp_classic_set_protocols(member, call->entries, call->entry_count, joiner->payer)) {
+        return false;
+    }
+    member->session_ms = (uint32_t)call->session_timeout_ms;
+    member->rebalance_ms =
+        call->rebalance_timeout_ms > 0 ? (uint32_t)call->rebalance_timeout_ms : member->session_ms;
+    member->session_due_us = joiner->now_us + member->session_ms * UINT64_C(1000);
+    return true;
+}
+
+static struct grp_member *join_new(struct grp_group *group, const struct sti_group_classic *call,
+                                   const struct grp_joiner *joiner)
+{
+    struct grp_classic *classic = group->classic;
+    const char *id = call->member_id[0] == '\0' ? joiner->new_id : call->member_id;
+    struct grp_member *member = grp_classic_add(group, id, call->instance_id, "", "");
+    if (member == NULL) {
+        return NULL;
+    }
+    if (!member_update(group, member, id, call, joiner)) {
+        grp_remove_released(group, member);
+        return NULL;
+    }
+    struct grp_pending **pending = grp_pending_find(group, id);
+    if (pending != NULL) {
+        grp_pending_remove(group, pending);
+    }
+    if (classic->phase == GRP_EMPTY) {
+        (void)snprintf(classic->protocol_type, sizeof classic->protocol_type, "%s",
+                       call->protocol_type);
+    }
+    if (classic->phase == GRP_EMPTY || classic->delay_due_us != 0) {
+        classic->delay_due_us = joiner->now_us + joiner->delay_us;
+    }
+    grp_classic_rebalance(group, joiner->now_us);
+    return member;
+}
+
+/* A hash of the topics that a consumer subscribes to, in any order; 0 if they cannot be read. The rest
+ * of its metadata changes with each restart. To limit the time, all that follows the first
+ * GRP_NAMES_MAX names of a longer list is hashed as one piece. */
+static uint64_t subscription_hash(const struct grp_classic *classic,
+                                  const struct grp_member *member)
+{
+    const struct sti_classic_entry *metadata = grp_classic_metadata(member, classic->protocol);
+    if (metadata == NULL || strcmp(classic->protocol_type, GRP_CONSUMER_TYPE) != 0) {
+        return 0;
+    }
+    struct cursor in = cursor_of_bytes(metadata->data, metadata->len);
+    uint64_t hash = 0;
+    (void)cursor_get16(&in); /* all versions begin alike */
+    uint32_t count = cursor_get32(&in);
+    for (uint32_t i = 0; i < count && i <= GRP_NAMES_MAX; i++) {
+        size_t len = i < GRP_NAMES_MAX ? cursor_get16(&in) : in.left;
+        const uint8_t *name = cursor_get_bytes(&in, len);
+        if (name == NULL) {
+            return 0;
+        }
+        hash += siphash_slot(0, name, len);
+    }
+    return hash;
+}
+
+/* A static member has restarted. A stable group goes on without a rebalance, unless the protocol or
+ * the member's topics change. While the group is SYNCING, the leader may already have assigned
+ * partitions to the old id, so that needs one. */
+static bool join_replacing(struct grp_group *group, struct grp_member *member,
+                           const struct sti_group_classic *call, const struct grp_joiner *joiner)
+{
+    struct grp_classic *classic = group->classic;
+    uint64_t subscribed = subscription_hash(classic, member);
+    if (classic->leader == member && member->classic->former_id == NULL &&
+        (member->classic->former_id = strdup(member->id)) == NULL) {
+        return false;
+    }
+    if (!member_update(group, member, joiner->new_id, call, joiner)) {
+        return false;
+    }
+    member->join_epoch = store(group, joiner->now_us);
+    classic->parsed_index = 0;
+    group->stale = true;
+    if (classic->phase != GRP_STABLE || subscription_hash(classic, member) != subscribed ||
+        strcmp(elect_protocol(group, member), classic->protocol) != 0) {
+        grp_classic_rebalance(group, joiner->now_us);
+    }
+    return true;
+}
+
+/* A member joins again. If nothing has changed, it has only missed the last response. But the
+ * leader of a stable group joins because it wants to assign again. */
+static bool join_again(struct grp_group *group, struct grp_member *member,
+                       const struct sti_group_classic *call, const struct grp_joiner *joiner)
+{
+    const struct grp_classic *classic = group->classic;
+    bool same = has_protocols(member->classic, call);
+    if (!member_update(group, member, call->member_id, call, joiner)) {
+        return false;
+    }
+    if (!same || (classic->phase == GRP_STABLE && classic->leader == member)) {
+        grp_classic_rebalance(group, joiner->now_us);
+    }
+    return true;
+}
+
+bool grp_classic_join(struct grp_group *group, const struct sti_group_classic *call,
+                      const struct grp_joiner *joiner, struct grp_member **member)
+{
+    bool ok = *member == NULL              ? (*member = join_new(group, call, joiner)) != NULL
+              : call->member_id[0] == '\0' ? join_replacing(group, *member, call, joiner)
+                                           : join_again(group, *member, call, joiner);
+    if (ok) {
+        (*member)->classic->joined = true;
+    }
+    return ok;
+}
+
+bool grp_classic_join_is_over(const struct grp_group *group, uint64_t now_us)
+{
+    const struct grp_classic *classic = group->classic;
+    bool all = classic->pending == NULL && now_us >= classic->delay_due_us;
+    for (uint32_t i = 0; all && i < group->member_count; i++) {
+        all = group->members[i]->classic->joined;
+    }
+    return classic->phase == GRP_JOINING && (all || now_us >= classic->phase_due_us);
+}
+
+bool grp_classic_is_absent(const struct grp_member *member)
+{
+    return !member->classic->joined &&
+           (member->instance_id[0] == '\0' || member->classic->protocol_count == 0);
+}
+
+/* The old leader if it waits for the response, else the first member that does, else any that has
+ * joined. @return NULL if none has joined */
+static struct grp_member *elect_leader(const struct grp_group *group)
+{
+    struct grp_member *best = NULL;
+    int best_rank = 0;
+    for (uint32_t i = 0; i < group->member_count; i++) {
+        struct grp_member *member = group->members[i];
+        int rank = !member->classic->joined           ? 0
+                   : member->classic->call == NULL    ? 1
+                   : member != group->classic->leader ? 2
+                                                      : 3;
+        if (rank > best_rank) {
+            best = member;
+            best_rank = rank;
+        }
+    }
+    return best;
+}
+
+void grp_classic_next_generation(struct grp_group *group, uint64_t now_us)
+{
+    struct grp_classic *classic = group->classic;
+    struct grp_member *leader = elect_leader(group);
+    if (leader == NULL) {
+        grp_classic_set_phase(group, GRP_JOINING, now_us + ABSENT_WAIT_US);
+        return;
+    }
+    count_generation(classic);
+    classic->leader = leader;
+    (void)snprintf(classic->protocol, sizeof classic->protocol, "%s",
+                   elect_protocol(group, leader));
+    for (uint32_t i = 0; i < group->member_count; i++) {
+        struct grp_classic_member *member = group->members[i]->classic;
+        member->synced = false;
+        free(member->former_id);
+        member->former_id = NULL;
+        (void)grp_classic_set_assignment(group->members[i], NULL, 0);
+    }
+    grp_classic_set_phase(group, GRP_SYNCING, now_us);
+}
+
+/* ---- assignments --------------------------------------------------------------------------- */
+
+static int by_id(const void *a, const void *b)
+{
+    return strcmp((*(struct grp_member *const *)a)->id, (*(struct grp_member *const *)b)->id);
+}
+
+static int has_id(const void *id, const void *member)
+{
+    return strcmp(id, (*(struct grp_member *const *)member)->id);
+}
+
+bool grp_classic_assign(struct grp_group *group, const struct sti_group_classic *call,
+                        struct pool_account *payer, uint64_t now_us)
+{
+    struct grp_classic *classic = group->classic;
+    size_t count = group->member_count, len = 0;
+    struct grp_member **sorted = malloc(count * sizeof(*sorted));
+    bool ok = sorted != NULL;
+    if (ok) {
+        qsort(memcpy(sorted, group->members, count * sizeof(*sorted)), count, sizeof(*sorted),
+              by_id);
+    }
+    for (uint32_t i = 0; ok && i < call->entry_count; i++) {
+        const struct sti_classic_entry *entry = call->entries[i];
+        struct grp_member **found = bsearch(entry->name, sorted, count, sizeof(*sorted), has_id);
+        ok = found == NULL || grp_classic_set_assignment(*found, entry->data, entry->len);
+    }
+    free(sorted);
+    for (uint32_t i = 0; i < group->member_count; i++) {
+        if (!ok) {
+            (void)grp_classic_set_assignment(group->members[i], NULL, 0);
+        }
+        len += group->members[i]->classic->assignment_len;
+    }
+    if (ok) {
+        grp_charge_set(&classic->charge, payer, len);
+        grp_classic_set_phase(group, GRP_STABLE, now_us);
+        classic->assigned_epoch = store(group, now_us);
+    }
+    return ok;
+}

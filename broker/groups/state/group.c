@@ -1,0 +1,744 @@
+/* group.c -- the state machine of a group: its members and their subscriptions. */
+#include "broker/groups/state/internal.h"
+
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "broker/groups/state/classic.h"
+#include "broker/groups/state/topics.h"
+#include "lib/base/assert.h"
+#include "lib/base/siphash.h"
+
+/* ---- the table ----------------------------------------------------------------------------- */
+
+static uint64_t hash_of(const char *name)
+{
+    return siphash_slot(0, name, strlen(name));
+}
+
+struct grp_group *grp_find(const struct grp_table *table, const char *name)
+{
+    HASH_FOR_BUCKET (group, &table->by_name, hash_of(name), struct grp_group, by_name) {
+        if (strcmp(group->name, name) == 0) {
+            return group;
+        }
+    }
+    return NULL;
+}
+
+struct grp_group *grp_get(struct grp_table *table, const char *name, struct pool_account *payer)
+{
+    struct grp_group *group = grp_find(table, name);
+    if (group != NULL) {
+        return group;
+    }
+    group = calloc(1, sizeof *group);
+    if (group == NULL || (group->name = strdup(name)) == NULL) {
+        free(group);
+        return NULL;
+    }
+    if (!hash_table_add(&table->by_name, &group->by_name, hash_of(name))) {
+        free(group->name);
+        free(group);
+        return NULL;
+    }
+    grp_charge_set(&group->charge, payer, GRP_GROUP_BYTES + strlen(name));
+    list_push_back(&table->all, &group->node);
+    group->serial = ++table->serial;
+    return group;
+}
+
+/* Copy a string of a client, cut to GRP_NAME_MAX bytes. @return NULL if memory has run out */
+static char *text_copy(const char *text)
+{
+    return strndup(text, MIN(strlen(text), GRP_NAME_MAX));
+}
+
+void grp_free_loaded(struct grp_member *member)
+{
+    free(member->loaded);
+    member->loaded = NULL;
+    member->loaded_len = 0;
+}
+
+static void member_free(struct grp_member *member)
+{
+    if (member->classic != NULL) {
+        free(member->classic->protocols);
+        free(member->classic->assignment);
+        free(member->classic->former_id);
+        grp_names_free(&member->classic->missing);
+        free(member->classic);
+    }
+    grp_free_loaded(member);
+    grp_charge_end(&member->charge);
+    free(member->id);
+    free(member->instance_id);
+    free(member->client_id);
+    free(member->host);
+    free(member->rack);
+    free(member);
+}
+
+static void subscription_free(struct grp_subscription *subscription)
+{
+    grp_charge_end(&subscription->charge);
+    grp_names_free(&subscription->missing);
+    free(subscription->topics);
+    free(subscription->matches);
+    free(subscription);
+}
+
+void grp_set_offset(struct grp_partition *partition, const struct sti_group_row *row, int64_t at)
+{
+    size_t len = grp_metadata_len(row);
+    char *copy = len == 0 ? NULL : calloc(1, len + 1);
+    free(partition->metadata);
+    partition->metadata = copy == NULL ? NULL : memcpy(copy, row->metadata, len);
+    partition->metadata_len = copy == NULL ? 0 : (uint32_t)len;
+    partition->offset = row->offset;
+    partition->last_epoch = row->last_epoch;
+    partition->stored_at = at;
+}
+
+size_t grp_metadata_len(const struct sti_group_row *row)
+{
+    return row->metadata == NULL   ? 0
+           : row->metadata_len > 0 ? row->metadata_len
+                                   : strlen(row->metadata);
+}
+
+void grp_charge_metadata(struct grp_partition *partition, struct pool_account *payer)
+{
+    grp_charge_set(&partition->charge, partition->metadata == NULL ? NULL : payer,
+                   grp_metadata_cost(partition->metadata_len));
+}
+
+void grp_set_stored(struct grp_group *group, int32_t epoch)
+{
+    struct grp_member **at = &group->removed;
+    group->stored_epoch = epoch;
+    while (*at != NULL && (*at)->epoch > epoch) {
+        at = &(*at)->next_removed;
+    }
+    while (*at != NULL) {
+        struct grp_member *member = *at;
+        *at = member->next_removed;
+        member_free(member);
+    }
+}
+
+void grp_restart_epochs(struct grp_group *group)
+{
+    STI_ASSERT(group->member_count == 0);
+    group->stored_epoch = group->sent_epoch = 0;
+    group->epoch = group->past_epoch = 1;
+    for (struct grp_member *m = group->removed; m != NULL; m = m->next_removed) {
+        m->epoch = 1;
+    }
+    if (group->classic != NULL) {
+        group->classic->assigned_epoch = 0;
+    }
+}
+
+void grp_classic_end(struct grp_group *group)
+{
+    struct grp_classic *classic = group->classic;
+    if (classic == NULL) {
+        return;
+    }
+    while (classic->pending != NULL) {
+        struct grp_pending *pending = classic->pending;
+        classic->pending = pending->next;
+        grp_charge_end(&pending->charge);
+        free(pending);
+    }
+    grp_charge_end(&classic->charge);
+    grp_charge_set(&group->charge, group->charge.account, group->charge.bytes - GRP_CLASSIC_BYTES);
+    free(classic);
+    group->classic = NULL;
+    group->kind = GRP_SERVER_DRIVEN;
+}
+
+void grp_forget_callers(struct grp_group *group)
+{
+    free(group->callers);
+    group->callers = NULL;
+    group->caller_count = 0;
+    grp_charge_end(&group->callers_charge);
+}
+
+void grp_drop(struct grp_table *table, struct grp_group *group)
+{
+    hash_table_remove(&table->by_name, &group->by_name);
+    list_remove(&group->node);
+    list_remove(&group->turn);
+    list_remove(&group->lag_node);
+    for (uint32_t i = 0; i < group->member_count; i++) {
+        member_free(group->members[i]);
+    }
+    for (uint32_t i = 0; i < group->topic_count; i++) {
+        grp_topic_free(group->topics[i]);
+    }
+    while (group->subscriptions != NULL) {
+        struct grp_subscription *subscription = group->subscriptions;
+        group->subscriptions = subscription->next;
+        subscription_free(subscription);
+    }
+    grp_classic_end(group);
+    grp_set_stored(group, INT32_MAX);
+    grp_forget_callers(group);
+    while (list_pop_front(&group->txn_commits) != NULL || list_pop_front(&group->waiters) != NULL) {
+        /* the shard frees them */
+    }
+    grp_charge_end(&group->charge);
+    free(group->cause);
+    free(group->slots);
+    free(group->members);
+    free(group->topics);
+    free(group->name);
+    free(group);
+}
+
+void grp_clear(struct grp_table *table)
+{
+    LIST_FOR_EACH_SAFE (group, &table->all, struct grp_group, node) {
+        grp_drop(table, group);
+    }
+    hash_table_fini(&table->by_name);
+    *table = (struct grp_table){.serial = table->serial, .pool = table->pool};
+}
+
+/* ---- subscriptions ------------------------------------------------------------------------- */
+
+size_t grp_topics_len(const char *const *topics, uint32_t count)
+{
+    size_t len = 0;
+    for (uint32_t i = 0; i < count; i++) {
+        len += strlen(topics[i]) + 2;
+    }
+    return len;
+}
+
+const char *grp_regex_of(const struct grp_subscription *subscription)
+{
+    uint32_t count = subscription->topic_count;
+    const char *last = count == 0 ? "" : subscription->topics[count - 1];
+    return last[0] == GRP_REGEX_MARK ? strrchr(last, GRP_REGEX_MARK) + 1 : NULL;
+}
+
+static void subscription_unlink(struct grp_subscription *s)
+{
+    *s->link = s->next;
+    if (s->next != NULL) {
+        s->next->link = s->link;
+    }
+}
+
+/* Put a subscription behind the past ones. That is its place whether it has members or not. */
+static void subscription_place(struct grp_group *group, struct grp_subscription *s)
+{
+    if (s->link != NULL) {
+        subscription_unlink(s);
+    }
+    s->link = &group->subscriptions;
+    while (grp_is_past(*s->link)) {
+        s->link = &(*s->link)->next;
+    }
+    s->next = *s->link;
+    *s->link = s;
+    if (s->next != NULL) {
+        s->next->link = &s->next;
+    }
+}
+
+/* Find or create the subscription with these names. @return NULL if memory has run out */
+static struct grp_subscription *subscription_get(struct grp_group *group, const char *const *topics,
+                                                 uint32_t count)
+{
+    struct grp_subscription *made = grp_find_subscription(group, topics, count);
+    if (made != NULL) {
+        return made;
+    }
+    size_t bytes = grp_topics_len(topics, count);
+    made = calloc(1, sizeof *made);
+    char **copy = malloc(count * sizeof(*copy) + bytes + 1);
+    if (made == NULL || copy == NULL) {
+        free(made);
+        free(copy);
+        return NULL;
+    }
+    char *text = (char *)(copy + count);
+    for (uint32_t i = 0; i < count; i++) {
+        size_t len = strlen(topics[i]) + 1;
+        copy[i] = memcpy(text, topics[i], len);
+        text += len;
+    }
+    made->topics = copy;
+    made->topic_count = count;
+    made->len = bytes;
+    made->searches = grp_common_prefix(topics, count, made->prefix);
+    made->hash = grp_topics_hash(topics, count);
+    subscription_place(group, made);
+    return made;
+}
+
+uint32_t grp_past_count(const struct grp_group *group)
+{
+    uint32_t count = 0;
+    for (const struct grp_subscription *s = group->subscriptions; grp_is_past(s); s = s->next) {
+        count++;
+    }
+    return count;
+}
+
+void grp_subscriptions_trim(struct grp_group *group)
+{
+    uint32_t past = grp_past_count(group);
+    for (struct grp_subscription *s = group->subscriptions, *next; grp_is_past(s); s = next) {
+        next = s->next;
+        if (past > GRP_PAST_MAX || s->len > GRP_PAST_LEN_MAX || s->since_index == 0) {
+            past--;
+            subscription_unlink(s);
+            subscription_free(s);
+        }
+    }
+}
+
+static void make_past(struct grp_group *group, struct grp_subscription *s,
+                      struct pool_account *payer)
+{
+    free(s->matches); /* a past subscription tracks no topics */
+    s->matches = NULL;
+    s->match_count = s->match_capacity = 0;
+    s->named_index = s->checked_index = s->search.began_index = 0;
+    grp_names_free(&s->missing);
+    grp_charge_set(&s->charge, payer, grp_subscription_cost(s->len, s->topic_count));
+    group->past_epoch = grp_next_epoch(group);
+}
+
+/* Move a member to another subscription, or to none. */
+static void subscription_set(struct grp_group *group, struct grp_member *member,
+                             struct grp_subscription *subscription)
+{
+    struct grp_subscription *old = member->subscription;
+    STI_ASSERT(old == NULL || old->members > 0);
+    member->subscription = subscription;
+    if (subscription != NULL && subscription->members++ == 0) {
+        subscription_place(group, subscription);
+        grp_index_add_subscription(group, subscription);
+        grp_charge_end(&subscription->charge);
+    }
+    if (old != NULL && --old->members == 0) {
+        grp_index_remove_subscription(group, old);
+        subscription_place(group, old);
+        make_past(group, old, member->charge.account);
+        grp_subscriptions_trim(group);
+    }
+}
+
+struct grp_subscription *grp_subscribe(struct grp_group *group, struct grp_member *member,
+                                       const char *const *topics, uint32_t count,
+                                       struct pool_account *payer)
+{
+    struct grp_subscription *subscription = subscription_get(group, topics, count);
+    if (subscription != NULL && member != NULL) {
+        subscription_set(group, member, subscription);
+        /* The shard charges the matches of a new subscription, if the owner has room for them. */
+        grp_charge_set(&member->charge, payer, grp_member_cost(subscription));
+    } else if (subscription != NULL && subscription->members == 0) {
+        make_past(group, subscription, payer);
+    }
+    return subscription;
+}
+
+/* ---- members ------------------------------------------------------------------------------- */
+
+struct grp_member *grp_find_caller(const struct grp_group *group, const struct sti_group_poll *call)
+{
+    return call->member_id[0] == '\0' ? grp_find_instance(group, call->instance_id)
+                                      : grp_find_member(group, call->member_id);
+}
+
+struct grp_member *grp_add_member(struct grp_group *group, const char *id, const char *instance_id,
+                                  const char *client_id, const char *host)
+{
+    struct grp_member **members =
+        realloc(group->members, (group->member_count + 1u) * sizeof(*members));
+    if (members == NULL) {
+        return NULL;
+    }
+    group->members = members;
+    struct grp_member *member = grp_index_fit(group) ? calloc(1, sizeof *member) : NULL;
+    if (member == NULL) {
+        return NULL;
+    }
+    member->id = text_copy(id);
+    member->instance_id = text_copy(instance_id);
+    member->client_id = text_copy(client_id);
+    member->host = text_copy(host);
+    if (member->id == NULL || member->instance_id == NULL || member->client_id == NULL ||
+        member->host == NULL) {
+        member_free(member);
+        return NULL;
+    }
+    member->session_due_us = member->revoke_due_us = GRP_NEVER;
+    member->index = group->member_count++;
+    members[member->index] = member;
+    grp_index_add(group, member);
+    group->stale = true;
+    return member;
+}
+
+bool grp_rename_member(struct grp_group *group, struct grp_member *member, const char *id,
+                       const char *client_id, const char *host)
+{
+    char *copies[] = {text_copy(id), text_copy(client_id), text_copy(host)};
+    char **fields[] = {&member->id, &member->client_id, &member->host};
+    bool ok = copies[0] != NULL && copies[1] != NULL && copies[2] != NULL;
+    grp_index_remove(group, member);
+    for (int i = 0; i < 3; i++) {
+        free(ok ? *fields[i] : copies[i]);
+        if (ok) {
+            *fields[i] = copies[i];
+        }
+    }
+    grp_index_add(group, member);
+    return ok;
+}
+
+void grp_set_rack(struct grp_member *member, const char *rack)
+{
+    free(member->rack);
+    member->rack = rack[0] == '\0' ? NULL : text_copy(rack);
+}
+
+size_t grp_member_cost(const struct grp_subscription *subscription)
+{
+    return GRP_MEMBER_BYTES + grp_subscription_cost(subscription->len, subscription->topic_count) +
+           (size_t)subscription->match_count * GRP_MATCH_BYTES;
+}
+
+size_t grp_unstored_len(const struct grp_group *group)
+{
+    size_t len = 0;
+    for (uint32_t i = 0; group->kind == GRP_SERVER_DRIVEN && i < group->member_count; i++) {
+        const struct grp_member *member = group->members[i];
+        len += member->join_epoch > group->stored_epoch ? member->subscription->len : 0;
+    }
+    return len;
+}
+
+static void read_status_set(struct grp_partition *p, int32_t status)
+{
+    p->assignee->unreadable -= p->read_status != STI_OK;
+    p->assignee->unreadable += status != STI_OK;
+    p->read_status = status;
+}
+
+/* Replace the read errors of a member's partitions by those in its poll. */
+static void read_statuses_update(struct grp_group *group, const struct grp_member *member,
+                                 const struct sti_group_poll *call)
+{
+    for (uint32_t t = 0; member->unreadable > 0 && t < group->topic_count; t++) {
+        for (int32_t i = 0; i < group->topics[t]->count; i++) {
+            if (group->topics[t]->partitions[i].assignee == member) {
+                read_status_set(&group->topics[t]->partitions[i], STI_OK);
+            }
+        }
+    }
+    for (uint32_t i = 0; i < call->owned_count; i++) {
+        const struct sti_group_row *row = call->owned[i];
+        const struct grp_topic *topic =
+            row->status == STI_OK ? NULL : grp_find_topic(group, row->topic);
+        if (topic != NULL && row->partition >= 0 && row->partition < topic->count &&
+            topic->partitions[row->partition].assignee == member) {
+            read_status_set(&topic->partitions[row->partition], row->status);
+        }
+    }
+}
+
+bool grp_is_stalled(const struct grp_group *group)
+{
+    bool stalled = false;
+    for (uint32_t i = 0; !stalled && i < group->member_count; i++) {
+        stalled = group->members[i]->unreadable > 0;
+    }
+    return stalled;
+}
+
+void grp_release(const struct grp_group *group, struct grp_partition *p)
+{
+    struct grp_member *member = p->assignee;
+    member->release_epoch = grp_next_epoch(group);
+    read_status_set(p, STI_OK);
+    STI_ASSERT(p->revoke_epoch == 0 || member->revoking > 0);
+    if (p->revoke_epoch != 0 && --member->revoking == 0) {
+        member->revoke_due_us = GRP_NEVER;
+    }
+    p->assignee = NULL;
+    p->revoke_epoch = 0;
+}
+
+/* Set or clear `reported` in the partitions that a poll lists as owned. */
+static void mark_reported(struct grp_group *group, const struct sti_group_poll *call, bool reported)
+{
+    for (uint32_t i = 0; i < call->owned_count; i++) {
+        const struct sti_group_row *row = call->owned[i];
+        const struct grp_topic *topic = grp_find_topic(group, row->topic);
+        if (topic != NULL && row->partition >= 0 && row->partition < topic->count) {
+            topic->partitions[row->partition].reported = reported;
+        }
+    }
+}
+
+/* True if a poll lists the partitions that the member was given, and no others. */
+static bool reports_assignment(struct grp_group *group, const struct grp_member *member,
+                               const struct sti_group_poll *call)
+{
+    bool same = true;
+    mark_reported(group, call, true);
+    for (uint32_t t = 0; same && t < group->topic_count; t++) {
+        for (int32_t i = 0; same && i < group->topics[t]->count; i++) {
+            const struct grp_partition *p = &group->topics[t]->partitions[i];
+            same = p->assignee == member ? p->reported || p->revoke_epoch != 0 : !p->reported;
+        }
+    }
+    mark_reported(group, call, false);
+    return same;
+}
+
+/* Release the member's partitions that were revoked up to `epoch` and are not `reported`.
+ * @param in_txn  also those with a commit in an open transaction */
+static void release_revoked(struct grp_group *group, const struct grp_member *member, int32_t epoch,
+                            bool in_txn)
+{
+    for (uint32_t t = 0; t < group->topic_count; t++) {
+        for (int32_t i = 0; i < group->topics[t]->count; i++) {
+            struct grp_partition *p = &group->topics[t]->partitions[i];
+            bool revoked = p->revoke_epoch != 0 && p->revoke_epoch <= epoch && !p->reported;
+            if (p->assignee == member && (revoked || (in_txn && p->txn_pending > 0))) {
+                grp_release(group, p);
+            }
+        }
+    }
+}
+
+/* True if the member still reports a partition that was revoked up to `epoch`. */
+static bool keeps_revoked(const struct grp_group *group, const struct grp_member *member,
+                          int32_t epoch)
+{
+    for (uint32_t t = 0; t < group->topic_count; t++) {
+        for (int32_t i = 0; i < group->topics[t]->count; i++) {
+            const struct grp_partition *p = &group->topics[t]->partitions[i];
+            if (p->assignee == member && p->revoke_epoch != 0 && p->revoke_epoch <= epoch &&
+                p->reported) {
+                return true;
+            }
+        }
+    }
+    return false;
+}
+
+/* Give a member a new id, and the client ID and host of the caller. */
+static int rename_member(struct grp_group *group, struct grp_member *member,
+                         const struct sti_group_poll *call, const char *id, struct sti_err *err)
+{
+    return grp_rename_member(group, member, id,
+                             call->request == NULL ? "" : call->request->client_id,
+                             call->request == NULL ? "" : call->request->peer)
+               ? STI_OK
+               : sti_err_set(err, STI_E_NO_MEMORY, "group %s: out of memory", group->name);
+}
+
+/* Give a restarted static member a new id. Its revoked partitions are released at once. It gets
+ * those with a commit in an open transaction again when their offsets are known. */
+static int replace_static_member(struct grp_group *group, struct grp_member *member,
+                                 const struct sti_group_poll *call, const char *new_id,
+                                 struct sti_err *err)
+{
+    int rc = rename_member(group, member, call, new_id, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    member->epoch = member->join_epoch = grp_raise_epoch(group);
+    member->paused = false;
+    release_revoked(group, member, INT32_MAX, !grp_is_heartbeat(call));
+    return STI_OK;
+}
+
+/* Set *out to the member for a join request: a new one, or the existing static member. */
+static int join(struct grp_group *group, const struct sti_group_poll *call, const char *new_id,
+                struct grp_member **out, struct sti_err *err)
+{
+    *out = grp_find_instance(group, call->instance_id);
+    if (*out != NULL) {
+        return replace_static_member(group, *out, call, new_id, err);
+    }
+    *out = grp_add_member(group, new_id, call->instance_id,
+                          call->request == NULL ? "" : call->request->client_id,
+                          call->request == NULL ? "" : call->request->peer);
+    if (*out == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "group %s: out of memory", group->name);
+    }
+    grp_classic_end(group);
+    (*out)->epoch = (*out)->join_epoch = grp_raise_epoch(group);
+    return STI_OK;
+}
+
+/* Set *out to the member with the id in the poll. Fails if it was removed or replaced. */
+static int check_caller(const struct grp_group *group, const struct sti_group_poll *call,
+                        struct grp_member **out, struct sti_err *err)
+{
+    *out = grp_find_member(group, call->member_id);
+    if (*out == NULL && grp_find_instance(group, call->instance_id) != NULL) {
+        return sti_err_set(err, STI_E_FENCED,
+                           "group %s: another member has taken over the instance id %.80s",
+                           group->name, call->instance_id);
+    }
+    if (*out == NULL || call->member_epoch > (*out)->notified_epoch ||
+        (*out)->kafka != grp_is_heartbeat(call)) {
+        return sti_err_set(err, STI_E_UNKNOWN_MEMBER,
+                           "group %s: member %.80s was removed, for example because it had not "
+                           "polled for its session timeout",
+                           group->name, call->member_id);
+    }
+    return STI_OK;
+}
+
+int grp_poll(struct grp_group *group, const struct sti_group_poll *call,
+             const struct grp_times *times, const char *new_id, struct pool_account *payer,
+             struct grp_member **out, struct sti_err *err)
+{
+    struct grp_member *member;
+    int rc = call->member_id[0] == '\0' ? join(group, call, new_id, &member, err)
+                                        : check_caller(group, call, &member, err);
+    if (rc == STI_OK && member->subscription != NULL && member->charge.account != payer) {
+        rc = rename_member(group, member, call, member->id, err);
+        if (rc == STI_OK) {
+            grp_charge_set(&member->charge, payer, member->charge.bytes);
+            member->join_epoch = grp_raise_epoch(group);
+        }
+    }
+    *out = rc == STI_OK ? member : NULL;
+    if (rc != STI_OK) {
+        return rc;
+    }
+    member->kafka = grp_is_heartbeat(call);
+    member->dropped = member->kafka ? member->dropped : 0;
+    if (member->subscription == NULL ||
+        !grp_has_topics(member->subscription, call->topics, call->topic_count)) {
+        if (grp_subscribe(group, member, call->topics, call->topic_count, payer) == NULL) {
+            if (member->subscription == NULL) { /* undo the join */
+                grp_remove_member(group, member);
+            }
+            *out = NULL;
+            return sti_err_set(err, STI_E_NO_MEMORY, "group %s: out of memory", group->name);
+        }
+        group->stale = true;
+        member->join_epoch = grp_raise_epoch(group);
+        member->restored = false;
+    }
+    /* After a loss of the group's newest records, one epoch can stand for two assignments. A new
+     * epoch sends the stored one. A Kafka member asks for it by itself after each error. */
+    if (!member->polled && !member->kafka && call->member_epoch == member->epoch &&
+        !reports_assignment(group, member, call)) {
+        member->epoch = grp_raise_epoch(group);
+    }
+    if (member->revoking > 0) {
+        mark_reported(group, call, true);
+        if (!member->over_quota || !keeps_revoked(group, member, call->member_epoch)) {
+            release_revoked(group, member, call->member_epoch, false);
+        }
+        mark_reported(group, call, false);
+    }
+    read_statuses_update(group, member, call);
+    if (member->session_ms != times->session_ms || member->rebalance_ms != times->rebalance_ms) {
+        member->release_epoch = grp_next_epoch(group);
+    }
+    member->session_ms = times->session_ms;
+    member->rebalance_ms = times->rebalance_ms;
+    member->session_due_us = times->now_us + times->session_ms * UINT64_C(1000);
+    member->start = call->start;
+    member->polled = true;
+    return STI_OK;
+}
+
+void grp_remove_member(struct grp_group *group, struct grp_member *member)
+{
+    for (uint32_t t = 0; t < group->topic_count; t++) {
+        for (int32_t i = 0; i < group->topics[t]->count; i++) {
+            struct grp_partition *p = &group->topics[t]->partitions[i];
+            if (p->target == member) {
+                p->target = NULL;
+            }
+            if (p->assignee == member) {
+                grp_release(group, p);
+            }
+        }
+    }
+    grp_remove_released(group, member);
+}
+
+void grp_remove_released(struct grp_group *group, struct grp_member *member)
+{
+    STI_ASSERT(member->poll == NULL && group->members[member->index] == member);
+    STI_ASSERT(member->revoking == 0);
+    struct grp_member *last = group->members[--group->member_count];
+    group->members[member->index] = last;
+    last->index = member->index;
+    if (group->member_count == 0) {
+        group->waiter_logged_us = 0;
+    }
+    grp_index_remove(group, member);
+    (void)grp_index_fit(group);
+    group->stale = true;
+    if (member->classic != NULL) { /* it has no records of its own */
+        member_free(member);
+    } else {
+        subscription_set(group, member, NULL);
+        grp_charge_set(&member->charge, member->charge.account, GRP_MEMBER_BYTES);
+        member->next_removed = group->removed;
+        group->removed = member;
+        member->epoch = grp_raise_epoch(group);
+    }
+    group->members = grp_pointers_fit(group->members, group->member_count);
+}
+
+void grp_topic_unmatch(struct grp_group *group, const struct grp_topic *topic)
+{
+    bool found;
+    for (struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
+        uint32_t k = grp_topic_index(s->matches, s->match_count, topic->name, &found);
+        if (found) {
+            s->named_index = 0; /* its name may be missing now */
+            s->match_count--;
+            memmove(&s->matches[k], &s->matches[k + 1], (s->match_count - k) * sizeof(*s->matches));
+            s->matches = grp_pointers_fit(s->matches, s->match_count);
+            s->match_capacity = s->match_count;
+        }
+    }
+}
+
+void grp_topic_drop(struct grp_group *group, struct grp_topic *topic)
+{
+    bool found;
+    uint32_t at = grp_topic_index(group->topics, group->topic_count, topic->name, &found);
+    uint64_t bit = grp_name_bit(topic->name);
+    (void)grp_raise_epoch(group);
+    group->stale = true;
+    for (int32_t i = 0; i < topic->count; i++) {
+        struct grp_partition *p = &topic->partitions[i];
+        if (p->assignee != NULL) {
+            p->assignee->epoch = p->assignee->dropped_epoch = group->epoch;
+            p->assignee->dropped |= p->assignee->kafka ? bit : 0;
+            grp_release(group, p);
+        }
+    }
+    group->topic_count--;
+    memmove(&group->topics[at], &group->topics[at + 1],
+            (group->topic_count - at) * sizeof(*group->topics));
+    group->topics = grp_pointers_fit(group->topics, group->topic_count);
+    grp_topic_free(topic);
+}

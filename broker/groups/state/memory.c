@@ -1,0 +1,68 @@
+/* memory.c -- charges the state of groups to the accounts of a pool. */
+#include "broker/groups/state/memory.h"
+
+#include <string.h>
+
+#include "broker/coordinator/charge.h"
+#include "streamit/status.h"
+
+/* Metadata is charged in steps, so that a client at its share can commit a slightly longer text. */
+enum { METADATA_STEP = 64 };
+
+int grp_check_room(const struct grp_charge *charge, struct pool_account *account, size_t bytes,
+                   struct sti_err *err)
+{
+    size_t paid = charge != NULL && charge->account == account ? charge->bytes : 0;
+    if (account == NULL || bytes <= paid) {
+        return STI_OK;
+    }
+    enum pool_verdict verdict = brk_journal_charge(account, bytes - paid);
+    if (verdict != POOL_OK) {
+        return pool_refusal(account, verdict, STI_E_RESOURCE_EXHAUSTED, err);
+    }
+    pool_give(account, bytes - paid);
+    return STI_OK;
+}
+
+void grp_charge_set(struct grp_charge *charge, struct pool_account *account, size_t bytes)
+{
+    if (account != charge->account) {
+        grp_charge_end(charge);
+        charge->account = account == NULL ? NULL : pool_ref(account);
+    }
+    if (account != NULL && bytes > charge->bytes) {
+        pool_force(account, bytes - charge->bytes);
+    } else if (account != NULL && bytes < charge->bytes) {
+        pool_give(account, charge->bytes - bytes);
+    }
+    charge->bytes = bytes;
+}
+
+void grp_charge_end(struct grp_charge *charge)
+{
+    if (charge->account != NULL) {
+        pool_give(charge->account, charge->bytes);
+        pool_close(charge->account);
+    }
+    *charge = (struct grp_charge){.account = NULL};
+}
+
+const char *grp_owner(const struct grp_charge *charge)
+{
+    return charge->account == NULL ? "" : charge->account->owner;
+}
+
+size_t grp_subscription_cost(size_t len, uint32_t count)
+{
+    return GRP_SUBSCRIPTION_BYTES + len + (size_t)count * GRP_NAME_BYTES;
+}
+
+size_t grp_topic_cost(const char *name, int32_t count)
+{
+    return GRP_TOPIC_BYTES + strlen(name) + (size_t)count * GRP_PARTITION_BYTES;
+}
+
+size_t grp_metadata_cost(size_t len)
+{
+    return len == 0 ? 0 : (len / METADATA_STEP + 2) * METADATA_STEP;
+}

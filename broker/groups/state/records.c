@@ -1,0 +1,978 @@
+/* records.c -- encodes and decodes the records of the offsets topic. records.h has the layout. */
+#include "broker/groups/state/records.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "broker/groups/state/internal.h"
+#include "broker/groups/state/topics.h"
+#include "lib/base/assert.h"
+#include "lib/base/encoding.h"
+
+enum {
+    KEY_OFFSET = 1,
+    KEY_GROUP = 2,
+    KEY_MEMBER = 1000, /* far from the kinds of Kafka */
+    KEY_ASSIGNED = 1001,
+    KEY_PAST = 1002,
+    PART_VERSION = 0, /* of the values of these three kinds */
+    TAG_TOPIC_ID = 0,
+    TAG_TOPIC_OWNER = 100,
+    TAG_METADATA_OWNER = 101,
+    OFFSET_VERSION = 4,
+    GROUP_VERSION = 3,
+    DATA_VERSION = 1,
+    PARTITIONS_MAX = 1000000 /* default limit on partition numbers */
+};
+
+/* ---- writing ------------------------------------------------------------------------------- */
+
+/* Reserve a 32-bit length, which block_end fills in. @return the position after the length */
+static size_t block_begin(struct buffer *out)
+{
+    buffer_put32(out, 0);
+    return out->len;
+}
+
+static void block_end(struct buffer *out, size_t from)
+{
+    if (!out->failed) {
+        store_be32(out->data + from - 4, (uint32_t)(out->len - from));
+    }
+}
+
+static int append_record(struct sti_batch_builder *builder, struct buffer *key,
+                         struct buffer *value, int64_t now_ms, struct sti_err *err)
+{
+    int rc = key->failed || value->failed
+                 ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory")
+                 : sti_batch_builder_append(builder, now_ms, key->data, key->len, value->data,
+                                            value->len, NULL, 0, err);
+    free(key->data);
+    free(value->data);
+    return rc;
+}
+
+static void put_tag(struct buffer *out, uint32_t tag, const void *data, size_t len)
+{
+    buffer_put_uvarint(out, tag);
+    buffer_put_uvarint(out, len);
+    buffer_put(out, data, len);
+}
+
+static void put_offset_tags(struct buffer *out, const struct grp_group *group,
+                            const struct sti_group_row *row, const struct grp_charge *txn)
+{
+    const struct grp_topic *topic = group == NULL ? NULL : grp_find_topic(group, row->topic);
+    const char *owner = topic == NULL ? "" : grp_owner(&topic->charge), *other = owner;
+    if (txn != NULL) {
+        other = grp_owner(txn);
+    } else if (topic != NULL && row->partition < topic->count && grp_metadata_len(row) > 0) {
+        other = grp_owner(&topic->partitions[row->partition].charge);
+    }
+    bool differs = strcmp(owner, other) != 0;
+    buffer_put_uvarint(out, differs ? 3 : 2);
+    put_tag(out, TAG_TOPIC_ID, row->topic_id, sizeof row->topic_id);
+    put_tag(out, TAG_TOPIC_OWNER, owner, strlen(owner));
+    if (differs) {
+        put_tag(out, TAG_METADATA_OWNER, other, strlen(other));
+    }
+}
+
+int grp_write_offset(struct sti_batch_builder *builder, const char *name,
+                     const struct grp_group *group, const struct sti_group_row *row,
+                     const struct grp_charge *txn, int64_t now_ms, struct sti_err *err)
+{
+    struct buffer key = {.len = 0}, value = {.len = 0};
+    buffer_put16(&key, KEY_OFFSET);
+    put_text(&key, name);
+    put_text(&key, row->topic);
+    buffer_put32(&key, (uint32_t)row->partition);
+    if (row->offset >= 0) {
+        buffer_put16(&value, OFFSET_VERSION);
+        buffer_put64(&value, (uint64_t)row->offset);
+        buffer_put32(&value, (uint32_t)row->last_epoch);
+        buffer_put_uvarint(&value, grp_metadata_len(row) + 1);
+        buffer_put(&value, row->metadata, grp_metadata_len(row));
+        buffer_put64(&value, (uint64_t)now_ms);
+        put_offset_tags(&value, group, row, txn);
+    }
+    return append_record(builder, &key, &value, now_ms, err);
+}
+
+static void put_subscription(struct buffer *out, const struct grp_subscription *subscription,
+                             const struct grp_charge *charge)
+{
+    size_t from = block_begin(out);
+    buffer_put16(out, 0);
+    buffer_put32(out, subscription->topic_count);
+    for (uint32_t i = 0; i < subscription->topic_count; i++) {
+        put_text(out, subscription->topics[i]);
+    }
+    size_t data = block_begin(out);
+    buffer_put64(out, subscription->since_index);
+    put_text(out, grp_owner(charge));
+    block_end(out, data);
+    block_end(out, from);
+}
+
+/* The assigned partitions of a group, sorted by member, topic and number. Those of the member with
+ * index m are rows[first[m]] to rows[first[m + 1] - 1]. */
+struct holdings {
+    uint32_t *first;
+    struct holding {
+        const struct grp_topic *topic;
+        int32_t partition;
+    } * rows;
+};
+
+/* Sort the partitions by counting. The caller frees both arrays. @return false if out of memory */
+static bool holdings_init(struct holdings *h, const struct grp_group *group)
+{
+    h->rows = NULL;
+    h->first = calloc(group->member_count + 2u, sizeof *h->first);
+    if (h->first == NULL) {
+        return false;
+    }
+    for (uint32_t t = 0; t < group->topic_count; t++) {
+        for (int32_t i = 0; i < group->topics[t]->count; i++) {
+            const struct grp_member *member = group->topics[t]->partitions[i].assignee;
+            if (member != NULL) {
+                h->first[member->index + 2]++;
+            }
+        }
+    }
+    for (uint32_t m = 0; m < group->member_count; m++) {
+        h->first[m + 2] += h->first[m + 1];
+    }
+    h->rows = calloc(h->first[group->member_count + 1] + 1u, sizeof *h->rows);
+    for (uint32_t t = 0; h->rows != NULL && t < group->topic_count; t++) {
+        for (int32_t i = 0; i < group->topics[t]->count; i++) {
+            const struct grp_member *member = group->topics[t]->partitions[i].assignee;
+            if (member != NULL) {
+                h->rows[h->first[member->index + 1]++] = (struct holding){group->topics[t], i};
+            }
+        }
+    }
+    return h->rows != NULL;
+}
+
+static void put_assignment(struct buffer *out, const struct holdings *h,
+                           const struct grp_member *member)
+{
+    const struct holding *rows = h->rows + h->first[member->index];
+    uint32_t count = h->first[member->index + 1] - h->first[member->index], topics = 0;
+    size_t from = block_begin(out);
+    for (uint32_t i = 0; i < count; i++) {
+        topics += i == 0 || rows[i].topic != rows[i - 1].topic;
+    }
+    buffer_put16(out, 0);
+    buffer_put32(out, topics);
+    for (uint32_t i = 0, end = 0; i < count; i++) {
+        if (i == end) {
+            while (end < count && rows[end].topic == rows[i].topic) {
+                end++;
+            }
+            put_text(out, rows[i].topic->name);
+            buffer_put32(out, end - i);
+        }
+        buffer_put32(out, (uint32_t)rows[i].partition);
+    }
+    size_t data = block_begin(out);
+    buffer_put16(out, DATA_VERSION);
+    buffer_put32(out, (uint32_t)member->epoch);
+    for (uint32_t i = 0; i < count; i++) {
+        const struct grp_partition *p = &rows[i].topic->partitions[rows[i].partition];
+        if (i == 0 || rows[i].topic != rows[i - 1].topic) {
+            buffer_put(out, rows[i].topic->id, sizeof rows[i].topic->id);
+        }
+        buffer_put32(out, (uint32_t)p->assign_epoch);
+        buffer_put32(out, (uint32_t)p->revoke_epoch);
+    }
+    block_end(out, data);
+    block_end(out, from);
+}
+
+static void put_past(struct buffer *out, const struct grp_group *group)
+{
+    buffer_put32(out, grp_past_count(group));
+    for (const struct grp_subscription *s = group->subscriptions; grp_is_past(s); s = s->next) {
+        put_subscription(out, s, &s->charge);
+    }
+}
+
+/* Appends the records of one group. After an error it appends nothing more. */
+struct writing {
+    struct sti_batch_builder *builder;
+    const struct grp_group *group;
+    int64_t now_ms;
+    struct buffer value; /* of the next record; empty: a tombstone */
+    int rc;
+    struct sti_err *err;
+};
+
+/* Append a record with w->value, and empty that. @param member  NULL for the group's own keys */
+static void write_part(struct writing *w, uint16_t kind, const struct grp_member *member)
+{
+    struct buffer key = {.len = 0};
+    if (w->rc == STI_OK) {
+        buffer_put16(&key, kind);
+        put_text(&key, w->group->name);
+        if (member != NULL) {
+            put_text(&key, member->instance_id);
+            put_text(&key, member->instance_id[0] == '\0' ? member->id : "");
+        }
+        w->rc = append_record(w->builder, &key, &w->value, w->now_ms, w->err);
+    } else {
+        free(w->value.data);
+    }
+    w->value = (struct buffer){.len = 0};
+}
+
+static void write_removed(struct writing *w)
+{
+    for (const struct grp_member *m = w->group->removed; m != NULL; m = m->next_removed) {
+        write_part(w, KEY_MEMBER, m);
+        write_part(w, KEY_ASSIGNED, m);
+    }
+}
+
+int grp_write_tombstone(struct sti_batch_builder *builder, const struct grp_group *group,
+                        int64_t now_ms, struct sti_err *err)
+{
+    struct writing w = {.builder = builder, .group = group, .now_ms = now_ms, .err = err};
+    if (group->split) {
+        write_removed(&w);
+        write_part(&w, KEY_PAST, NULL);
+    }
+    write_part(&w, KEY_GROUP, NULL);
+    return w.rc;
+}
+
+static void write_header(struct writing *w)
+{
+    const struct grp_group *group = w->group;
+    struct buffer *value = &w->value;
+    buffer_put16(value, GROUP_VERSION);
+    if (group->classic != NULL) {
+        grp_classic_encode(value, group);
+        write_part(w, KEY_GROUP, NULL);
+        return;
+    }
+    put_text(value, GRP_SERVER_TYPE);
+    buffer_put32(value, (uint32_t)group->epoch);
+    put_text(value, NULL);
+    put_text(value, NULL);
+    buffer_put64(value, (uint64_t)group->active_ms);
+    buffer_put32(value, 0); /* members and past subscriptions have their own records */
+    buffer_put32(value, 0);
+    put_text(value, grp_owner(&group->charge));
+    buffer_put8(value, 1); /* split */
+    write_part(w, KEY_GROUP, NULL);
+}
+
+/* Append those records of a member that have changed. */
+static void write_member(struct writing *w, const struct holdings *h,
+                         const struct grp_member *member)
+{
+    int32_t stored = w->group->stored_epoch;
+    if (member->join_epoch > stored) {
+        buffer_put16(&w->value, PART_VERSION);
+        put_text(&w->value, member->id);
+        put_text(&w->value, member->client_id);
+        put_text(&w->value, member->host);
+        put_subscription(&w->value, member->subscription, &member->charge);
+        if (member->kafka) {
+            buffer_put8(&w->value, member->paused);
+            buffer_put8(&w->value, (uint8_t)member->assignor);
+            put_text(&w->value, member->rack);
+        }
+        write_part(w, KEY_MEMBER, member);
+    }
+    if (member->join_epoch > stored || member->epoch > stored || member->release_epoch > stored) {
+        buffer_put16(&w->value, PART_VERSION);
+        buffer_put32(&w->value, member->rebalance_ms);
+        buffer_put32(&w->value, member->session_ms);
+        put_assignment(&w->value, h, member);
+        if (member->dropped != 0) {
+            buffer_put64(&w->value, member->dropped);
+            buffer_put32(&w->value, (uint32_t)member->dropped_epoch);
+        }
+        write_part(w, KEY_ASSIGNED, member);
+    }
+}
+
+/* Have all parts written if the group is new, or was loaded from a single record. */
+static void split(struct grp_group *group)
+{
+    for (uint32_t i = 0; group->kind == GRP_SERVER_DRIVEN && i < group->member_count; i++) {
+        group->members[i]->join_epoch = group->epoch;
+    }
+    group->past_epoch = group->epoch;
+    group->split = true;
+}
+
+int grp_write_group(struct sti_batch_builder *builder, struct grp_group *group, int64_t now_ms,
+                    struct sti_err *err)
+{
+    struct writing w = {.builder = builder, .group = group, .now_ms = now_ms, .err = err};
+    struct holdings h;
+    if (!holdings_init(&h, group)) {
+        free(h.first);
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+    if (!group->split) {
+        STI_ASSERT(group->epoch > group->stored_epoch);
+        split(group);
+    }
+    write_header(&w);
+    write_removed(&w); /* first, because a static member may be back under the same key */
+    for (uint32_t i = 0; group->kind == GRP_SERVER_DRIVEN && i < group->member_count; i++) {
+        write_member(&w, &h, group->members[i]);
+    }
+    if (group->past_epoch > group->stored_epoch) {
+        buffer_put16(&w.value, PART_VERSION);
+        put_past(&w.value, group);
+        write_part(&w, KEY_PAST, NULL);
+    }
+    free(h.first);
+    free(h.rows);
+    return w.rc;
+}
+
+/* ---- reading ------------------------------------------------------------------------------- */
+
+/* Read an unsigned varint that must fit into 32 bits. */
+static uint32_t get_varint(struct cursor *in)
+{
+    uint64_t value = cursor_get_uvarint(in);
+    if (value > UINT32_MAX) {
+        in->failed = true;
+        return 0;
+    }
+    return (uint32_t)value;
+}
+
+static bool is_partition(const struct grp_table *table, int32_t i)
+{
+    return i >= 0 && i < (table->partitions_max == 0 ? PARTITIONS_MAX : table->partitions_max);
+}
+
+enum {
+    TRIM_PARTITIONS = 8192, /* a load adds at least this many partitions between two trims */
+    TOPIC_PARTITIONS = 4    /* a topic or a group counts like this many */
+};
+
+static size_t size_of(const struct grp_topic *topic)
+{
+    return (size_t)topic->count + topic->sparse_count;
+}
+
+/* True if only offsets that are deleted now have created the group. */
+static bool is_left_over(const struct grp_group *group)
+{
+    return group->topic_count == 0 && group->member_count == 0 && group->epoch == 0 &&
+           !group->split && group->classic == NULL && group->subscriptions == NULL &&
+           list_is_empty(&group->txn_commits);
+}
+
+/* Free the topics and groups that later records have emptied. Otherwise a load would hold all that
+ * were ever in the log. The result is the same as that of a compacted log. */
+static void trim(struct grp_table *table)
+{
+    table->added = table->kept = 0;
+    LIST_FOR_EACH_SAFE (group, &table->all, struct grp_group, node) {
+        grp_topics_trim(group);
+        table->kept += TOPIC_PARTITIONS;
+        for (uint32_t t = 0; t < group->topic_count; t++) {
+            table->kept += TOPIC_PARTITIONS + size_of(group->topics[t]);
+        }
+        if (is_left_over(group)) {
+            grp_drop(table, group);
+        }
+    }
+}
+
+/* Find or create a topic with at least `count` partitions. A topic with another id is replaced. */
+static struct grp_topic *topic_of(struct grp_table *table, struct grp_group *group,
+                                  const char *name, const uint8_t id[16], int32_t count,
+                                  struct pool_account *payer)
+{
+    static const uint8_t any[16];
+    struct grp_topic *topic = grp_find_topic(group, name);
+    if (topic != NULL && memcmp(id, any, sizeof any) != 0 &&
+        memcmp(topic->id, id, sizeof topic->id) != 0) {
+        if (memcmp(topic->id, any, sizeof any) == 0) {
+            memcpy(topic->id, id, sizeof topic->id);
+        } else {
+            grp_topic_drop(group, topic);
+            topic = NULL;
+        }
+    }
+    table->added +=
+        (size_t)(topic == NULL ? TOPIC_PARTITIONS + count : MAX(count - topic->count, 0));
+    return grp_topic_put(group, name, id, count, payer);
+}
+
+/* The tagged fields of an offset. */
+struct offset_tags {
+    uint8_t id[16];
+    char topic_owner[GRP_NAME_MAX + 1], metadata_owner[GRP_NAME_MAX + 1];
+};
+
+static void get_offset_tags(struct cursor *in, struct offset_tags *tags)
+{
+    for (uint32_t left = get_varint(in); left > 0 && !in->failed; left--) {
+        uint32_t tag = get_varint(in), size = get_varint(in);
+        if (tag == TAG_TOPIC_OWNER || tag == TAG_METADATA_OWNER) {
+            get_text(in, size, tag == TAG_TOPIC_OWNER ? tags->topic_owner : tags->metadata_owner,
+                     sizeof tags->topic_owner);
+            continue;
+        }
+        const uint8_t *at = cursor_get_bytes(in, size);
+        if (at != NULL && tag == TAG_TOPIC_ID && size == sizeof tags->id) {
+            memcpy(tags->id, at, sizeof tags->id);
+        }
+    }
+}
+
+/* Find or create the group, the topic and the partition of an offset, and charge the topic to its
+ * owner. @return NULL if memory has run out */
+static struct grp_topic *offset_topic(struct grp_table *table, const char *name,
+                                      const char *topic_name, int32_t index,
+                                      const struct offset_tags *tags)
+{
+    struct pool_account *payer = account_of(table, tags->topic_owner);
+    struct grp_group *group = grp_get(table, name, payer);
+    struct grp_topic *topic =
+        group == NULL ? NULL : topic_of(table, group, topic_name, tags->id, 0, payer);
+    if (topic != NULL) {
+        grp_charge_set(&topic->charge, payer, topic->charge.bytes);
+    }
+    pool_close(payer);
+    if (topic != NULL && grp_partition_of(topic, index) == NULL) {
+        size_t before = size_of(topic);
+        if (grp_partition_add(topic, index) == NULL) {
+            return NULL;
+        }
+        table->added += size_of(topic) - before;
+    }
+    return topic;
+}
+
+/* @param at  the offset of the record in the log
+ * @param txn  out, for a record that takes effect later; else NULL */
+static int read_offset(struct grp_table *table, const char *name, struct cursor *key,
+                       struct cursor *value, int64_t at, struct grp_txn_offset *txn,
+                       struct sti_err *err)
+{
+    char topic_name[GRP_NAME_MAX + 1];
+    struct offset_tags tags = {.id = {0}};
+    get_name(key, topic_name);
+    int32_t i = (int32_t)cursor_get32(key);
+    bool gone = value->at == NULL;
+    int64_t version = gone ? 0 : (int16_t)cursor_get16(value);
+    if (version > OFFSET_VERSION) {
+        return sti_err_set(err, STI_E_UNSUPPORTED, "an offset of version %lld", (long long)version);
+    }
+    int64_t offset = gone ? -1 : (int64_t)cursor_get64(value);
+    int32_t last_epoch = version >= 3 ? (int32_t)cursor_get32(value) : -1;
+    int64_t len = gone           ? 0
+                  : version >= 4 ? (int64_t)get_varint(value) - 1
+                                 : (int16_t)cursor_get16(value);
+    const uint8_t *metadata = len <= 0 ? NULL : cursor_get_bytes(value, (size_t)len);
+    int64_t commit_ms = gone ? 0 : (int64_t)cursor_get64(value);
+    if (version >= 4) {
+        get_offset_tags(value, &tags);
+    }
+    if (key->failed || (value->failed && !gone) || !is_partition(table, i) || offset < -1 ||
+        len > INT16_MAX) {
+        return malformed(err, "an offset");
+    }
+    struct grp_topic *topic = gone ? NULL : offset_topic(table, name, topic_name, i, &tags);
+    struct grp_group *group = grp_find(table, name);
+    if (gone && group != NULL) {
+        topic = grp_find_topic(group, topic_name);
+    }
+    struct grp_partition *p = topic == NULL ? NULL : grp_partition_of(topic, i);
+    if (group == NULL || p == NULL) {
+        return gone ? STI_OK : sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+    struct pool_account *other =
+        tags.metadata_owner[0] == '\0' ? NULL : account_of(table, tags.metadata_owner);
+    struct pool_account *payer = other == NULL ? topic->charge.account : other;
+    struct sti_group_row row = {.partition = i,
+                                .topic = topic->name,
+                                .offset = offset,
+                                .last_epoch = last_epoch,
+                                .metadata = (const char *)metadata,
+                                .metadata_len = metadata == NULL ? 0 : (uint32_t)len};
+    if (txn == NULL) {
+        grp_set_offset(p, &row, at);
+        grp_charge_metadata(p, payer);
+    } else {
+        if (metadata != NULL) { /* until no commit is pending */
+            size_t cost = grp_metadata_cost(row.metadata_len);
+            grp_charge_set(&p->charge, payer, MAX(cost, p->charge.bytes));
+        }
+        memcpy(row.topic_id, topic->id, sizeof row.topic_id);
+        *txn = (struct grp_txn_offset){.group = group, .row = row};
+        (void)snprintf(txn->owner, sizeof txn->owner, "%s",
+                       other == NULL ? tags.topic_owner : tags.metadata_owner);
+    }
+    pool_close(other);
+    topic->used_ms = MAX(topic->used_ms, commit_ms);
+    group->active_ms = MAX(group->active_ms, commit_ms);
+    return STI_OK;
+}
+
+/* Release what the last record of a member has assigned to it. grp_release_all would visit all
+ * partitions of the group for each record. */
+static void release_loaded(struct grp_group *group, struct grp_member *member)
+{
+    char name[GRP_NAME_MAX + 1];
+    struct cursor in = cursor_of_bytes(member->loaded, member->loaded_len);
+    for (int64_t t = (int32_t)cursor_get32(&in); t > 0 && !in.failed; t--) {
+        get_name(&in, name);
+        const struct grp_topic *topic = grp_find_topic(group, name);
+        for (int64_t left = (int32_t)cursor_get32(&in); left > 0 && !in.failed; left--) {
+            uint32_t i = cursor_get32(&in);
+            if (topic != NULL && i < (uint32_t)topic->count &&
+                topic->partitions[i].assignee == member) {
+                topic->partitions[i].target = NULL;
+                grp_release(group, &topic->partitions[i]);
+            }
+        }
+    }
+    grp_free_loaded(member);
+}
+
+static void remove_member(struct grp_group *group, struct grp_member *member)
+{
+    release_loaded(group, member);
+    grp_remove_released(group, member);
+}
+
+/* Read the assignment of a member: its partitions, and their epochs from the user data. */
+static int read_assignment(struct grp_table *table, struct grp_group *group,
+                           struct grp_member *member, struct cursor in, struct sti_err *err)
+{
+    char name[GRP_NAME_MAX + 1];
+    (void)cursor_get16(&in);
+    struct cursor topics = in;
+    int64_t count = (int32_t)cursor_get32(&in);
+    for (int64_t t = 0; t < count && !in.failed; t++) { /* skip to the user data */
+        get_name(&in, name);
+        int64_t partitions = (int32_t)cursor_get32(&in);
+        (void)cursor_get_bytes(&in, partitions < 0 ? SIZE_MAX : (size_t)partitions * 4);
+    }
+    size_t len = topics.left - in.left;
+    struct cursor data = get_block(&in);
+    if ((int16_t)cursor_get16(&data) != DATA_VERSION) {
+        return malformed(err, "an assignment");
+    }
+    member->loaded = malloc(len);
+    if (member->loaded == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+    memcpy(member->loaded, topics.at, len);
+    member->loaded_len = len;
+    member->epoch = member->notified_epoch = (int32_t)cursor_get32(&data);
+    count = (int32_t)cursor_get32(&topics);
+    for (int64_t t = 0; t < count && !data.failed; t++) {
+        get_name(&topics, name);
+        const uint8_t *id = cursor_get_bytes(&data, 16);
+        struct grp_topic *topic = NULL;
+        for (int64_t left = (int32_t)cursor_get32(&topics);
+             left > 0 && !topics.failed && id != NULL; left--) {
+            int32_t i = (int32_t)cursor_get32(&topics);
+            int32_t since = (int32_t)cursor_get32(&data), taken = (int32_t)cursor_get32(&data);
+            if (!is_partition(table, i) || data.failed) {
+                return malformed(err, "an assignment");
+            }
+            if (topic == NULL || i >= topic->count) {
+                topic = topic_of(table, group, name, id, i + 1, member->charge.account);
+            }
+            if (topic == NULL) {
+                return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+            }
+            struct grp_partition *p = &topic->partitions[i];
+            if (p->assignee != NULL && member->embedded) {
+                return malformed(err, "two members read the same partition");
+            }
+            if (p->assignee != NULL) {
+                grp_release(group, p);
+            }
+            p->assignee = member;
+            p->target = taken == 0 ? member : NULL;
+            p->assign_epoch = since;
+            p->revoke_epoch = taken;
+            member->revoking += taken != 0;
+        }
+    }
+    return topics.failed || data.failed ? malformed(err, "an assignment") : STI_OK;
+}
+
+/* Read the subscription of a member, or a past subscription if `member` is NULL. */
+static int read_subscription(const struct grp_table *table, struct grp_group *group,
+                             struct grp_member *member, struct cursor in, struct sti_err *err)
+{
+    char name[GRP_ENTRY_SIZE];
+    (void)cursor_get16(&in);
+    int64_t count = (int32_t)cursor_get32(&in);
+    if (in.failed || count < 0 || (uint64_t)count > in.left) {
+        return malformed(err, "a subscription");
+    }
+    char **topics = calloc((size_t)count + 1, sizeof(*topics));
+    bool ok = topics != NULL;
+    for (int64_t i = 0; ok && i < count; i++) {
+        get_text(&in, (int16_t)cursor_get16(&in), name, sizeof name);
+        ok = (topics[i] = strdup(name)) != NULL;
+    }
+    struct cursor data = get_block(&in);
+    uint64_t since_index = cursor_get64(&data);
+    struct pool_account *payer = get_owner(table, &data);
+    struct grp_subscription *subscription =
+        ok && !in.failed
+            ? grp_subscribe(group, member, (const char *const *)topics, (uint32_t)count, payer)
+            : NULL;
+    pool_close(payer);
+    if (subscription != NULL && subscription->since_index == 0) {
+        subscription->since_index = since_index;
+    }
+    for (int64_t i = 0; topics != NULL && i < count; i++) {
+        free(topics[i]);
+    }
+    free(topics);
+    return in.failed              ? malformed(err, "a subscription")
+           : subscription == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory")
+                                  : STI_OK;
+}
+
+static int read_member(struct grp_table *table, struct grp_group *group, struct cursor *in,
+                       struct sti_err *err)
+{
+    char id[GRP_NAME_MAX + 1], instance_id[GRP_NAME_MAX + 1], client_id[GRP_NAME_MAX + 1],
+        host[GRP_NAME_MAX + 1];
+    get_name(in, id);
+    get_name(in, instance_id);
+    get_name(in, client_id);
+    get_name(in, host);
+    int64_t rebalance_ms = (int32_t)cursor_get32(in), session_ms = (int32_t)cursor_get32(in);
+    struct cursor subscription = get_block(in), assignment = get_block(in);
+    if (in->failed || id[0] == '\0' || rebalance_ms < 0 || session_ms < 0 ||
+        grp_find_member(group, id) != NULL) {
+        return malformed(err, "a member");
+    }
+    struct grp_member *member = grp_add_member(group, id, instance_id, client_id, host);
+    if (member == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+    member->rebalance_ms = (uint32_t)rebalance_ms;
+    member->session_ms = (uint32_t)session_ms;
+    member->embedded = true;
+    int rc = read_subscription(table, group, member, subscription, err);
+    return rc == STI_OK ? read_assignment(table, group, member, assignment, err) : rc;
+}
+
+/* Forget the past subscriptions. */
+static void past_clear(struct grp_group *group)
+{
+    for (struct grp_subscription *s = group->subscriptions; grp_is_past(s); s = s->next) {
+        s->since_index = 0;
+    }
+    grp_subscriptions_trim(group);
+}
+
+static int read_past(const struct grp_table *table, struct grp_group *group, struct cursor *in,
+                     struct sti_err *err)
+{
+    int rc = STI_OK;
+    for (int64_t left = (int32_t)cursor_get32(in); rc == STI_OK && left > 0; left--) {
+        rc = read_subscription(table, group, NULL, get_block(in), err);
+    }
+    grp_subscriptions_trim(group);
+    return rc;
+}
+
+/* Finish a record of a group or of a part: what was read is stored in `epoch`. */
+static void set_loaded(struct grp_group *group, int32_t epoch)
+{
+    grp_set_stored(group, INT32_MAX);
+    group->epoch = group->stored_epoch = epoch;
+    group->past_epoch = 0;
+}
+
+/* True if the rest of a group's value, from its past subscriptions on, says that it is split. */
+static bool is_split(struct cursor in)
+{
+    char owner[GRP_NAME_MAX + 1];
+    bool has_past = cursor_get32(&in) != 0;
+    get_name(&in, owner);
+    const uint8_t *split = cursor_get_bytes(&in, 1);
+    return !has_past && !in.failed && split != NULL && *split == 1;
+}
+
+/* Remove all members, and make the group server-driven. */
+static void group_reset(struct grp_group *group)
+{
+    while (group->member_count > 0) {
+        remove_member(group, group->members[group->member_count - 1]);
+    }
+    grp_classic_end(group);
+    group->moving = 0;
+}
+
+static int read_classic(const struct grp_table *table, struct grp_group *group,
+                        const char *protocol_type, struct cursor *value, struct sti_err *err)
+{
+    int32_t epoch = group->epoch;
+    group_reset(group);
+    group->split = true; /* past subscriptions keep their own record */
+    int rc = grp_classic_decode(table, group, protocol_type, value, &epoch, err);
+    if (rc != STI_OK) {
+        group_reset(group);
+    }
+    set_loaded(group, epoch);
+    return rc;
+}
+
+static int read_server_driven(struct grp_table *table, struct grp_group *group,
+                              struct cursor *value, struct sti_err *err)
+{
+    char ignored[GRP_NAME_MAX + 1];
+    if (group->classic != NULL) {
+        group_reset(group);
+    }
+    int32_t epoch = (int32_t)cursor_get32(value);
+    get_name(value, ignored);
+    get_name(value, ignored);
+    int64_t active_ms = (int64_t)cursor_get64(value), count = (int32_t)cursor_get32(value);
+    bool was_split = group->split;
+    group->split = count == 0 && is_split(*value);
+    for (uint32_t i = group->member_count; i > 0 && !(was_split && group->split); i--) {
+        if (!group->split || group->members[i - 1]->embedded) {
+            remove_member(group, group->members[i - 1]);
+        }
+    }
+    if (!group->split) {
+        past_clear(group); /* the record lists all subscriptions to keep */
+    }
+    int rc = value->failed || epoch < 0 || count < 0 ? malformed(err, "a group") : STI_OK;
+    for (int64_t i = 0; rc == STI_OK && i < count; i++) {
+        rc = read_member(table, group, value, err);
+    }
+    if (rc == STI_OK) {
+        rc = read_past(table, group, value, err);
+    }
+    if (rc == STI_OK) {
+        struct pool_account *payer = get_owner(table, value);
+        grp_charge_set(&group->charge, payer, group->charge.bytes);
+        pool_close(payer);
+    }
+    while (rc != STI_OK && group->member_count > 0) { /* the members must join again */
+        remove_member(group, group->members[0]);
+    }
+    set_loaded(group, rc == STI_OK || epoch > group->epoch ? epoch : group->epoch);
+    group->active_ms = MAX(group->active_ms, active_ms);
+    return rc;
+}
+
+/* Read the end of a member's record, which only Kafka members have. */
+static void read_kafka_member(struct grp_member *member, struct cursor *value)
+{
+    char rack[GRP_NAME_MAX + 1];
+    member->kafka = value->left > 0;
+    const uint8_t *flags = cursor_get_bytes(value, 2);
+    member->paused = flags != NULL && flags[0] != 0;
+    member->assignor = flags != NULL && flags[1] < GRP_ASSIGNORS ? (enum grp_assignor)flags[1]
+                                                                 : GRP_ASSIGNOR_DEFAULT;
+    get_name(value, rack);
+    grp_set_rack(member, rack);
+}
+
+static int read_group(struct grp_table *table, const char *name, struct cursor *value,
+                      struct sti_err *err)
+{
+    char protocol[GRP_NAME_MAX + 1];
+    struct grp_group *group = grp_find(table, name);
+    if (value->at == NULL) {
+        if (group != NULL) {
+            grp_drop(table, group);
+        }
+        return STI_OK;
+    }
+    int64_t version = (int16_t)cursor_get16(value);
+    get_name(value, protocol);
+    if (version != GROUP_VERSION) {
+        return sti_err_set(err, STI_E_UNSUPPORTED, "a group of version %lld", (long long)version);
+    }
+    if (value->failed) {
+        return malformed(err, "a group");
+    }
+    struct pool_account *nobody = account_of(table, "");
+    group = grp_get(table, name, nobody);
+    pool_close(nobody);
+    if (group == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+    return strcmp(protocol, GRP_SERVER_TYPE) == 0
+               ? read_server_driven(table, group, value, err)
+               : read_classic(table, group, protocol, value, err);
+}
+
+/* Read the own record of a member. @param member  the member with that key, or NULL */
+static int read_split_member(const struct grp_table *table, struct grp_group *group,
+                             struct grp_member *member, const char *instance_id,
+                             struct cursor *value, struct sti_err *err)
+{
+    char id[GRP_NAME_MAX + 1], client_id[GRP_NAME_MAX + 1], host[GRP_NAME_MAX + 1];
+    get_name(value, id);
+    get_name(value, client_id);
+    get_name(value, host);
+    struct cursor subscription = get_block(value);
+    const struct grp_member *same = grp_find_member(group, id);
+    if (value->failed || id[0] == '\0' || (same != NULL && same != member)) {
+        return malformed(err, "a member");
+    }
+    if (member == NULL) {
+        member = grp_add_member(group, id, instance_id, client_id, host);
+    } else if (!grp_rename_member(group, member, id, client_id, host)) {
+        member = NULL;
+    }
+    if (member == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+    member->embedded = false;
+    read_kafka_member(member, value);
+    int rc = read_subscription(table, group, member, subscription, err);
+    if (rc != STI_OK) {
+        remove_member(group, member);
+    }
+    return rc;
+}
+
+static int read_assigned(struct grp_table *table, struct grp_group *group,
+                         struct grp_member *member, struct cursor *value, struct sti_err *err)
+{
+    int64_t rebalance_ms = (int32_t)cursor_get32(value), session_ms = (int32_t)cursor_get32(value);
+    struct cursor assignment = get_block(value);
+    bool has_dropped = value->left > 0;
+    release_loaded(group, member);
+    member->dropped = has_dropped ? cursor_get64(value) : 0;
+    member->dropped_epoch = has_dropped ? (int32_t)cursor_get32(value) : 0;
+    member->rebalance_ms = (uint32_t)rebalance_ms;
+    member->session_ms = (uint32_t)session_ms;
+    int rc = value->failed || rebalance_ms < 0 || session_ms < 0
+                 ? malformed(err, "an assignment")
+                 : read_assignment(table, group, member, assignment, err);
+    member->release_epoch = 0;
+    if (rc != STI_OK) {
+        remove_member(group, member);
+    }
+    return rc;
+}
+
+/* Read a record of a member, of its assignment, or of the past subscriptions. */
+static int read_part(struct grp_table *table, const char *name, int64_t kind, struct cursor *key,
+                     struct cursor *value, struct sti_err *err)
+{
+    char instance_id[GRP_NAME_MAX + 1] = "", id[GRP_NAME_MAX + 1] = "";
+    bool gone = value->at == NULL;
+    if (kind != KEY_PAST) {
+        get_name(key, instance_id);
+        get_name(key, id);
+    }
+    if (key->failed) {
+        return malformed(err, "its key");
+    }
+    if (!gone && cursor_get16(value) != PART_VERSION) {
+        return sti_err_set(err, STI_E_UNSUPPORTED, "a part of a group in a newer version");
+    }
+    /* After a compaction, the record of the group and its owner may come later. */
+    bool creates = !gone && kind != KEY_ASSIGNED;
+    struct grp_group *group = creates ? grp_get(table, name, NULL) : grp_find(table, name);
+    if (group == NULL) {
+        return creates ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory") : STI_OK;
+    }
+    if (group->classic != NULL && kind != KEY_PAST) {
+        if (!creates) {
+            return STI_OK; /* it is about a member from the time before the group became classic */
+        }
+        group_reset(group);
+    }
+    struct grp_member *member =
+        id[0] == '\0' ? grp_find_instance(group, instance_id) : grp_find_member(group, id);
+    int32_t epoch = group->epoch;
+    int rc = STI_OK;
+    if (kind == KEY_PAST) {
+        past_clear(group);
+        rc = gone ? STI_OK : read_past(table, group, value, err);
+    } else if (kind == KEY_MEMBER && !gone) {
+        rc = read_split_member(table, group, member, instance_id, value, err);
+    } else if (member != NULL && gone) {
+        remove_member(group, member);
+    } else if (member != NULL) {
+        rc = read_assigned(table, group, member, value, err);
+    }
+    set_loaded(group, epoch);
+    return rc;
+}
+
+/* @param txn  as with read_offset */
+static int read_any(struct grp_table *table, const struct sti_record *record,
+                    struct grp_txn_offset *txn, struct sti_err *err)
+{
+    char name[GRP_NAME_MAX + 1];
+    struct cursor key = cursor_of_bytes(record->key, record->key_len);
+    struct cursor value = cursor_of_bytes(record->value, record->value_len);
+    if (record->key == NULL) {
+        return sti_err_set(err, STI_E_UNSUPPORTED, "a record without a key");
+    }
+    int64_t version = (int16_t)cursor_get16(&key);
+    get_name(&key, name);
+    bool is_part = version >= KEY_MEMBER && version <= KEY_PAST;
+    if ((!is_part && (version < 0 || version > KEY_GROUP)) ||
+        (txn != NULL && version > KEY_OFFSET)) {
+        return sti_err_set(err, STI_E_UNSUPPORTED, "a record with a key of version %lld",
+                           (long long)version);
+    }
+    if (key.failed || name[0] == '\0') {
+        return malformed(err, "its key");
+    }
+    if (table->added >= MAX(table->kept / 8, (size_t)TRIM_PARTITIONS)) {
+        trim(table);
+    }
+    if (is_part) {
+        return read_part(table, name, version, &key, &value, err);
+    }
+    return version == KEY_GROUP ? read_group(table, name, &value, err)
+                                : read_offset(table, name, &key, &value, record->offset, txn, err);
+}
+
+int grp_read_record(struct grp_table *table, const struct sti_record *record, struct sti_err *err)
+{
+    return read_any(table, record, NULL, err);
+}
+
+int grp_read_txn_offset(struct grp_table *table, const struct sti_record *record,
+                        struct grp_txn_offset *out, struct sti_err *err)
+{
+    out->group = NULL;
+    return read_any(table, record, out, err);
+}
+
+int grp_read_end(struct grp_table *table, struct sti_err *err)
+{
+    trim(table);
+    GRP_FOR_EACH (group, table) {
+        for (uint32_t t = 0; t < group->topic_count; t++) {
+            if (!grp_topic_fill(group->topics[t])) {
+                return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+            }
+        }
+    }
+    return STI_OK;
+}

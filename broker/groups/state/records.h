@@ -1,0 +1,101 @@
+/* records.h -- the records of the topic __consumer_offsets, in Kafka's layout.
+ *
+ * All integers are big-endian; str is a length of 16 bits and the bytes.
+ *
+ *     offset   key    int16 1, str group, str topic, int32 partition
+ *              value  int16 4, int64 offset, int32 leader epoch, compact string metadata,
+ *                     int64 commit time (ms), tagged fields 0: topic id, 100: owner of the topic,
+ *                     101: owner of the metadata or of a commit in a transaction, if that is
+ *                     another one
+ *     group    key    int16 2, str group
+ *              value  int16 3, str "streamit", int32 epoch, null, null, int64 time (ms), members,
+ *                     int32 count, past subscriptions (Kafka's tools stop before them),
+ *                     str owner, int8 split
+ *     member          str id, str instance id or null, str client id, str host,
+ *                     int32 rebalance timeout, int32 session timeout, subscription, assignment
+ *
+ * A group is written *split*: its record has no members and no past subscriptions.
+ * These have their own records, and only those that have changed are written:
+ *
+ *     member   key    int16 1000, str group, str instance id, str id ("" for a static member)
+ *              value  int16 0, str id, str client id, str host, subscription; for a member of
+ *                     KIP-848 also int8 paused, int8 assignor, str rack or null
+ *     assigned key    int16 1001, and the rest as in the key of the member
+ *              value  int16 0, int32 rebalance timeout, int32 session timeout, assignment; for a
+ *                     member with `dropped` topics also int64 dropped, int32 dropped_epoch
+ *     past     key    int16 1002, str group
+ *              value  int16 0, int32 count, past subscriptions
+ *
+ * One batch holds all records of a change. Compaction keeps the last record of each key, so the
+ * reader accepts any state on the way: an assignment takes its partitions from other members, and
+ * is ignored if its member is unknown. A member's record is always followed by its assignment.
+ *
+ * Subscription and assignment are those of Kafka's consumer protocol, version 0, each after a
+ * length of 32 bits. User data of the subscription: int64 since_index of grp_subscription, str
+ * owner. User data of the assignment:
+ *
+ *     int16 1, int32 epoch of the member,
+ *     for each topic: its id, and for each partition int32 assign_epoch, int32 revoke_epoch
+ *
+ * A classic group has one record, with the key of a group:
+ *
+ *     classic  value  int16 3, str protocol type, int32 generation, str protocol or null, str leader
+ *                     or null, int64 time (ms), members with their bytes as they have sent them;
+ *                     after Kafka's fields: int32 epoch, int8 rebalancing, str owner, str owner of
+ *                     the assignments, and for each member str owner
+ *
+ * A commit in a transaction is a transactional batch with only its offsets.
+ *
+ * A record without a value is a tombstone. The reader accepts offset values of versions 0 to 4,
+ * and skips records of other kinds. Those of version 0.1 have no owners, and are not split.
+ */
+#ifndef STREAMIT_BROKER_GROUPS_STATE_RECORDS_H
+#define STREAMIT_BROKER_GROUPS_STATE_RECORDS_H
+
+#include "broker/groups/state/classic.h"
+#include "broker/groups/state/topics.h"
+#include "lib/base/buffer.h"
+#include "lib/base/cursor.h"
+#include "streamit/record_batch.h"
+
+/* Read a string with a 16-bit length. */
+static inline void get_name(struct cursor *in, char name[GRP_NAME_MAX + 1])
+{
+    get_text(in, (int16_t)cursor_get16(in), name, GRP_NAME_MAX + 1);
+}
+
+/* Append the record of a committed offset, or a tombstone if the offset of the row is -1.
+ * @param group  the group of that name, for the owners; may be NULL
+ * @param txn  the charge of a commit in a transaction, else NULL
+ * @return STI_OK, STI_E_NO_MEMORY, or an error of sti_batch_builder_append */
+int grp_write_offset(struct sti_batch_builder *builder, const char *name,
+                     const struct grp_group *group, const struct sti_group_row *row,
+                     const struct grp_charge *txn, int64_t now_ms, struct sti_err *err);
+/* Append the record of a group that has changed, and those of its parts that are not stored yet.
+ * @return as grp_write_offset */
+int grp_write_group(struct sti_batch_builder *builder, struct grp_group *group, int64_t now_ms,
+                    struct sti_err *err);
+/* Append the tombstones of a group without members. @return as grp_write_offset */
+int grp_write_tombstone(struct sti_batch_builder *builder, const struct grp_group *group,
+                        int64_t now_ms, struct sti_err *err);
+/* Apply a record to the table. Groups, topics and partitions are created as needed.
+ * Those that earlier records have emptied may be freed.
+ * @return STI_OK; STI_E_UNSUPPORTED (unknown kind or version; nothing changes); STI_E_CORRUPT_BATCH
+ * (an offset keeps its value, a group loses its members); STI_E_NO_MEMORY */
+int grp_read_record(struct grp_table *table, const struct sti_record *record, struct sti_err *err);
+/* End a load. Until then, a topic can have partitions beyond its `count`.
+ * @return STI_OK, STI_E_NO_MEMORY */
+int grp_read_end(struct grp_table *table, struct sti_err *err);
+
+/* The record of an offset in a transaction. The pointers are borrowed from the table or the record. */
+struct grp_txn_offset {
+    struct grp_group *group;      /* NULL: it deletes an offset that does not exist */
+    char owner[GRP_NAME_MAX + 1]; /* of the commit; "" for a tombstone, which names none */
+    struct sti_group_row row;
+};
+/* Decode such a record, and create its partition. The offset of the partition stays.
+ * @return as grp_read_record */
+int grp_read_txn_offset(struct grp_table *table, const struct sti_record *record,
+                        struct grp_txn_offset *out, struct sti_err *err);
+
+#endif /* STREAMIT_BROKER_GROUPS_STATE_RECORDS_H */
