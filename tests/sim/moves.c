@@ -25,6 +25,7 @@ enum {
     AIM_ODDS = 10,
     WARM_UP_US = 2000000,
     STEP_US = 500000,
+    SLOW_SYNCS_MAX = 8,
     SLOW_STEPS_MAX = 180
 };
 
@@ -191,8 +192,11 @@ int moves_on_write(struct log *log, bool is_sync)
     if (log->role != LOG_TARGET) {
         return STI_OK;
     }
+    /* If records are deleted faster than the target syncs, the copy begins again each time. */
+    bool recovered = (sim->deletions || sim->tiered) && log->target_syncs >= SLOW_SYNCS_MAX;
     /* A move syncs once before it holds the appends, and once while it does. */
-    if (moves.slow_node == node_id_of(log->disk) && is_sync && ++log->target_syncs % 2 == 0) {
+    if (moves.slow_node == node_id_of(log->disk) && !recovered && is_sync &&
+        ++log->target_syncs % 2 == 0) {
         delay_us = STALL_US;
     } else if (moves.disturbed && sim_chance(sim, DELAY_ODDS)) {
         delay_us = sim_random(sim, sim_chance(sim, STALL_ODDS) ? STALL_US : DELAY_US_MAX);
