@@ -25,21 +25,20 @@ enum {
     CAT_LEVEL_SPREAD_FAILOVER = 3, /* elections even out the leaders of a topic (decision 0068) */
     CAT_LEVEL_TOPIC_OWNERS = 3,    /* a topic stores the client that created it */
     CAT_LEVEL_TOPIC_LIMITS = 3,    /* commands that add partitions carry their limits */
-    CAT_LEVEL_SPLIT_GROUPS =
-        3, /* a member of a group has its own records (groups/state/records.h) */
-    CAT_LEVEL_CLASSIC_GROUPS = 3, /* groups whose members compute the assignment */
-    CAT_LEVEL_PRODUCER_KEY = 3,   /* producer IDs have owners (decision 0071) */
-    CAT_LEVEL_KAFKA_SETTINGS = 3, /* the topic settings that only Kafka's tools need */
-    CAT_LEVEL_KAFKA_ACCESS = 3,   /* SCRAM verifiers, more operations, quotas (decision 0079) */
-    CAT_LEVEL_TRANSACTIONS = 3,   /* markers, and the topic of their coordinators */
-    CAT_LEVEL_FENCED_JOINS = 3,   /* new partitions do not keep a fenced node from registering */
-    CAT_LEVEL_TIERING = 4,        /* remote logs in an object store (decision 0103) */
-    CAT_LEVEL_STORAGE_MOVES = 4,  /* the storage of a topic can be altered (decision 0105) */
-    CAT_LEVEL_VOLATILE_MOVES = 5, /* coordinators store that a partition has moved to memory */
-    CAT_LEVEL_KAFKA_RULES = 5,    /* rules with Kafka's meaning, or a subject (decision 0079) */
-    CAT_LEVEL_KEPT_OBJECTS = 5,   /* manifests are set aside, and uploads can be stopped */
-    CAT_LEVEL_FOUR_QUOTAS = 5,    /* stored quotas of time and of topic changes */
-    CAT_LEVEL = 5                 /* the highest level that this release supports */
+    CAT_LEVEL_SPLIT_GROUPS = 3,    /* members of KIP-848, and zero bytes in offset metadata */
+    CAT_LEVEL_CLASSIC_GROUPS = 3,  /* groups whose members compute the assignment */
+    CAT_LEVEL_PRODUCER_KEY = 3,    /* producer IDs have owners (decision 0071) */
+    CAT_LEVEL_KAFKA_SETTINGS = 3,  /* the topic settings that only Kafka's tools need */
+    CAT_LEVEL_KAFKA_ACCESS = 3,    /* SCRAM verifiers, more operations, quotas (decision 0079) */
+    CAT_LEVEL_TRANSACTIONS = 3,    /* markers, and the topic of their coordinators */
+    CAT_LEVEL_FENCED_JOINS = 3,    /* new partitions do not keep a fenced node from registering */
+    CAT_LEVEL_TIERING = 4,         /* remote logs in an object store (decision 0103) */
+    CAT_LEVEL_STORAGE_MOVES = 4,   /* the storage of a topic can be altered (decision 0105) */
+    CAT_LEVEL_VOLATILE_MOVES = 5,  /* coordinators store that a partition has moved to memory */
+    CAT_LEVEL_KAFKA_RULES = 5,     /* rules with Kafka's meaning, or a subject (decision 0079) */
+    CAT_LEVEL_KEPT_OBJECTS = 5,    /* manifests are set aside, and uploads can be stopped */
+    CAT_LEVEL_FOUR_QUOTAS = 5,     /* stored quotas of time and of topic changes */
+    CAT_LEVEL = 5                  /* the highest level that this release supports */
 };
 
 /* True if the cluster has finalized `level`, so that its formats and rules may be used. */

@@ -36,7 +36,8 @@ void grp_delete(struct grp_shard *shard, struct grp_group *group, struct sti_gro
  * @param at  the offset of its batch in the log; -1: it has failed */
 void grp_apply_call(struct grp_shard *shard, const struct sti_group_call *call, int64_t at,
                     int64_t now_ms);
-/* Return the error for the clients of a failed write. @param leader  as with coordinator_check_serving */
+/* Return the error for the clients of a failed write.
+ * @param leader  as with coordinator_check_serving */
 int grp_write_error(struct grp_shard *shard, const struct brk_journal_writer *writer,
                     int32_t *leader, struct sti_err *err);
 /* The partition of a row. NULL if the row has failed, or if its topic was deleted. */

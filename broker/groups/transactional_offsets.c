@@ -54,7 +54,7 @@ _Static_assert(sizeof(struct grp_txn_commit) + sizeof(struct sti_group_call) <=
                    GRP_TXN_COMMIT_BYTES,
                "the cost covers the memory");
 
-/* The cost of a transactional commit whose records take `len` bytes. They are in its copy and its batch. */
+/* The cost of a commit whose records take `len` bytes. They are in its copy and its batch. */
 static size_t cost_of(uint32_t rows, size_t len)
 {
     return GRP_TXN_COMMIT_BYTES + rows * (sizeof(struct sti_group_row) + sizeof(void *)) + 2 * len;
@@ -150,7 +150,7 @@ static struct grp_txn_commit *await_marker(struct grp_txn_commit *commit, int64_
     return commit;
 }
 
-/* Apply or discard a transactional commit, and free it. @return the next one of its producer, or NULL */
+/* Apply or discard a commit, and free it. @return the next one of its producer, or NULL */
 static struct grp_txn_commit *finish(struct grp_txn_commit *commit, bool applies, int64_t now_ms)
 {
     struct grp_txn_commit *next =

@@ -1,4 +1,4 @@
-/* verification.c -- carries the verification of a leader to the coordinator of its producer, and back. */
+/* verification.c -- carries a leader's request to the coordinator of a producer, and the answer back. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
