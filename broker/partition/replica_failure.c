@@ -33,9 +33,11 @@ struct report {
     struct brk_partition *part; /* holds a reference */
     int32_t epoch;              /* the partition epoch of the report */
     bool lost;
+    bool intact; /* only its disk is full, and another in-sync replica can lead */
 };
 
-uint8_t *brk_failure_encode(const struct brk_partition *part, int32_t epoch, bool lost, size_t *len)
+static uint8_t *state_encode(const struct brk_partition *part, int32_t epoch,
+                             enum cat_replica_state state, size_t *len)
 {
     struct broker *broker = part->broker;
     int32_t self = broker->host->node->node_id;
@@ -46,9 +48,14 @@ uint8_t *brk_failure_encode(const struct brk_partition *part, int32_t epoch, boo
                                       .partition_epoch = epoch,
                                       .node = self,
                                       .incarnation = node == NULL ? 0 : node->incarnation,
-                                      .state = lost ? CAT_DOUBTFUL : CAT_FAULTY};
+                                      .state = state};
     cat_unref(image);
     return cat_encode_report(&report, len);
+}
+
+uint8_t *brk_failure_encode(const struct brk_partition *part, int32_t epoch, bool lost, size_t *len)
+{
+    return state_encode(part, epoch, lost ? CAT_DOUBTFUL : CAT_FAULTY, len);
 }
 
 static void report_free(struct report *report)
@@ -100,6 +107,9 @@ static uint8_t *report_encode(struct list *rows, uint32_t count, size_t *len)
         report_free(report);
         return NULL;
     }
+    if (report->intact) { /* it stays eligible if the ISR becomes too small */
+        return state_encode(report->part, report->epoch, CAT_BEHIND, len);
+    }
     return brk_failure_encode(report->part, report->epoch, report->lost, len);
 }
 
@@ -119,6 +129,7 @@ static void report_run(struct sti_task *task)
     /* A loss matters only if this replica can be elected. */
     part->health.records_lost = part->health.records_lost && part->electable;
     report->lost = part->health.records_lost;
+    report->intact = !report->lost && part->state == BRK_PART_ONLINE && part->role->isr_count > 1;
     part->health.disk_full = false;
     bool send = part->health.records_lost ||
                 (faulty && part->health.reported_epoch != report->epoch && part->electable);
