@@ -131,7 +131,7 @@ static const struct brk_module modules[] = {
     {STATE(partitions), CONF(partitions), .init = brk_partitions_init, .check = partitions_check,
      .start = partitions_start, .serve = brk_retention_start, .drain = brk_retention_stop,
      .stop = partitions_stop, .fini = brk_partitions_fini},
-    {.serve = brk_verify_start, .drain = brk_verify_stop},
+    {.serve = brk_comparison_start, .drain = brk_comparison_stop},
     {STATE(cluster), CONF(cluster), .init = brk_cluster_init, .check = cluster_plugins_check,
      .bind = brk_cluster_bind, .fini = brk_cluster_fini},
     {STATE(users), .init = brk_users_init, .serve = brk_users_start, .drain = brk_users_stop,
@@ -404,7 +404,7 @@ static int broker_start(void *self, struct sti_err *err)
     }
     rc = broker->clustered ? STI_OK : brk_users_load(broker, err); /* after the replay */
     if (rc == STI_OK) {
-        rc = brk_places_load(broker, err);
+        rc = brk_locations_load(broker, err);
     }
     if (rc == STI_OK) {
         rc = brk_applied_index_load(broker, err);

@@ -59,10 +59,14 @@ FOLDER_ORDER = {
 FILE_ORDER = {
     "broker/catalog": ["image", "command", "draft", "access", "remote_logs", "elections", "nodes", "placement", "topic_limits", "topic_config", "catalog"],
 
-    "broker/partition": ["partition", "table", "log/log_locations", "clock", "producers/producer_id", "producers/producer_state", "remote/remote_frame", "remote/remote_state", "epochs", "log/cleaner_checkpoint",
-                         "log/watermark_checkpoint", "timestamp", "transactions/transaction_index", "transactions/last_stable", "producers/refused_sequences", "producers/idempotence", "transactions/verification",
-                         "open_queue", "acks", "replica_failure", "stall", "append", "log/discarded", "log/reset", "remote/remote retention", "role", "isr", "replica_verify", "follower_read_buffer", "replication_ops", "repair", "epoch_bump", "open", "reopen",
-                         "move", "move_queue", "lifecycle", "manager"],
+    "broker/partition": ["partition", "table", "lifecycle/health", "log/log_locations", "clock", "producers/producer_id",
+                         "producers/producer_state", "remote/remote_frame", "remote/remote_state", "log/epochs",
+                         "log/cleaner_checkpoint", "log/watermark_checkpoint", "timestamp", "transactions/transaction_index",
+                         "transactions/last_stable", "producers/refused_sequences", "producers/idempotence",
+                         "transactions/verification", "lifecycle/open_queue", "acks", "lifecycle/replica_failure", "stall", "append",
+                         "log/discarded", "log/reset", "remote/remote retention", "role", "isr", "replica_verify",
+                         "follower_read_buffer", "replication_ops", "repair", "lifecycle/epoch_bump", "lifecycle/open",
+                         "lifecycle/reopen", "move", "move_queue", "lifecycle/lifecycle", "manager"],
 
     "broker/cluster": ["state", "impairment", "peer_service", "controller", "replica_ends", "membership", "watchdog", "restart_election", "unclean_recovery",
                        "maintenance", "describe", "producer_ids", "cluster"],

@@ -1,7 +1,7 @@
 /* producer_ids.c -- allocates the IDs of idempotent producers.
  *
  * This file counts serial numbers, and calls them IDs. Once the cluster has a key, a client gets
- * its number scrambled and marked with its owner (partition/producers/producer_id.h).
+ * its number scrambled and marked with its owner (partition/producers/producers.h).
  *
  * A node obtains IDs in blocks. The command for a block names its first ID, and is refused if that
  * ID was already allocated. So no block is ever handed out twice; the unused IDs are lost when the
@@ -24,7 +24,7 @@
 #include "broker/catalog/catalog.h"
 #include "broker/cluster/cluster.h"
 #include "broker/limits/limits.h"
-#include "broker/partition/producers/producer_id.h"
+#include "broker/partition/producers/producers.h"
 
 enum { BLOCK_FIRST = 1000, BLOCK_MAX = 1 << 30, IDS_PER_MS = 1000 };
 

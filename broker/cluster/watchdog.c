@@ -34,7 +34,7 @@ static bool backoff_start(struct brk_backoff *backoff, uint64_t first_us, uint64
 }
 
 /* A spared node stays ready, because clients have no better node to go to. */
-static void report_disk(struct broker *broker, const struct brk_stalls *found, bool spared)
+static void report_disk(struct broker *broker, const struct brk_progress_report *found, bool spared)
 {
     const struct sti_host *host = broker->host;
     struct brk_watchdog *w = &broker->cluster->watchdog;
@@ -56,7 +56,7 @@ static void report_disk(struct broker *broker, const struct brk_stalls *found, b
     }
 }
 
-static void report_followers(struct broker *broker, const struct brk_stalls *found,
+static void report_followers(struct broker *broker, const struct brk_progress_report *found,
                              bool reached_by_all, uint64_t now)
 {
     static const char text[] = "followers that are up did not fetch from this node, so it gave "
@@ -80,7 +80,7 @@ uint64_t brk_watchdog_run(void *ctx)
     const struct sti_metadata *metadata = sti_metadata_of(&broker->metadata);
     uint64_t now = sti_now_us(broker->host), term;
     struct brk_surroundings around = brk_surroundings_get(broker, now);
-    struct brk_stalls found = brk_stall_check(broker, !around.broker_hangs);
+    struct brk_progress_report found = brk_progress_check(broker, !around.broker_hangs);
     report_disk(broker, &found, around.spared);
     report_followers(broker, &found, around.reached_by_all, now);
     if (found.replicated && around.other_healthy && brk_is_controller(broker, &term) &&
@@ -88,5 +88,5 @@ uint64_t brk_watchdog_run(void *ctx)
         backoff_start(&broker->cluster->watchdog.resign, brk_session_us(broker), now)) {
         metadata->resign(broker->metadata.self);
     }
-    return now + brk_session_us(broker) / BRK_STALL_CHECKS_PER_SESSION;
+    return now + brk_session_us(broker) / BRK_CHECKS_PER_SESSION;
 }

@@ -17,7 +17,7 @@
  * the data that it has read is then stale.
  *
  * A few bytes on disk can decompress to gigabytes. A run that decompresses far more than it reads
- * therefore fails when another owner waits for its place.
+ * therefore fails when another owner waits for its slot.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -47,7 +47,7 @@ struct run {
     void (*step)(struct run *run);
     struct broker *broker;
     struct brk_partition *part;
-    struct brk_compact_place *place;
+    struct brk_cleaner_slot *slot;
     const struct sti_storage *vt;
     void *instance; /* of `vt`, unless a move cancels the run */
     struct sti_storage_partition *store, *staged;
@@ -78,8 +78,8 @@ static void run_end(struct run *run);
 
 /* ---- steps --------------------------------------------------------------------------------- */
 
-/* True if the run must give its place to a waiting owner, because it decompresses much. Heavy runs
- * may keep all places but one. So they do finish, and the last place stays available. */
+/* True if the run must give its slot to a waiting owner, because it decompresses much. Heavy runs
+ * may keep all slots but one. So they do finish, and the last slot stays available. */
 static bool gives_way(struct run *run)
 {
     struct brk_compaction *all = run->broker->compaction;
@@ -111,7 +111,7 @@ static void run_task(struct sti_task *task)
     }
 }
 
-/* Count bytes against the rate limit. A run in the extra place does not raise the total rate. */
+/* Count bytes against the rate limit. A run in the extra slot does not raise the total rate. */
 static void pace(struct run *run, uint64_t bytes)
 {
     const struct brk_compaction *all = run->broker->compaction;
@@ -303,7 +303,7 @@ static void run_end(struct run *run)
     filter_fini(&run->filter);
     output_fini(&run->output);
     atomic_fetch_sub(&broker->compaction->heavy, run->heavy ? 1 : 0);
-    atomic_store(&run->place->taken, false);
+    atomic_store(&run->slot->taken, false);
     atomic_fetch_sub(&broker->compaction->running, 1);
     brk_ticker_schedule(&broker->compaction->ticker, now); /* start the next run */
     free(run);
@@ -319,7 +319,7 @@ static void strand_run(struct sti_task *task)
     struct brk_partition *part = run->part;
     struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
     bool same = snapshot.readable && !snapshot.poisoned && !snapshot.moving &&
-                snapshot.compacted.cuts == run->checkpoint.cuts;
+                snapshot.compacted.truncations == run->checkpoint.truncations;
     /* A follower may have copied empty batches since the run began. */
     run->checkpoint.changed_end = MAX(run->checkpoint.changed_end, snapshot.compacted.changed_end);
     int rc = same ? run->exclusive(run) : STI_E_CANCELLED;
@@ -683,7 +683,7 @@ bool brk_compact_begin(const struct brk_compact_plan *plan)
     run->timer.task.run = run_task;
     run->broker = broker;
     run->part = part;
-    run->place = plan->place;
+    run->slot = plan->slot;
     run->vt = brk_storage_of(part, plan->store);
     run->instance = brk_partition_snapshot(part).storage.self;
     run->store = plan->store;

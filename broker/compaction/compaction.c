@@ -1,7 +1,7 @@
 /* compaction.c -- chooses the partitions to compact.
  *
  * A ticker checks all partitions of compacted topics, and starts a due one, until
- * compaction_parallel runs are in progress. One more place is kept for an owner that has no run, so
+ * compaction_parallel runs are in progress. One more slot is kept for an owner that has no run, so
  * the long runs of one owner do not block the others. The ticker also runs when a run ends.
  *
  * Owners take turns, and so do the partitions of an owner. The owner is the client that created the
@@ -106,7 +106,7 @@ static bool goes_first(const struct brk_compaction *all, const struct candidate 
 {
     for (int64_t i = 0; candidate->running >= all->conf->parallel && i <= all->conf->parallel;
          i++) {
-        if (atomic_load(&all->places[i].taken) && all->places[i].owner == owner) {
+        if (atomic_load(&all->slots[i].taken) && all->slots[i].owner == owner) {
             return false;
         }
     }
@@ -191,30 +191,30 @@ static void choose(struct broker *broker, struct candidate *candidate)
     cat_unref(image);
 }
 
-static struct brk_compact_place *free_place(struct brk_compaction *all)
+static struct brk_cleaner_slot *free_slot(struct brk_compaction *all)
 {
     for (int64_t i = 0; i <= all->conf->parallel; i++) {
-        if (!atomic_load(&all->places[i].taken)) {
-            return &all->places[i];
+        if (!atomic_load(&all->slots[i].taken)) {
+            return &all->slots[i];
         }
     }
     return NULL;
 }
 
-/* Start a run in the place of the plan. @return false if memory has run out */
+/* Start a run in the slot of the plan. @return false if memory has run out */
 static bool start(struct brk_compaction *all, struct candidate *candidate)
 {
     struct brk_partition *part = candidate->plan.part;
-    struct brk_compact_place *place = candidate->plan.place;
-    place->owner = all->last_owner = candidate->owner;
-    place->dirty = candidate->dirty;
-    atomic_store(&place->taken, true);
+    struct brk_cleaner_slot *slot = candidate->plan.slot;
+    slot->owner = all->last_owner = candidate->owner;
+    slot->dirty = candidate->dirty;
+    atomic_store(&slot->taken, true);
     atomic_store(&part->compaction.running, true);
     atomic_fetch_add(&all->running, 1);
     if (brk_compact_begin(&candidate->plan)) {
         return true;
     }
-    atomic_store(&place->taken, false);
+    atomic_store(&slot->taken, false);
     atomic_fetch_sub(&all->running, 1);
     atomic_store(&part->compaction.running, false);
     return false;
@@ -234,7 +234,7 @@ static uint64_t tick(void *ctx)
         return next;
     }
     for (int64_t i = 0; i <= all->conf->parallel; i++) {
-        candidate.all_dirty += atomic_load(&all->places[i].taken) ? all->places[i].dirty : 0;
+        candidate.all_dirty += atomic_load(&all->slots[i].taken) ? all->slots[i].dirty : 0;
     }
     candidate.rolls = began_us >= all->roll_us;
     all->roll_us = candidate.rolls ? next : all->roll_us;
@@ -243,8 +243,8 @@ static uint64_t tick(void *ctx)
     if (took_us > CHECK_FREE_US) {
         all->rest_us = began_us + took_us + MIN(took_us * REST_FACTOR, (uint64_t)REST_MAX_US);
     }
-    candidate.plan.place = free_place(all);
-    bool found = candidate.plan.part != NULL, full = candidate.plan.place == NULL;
+    candidate.plan.slot = free_slot(all);
+    bool found = candidate.plan.part != NULL, full = candidate.plan.slot == NULL;
     atomic_store(&all->crowded, found && full);
     sti_metric_set(broker->metrics.compaction_dirty, candidate.all_dirty);
     if (found && !full && start(all, &candidate)) {

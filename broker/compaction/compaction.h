@@ -28,8 +28,8 @@ static inline size_t brk_compaction_map_bytes(const struct sti_host *host,
 
 enum { BRK_COMPACTION_PARALLEL_MAX = 64 };
 
-/* The place of one run. The ticker takes it, and the run clears `taken` when it ends. */
-struct brk_compact_place {
+/* The slot of one run. The ticker takes it, and the run clears `taken` when it ends. */
+struct brk_cleaner_slot {
     _Atomic bool taken;
     uint64_t owner, dirty; /* of the partition; only the ticker uses them */
 };
@@ -38,15 +38,15 @@ struct brk_compaction {
     const struct brk_compaction_conf *conf;
     struct brk_ticker ticker;
     struct brk_ticker stale;  /* stale_replica.c */
-    _Atomic uint32_t running; /* at least the number of taken places */
+    _Atomic uint32_t running; /* at least the number of taken slots */
     _Atomic uint32_t heavy;   /* runs that may decompress without a limit; at most `parallel` */
-    _Atomic bool crowded;     /* all places are taken, and an owner without one waits */
+    _Atomic bool crowded;     /* all slots are taken, and an owner without one waits */
     uint64_t last_owner;      /* of the newest run; only the ticker uses it */
     uint64_t rest_us;         /* the ticker checks no partitions before this time */
     uint64_t roll_us;         /* and closes no segments before this one */
     /* One run at a time has a large batch. That can take seconds, so it does not use queues.large. */
     pthread_mutex_t large_mu;
-    struct brk_compact_place places[BRK_COMPACTION_PARALLEL_MAX + 1];
+    struct brk_cleaner_slot slots[BRK_COMPACTION_PARALLEL_MAX + 1];
 };
 
 /* The lifecycle of this folder: see struct brk_module in plugin.c. */
@@ -97,7 +97,7 @@ struct brk_compact_plan {
     struct sti_storage_partition *store; /* from brk_partition_read_begin */
     int64_t end;                         /* compact up to this segment boundary */
     int64_t now_ms, delete_retention_ms;
-    struct brk_compact_place *place;
+    struct brk_cleaner_slot *slot;
 };
 /* Start a run, which takes over the reference and the read of the plan.
  * @return false if memory has run out; the caller then releases both */

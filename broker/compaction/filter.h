@@ -16,7 +16,7 @@
 #define STREAMIT_BROKER_COMPACTION_FILTER_H
 
 #include "broker/compaction/offset_map.h"
-#include "broker/partition/producers/producer_state.h"
+#include "broker/partition/producers/producers.h"
 #include "lib/base/buffer.h"
 #include "streamit/record_batch.h"
 

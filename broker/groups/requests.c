@@ -11,7 +11,7 @@
 
 #include "broker/groups/commits.h"
 #include "broker/groups/requests.h"
-#include "broker/partition/producers/producer_id.h"
+#include "broker/partition/producers/producers.h"
 
 enum {
     SESSION_MS = 10000, /* the defaults of broker.group_session_timeout_ms */

@@ -159,8 +159,8 @@ int brk_request_status_at(const struct sti_request *request, uint64_t now_us);
 /* Set *request->retry_after_ms, if the transport has provided it. */
 void brk_retry_after(const struct sti_request *request, uint32_t retry_after_ms);
 /* Log and audit the result of a client's topic change. Dry runs are not logged. */
-void brk_log_change(struct broker *broker, const struct sti_topic_change *call, int operation,
-                    int status, const struct sti_err *err);
+void brk_audit_topic_change(struct broker *broker, const struct sti_topic_change *call,
+                            int operation, int status, const struct sti_err *err);
 
 /* ---- write_quota.c -------------------------------------------------------------------------- */
 

@@ -115,8 +115,8 @@ int brk_quota_refused(const struct sti_request *request, const struct quota_refu
     return rc;
 }
 
-void brk_log_change(struct broker *broker, const struct sti_topic_change *call, int operation,
-                    int status, const struct sti_err *err)
+void brk_audit_topic_change(struct broker *broker, const struct sti_topic_change *call,
+                            int operation, int status, const struct sti_err *err)
 {
     const struct sti_request *request = call->request;
     const char *event = operation == STI_OP_CREATE  ? "topic_created"

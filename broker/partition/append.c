@@ -88,7 +88,7 @@ void brk_gap_shorten(struct brk_batch *batch, int64_t from, int64_t last)
 }
 
 /* Assign offsets to a batch, starting at `offset`. A replicated batch must already start there.
- * @return STI_E_PRECONDITION if it does not, or the result of brk_join_check or brk_sequence_check */
+ * @return STI_E_PRECONDITION if it does not, or the result of brk_verification_check or brk_sequence_check */
 static int assign_offsets(struct brk_partition *part, struct brk_batch *batch, int64_t offset,
                           int32_t epoch, struct sti_err *err)
 {
@@ -112,7 +112,7 @@ static int assign_offsets(struct brk_partition *part, struct brk_batch *batch, i
     } else {
         int rc = (batch->header.attributes & STI_BATCH_TRANSACTIONAL) == 0
                      ? STI_OK
-                     : brk_join_check(part, batch, err);
+                     : brk_verification_check(part, batch, err);
         if (rc != STI_OK) {
             return rc;
         }
@@ -145,7 +145,7 @@ static void skip_batch(struct brk_partition *part, struct brk_batch *batch, int 
 {
     batch->next = NULL;
     if (status == BRK_MUST_PARK) {
-        brk_join_park(part, batch);
+        brk_verification_park(part, batch);
         return;
     }
     if (status != STI_E_IDEMPOTENT_REPLAY) {
@@ -385,7 +385,7 @@ static bool append_end(struct brk_partition *part)
     pthread_mutex_lock(&part->mu);
     STI_ASSERT(part->append.active);
     bool wake = part->append.wake_pending;
-    brk_stall_progress(part);
+    brk_activity_progress(part);
     part->append.active = part->append.is_inline = part->append.wake_pending = false;
     while (part->append.held != NULL) {
         struct sti_task *task = part->append.held;
@@ -595,11 +595,11 @@ static int check_role(const struct brk_partition *part, const struct brk_batch *
  * writes the marker, so that retention can free the disks of the followers. @locks part->mu held */
 static void marker_refused(struct brk_partition *part, int64_t producer_id)
 {
-    const struct txlog_span *open = txlog_open(&part->transactions.log, producer_id);
+    const struct txnindex_span *open = txnindex_open(&part->transactions.index, producer_id);
     /* A smaller ISR that is only proposed may still be refused. */
     if (open != NULL && (int64_t)part->role->isr_count < part->role->min_insync) {
         part->transactions.evicted_end = MAX(part->transactions.evicted_end, open->first + 1);
-        brk_joins_post(part);
+        brk_verification_post(part);
     }
 }
 

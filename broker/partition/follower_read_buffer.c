@@ -62,7 +62,7 @@ static uint32_t find_batches(const struct brk_partition *part, const struct sti_
     return enough && read->offset >= op->log_start ? count : 0;
 }
 
-bool brk_forward(struct brk_partition *part, struct sti_replica_read *op)
+bool brk_follower_read_buffered(struct brk_partition *part, struct sti_replica_read *op)
 {
     const struct sti_append_batch *entries[FORWARD_BATCHES_MAX];
     struct sti_storage_read *read = op->read;

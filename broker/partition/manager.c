@@ -29,12 +29,12 @@ bool brk_partitions_init(struct broker *broker, const void *options)
     fair_queue_init(&parts->syncing, broker->host, FAIR_SLOTS_MAX, SYNCS_PER_OWNER_MAX);
     brk_open_queue_init(broker);
     brk_clock_init(broker);
-    brk_places_init(&parts->moves.places);
+    brk_locations_init(&parts->moves.locations);
     brk_ticker_init(&parts->moves.ticker, broker->host, brk_moves_run, broker);
     brk_ticker_init(&parts->reopening, broker->host, brk_reopen_run, broker);
     brk_ticker_init(&parts->checkpoint.ticker, broker->host, brk_watermarks_run, broker);
     atomic_init(&parts->checkpoint.scheduled, true);
-    brk_ticker_init(&parts->verify.ticker, broker->host, brk_verify_run, broker);
+    brk_ticker_init(&parts->comparison.ticker, broker->host, brk_comparison_run, broker);
     brk_ticker_init(&parts->retention, broker->host, brk_retention_tick, broker);
     return true;
 }
@@ -42,13 +42,13 @@ bool brk_partitions_init(struct broker *broker, const void *options)
 void brk_partitions_fini(struct broker *broker)
 {
     struct brk_partitions *parts = broker->partitions;
-    brk_verify_fini(&parts->verify);
+    brk_comparison_fini(&parts->comparison);
     brk_table_clear(broker);
     brk_ticker_fini(&parts->checkpoint.ticker);
     brk_ticker_fini(&parts->retention);
     brk_ticker_fini(&parts->reopening);
     brk_ticker_fini(&parts->moves.ticker);
-    brk_places_fini(&parts->moves.places);
+    brk_locations_fini(&parts->moves.locations);
     brk_open_queue_fini(broker);
     brk_proposals_fini(&parts->reports);
     fair_queue_fini(&parts->syncing);

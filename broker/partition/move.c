@@ -156,19 +156,19 @@ static int other_remove(struct brk_partition *part, struct sti_err *err)
 {
     struct sti_partition_id id = brk_partition_id(part);
     struct sti_binding current = brk_partition_snapshot(part).storage, other;
-    struct brk_place place;
+    struct brk_location location;
     int rc = STI_OK;
-    if (!brk_place_get(part->broker, part->topic_id, part->index, &place) ||
-        place.other[0] == '\0') {
+    if (!brk_location_get(part->broker, part->topic_id, part->index, &location) ||
+        location.other[0] == '\0') {
         return STI_OK;
     }
-    STI_ASSERT(strcmp(place.storage, current.name) == 0);
-    if (brk_storage_bind(part->broker, place.other, &other, NULL) == STI_OK) {
+    STI_ASSERT(strcmp(location.storage, current.name) == 0);
+    if (brk_storage_bind(part->broker, location.other, &other, NULL) == STI_OK) {
         STI_CRASH_POINT("move.before_remove");
         rc = sti_storage_of(&other)->remove(other.self, &id, err);
         STI_CRASH_POINT("move.after_remove");
     }
-    return rc == STI_OK ? brk_place_set(part, &current, "", err) : rc;
+    return rc == STI_OK ? brk_location_set(part, &current, "", err) : rc;
 }
 
 /* Store the result in the partition. move_queue.c reports a failure. */
@@ -339,7 +339,7 @@ static void partition_switch(struct job *job)
 static void switch_undo(struct job *job)
 {
     struct sti_err err;
-    if (brk_places_save(job->part->broker, &err) == STI_OK) {
+    if (brk_locations_save(job->part->broker, &err) == STI_OK) {
         job_end(job);
     } else if (!is_closing(job->part)) {
         step_after(job, switch_undo, NOTE_RETRY_US);
@@ -371,7 +371,7 @@ static void switch_run(struct job *job)
         step_after(job, copy_next, 0);
         return;
     }
-    if (!brk_is_durable(&job->to) && !brk_joins_report_volatile(part)) {
+    if (!brk_is_durable(&job->to) && !brk_verification_report_volatile(part)) {
         hold_end(job); /* the answers need the log */
         job->rounds = 0;
         step_after(job, copy_next, REPORT_WAIT_US);
@@ -384,13 +384,13 @@ static void switch_run(struct job *job)
         return;
     }
     STI_CRASH_POINT("move.before_switch");
-    (void)brk_place_set(part, &job->to, job->from.name, NULL); /* the row exists */
-    int rc = brk_places_save(part->broker, &err);
+    (void)brk_location_set(part, &job->to, job->from.name, NULL); /* the row exists */
+    int rc = brk_locations_save(part->broker, &err);
     if (rc == STI_OK && STI_FAULT("move.after_switch") != 0) {
         rc = STI_E_IO;
     }
     if (!succeeded(job, rc, &err)) {
-        (void)brk_place_set(part, &job->from, job->to.name, NULL);
+        (void)brk_location_set(part, &job->from, job->to.name, NULL);
         sti_log(host, STI_LOG_ERROR, "move_undecided",
                 "the end of a move could not be stored: appends wait until it is undone",
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
@@ -611,12 +611,12 @@ static int copy_create(struct job *job, struct sti_err *err)
     struct brk_partition *part = job->part;
     struct sti_partition_id id = brk_partition_id(part);
     STI_CRASH_POINT("move.before_note");
-    int rc = brk_place_check_free(part, &job->to, &job->settings, err);
+    int rc = brk_location_check_free(part, &job->to, &job->settings, err);
     if (rc == STI_OK) {
-        rc = brk_place_set(part, &job->from, job->to.name, err);
+        rc = brk_location_set(part, &job->from, job->to.name, err);
     }
     if (rc == STI_OK) {
-        rc = brk_places_save(part->broker, err);
+        rc = brk_locations_save(part->broker, err);
     }
     STI_CRASH_POINT("move.after_note");
     if (rc == STI_OK) {

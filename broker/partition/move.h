@@ -8,31 +8,17 @@
 
 #include "broker/catalog/topic_config.h"
 #include "broker/common/broker.h"
+#include "broker/partition/log/log.h"
 #include "lib/base/list.h"
 
 struct brk_partition;
 
-/* The note that says which copy of a replica counts: log_locations.c. */
-struct brk_places {
-    pthread_mutex_t write_mu; /* held while the note is written; taken before `mu` */
-    pthread_mutex_t mu;       /* a leaf; protects the fields below */
-    struct list rows;
-    void *tree;              /* the same rows, in a tree of tsearch */
-    uint64_t version, saved; /* counts the changes; the last one that is durable */
-};
-
 /* The moves of this node. One runs at a time. */
 struct brk_moves {
-    struct brk_places places;
+    struct brk_locations locations;
     struct brk_ticker ticker;
     _Atomic bool started, running;
     bool reported; /* the health condition has been set. @thread the ticker */
-};
-
-/* The context of the events of an open log. */
-struct brk_log {
-    struct brk_partition *part;
-    _Atomic bool counts; /* it is the log of the partition, not the other copy of a move */
 };
 
 /* How a move holds the appends of its log. */
@@ -64,9 +50,6 @@ struct brk_move {
     _Atomic uint64_t copied; /* the size of the copy */
 };
 
-/* Load the note, before any partition is opened.
- * @return STI_OK, STI_E_DATA_LOSS, STI_E_IO, STI_E_NO_MEMORY */
-int brk_places_load(struct broker *broker, struct sti_err *err);
 /* Start or stop the search for replicas that must move. A running move ends when its partition is
  * closed. */
 void brk_moves_start(struct broker *broker);

@@ -108,12 +108,12 @@ static void consider(struct round *round, struct brk_partition *part)
 {
     struct broker *broker = part->broker;
     struct sti_err failure = {.code = STI_OK}, err = failure;
-    struct brk_place place;
-    char to[sizeof place.other];
-    (void)brk_place_get(broker, part->topic_id, part->index, &place);
+    struct brk_location location;
+    char to[sizeof location.other];
+    (void)brk_location_get(broker, part->topic_id, part->index, &location);
     pthread_mutex_lock(&part->mu);
     bool moves = brk_must_move(part), active = part->move.active;
-    bool waits = (moves || place.other[0] != '\0') && part->state != BRK_PART_CLOSED;
+    bool waits = (moves || location.other[0] != '\0') && part->state != BRK_PART_CLOSED;
     bool offline = part->state == BRK_PART_OFFLINE;
     bool due = waits && !active && sti_now_us(broker->host) >= part->move.retry_us;
     memcpy(to, part->config.values.storage, sizeof to);
@@ -129,7 +129,7 @@ static void consider(struct round *round, struct brk_partition *part)
         sti_err_set(&err, STI_E_UNAVAILABLE, "the replica is offline");
     } else if (active) {
         (void)progress_check(part, &err);
-    } else if (waits && place.other[0] == '\0') { /* a removal needs no space */
+    } else if (waits && location.other[0] == '\0') { /* a removal needs no space */
         (void)target_check(part, to, &err);
     }
     if (due && err.code == STI_OK && !atomic_load(&broker->partitions->moves.running)) {
@@ -157,7 +157,7 @@ uint64_t brk_moves_run(void *ctx)
     }
     free((void *)topics);
     bool saved =
-        brk_places_save(broker, &err) == STI_OK; /* a move that waits for it reports errors */
+        brk_locations_save(broker, &err) == STI_OK; /* a move that waits for it reports errors */
     if (round.blocked > 0 || moves->reported) {
         moves->reported = round.blocked > 0;
         (void)snprintf(detail, sizeof detail, "%u replicas cannot move: %s", round.blocked,
@@ -171,7 +171,7 @@ uint64_t brk_moves_run(void *ctx)
 
 void brk_moves_start(struct broker *broker)
 {
-    brk_places_prune(broker);
+    brk_locations_prune(broker);
     atomic_store(&broker->partitions->moves.started, true);
     brk_moves_schedule(broker);
 }
@@ -180,7 +180,7 @@ void brk_moves_stop(struct broker *broker)
 {
     struct sti_err err;
     brk_ticker_stop(&broker->partitions->moves.ticker);
-    (void)brk_places_save(broker, &err);
+    (void)brk_locations_save(broker, &err);
 }
 
 /* ---- the use of an instance ------------------------------------------------------------------ */
@@ -232,7 +232,7 @@ bool brk_storage_is_used(struct broker *broker, const char *name)
     struct sti_binding storage;
     brk_table_visit(broker, note_use, &use);
     /* Only storage knows the logs that are not open yet, or are being deleted. */
-    return use.found || brk_places_name(broker, name) ||
+    return use.found || brk_locations_use(broker, name) ||
            (brk_storage_bind(broker, name, &storage, NULL) == STI_OK &&
             sti_storage_of(&storage)->list(storage.self, refuse_any, NULL, NULL) != STI_OK);
 }

@@ -14,10 +14,10 @@
 #include "broker/common/broker.h"
 #include "broker/common/propose.h"
 #include "broker/limits/limits.h"
-#include "broker/partition/clock.h"
+#include "broker/partition/lifecycle/lifecycle.h"
 #include "broker/partition/move.h"
-#include "broker/partition/producers/producer_state.h"
-#include "broker/partition/transactions/transaction_index.h"
+#include "broker/partition/producers/producers.h"
+#include "broker/partition/transactions/transactions.h"
 #include "lib/base/buffer.h"
 #include "lib/base/strand.h"
 #include "lib/limits/fair_queue.h"
@@ -29,15 +29,10 @@
 enum {
     BRK_APPEND_FEW = 8,       /* an append with up to this many batches does not allocate */
     BRK_WARNED_CLIENTS = 256, /* hash slots for clients that were warned about timestamps */
-    BRK_REFUSALS = 1024,      /* hash slots for refused sequences */
-    BRK_OPEN_LANES = 256,     /* slots for the owners of partitions that wait to be opened */
-    BRK_STAMP_LEN = STI_BATCH_HEADER_LEN - STI_BATCH_PATCH_LEN,
-    BRK_BATCH_COST = 16 << 10 /* the fixed cost of reading a batch, expressed in bytes */
 };
 
 struct brk_change;
 struct brk_partition;
-struct brk_verification;
 struct brk_topic;
 
 struct brk_partitions_conf {
@@ -57,17 +52,9 @@ struct brk_counts {
     uint64_t fetched;        /* bytes returned to consumers */
 };
 
-/* The checkpoint of high watermarks: watermark_checkpoint.c. */
-struct brk_watermarks {
-    struct brk_ticker ticker;
-    _Atomic bool scheduled; /* a write is scheduled; always true on a standalone node */
-    bool enabled, failed;
-    void *loaded; /* the Marks message that was read at startup, or NULL. @locks admin_mu */
-};
-
 /* The comparison of followers with their leaders: replica_verify.c. It needs no lock, because the
  * ticker does not run while a request to a leader is in flight. */
-struct brk_verify {
+struct brk_comparison {
     struct brk_ticker ticker;
     struct brk_topic **topics; /* the topics of this round, with references; or NULL */
     int64_t topic_count, topic;
@@ -85,22 +72,6 @@ struct brk_table_shard {
     pthread_rwlock_t lock;
     struct brk_topic *topics;
     struct brk_topic *slots[64]; /* the same topics, by a hash that clients cannot predict */
-};
-
-/* Partitions that wait to be opened: open_queue.c. */
-struct brk_open_queue {
-    pthread_mutex_t mu;
-    _Atomic uint64_t owners[BRK_OPEN_LANES];        /* of `urgent`: see client_key_slot */
-    struct list urgent[BRK_OPEN_LANES], background; /* @locks mu */
-    struct list posted;                             /* the opens in progress. @locks mu */
-    uint32_t lane;     /* the index in `urgent` that was served last. @locks mu */
-    uint32_t running;  /* the length of `posted`. @locks mu */
-    uint32_t parallel; /* the limit of `running`, except for one more slot */
-    uint32_t pauses;   /* no open starts while this is above 0. @locks mu */
-    uint64_t started_us;
-    _Atomic uint32_t total, pending, failed; /* counts of the partitions found at startup */
-    _Atomic uint64_t bytes, cut_bytes;       /* bytes that recovery has read and truncated */
-    _Atomic uint64_t progress_us, health_us; /* the times of the last reports */
 };
 
 /* Why fetches that wait at a partition are woken. */
@@ -124,8 +95,8 @@ struct brk_partitions_callbacks {
     /* Called after contact with the controller is lost. Returns true if it is certain that none of
      * these nodes has taken over a partition from this node. @locks part->mu held */
     bool (*confirm_leadership)(struct broker *broker, const int32_t *nodes, uint32_t count);
-    /* Send a question to the coordinator of its producer. question->done runs once, within seconds. */
-    void (*ask)(struct broker *broker, struct brk_verification *question);
+    /* Send a verification to the coordinator of its producer. verification->done runs once, within seconds. */
+    void (*ask)(struct broker *broker, struct brk_verification *verification);
     /* A marker of this leader is below the high watermark, or with the producer ID -1, the
      * transactions were loaded. */
     void (*transaction_ended)(struct brk_partition *part, int64_t producer_id);
@@ -133,23 +104,14 @@ struct brk_partitions_callbacks {
     void (*remote_changed)(struct brk_partition *part, bool attach);
 };
 
-/* The bump of leader epochs at startup: epoch_bump.c. */
-struct brk_epoch_bump {
-    struct brk_proposal proposal;
-    bool all;           /* the bump is for all topics, not only for volatile ones */
-    pthread_mutex_t mu; /* a leaf; protects the fields below */
-    bool running, tried;
-    uint32_t topics;
-    struct sti_err err; /* the result of the last attempt */
-};
-
-/* The sequences that were refused recently: refused_sequences.c. */
-struct brk_refusals {
+/* A reading of both clocks, to recognise a jump of the wall clock. */
+struct brk_clock {
     pthread_mutex_t mu; /* a leaf */
-    struct brk_refusal {
-        uint64_t key, until_us;
-        int32_t sequence;
-    } slots[BRK_REFUSALS];
+    int64_t wall_ms;
+    uint64_t monotonic_us; /* read together with wall_ms */
+    uint64_t settled_us;   /* the monotonic time at which the pause after a jump ends */
+    int64_t behind_ms;     /* how far the jumps of this pause have set the clock back, in sum */
+    bool paused;           /* deletion by time is paused */
 };
 
 /* The state of this folder. */
@@ -162,13 +124,13 @@ struct brk_partitions {
     struct brk_ticker reopening, retention;
     struct brk_proposal_queue isr; /* changes of in-sync replicas: isr.c */
     struct brk_watermarks checkpoint;
-    struct brk_verify verify;
+    struct brk_comparison comparison;
     struct brk_moves moves;
     struct brk_clock clock;
     struct brk_refusals refusals;
     _Atomic uint64_t snapshot_bytes;     /* of producers, that wait to be written: idempotence.c */
     _Atomic uint32_t markers;            /* the sum of `markers` of all partitions */
-    struct resource_pool producer_bytes; /* the memory of remembered producers: producer_state.h */
+    struct resource_pool producer_bytes; /* the memory of remembered producers: producers.h */
     struct resource_pool
         span_bytes;            /* the part of it for transactions, by the owner of the topic */
     struct fair_queue syncing; /* the syncs of transactions, by the owner of the topic: acks.c */
@@ -176,7 +138,7 @@ struct brk_partitions {
     _Atomic uint64_t checks_without_read; /* runs of stall.c since a follower last read */
     _Atomic bool progressed;              /* some work on a disk has ended since stall.c last ran */
     _Atomic bool has_transactions;        /* see brk_has_transactions */
-    _Atomic uint32_t urgent_checks;       /* urgent questions in flight: see verification.c */
+    _Atomic uint32_t urgent_checks;       /* urgent verifications in flight: see verification.c */
     _Atomic uint32_t offline;
     pthread_mutex_t offline_mu;
     struct list offline_list; /* starts with the earliest failure. @locks offline_mu */
@@ -192,132 +154,12 @@ enum brk_part_state {
     BRK_PART_CLOSED = 3   /* by a deletion, a reassignment or a shutdown */
 };
 
-enum brk_open_state {
-    BRK_OPEN_NONE = 0,
-    BRK_OPEN_BACKGROUND = 1, /* no client waits for the partition */
-    BRK_OPEN_URGENT = 2,     /* a client waits for the partition */
-    BRK_OPEN_POSTED = 3      /* the open is posted or running */
-};
-
-enum brk_batch_state {
-    BRK_BATCH_IDLE = 0,
-    BRK_BATCH_QUEUED,
-    BRK_BATCH_APPENDING,
-    BRK_BATCH_WAITING, /* written, but not yet acknowledged */
-    BRK_BATCH_DONE
-};
-
 /* Flags of brk_log_append. */
 enum brk_append_mode {
     BRK_APPEND_NEW = 0,        /* new batches, which get the next offsets */
     BRK_APPEND_INLINE = 1,     /* the caller's thread may do a write that does not block */
     BRK_APPEND_REPLICATED = 2, /* the leader's batches: offsets are kept, duplicates skipped */
 };
-
-/* A batch to append. The caller keeps its memory until `done` runs, which is without locks. */
-struct brk_batch {
-    struct brk_batch *next;
-    struct brk_batch *prev;                    /* valid in a queue, except at its head */
-    struct brk_parked *parked;                 /* the parked queue that it is in, or NULL */
-    struct brk_partition *part;                /* the caller holds a reference */
-    struct sti_produce_row *row;               /* receives the results; may be NULL */
-    const struct sti_request *request;         /* the sender; NULL unless it is a client */
-    const struct sti_transaction *transaction; /* as its sender names it, or NULL */
-    void (*done)(struct brk_batch *batch, int status, const struct sti_err *err);
-    int acks;                                  /* enum sti_acks */
-    int32_t replicas_min, replicas_synced_min; /* as in struct sti_produce */
-    uint64_t started_us;
-    int state;                /* enum brk_batch_state: @locks part->mu */
-    bool append_time;         /* its timestamps were not checked, so they must be replaced */
-    bool restamped;           /* timestamp.c has rewritten the header into `stamp` */
-    bool timed_out;           /* the request timed out during the write. @locks part->mu */
-    bool replicated;          /* the batch comes from the leader */
-    bool duplicate;           /* the log already contains the batch */
-    int32_t replicated_epoch; /* the leader epoch in which a replicated batch was fetched */
-    uint8_t stamp[BRK_STAMP_LEN];
-    struct sti_batch_header header;
-    struct sti_append_batch entry;
-    struct sti_slice *slices; /* slice 0 is reserved for `stamp`; the payload follows */
-    struct brk_stamps stamps; /* the end of each stage, for metrics */
-};
-
-struct brk_batch_queue {
-    struct brk_batch *head, *tail;
-};
-
-/* The batches of one producer that wait for its coordinator. @locks part->mu */
-struct brk_parked {
-    struct list_node node; /* in part->transactions.parked, unless the queue is empty */
-    struct brk_batch_queue queue;
-};
-
-/* How a transaction ends. */
-struct brk_decision {
-    int64_t producer_id;
-    int32_t epoch, coordinator_epoch; /* for the marker's bytes; they decide nothing */
-    uint64_t number;                  /* of the transaction; never 0, and never used again */
-    bool commit;
-};
-
-/* A marker to append. The caller sets `done`, which runs without locks. */
-struct brk_marker {
-    struct brk_batch batch;
-    uint64_t number;
-    void (*done)(struct brk_marker *marker, int status);
-    struct sti_slice slices[2];
-    uint8_t bytes[STI_MARKER_LEN];
-};
-
-/* A partition of a transaction, and its state when it joined. */
-struct brk_joined {
-    uint8_t topic_id[16];
-    int32_t partition, leader_epoch;
-    uint64_t added;   /* the index of the cluster state from which on the partition exists */
-    bool is_volatile; /* it has one replica, on storage that is not durable */
-};
-
-enum { BRK_EVICT_US = 15000000 }; /* the lowest age of a transaction that may be evicted */
-
-enum brk_verification_kind {
-    BRK_ASK_JOIN = 1,  /* may batches of this transactional id, producer and epoch be appended? */
-    BRK_ASK_CHECK = 2, /* what has become of the transaction of this producer and epoch? */
-    BRK_ASK_ABORT = 3, /* from an operator: abort it */
-    BRK_ASK_EVICT = 4  /* from a group coordinator: abort it, so that its log can be compacted */
-};
-
-/* A question to the coordinator of a producer: verification.c. */
-struct brk_verification {
-    int kind; /* enum brk_verification_kind */
-    int64_t producer_id;
-    int32_t epoch;
-    struct brk_joined joined;              /* the callback `ask` sets `added` */
-    bool must_be_added;                    /* JOIN in the old protocol */
-    char id[STI_TRANSACTIONAL_ID_MAX + 1]; /* JOIN */
-    /* JOIN: the client of the batch, as in struct sti_request. It pays for the question. */
-    char principal[CLIENT_NAME_SIZE], client_id[QUOTA_NAME_MAX + 1], peer[CLIENT_NAME_SIZE];
-    struct pool_account *account; /* for the callback `ask` */
-    /* The answer. With STI_OK, `number` is 0 if the transaction is unknown. Otherwise it has an
-     * outcome, or is open for left_ms more. */
-    int status, outcome;
-    uint64_t number;
-    uint32_t left_ms;
-    uint64_t owner; /* client_key_of of the client of the transaction */
-    struct sti_err err;
-    void (*done)(struct brk_verification *question); /* any thread, without locks */
-    struct brk_partition *part;                      /* for verification.c, like the next two */
-    bool urgent;
-    struct sti_task task;
-};
-
-/* A request in the name of the client of a question. It borrows the strings. */
-static inline struct sti_request brk_verification_request(const struct brk_verification *question)
-{
-    struct sti_request request = brk_internal_request;
-    request.principal = question->principal;
-    request.client_id = question->client_id;
-    request.peer = question->peer;
-    return request;
-}
 
 /* The leader and the replicas of a partition, copied from the cluster state. Immutable. */
 struct brk_role {
@@ -329,17 +171,6 @@ struct brk_role {
     uint32_t replica_count, isr_count;
     const int32_t *isr; /* points behind `replicas`, into the same allocation */
     int32_t replicas[];
-};
-
-/* How far the log of a replica was compacted: cleaner_checkpoint.c. */
-struct brk_compacted {
-    int64_t end;         /* the log is fully compacted below this offset */
-    int64_t changed_end; /* below this offset the log may differ from other replicas */
-    int64_t horizon_ms;  /* when the next tombstone may be removed; 0: there is none */
-    int64_t
-        purged_end; /* tombstones below this offset may be gone, with the records of their keys */
-    uint32_t cuts;  /* counts truncations and repairs below the high watermark */
-    bool known;     /* the checkpoint has been loaded */
 };
 
 /* The local replica of a partition. `mu` protects every field that is not constant or atomic and
@@ -458,11 +289,11 @@ struct brk_partition {
         _Atomic bool saving; /* a snapshot is being written */
     } producers;
 
-    struct {              /* last_stable.c, verification.c */
-        struct txlog log; /* a part of the producer state */
-        bool known;       /* `log` matches the log */
-        bool damaged;     /* `log` could not be loaded, because of corruption */
-        /* Changes when `log` may lose an aborted transaction of batches that were read before. It is
+    struct {                   /* last_stable.c, verification.c */
+        struct txnindex index; /* a part of the producer state */
+        bool known;            /* `index` matches the log */
+        bool damaged;          /* `index` could not be loaded, because of corruption */
+        /* Changes when `index` may lose an aborted transaction of batches that were read before. It is
          * odd while compaction replaces segments. */
         _Atomic uint32_t version;
         struct list parked;   /* each brk_parked that has batches */
@@ -472,9 +303,9 @@ struct brk_partition {
         uint64_t due_us;
         int64_t evicted_end;   /* `task` asks about the transactions that began below it */
         uint32_t descriptions; /* descriptions of the producers that hold the log */
-        struct list joins;     /* for the active append, or with the log held */
-        void *joins_by_id;     /* the same joins, in a tree of tsearch */
-        uint32_t join_count;
+        struct list entries;   /* for the active append, or with the log held */
+        void *entries_by_id;   /* the same entries, in a tree of tsearch */
+        uint32_t entry_count;
         uint64_t retry_us; /* `task` loads nothing before this time. @thread strand */
     } transactions;
 
@@ -603,44 +434,16 @@ struct brk_deletion {
     void (*done)(struct brk_deletion *deletion, int status, const struct sti_err *err);
 };
 
-/* What the watermark checkpoint stores for one partition. */
-struct brk_watermarks_entry {
-    int64_t high_watermark;
-    int32_t partition_epoch;
-    int32_t last_epoch; /* the leader epoch of the last batch */
-};
-
 /* ---- startup and shutdown -------------------------------------------------------------------- */
 
 /* The lifecycle of this folder: see struct brk_module in plugin.c. */
 bool brk_partitions_init(struct broker *broker, const void *options);
 void brk_partitions_fini(struct broker *broker);
-/* Pause and resume the opening of partitions while startup loads the topics. Pauses nest. */
-void brk_open_queue_pause(struct broker *broker);
-void brk_open_queue_resume(struct broker *broker);
-/* Raise the leader epochs if records may have been lost. Opens are paused until that has ended. */
-void brk_epoch_bump_start(struct broker *broker);
-/* Return the error of the startup epoch bump, or STI_OK. With `durable`, a bump that concerns only
- * volatile topics is ignored. */
-int brk_epoch_bump_check(struct broker *broker, bool durable, struct sti_err *err);
-/* Return the IDs of the topics whose storage on this node is not durable, or NULL if memory has run
- * out. The caller frees the array; the IDs point into the image. */
-const uint8_t **brk_volatile_topics(struct broker *broker, const struct cat_image *image,
-                                    uint32_t *count);
-/* Load the watermark checkpoint at startup, and free it when it is no longer needed. */
-void brk_watermarks_load(struct broker *broker);
-void brk_watermarks_unload(struct broker *broker);
-/* Look up a partition in the loaded checkpoint. Returns false if it is not there.
- * @locks admin_mu held */
-bool brk_watermarks_find(const struct broker *broker, const uint8_t id[16], int32_t partition,
-                         struct brk_watermarks_entry *out);
-/* Write the final checkpoint, after all partitions are closed. */
-void brk_watermarks_stop(struct broker *broker);
 /* Start or stop a periodic task. A stop waits for the current run. */
 void brk_retention_start(struct broker *broker);
 void brk_retention_stop(struct broker *broker);
-void brk_verify_start(struct broker *broker);
-void brk_verify_stop(struct broker *broker);
+void brk_comparison_start(struct broker *broker);
+void brk_comparison_stop(struct broker *broker);
 void brk_reopen_stop(struct broker *broker);
 
 /* ---- the table of topics --------------------------------------------------------------------- */
@@ -675,39 +478,12 @@ int64_t brk_table_all(struct broker *broker, struct brk_topic ***out);
 
 /* Copy a role from the cluster state. Returns NULL if memory has run out. */
 struct brk_role *brk_role_new(const struct cat_partition *from);
-/* Create a partition with one reference. Returns NULL if memory has run out, or if `role` is NULL.
- * @param role  given */
-struct brk_partition *brk_partition_new(struct brk_topic *parent, int32_t index,
-                                        struct brk_role *role, const struct topic_config *values,
-                                        bool create);
 /* Take or drop a reference; the last one frees the partition. */
 void brk_partition_ref(struct brk_partition *part);
 void brk_partition_unref(struct brk_partition *part);
-/* Queue a partition to be opened. The callback `settled` reports the result. */
-void brk_partition_open(struct brk_partition *part, bool urgent);
-/* Open this partition before those for which no client waits. Has no effect once the open runs. */
-void brk_open_queue_prioritize(struct brk_partition *part);
-/* The same for a partition that clients need but do not request. A request overtakes it. */
-void brk_open_queue_promote(struct brk_partition *part);
-/* Take the references that the close drops, for a partition that is closed without an open. */
-void brk_partition_adopt(struct brk_partition *part);
 /* Apply a new role on the strand. A role that is not newer is ignored.
  * @param role  given; NULL (out of memory) ends the process */
 void brk_partition_update_role(struct brk_partition *part, struct brk_role *role);
-/* Apply a new topic configuration. Ends the process if memory has run out. */
-void brk_partition_update_config(struct brk_partition *part, const struct topic_config *values);
-/* Take a partition offline if it was never written to, because its topic is about to be deleted. If
- * the deletion fails, reopen.c brings it back. Returns false if it was written to. */
-bool brk_partition_suspend_if_empty(struct brk_partition *part, const struct sti_err *reason);
-/* At shutdown, fail the batches that wait for the open, and wake all fetches. */
-void brk_partition_drain(struct brk_partition *part);
-/* At shutdown, fail the batches that wait for acknowledgement if another node may lead by now. */
-void brk_partition_abandon_acks(struct brk_partition *part);
-/* Stop serving and close the partition; `remove` also deletes its log. The callback `settled`
- * reports the result. */
-void brk_partition_close(struct brk_partition *part, bool remove);
-/* Close a partition and delete its log, because the replica was reassigned. `role` is given. */
-void brk_partition_leave(struct brk_partition *part, struct brk_role *role);
 
 /* ---- reading the state ----------------------------------------------------------------------- */
 
@@ -735,16 +511,9 @@ int brk_role_check_serving(const struct brk_partition *part, int32_t known_epoch
  * @param out  receives a snapshot from the same critical section; may be NULL */
 int brk_partition_check_serving(struct brk_partition *part, int32_t known_epoch,
                                 struct brk_partition_snapshot *out, struct sti_err *err);
-/* Return the error for a request to a closed partition: STI_E_UNKNOWN_TOPIC (deleted),
- * STI_E_NOT_LEADER (reassigned while it led) or STI_E_UNAVAILABLE. @locks part->mu held */
-int brk_partition_closed_error(const struct brk_partition *part, struct sti_err *err);
-/* Copy the reason why the partition is offline; STI_OK if there is none. @locks part->mu held */
-void brk_partition_offline_reason(const struct brk_partition *part, struct sti_err *out);
 /* True if the log is missing, or is corrupted and cannot be repaired in place. The whole replica
  * must then be copied again. @locks takes part->mu */
 bool brk_partition_is_unusable(struct brk_partition *part);
-/* Publish the number of offline partitions to /ready and to the metrics. */
-void brk_offline_report(struct broker *broker);
 
 /* ---- reading the log ------------------------------------------------------------------------- */
 
@@ -752,23 +521,6 @@ void brk_offline_report(struct broker *broker);
  * returns NULL if the log is not open, and no read has then begun. */
 struct sti_storage_partition *brk_partition_read_begin(struct brk_partition *part);
 void brk_partition_read_end(struct brk_partition *part);
-/* True if brk_epochs_end can answer for this epoch without brk_epochs_load. @locks part->mu held */
-bool brk_epochs_known(const struct brk_partition *part, int32_t epoch);
-/* Load the start offsets of all leader epochs. Blocks on the disk; the caller keeps `store` open.
- * @return STI_OK, STI_E_NO_MEMORY, STI_E_UNAVAILABLE, or an error of storage's `headers`
- * @locks none */
-int brk_epochs_load(struct brk_partition *part, struct sti_storage_partition *store,
-                    struct sti_err *err);
-/* True if this log diverges from a log that was read up to `offset` in `last_epoch`. Always false
- * if last_epoch is -1, or if the offset is not above the log start.
- * @param end, epoch  out: the result of brk_epochs_end for last_epoch
- * @locks part->mu held, and brk_epochs_known is true */
-bool brk_epochs_diverge(const struct brk_partition *part, int64_t offset, int32_t last_epoch,
-                        int64_t *end, int32_t *epoch);
-/* Find the end of an epoch for a consumer: see STI_OFFSET_EPOCH_END. Blocks on the disk; the caller
- * keeps `store` open. @return as brk_epochs_load @locks none */
-int brk_epochs_find_end(struct brk_partition *part, struct sti_storage_partition *store,
-                        int32_t epoch, int64_t *end, int32_t *found, struct sti_err *err);
 /* Read the header of the batch that contains `offset`. @return as storage's `headers` */
 int brk_read_header(struct brk_partition *part, struct sti_storage_partition *store, int64_t offset,
                     struct sti_batch_header *out, struct sti_err *err);
@@ -790,10 +542,6 @@ static inline uint64_t brk_replicable_bytes_max(const struct broker *broker)
                ? replication->batch_bytes_max(binding->self)
                : UINT64_MAX;
 }
-/* Point a batch at its bytes. batch->header must be decoded, and batch->slices must have room for
- * slice_count + 1 slices. */
-void brk_batch_set_payload(struct brk_batch *batch, const struct sti_slice *slices,
-                           uint32_t slice_count);
 /* Append a list of validated batches in order. On success, `done` of each batch runs once, possibly
  * before this function returns.
  * @return STI_OK, STI_E_NOT_ENOUGH_REPLICAS, an error of brk_role_check_serving or (for replicated
@@ -804,11 +552,6 @@ int brk_log_append(struct brk_partition *part, struct brk_batch *batches, enum b
  * completes after the write, without waiting for acknowledgements.
  * @return true if the batch was removed; false if `done` has run or will run */
 bool brk_batch_cancel(struct brk_partition *part, struct brk_batch *batch);
-/* Remember the sequence of a row that has failed, if it has STI_PRODUCE_ANY_SEQUENCE. */
-void brk_refusal_note(struct broker *broker, const struct sti_request *request,
-                      const struct sti_produce_row *row);
-/* Report to the cluster that the disk is full, if this node is the leader. @locks none */
-void brk_replica_report_disk_full(struct brk_partition *part);
 /* Run a task on the strand while no append is active. No append starts until brk_log_release.
  * @return false if the partition is closing; the task then does not run */
 bool brk_log_try_hold(struct brk_partition *part, struct sti_task *task);
@@ -832,84 +575,20 @@ static inline bool brk_has_transactions(const struct broker *broker)
 {
     return atomic_load_explicit(&broker->partitions->has_transactions, memory_order_relaxed);
 }
-/* Return the last stable offset, or -1 if the producer state is not loaded. @locks part->mu held */
-int64_t brk_stable_offset(const struct brk_partition *part);
-/* Likewise, but -1 also starts the load, on a follower too. When that has ended on a leader,
- * fetches are woken and the callback transaction_ended runs. @locks takes part->mu */
-int64_t brk_stable_offset_load(struct brk_partition *part);
-/* The open transaction at the last stable offset; all zero: none is known. @locks takes part->mu */
-struct brk_open_transaction {
-    int64_t producer_id, offset, age_ms;
-};
-struct brk_open_transaction brk_oldest_transaction(struct brk_partition *part);
-/* Check that corruption does not keep the last stable offset unknown.
- * @return STI_OK, STI_E_DATA_LOSS @locks takes part->mu */
-int brk_stable_check(struct brk_partition *part, struct sti_err *err);
-/* Return the offset below which records may be deleted: as brk_stable_offset_load, but a marker need
- * not be replicated. In a corrupted log it is the high watermark. @locks takes part->mu */
-int64_t brk_deletable_end(struct brk_partition *part);
-/* Drop the aborted transactions whose markers are below `offset`. Their records are gone.
- * @thread strand, while no append is active @locks takes part->mu */
-void brk_aborted_forget(struct brk_partition *part, int64_t offset);
-/* Append a struct sti_aborted to `out` for each aborted transaction that overlaps the offsets from
- * `from` to before `to`, sorted for sti_batch_is_visible. The result is final below the LSO. It
- * fits batches that were read before only if transactions.version has not changed since. The
- * caller frees out->data, also after an error.
- * @param store  kept open by the caller; NULL if the thread must not block
- * @return STI_OK, STI_E_WOULD_BLOCK (headers must be read), STI_E_UNAVAILABLE (the state is not
- * loaded, or the headers are being replaced), STI_E_NO_MEMORY, or an error of storage's `headers`
- * @locks takes part->mu */
-int brk_aborted_find(struct brk_partition *part, struct sti_storage_partition *store, int64_t from,
-                     int64_t to, struct buffer *out);
-/* Find the outcome of the transactional batch that begins at `offset`. It is STI_OUTCOME_NONE until
- * the marker is below the high watermark. A batch that compaction has emptied counts as aborted.
- * @param since  NULL, or an offset that the marker is not below; 0 at first. It is raised while the
- *               transaction is open, so that the headers of a long one need not be read
- * @return as brk_aborted_find */
-int brk_transaction_outcome(struct brk_partition *part, struct sti_storage_partition *store,
-                            int64_t producer_id, int64_t offset, int64_t *since,
-                            enum sti_outcome *outcome);
-/* Return the end of the last segment that has, with all later ones, more than `bytes_max`. It is 0 if
- * the log is not that long, or if its storage cannot compact. @thread any */
-int64_t brk_log_far_end(struct brk_partition *part, uint64_t bytes_max);
-/* Ask the coordinators to abort the open transactions that began below `before`, and have more than
- * `bytes_max` of the log after them. A coordinator spares those younger than BRK_EVICT_US.
- * Markers can be slow, so the leader also asks for the outcome, and ends aborted transactions itself.
- * @thread any @locks takes part->mu */
-void brk_transactions_evict(struct brk_partition *part, int64_t before, uint64_t bytes_max);
-/* Check that the header of a batch fits batch->transaction and its acks.
- * @return STI_OK, STI_E_INVALID_ARGUMENT */
-int brk_transaction_check(const struct brk_batch *batch, struct sti_err *err);
-/* Prepare marker->batch for brk_log_append. Its `done` drops the caller's reference to `part`. */
-void brk_marker_init(struct brk_marker *marker, struct brk_partition *part,
-                     const struct brk_decision *decision);
-/* Hold the log for a task that calls brk_producers_describe, and then brk_producers_release. Readers
- * may ask for that, so they must not keep appends waiting.
- * @return STI_OK; STI_E_THROTTLED, STI_E_UNAVAILABLE: the task does not run */
-int brk_producers_hold(struct brk_partition *part, struct sti_task *task, struct sti_err *err);
-void brk_producers_release(struct brk_partition *part);
-/* Visit the remembered producers and the open transactions. May block to load them.
- * @return STI_OK, STI_E_UNAVAILABLE, or an error of the load @thread strand, with the log held */
-int brk_producers_describe(struct brk_partition *part, struct sti_transaction_call *call,
-                           struct sti_err *err);
 
 /* ---- compaction ------------------------------------------------------------------------------ */
 
-/* Load the cleaner checkpoint, unless it is loaded. Blocks; the caller keeps `store` open. */
-void brk_compacted_load(struct brk_partition *part, struct sti_storage_partition *store);
-/* Return the offset below which batches may have no records, or -1 if brk_compacted_load must run
- * first. @locks part->mu held */
-int64_t brk_compacted_empty_end(const struct brk_partition *part);
 /* End the check of a follower's log (compaction.unchecked). The log is deleted if it ends before
  * the leader's `purged_end`. After a failure, the log stays unchecked.
  * @thread strand, with the log held */
 void brk_replica_check_purged(struct brk_partition *part, int64_t purged_end);
-/* Write the cleaner checkpoint. @return STI_OK, or an error of storage's `blob_put`
- * @thread strand */
-int brk_compacted_save(struct brk_partition *part, const struct brk_compacted *progress,
-                       struct sti_err *err);
-/* Report that compaction has rewritten batches below `end`. That keeps the producer state, but may
- * invalidate its snapshot. @thread strand */
-void brk_producers_compacted(struct brk_partition *part, int64_t end);
+
+/* ---- the wall clock for all code that deletes by time ---------------------------------------- */
+
+/* Read the wall clock. Returns false if it must not decide a deletion, because it has jumped
+ * recently or differs from the clocks of other nodes. */
+bool brk_clock_read(struct broker *broker, int64_t *now_ms);
+/* Return the wall clock for a time from which an expiry counts, without a recent jump back. */
+int64_t brk_clock_stamp(struct broker *broker);
 
 #endif /* STREAMIT_BROKER_PARTITION_PARTITION_H */

@@ -68,7 +68,7 @@ static int64_t first_offset(struct brk_partition *part, struct sti_storage_parti
     return MAX(snapshot.local_start, snapshot.compacted.changed_end);
 }
 
-int brk_verify_digest(void *ctx, int32_t leader_epoch, struct sti_replica_part *op)
+int brk_replica_digest(void *ctx, int32_t leader_epoch, struct sti_replica_part *op)
 {
     struct brk_partition *part = ctx;
     struct digest digest = {.left = UINT32_MAX, .to = op->end_offset};
@@ -100,90 +100,93 @@ static void health_report(struct broker *broker, uint64_t difference_count)
                          "replicas on this node differ from their leaders: see the node's log");
 }
 
-static void partition_end(struct brk_verify *verify)
+static void partition_end(struct brk_comparison *comparison)
 {
-    brk_partition_unref(verify->part);
-    verify->part = NULL;
+    brk_partition_unref(comparison->part);
+    comparison->part = NULL;
 }
 
 /* Select the next partition, starting a round if necessary. Returns false at its end. */
-static bool partition_next(struct broker *broker, struct brk_verify *verify)
+static bool partition_next(struct broker *broker, struct brk_comparison *comparison)
 {
-    if (verify->topics == NULL) {
-        verify->topic_count = brk_table_all(broker, &verify->topics);
-        verify->topic = 0;
-        verify->next = 0;
-        verify->difference_count = 0;
+    if (comparison->topics == NULL) {
+        comparison->topic_count = brk_table_all(broker, &comparison->topics);
+        comparison->topic = 0;
+        comparison->next = 0;
+        comparison->difference_count = 0;
     }
-    while (verify->part == NULL && verify->topic < verify->topic_count) {
-        verify->part = brk_partition_next(verify->topics[verify->topic], &verify->next);
-        if (verify->part == NULL) {
-            brk_topic_unref(verify->topics[verify->topic++]);
-            verify->next = 0;
+    while (comparison->part == NULL && comparison->topic < comparison->topic_count) {
+        comparison->part =
+            brk_partition_next(comparison->topics[comparison->topic], &comparison->next);
+        if (comparison->part == NULL) {
+            brk_topic_unref(comparison->topics[comparison->topic++]);
+            comparison->next = 0;
         }
     }
-    verify->offset = 0;
-    verify->tries = 0;
-    verify->rechecking = false;
-    return verify->part != NULL;
+    comparison->offset = 0;
+    comparison->tries = 0;
+    comparison->rechecking = false;
+    return comparison->part != NULL;
 }
 
-static void round_end(struct brk_verify *verify)
+static void round_end(struct brk_comparison *comparison)
 {
-    while (verify->topic < verify->topic_count) {
-        brk_topic_unref(verify->topics[verify->topic++]);
+    while (comparison->topic < comparison->topic_count) {
+        brk_topic_unref(comparison->topics[comparison->topic++]);
     }
-    free(verify->topics);
-    verify->topics = NULL;
-    verify->topic_count = verify->topic = 0;
+    free(comparison->topics);
+    comparison->topics = NULL;
+    comparison->topic_count = comparison->topic = 0;
 }
 
 /* Evaluate the leader's response. A range that differs is checked twice before it is reported. */
-static void range_check(struct broker *broker, struct brk_verify *verify, int status)
+static void range_check(struct broker *broker, struct brk_comparison *comparison, int status)
 {
-    const struct sti_replica_part *request = &verify->request;
-    bool equal = status == STI_OK && request->digest == verify->digest;
-    if (status == STI_E_OFFSET_OUT_OF_RANGE && request->log_start > verify->offset) {
-        verify->offset = request->log_start;         /* the leader has deleted the range */
+    const struct sti_replica_part *request = &comparison->request;
+    bool equal = status == STI_OK && request->digest == comparison->digest;
+    if (status == STI_E_OFFSET_OUT_OF_RANGE && request->log_start > comparison->offset) {
+        comparison->offset = request->log_start;     /* the leader has deleted the range */
     } else if (equal || status == STI_E_DATA_LOSS) { /* the leader reports its own corruption */
-        verify->offset = request->end_offset;
-        verify->tries = 0;
+        comparison->offset = request->end_offset;
+        comparison->tries = 0;
     } else if (status != STI_OK) {
-        verify->tries++;
-    } else if (verify->rechecking) {
-        sti_log(
-            broker->host, STI_LOG_ERROR, "replica_differs",
-            "this replica differs from its leader although all checksums are correct: compare "
-            "the segments of all replicas",
-            STI_F_STR("topic", verify->part->topic), STI_F_INT("partition", verify->part->index),
-            STI_F_INT("from_offset", request->offset), STI_F_INT("to_offset", request->end_offset));
+        comparison->tries++;
+    } else if (comparison->rechecking) {
+        sti_log(broker->host, STI_LOG_ERROR, "replica_differs",
+                "this replica differs from its leader although all checksums are correct: compare "
+                "the segments of all replicas",
+                STI_F_STR("topic", comparison->part->topic),
+                STI_F_INT("partition", comparison->part->index),
+                STI_F_INT("from_offset", request->offset),
+                STI_F_INT("to_offset", request->end_offset));
         sti_metric_add(broker->metrics.replica_differences, 1);
-        health_report(broker, ++verify->difference_count);
-        verify->offset = request->end_offset;
+        health_report(broker, ++comparison->difference_count);
+        comparison->offset = request->end_offset;
     }
-    verify->rechecking = status == STI_OK && !equal && !verify->rechecking;
+    comparison->rechecking = status == STI_OK && !equal && !comparison->rechecking;
 }
 
 static void range_done(struct sti_replica_part *op, int status, const struct sti_err *err)
 {
     struct brk_partition *part = op->user;
     struct broker *broker = part->broker;
-    struct brk_verify *verify = &broker->partitions->verify;
+    struct brk_comparison *comparison = &broker->partitions->comparison;
     uint64_t now_us = sti_now_us(broker->host);
-    uint64_t pause_us = (now_us - verify->started_us) * PAUSE_FACTOR;
+    uint64_t pause_us = (now_us - comparison->started_us) * PAUSE_FACTOR;
     (void)err;
-    range_check(broker, verify, status);
+    range_check(broker, comparison, status);
     pause_us = MAX(pause_us, PAUSE_MIN_US);
-    brk_ticker_schedule(&verify->ticker, now_us + (verify->tries > 0 ? RETRY_US : pause_us));
+    brk_ticker_schedule(&comparison->ticker,
+                        now_us + (comparison->tries > 0 ? RETRY_US : pause_us));
     brk_partition_read_end(part); /* the broker may be freed after this */
     brk_partition_unref(part);
 }
 
 /* Compute the checksum of the next range, and request the leader's checksum.
  * @return STI_OK (range_done will run), STI_E_END (nothing is left), or an error of fetch_part */
-static int range_begin(struct broker *broker, struct brk_verify *verify)
+static int range_begin(struct broker *broker, struct brk_comparison *comparison)
 {
-    struct brk_partition *part = verify->part;
+    struct brk_partition *part = comparison->part;
     struct sti_storage_partition *store = brk_partition_read_begin(part);
     if (store == NULL) {
         return STI_E_END;
@@ -197,20 +200,20 @@ static int range_begin(struct broker *broker, struct brk_verify *verify)
     struct digest digest = {.left = RANGE_BATCHES, .to = MIN(high, end)};
     pthread_mutex_unlock(&part->mu);
     int64_t first = first_offset(part, store);
-    verify->offset = MAX(verify->offset, first);
+    comparison->offset = MAX(comparison->offset, first);
     int rc = STI_E_END;
-    if (follows && leader >= 0 && verify->offset < digest.to &&
-        digest_compute(part, store, verify->offset, &digest) == STI_OK &&
-        digest.end > verify->offset) {
-        verify->digest = digest.crc;
-        verify->request = (struct sti_replica_part){.struct_size = sizeof verify->request,
-                                                    .flags = STI_PART_DIGEST,
-                                                    .offset = verify->offset,
-                                                    .end_offset = digest.end,
-                                                    .done = range_done,
-                                                    .user = part};
+    if (follows && leader >= 0 && comparison->offset < digest.to &&
+        digest_compute(part, store, comparison->offset, &digest) == STI_OK &&
+        digest.end > comparison->offset) {
+        comparison->digest = digest.crc;
+        comparison->request = (struct sti_replica_part){.struct_size = sizeof comparison->request,
+                                                        .flags = STI_PART_DIGEST,
+                                                        .offset = comparison->offset,
+                                                        .end_offset = digest.end,
+                                                        .done = range_done,
+                                                        .user = part};
         brk_partition_ref(part);
-        rc = brk_replication(broker)->fetch_part(part->repl, leader, epoch, &verify->request);
+        rc = brk_replication(broker)->fetch_part(part->repl, leader, epoch, &comparison->request);
         if (rc == STI_OK) {
             sti_metric_add(broker->metrics.compared_bytes, digest.bytes);
             return rc;
@@ -221,47 +224,47 @@ static int range_begin(struct broker *broker, struct brk_verify *verify)
     return rc;
 }
 
-uint64_t brk_verify_run(void *ctx)
+uint64_t brk_comparison_run(void *ctx)
 {
     struct broker *broker = ctx;
-    struct brk_verify *verify = &broker->partitions->verify;
-    while (verify->part != NULL || partition_next(broker, verify)) {
-        verify->started_us = sti_now_us(broker->host);
-        int rc = verify->tries < TRIES_MAX ? range_begin(broker, verify) : STI_E_END;
+    struct brk_comparison *comparison = &broker->partitions->comparison;
+    while (comparison->part != NULL || partition_next(broker, comparison)) {
+        comparison->started_us = sti_now_us(broker->host);
+        int rc = comparison->tries < TRIES_MAX ? range_begin(broker, comparison) : STI_E_END;
         if (rc == STI_OK) {
             return BRK_NEVER;
         }
         if (rc != STI_E_END) {
-            verify->tries++;
-            return verify->started_us + RETRY_US;
+            comparison->tries++;
+            return comparison->started_us + RETRY_US;
         }
-        partition_end(verify);
+        partition_end(comparison);
     }
-    round_end(verify);
-    health_report(broker, verify->difference_count);
+    round_end(comparison);
+    health_report(broker, comparison->difference_count);
     return sti_now_us(broker->host) +
            (uint64_t)broker->partitions->conf->compare_interval_ms * 1000u;
 }
 
-void brk_verify_start(struct broker *broker)
+void brk_comparison_start(struct broker *broker)
 {
     uint64_t pause_us = (uint64_t)broker->partitions->conf->compare_interval_ms * 1000u;
     if (pause_us > 0 && broker->clustered && STI_IFACE_HAS(brk_replication(broker), fetch_part)) {
-        brk_ticker_schedule(&broker->partitions->verify.ticker,
+        brk_ticker_schedule(&broker->partitions->comparison.ticker,
                             sti_now_us(broker->host) + MIN(pause_us, FIRST_DELAY_US));
     }
 }
 
-void brk_verify_stop(struct broker *broker)
+void brk_comparison_stop(struct broker *broker)
 {
-    brk_ticker_stop(&broker->partitions->verify.ticker);
+    brk_ticker_stop(&broker->partitions->comparison.ticker);
 }
 
-void brk_verify_fini(struct brk_verify *verify)
+void brk_comparison_fini(struct brk_comparison *comparison)
 {
-    if (verify->part != NULL) {
-        partition_end(verify);
+    if (comparison->part != NULL) {
+        partition_end(comparison);
     }
-    round_end(verify);
-    brk_ticker_fini(&verify->ticker);
+    round_end(comparison);
+    brk_ticker_fini(&comparison->ticker);
 }

@@ -122,7 +122,8 @@ static int replica_read(void *ctx, struct sti_replica_read *op)
     op->read->slice_count = 0;
     op->read->bytes = 0;
     /* Repairs and comparisons of replicas do not set the flag, and read the log. */
-    if (rc == STI_OK && (op->diverging_offset >= 0 || (may_wait(op) && brk_forward(part, op)))) {
+    if (rc == STI_OK &&
+        (op->diverging_offset >= 0 || (may_wait(op) && brk_follower_read_buffered(part, op)))) {
         read_done(op->read, STI_OK, NULL);
         return STI_OK;
     }
@@ -605,7 +606,7 @@ static const struct sti_replication_ops ops = {
     .truncate = replica_truncate,
     .set_log_start = set_log_start,
     .change_isr = brk_isr_change,
-    .digest = brk_verify_digest,
+    .digest = brk_replica_digest,
 };
 
 int brk_replication_open(struct brk_partition *part, struct sti_err *err)

@@ -63,7 +63,7 @@ static int move_start(struct brk_partition *part, struct sti_storage_partition *
     }
     if (rc == STI_OK) {
         pthread_mutex_lock(&part->mu);
-        brk_stall_progress(part); /* appends may wait behind many trims */
+        brk_activity_progress(part); /* appends may wait behind many trims */
         pthread_mutex_unlock(&part->mu);
         sti_storage_of(&part->storage)->state(store, &state);
         atomic_store(&part->offsets.log_start, state.log_start);
@@ -264,7 +264,7 @@ static void retention_run(struct sti_task *task)
     if (store != NULL && drop_oldest(part, store)) {
         brk_retention_post(part);
     }
-    brk_stall_task_ended(part);
+    brk_activity_task_ended(part);
     brk_partition_unref(part);
 }
 

@@ -107,7 +107,7 @@ void brk_role_run(struct sti_task *task)
     if (new_epoch) {
         part->offsets.generation++;
         part->offsets.leader_start = 0; /* the new leader will send its own */
-        brk_joins_unpark(part);
+        brk_verification_unpark(part);
     }
     if (new_epoch && part->remote != NULL) { /* their offsets may get other records */
         memset(part->remote->goals, 0, sizeof part->remote->goals);
@@ -122,7 +122,7 @@ void brk_role_run(struct sti_task *task)
     pthread_mutex_unlock(&part->mu);
     free(old);
     if (new_epoch) {
-        brk_joins_clear(part);
+        brk_verification_clear(part);
     }
     brk_watermarks_schedule(part->broker);
     sti_metric_sub(part->broker->metrics.acks_waiting, brk_batches_count(written));
@@ -135,7 +135,7 @@ void brk_role_run(struct sti_task *task)
         brk_failure_report(part);
     }
     if (new_epoch && part->leads) {
-        brk_joins_post(part);
+        brk_verification_post(part);
     }
     pthread_mutex_unlock(&part->mu);
     brk_log_release(part);

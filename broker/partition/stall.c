@@ -21,11 +21,11 @@
 #include "lib/base/buffer.h"
 
 enum {
-    HUNG_CHECKS = 2 * BRK_STALL_CHECKS_PER_SESSION,
-    ALONE_CHECKS = 3 * BRK_STALL_CHECKS_PER_SESSION / 2,
+    HUNG_CHECKS = 2 * BRK_CHECKS_PER_SESSION,
+    ALONE_CHECKS = 3 * BRK_CHECKS_PER_SESSION / 2,
     /* A follower that has restarted must open its log before it can fetch. One that fetches other
      * partitions may only be slow. */
-    PATIENT_CHECKS = 15 * BRK_STALL_CHECKS_PER_SESSION,
+    PATIENT_CHECKS = 15 * BRK_CHECKS_PER_SESSION,
     HANDOVERS_MAX = 1000 /* in one check */
 };
 
@@ -33,14 +33,14 @@ enum {
 struct handover {
     const struct cat_topic *topic;
     int32_t index;
-    uint32_t heirs; /* the eligible replicas that are up */
+    uint32_t successors; /* the eligible replicas that are up */
 };
 
 struct check {
     const struct cat_image *image;
     bool may_hand_over, progressed;
     bool followers_read; /* a follower has read some partition within ALONE_CHECKS */
-    struct brk_stalls found;
+    struct brk_progress_report found;
     struct buffer handovers;
 };
 
@@ -49,7 +49,7 @@ static uint8_t count_if(bool condition, uint8_t count)
     return condition ? (uint8_t)MIN(count + 1, UINT8_MAX) : 0;
 }
 
-/* brk_stall_progress resets stall.append. @locks part->mu held */
+/* brk_activity_progress resets stall.append. @locks part->mu held */
 static bool is_hung(struct brk_partition *part, const struct check *check)
 {
     STI_ASSERT_LOCKED(&part->mu);
@@ -103,8 +103,8 @@ static void check_followers(struct brk_partition *part, struct check *check)
     bool restarted = processes != part->stall.processes; /* a node that was only fenced has not */
     /* A restarted replica may come from a snapshot. It leads only after a comparison of the logs. */
     struct handover handover = {
-        .topic = topic, .index = part->index, .heirs = up & p->eligible & ~p->restarted};
-    bool helps = handover.heirs != 0 && (uint32_t)__builtin_popcount(up) >= p->min_insync;
+        .topic = topic, .index = part->index, .successors = up & p->eligible & ~p->restarted};
+    bool helps = handover.successors != 0 && (uint32_t)__builtin_popcount(up) >= p->min_insync;
     part->stall.alone = count_if(helps && check->may_hand_over, part->stall.alone);
     if (part->stall.alone > (restarted || check->followers_read ? PATIENT_CHECKS : ALONE_CHECKS) &&
         check->found.handed_over < HANDOVERS_MAX) {
@@ -149,10 +149,10 @@ static void propose(struct broker *broker, uint8_t *command, size_t len)
     brk_propose(broker, proposal, STI_PROPOSAL_FREES_SPACE, command, len);
 }
 
-/* Add the heirs to the ISR, and then leave it. Each command is safe without the other.
+/* Add the successors to the ISR, and then leave it. Each command is safe without the other.
  *
- * Joining the ISR declares that a replica has synced its log. If that is not known of an heir, this
- * replica reports itself as faulty instead. That also elects an heir, but leaves this replica not
+ * Joining the ISR declares that a replica has synced its log. If that is not known of a successor, this
+ * replica reports itself as faulty instead. That also elects a successor, but leaves this replica not
  * eligible. */
 static void hand_over(struct broker *broker, const struct handover *handover)
 {
@@ -171,11 +171,11 @@ static void hand_over(struct broker *broker, const struct handover *handover)
                                 .state = CAT_FAULTY};
     size_t len = 0;
     for (uint32_t i = 0; i < p->replica_count; i++) {
-        if (((p->isr | handover->heirs) >> i & 1u) != 0) {
+        if (((p->isr | handover->successors) >> i & 1u) != 0) {
             nodes[isr.count++] = p->replicas[i];
         }
     }
-    if ((handover->heirs & p->unsynced) == 0) {
+    if ((handover->successors & p->unsynced) == 0) {
         uint8_t *command = cat_encode_isr(&isr, 1, &len);
         propose(broker, command, len);
         report.partition_epoch++;
@@ -185,7 +185,7 @@ static void hand_over(struct broker *broker, const struct handover *handover)
     propose(broker, command, len);
 }
 
-struct brk_stalls brk_stall_check(struct broker *broker, bool may_hand_over)
+struct brk_progress_report brk_progress_check(struct broker *broker, bool may_hand_over)
 {
     uint64_t unread = atomic_fetch_add(&broker->partitions->checks_without_read, 1);
     struct check check = {.image = cat_get(broker->catalog),

@@ -130,7 +130,7 @@ static int quiet_checks(struct fixture *fix, int32_t read)
         if (read >= 0) {
             follower_reads(fix, read);
         }
-        if (brk_stall_check(fix->self, true).handed_over > 0) {
+        if (brk_progress_check(fix->self, true).handed_over > 0) {
             return i;
         }
     }
@@ -162,7 +162,7 @@ static void test_is_patient_after_a_restart_but_not_after_a_fence(void **state)
     for (int restarts = 0; restarts < 2; restarts++) {
         struct fixture *fix = alone_new();
         size_t len = 0;
-        assert_int_equal(brk_stall_check(fix->self, false).handed_over, 0);
+        assert_int_equal(brk_progress_check(fix->self, false).handed_over, 0);
         if (restarts) {
             crash(fix, SECOND);
         } else {

@@ -4,7 +4,7 @@
 #include <string.h>
 
 #include "broker/partition/internal.h"
-#include "broker/partition/producers/producer_id.h"
+#include "broker/partition/producers/producers.h"
 #include "fixture.h"
 
 /* The sender of the batches; NULL: anonymous. */

@@ -1,7 +1,7 @@
 /* test_ids.c -- producer IDs: none is allocated twice, and few calls wait for a block. */
 #include <stdlib.h>
 
-#include "broker/partition/producers/producer_id.h"
+#include "broker/partition/producers/producers.h"
 #include "fixture.h"
 #include "kernel/services/executor.h"
 

@@ -8,8 +8,7 @@
 
 #include <cmocka.h>
 
-#include "broker/partition/producers/producer_id.h"
-#include "broker/partition/producers/producer_state.h"
+#include "broker/partition/producers/producers.h"
 
 static const struct producers_limits LIMITS = {.max = 4, .idle_max_s = 100};
 

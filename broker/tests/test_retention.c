@@ -391,7 +391,7 @@ static void test_delete_records_needs_quota(void **state)
 
 /* ---- backlogs ------------------------------------------------------------------------------ */
 
-enum { BACKLOG = 4 * BRK_STALL_CHECKS_PER_SESSION, THREADS = 4 };
+enum { BACKLOG = 4 * BRK_CHECKS_PER_SESSION, THREADS = 4 };
 
 /* A task that keeps its thread until it is released. */
 struct blocker {
@@ -489,7 +489,7 @@ static void check_for_stalls(struct brk_deletion *deletion, int status, const st
 {
     (void)status;
     (void)err;
-    hung += brk_stall_check(deletion->part->broker, false).hung;
+    hung += brk_progress_check(deletion->part->broker, false).hung;
 }
 
 static void test_an_append_behind_deletions_does_not_hang(void **state)
@@ -529,10 +529,10 @@ static void test_an_append_without_a_thread_hangs_only_if_all_do(void **state)
     produce_start(fix, &p);
     for (int i = 0; i < BACKLOG; i++) {
         atomic_store(&part->broker->partitions->progressed, true);
-        with_progress += brk_stall_check(fix->self, false).hung;
+        with_progress += brk_progress_check(fix->self, false).hung;
     }
     for (int i = 0; i < BACKLOG; i++) {
-        without += brk_stall_check(fix->self, false).hung;
+        without += brk_progress_check(fix->self, false).hung;
     }
     for (int i = 0; i < THREADS; i++) {
         blocker_release(&threads[i]);
@@ -592,7 +592,7 @@ static void test_an_append_does_not_hang_while_a_move_holds_it(void **state)
     produce_add(&p, part->topic, part->index, 1, 10, 1000);
     produce_send(fix, &p);
     for (int i = 0; i < BACKLOG; i++) {
-        count += brk_stall_check(fix->self, false).hung;
+        count += brk_progress_check(fix->self, false).hung;
     }
     brk_move_release(part);
     produce_wait(&p);
@@ -623,7 +623,7 @@ static void test_a_sync_does_not_hang_while_its_settings_wait_for_a_thread(void 
     pthread_mutex_unlock(&part->mu);
     for (int i = 0; i < BACKLOG; i++) {
         atomic_store(&part->broker->partitions->progressed, true);
-        count += brk_stall_check(fix->self, false).hung;
+        count += brk_progress_check(fix->self, false).hung;
     }
     for (int i = 0; i < THREADS; i++) {
         blocker_release(&threads[i]);
@@ -644,11 +644,11 @@ static void test_a_sync_hangs_only_if_its_disk_completes_no_other(void **state)
     part->stall.sync = 1; /* a request has waited for the sync */
     pthread_mutex_unlock(&part->mu);
     for (int i = 0; i < BACKLOG; i++) {
-        brk_stall_synced(part);
-        with_progress += brk_stall_check(fix->self, false).hung;
+        brk_activity_synced(part);
+        with_progress += brk_progress_check(fix->self, false).hung;
     }
     for (int i = 0; i < BACKLOG; i++) {
-        without += brk_stall_check(fix->self, false).hung;
+        without += brk_progress_check(fix->self, false).hung;
     }
     assert_int_equal(with_progress, 0);
     assert_true(without > 0);
@@ -683,10 +683,10 @@ static void test_an_append_does_not_hang_while_its_log_is_synced(void **state)
     fs_wait(fix->fs, &fix->fs->appends_held, 1);
     for (int i = 0; i < BACKLOG; i++) {
         atomic_store(&part->offsets.synced_end, i + 1);
-        with_progress += brk_stall_check(fix->self, false).hung;
+        with_progress += brk_progress_check(fix->self, false).hung;
     }
     for (int i = 0; i < BACKLOG; i++) {
-        without += brk_stall_check(fix->self, false).hung;
+        without += brk_progress_check(fix->self, false).hung;
     }
     fs_release_appends(fix->fs);
     produce_wait(&p);

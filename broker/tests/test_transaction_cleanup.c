@@ -567,7 +567,8 @@ static const char *snapshot_before_compaction(struct fixture *fix, bool open)
     fix_restart(fix);
     virtual_host_run(vh, MOMENT_US);
     struct brk_partition *part = partition_of(fix, 0);
-    assert_int_equal(part->transactions.log.aborted.count + part->transactions.log.open.count, 0);
+    assert_int_equal(part->transactions.index.aborted.count + part->transactions.index.open.count,
+                     0);
     brk_partition_unref(part);
     return shape(fix);
 }

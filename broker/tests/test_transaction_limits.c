@@ -284,10 +284,10 @@ static void a_batch_that_has_timed_out_causes_no_question(void **state)
                               .timed_out = true,
                               .done = late_batch_done};
     const struct brk_partitions_callbacks *usual = keep_questions(parts);
-    assert_int_equal(brk_join_check(part, &batch, NULL), BRK_MUST_PARK);
-    brk_join_park(part, &batch);
+    assert_int_equal(brk_verification_check(part, &batch, NULL), BRK_MUST_PARK);
+    brk_verification_park(part, &batch);
     parts->callbacks = usual;
-    assert_true(question_count == 0 && part->transactions.join_count == 0);
+    assert_true(question_count == 0 && part->transactions.entry_count == 0);
     brk_partition_unref(part);
 }
 
@@ -826,7 +826,7 @@ static int64_t check_join(struct brk_partition *part, int64_t producer_id, int t
     struct brk_batch batch = {.request = &brk_internal_request, .header.producer_id = producer_id};
     clock_t began = clock(); /* clock_gettime is virtual here */
     for (int i = 0; i < times; i++) {
-        assert_int_equal(brk_join_check(part, &batch, NULL), BRK_MUST_PARK);
+        assert_int_equal(brk_verification_check(part, &batch, NULL), BRK_MUST_PARK);
     }
     return clock() - began;
 }
@@ -852,7 +852,7 @@ static void a_batch_does_not_pay_for_the_transactions_of_others(void **state)
         oldest = MAX(oldest, first);
         newest = MIN(newest, last);
     }
-    brk_joins_clear(part);
+    brk_verification_clear(part);
     brk_partition_unref(part);
     assert_true(newest <= oldest * FACTOR);
 }
@@ -879,26 +879,26 @@ static void aborted_transactions_have_a_limit_and_free_their_memory(void **state
 {
     struct fixture *fix = *state;
     struct brk_partitions *parts = ((struct broker *)fix->self)->partitions;
-    struct txlog_limits limits = {.spans_max = 10000,
-                                  .pool = &parts->producer_bytes,
-                                  .shares = &parts->span_bytes,
-                                  .high_watermark = INT64_MAX};
-    struct txlog logs[2] = {{.account = NULL}, {.account = NULL}};
+    struct txnindex_limits limits = {.spans_max = 10000,
+                                     .pool = &parts->producer_bytes,
+                                     .shares = &parts->span_bytes,
+                                     .high_watermark = INT64_MAX};
+    struct txnindex logs[2] = {{.account = NULL}, {.account = NULL}};
     parts->span_bytes.limits.per_client = 3000;
     for (limits.owner = 0; limits.owner < 2; limits.owner++) {
-        struct txlog *log = &logs[limits.owner];
+        struct txnindex *log = &logs[limits.owner];
         for (int64_t offset = 0; offset < 400; offset++) {
             const struct sti_batch_header header = {.attributes =
                                                         offset % 2 == 0 ? 0 : STI_BATCH_CONTROL};
-            assert_true(txlog_reserve(log, &limits));
-            txlog_note(log, &limits, &header, offset);
+            assert_true(txnindex_reserve(log, &limits));
+            txnindex_note(log, &limits, &header, offset);
         }
         assert_int_equal(log->aborted.count, 64);
     }
-    txlog_clear(&logs[0]);
-    txlog_trim(&logs[1], 400);
+    txnindex_clear(&logs[0]);
+    txnindex_trim(&logs[1], 400);
     assert_in_range(atomic_load(&parts->span_bytes.used), 1, 1000);
-    txlog_clear(&logs[1]);
+    txnindex_clear(&logs[1]);
 }
 
 static void a_long_transaction_needs_no_scan_of_merged_aborts(void **state)

@@ -153,7 +153,7 @@ static void test_the_next_batch_does_not_delay_a_marker(void **state)
     struct producer p = start(fix, "a", 0);
     SEND(&p, 0);
     struct brk_partition *part = partition_of(fix, 0);
-    brk_joins_clear(part);              /* like a new leader whose first question has failed */
+    brk_verification_clear(part);       /* like a new leader whose first question has failed */
     atomic_store(&part->min_insync, 2); /* the first marker fails, so the batch comes before it */
     assert_int_equal(end(fix, &p, true), STI_OK);
     atomic_store(&part->min_insync, 1);
@@ -238,22 +238,22 @@ static void test_an_old_loss_of_a_single_replica_cancels_no_commit(void **state)
 static void test_the_lso_waits_for_the_watermark(void **state)
 {
     (void)state;
-    struct txlog log = {.account = NULL};
-    const struct txlog_limits limits = {.spans_max = 4, .high_watermark = 1};
+    struct txnindex log = {.account = NULL};
+    const struct txnindex_limits limits = {.spans_max = 4, .high_watermark = 1};
     struct sti_batch_header header = {.producer_id = 7, .attributes = STI_BATCH_TRANSACTIONAL};
     for (int64_t offset = 0; offset < 2; offset++) {
-        assert_true(txlog_reserve(&log, &limits));
-        txlog_note(&log, &limits, &header, offset);
+        assert_true(txnindex_reserve(&log, &limits));
+        txnindex_note(&log, &limits, &header, offset);
         header.attributes |= STI_BATCH_CONTROL;
     }
     size_t len = 1, used;
-    uint8_t *data = txlog_save(&log, calloc(1, 1), &len);
-    txlog_clear(&log);
-    assert_int_equal(txlog_load(&log, &limits, data, len, &used), STI_OK);
+    uint8_t *data = txnindex_save(&log, calloc(1, 1), &len);
+    txnindex_clear(&log);
+    assert_int_equal(txnindex_load(&log, &limits, data, len, &used), STI_OK);
     assert_true(used == len - 1 && log.aborted.count == 1);
-    assert_true(txlog_stable(&log, 1) == 0 && txlog_is_pending(&log, 7, 0, 1));
-    assert_true(txlog_stable(&log, 2) == 2 && !txlog_is_pending(&log, 7, 0, 2));
-    txlog_clear(&log);
+    assert_true(txnindex_stable(&log, 1) == 0 && txnindex_is_pending(&log, 7, 0, 1));
+    assert_true(txnindex_stable(&log, 2) == 2 && !txnindex_is_pending(&log, 7, 0, 2));
+    txnindex_clear(&log);
     free(data);
 }
 

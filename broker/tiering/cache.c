@@ -314,7 +314,7 @@ static bool download_failed(struct tier_entry *entry)
     /* A deposed leader and an old cluster state name swept manifests too. A publish finds out. */
     bool unchecked = io->status == STI_E_DATA_LOSS && entry->kind == TIER_MANIFEST && io->missing;
     if (unchecked) {
-        brk_remote_doubt(part, entry->object.nonce, true);
+        brk_remote_set_manifest_missing(part, entry->object.nonce, true);
     }
     if (io->status == STI_E_DATA_LOSS && tiered && !outdated && !unchecked &&
         end > view.row.start) {

@@ -772,7 +772,7 @@ static void manifest_downloaded(struct tier_io *io)
         (io->status == STI_E_DATA_LOSS ? manifest_lost : publish_end)(io);
         return;
     }
-    brk_remote_doubt(publish->part, view->row.nonce, false);
+    brk_remote_set_manifest_missing(publish->part, view->row.nonce, false);
     publish->manifest = io->manifest;
     io->manifest = (struct tier_manifest){.count = 0};
     if (!view->leads || view->wants_base) {

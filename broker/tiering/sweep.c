@@ -147,7 +147,7 @@ static void manifest_downloaded(struct tier_io *io)
 {
     struct tier_sweep *sweep = sweep_of(io);
     if (io->status == STI_E_DATA_LOSS && io->missing) {
-        brk_remote_doubt(sweep->part, sweep->view.row.nonce, true);
+        brk_remote_set_manifest_missing(sweep->part, sweep->view.row.nonce, true);
     } else if (io->status == STI_E_DATA_LOSS) {
         damage_report(sweep, sweep->view.row.start, sweep->view.row.end, true);
     }

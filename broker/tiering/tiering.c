@@ -188,7 +188,7 @@ static bool manifest_is_due(const struct round *round, const struct tier_log *lo
                             const struct brk_remote_view *view)
 {
     /* An old cluster state may lack the remote log that has the first records. */
-    bool looks = view->doubted || brk_start_is_unknown(log->part) ||
+    bool looks = view->manifest_missing || brk_start_is_unknown(log->part) ||
                  (view->row.version == 0 && view->local_start > 0 && !log->term.checked);
     return looks || view->outdated || (goals_of(view) & 1u << BRK_GOAL_DELETE) != 0 ||
            tier_is_expired(view, &view->row, round->now_ms);

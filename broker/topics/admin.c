@@ -12,7 +12,7 @@
  * before the call fails. Added partitions and topics that already have records cannot be rolled
  * back, and the deletion can fail too; the error then has the trait INDEFINITE. A topic that is
  * created before the node is serving stays, and its partitions are reopened later
- * (partition/reopen.c). So does any topic in a cluster: other nodes may have acknowledged records.
+ * (partition/lifecycle/reopen.c). So does any topic in a cluster: other nodes may have acknowledged records.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -96,7 +96,8 @@ void brk_topic_call_answer(struct sti_topic_change *call, int status, const stru
     if (status == STI_E_UNAVAILABLE) {
         call->retry_after_ms = BRK_RETRY_AFTER_MS;
     }
-    brk_log_change(state_of(call)->broker, call, state_of(call)->kind->operation, status, err);
+    brk_audit_topic_change(state_of(call)->broker, call, state_of(call)->kind->operation, status,
+                           err);
     call->done(call);
 }
 

@@ -2,7 +2,7 @@
  *
  * Each command yields a new image. This file acts on its differences from the previous image, and
  * then publishes it. Partitions open and close on their own strands, and open in the order of
- * partition/open_queue.c. Each reports to brk_topic_settled. After the last partition of a topic,
+ * partition/lifecycle/open_queue.c. Each reports to brk_topic_settled. After the last partition of a topic,
  * the waiting calls are answered (admin.c). If files were created, the note is written first
  * (applied_index.c).
  *

@@ -5,7 +5,7 @@
  * partitions are open, each storage instance lists its partitions. Topics that are not in the
  * cluster state are logged, and the node is degraded until their files are gone; it checks again
  * every minute. These files are never deleted. A new topic of the same name moves the old folder
- * aside (partition/open.c).
+ * aside (partition/lifecycle/open.c).
  *
  * A partition may have moved to other nodes while this node was down. Its files are removed if the
  * cluster state has a newer partition epoch than the local checkpoint

@@ -281,7 +281,7 @@ static void deliver(struct txn_shard *shard, struct txn *txn, struct target *tar
     for (struct target *target = targets; target < targets + count; target++) {
         if (target->leader == node) {
             uint32_t i = target->index;
-            struct brk_joined *row = &txn->rows[i].joined;
+            struct brk_participant *row = &txn->rows[i].participant;
             target->leader = -1;
             txn->rows[i].marker = TXN_MARKER_SENT;
             delivery->rows[m.n_rows].index = i;
@@ -313,13 +313,14 @@ static void send_some(struct txn_shard *shard, struct txn *txn)
         if (row->marker != TXN_MARKER_DUE) {
             continue;
         }
-        const struct cat_topic *topic = cat_find_id(image, row->joined.topic_id);
+        const struct cat_topic *topic = cat_find_id(image, row->participant.topic_id);
         /* The ID of a deleted topic can return, as a topic that takes no markers. */
-        if (topic != NULL && row->joined.partition < topic->partition_count &&
-            topic->partitions[row->joined.partition].added <= row->joined.added) {
-            targets[count++] = (struct target){
-                .index = txn->next_row, .leader = topic->partitions[row->joined.partition].leader};
-        } else if (image->index >= row->joined.added) {
+        if (topic != NULL && row->participant.partition < topic->partition_count &&
+            topic->partitions[row->participant.partition].added <= row->participant.added) {
+            targets[count++] =
+                (struct target){.index = txn->next_row,
+                                .leader = topic->partitions[row->participant.partition].leader};
+        } else if (image->index >= row->participant.added) {
             row->marker = TXN_MARKER_WRITTEN; /* the partition was deleted, and is not too new */
         }
     }

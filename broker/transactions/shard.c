@@ -83,7 +83,7 @@ static int check_quota(struct txn_shard *shard, struct txn_request *request)
 static void charge_quota(struct txn_shard *shard, struct txn_request *request,
                          const struct txn *queued)
 {
-    if (request->call != NULL || request->verification->kind == BRK_ASK_JOIN) {
+    if (request->call != NULL || request->verification->kind == BRK_ASK_ADD) {
         brk_write_quota_charge(shard->broker, txn_client(request),
                                txn_record_len(queued) + request->marker_bytes);
     }

@@ -35,7 +35,7 @@ struct txn_producer {
 enum txn_marker { TXN_MARKER_DUE = 0, TXN_MARKER_SENT = 1, TXN_MARKER_WRITTEN = 2 };
 
 struct txn_row {
-    struct brk_joined joined; /* must be first */
+    struct brk_participant participant; /* must be first */
     enum txn_marker marker;
     bool
         replicated; /* it had several replicas when it was added, so its batches may not be synced */
@@ -119,7 +119,7 @@ struct txn_request {
     struct sti_err err;     /* result */
     void (*done)(struct txn_request *request); /* any thread */
     uint32_t row_count;
-    struct brk_joined rows[]; /* to add; sorted and distinct */
+    struct brk_participant rows[]; /* to add; sorted and distinct */
 };
 
 struct txn_shard {
@@ -219,7 +219,7 @@ struct txn_producer txn_take_id(struct txn_shard *shard);
 
 int txn_partition_compare(const void *a, const void *b);
 /* Describe a partition for a transaction, as the image has it. */
-struct brk_joined txn_partition_of(const struct cat_topic *topic, int32_t partition);
+struct brk_participant txn_partition_of(const struct cat_topic *topic, int32_t partition);
 /* Apply a request to the state, and fill in its results.
  * @param subject  out: the id that the answer is about, or NULL
  * @return the status of the answer; TXN_BLOCKED: the request is in a list, and runs again later */

@@ -6,7 +6,7 @@
 #include <string.h>
 
 #include "broker/common/regex.h"
-#include "broker/partition/clock.h"
+#include "broker/partition/partition.h"
 #include "broker/transactions/shard.h"
 
 enum {
@@ -150,46 +150,48 @@ void txn_adopt(struct txn_shard *shard, struct txn *txn)
 
 int txn_partition_compare(const void *a, const void *b)
 {
-    const struct brk_joined *one = a, *other = b;
+    const struct brk_participant *one = a, *other = b;
     int order = memcmp(one->topic_id, other->topic_id, sizeof one->topic_id);
     return order != 0 ? order
                       : (one->partition > other->partition) - (one->partition < other->partition);
 }
 
-struct brk_joined txn_partition_of(const struct cat_topic *topic, int32_t partition)
+struct brk_participant txn_partition_of(const struct cat_topic *topic, int32_t partition)
 {
-    struct brk_joined joined = {.partition = partition,
-                                .leader_epoch = topic->partitions[partition].leader_epoch,
-                                .added = topic->partitions[partition].added};
-    memcpy(joined.topic_id, topic->id, sizeof joined.topic_id);
-    return joined;
+    struct brk_participant participant = {.partition = partition,
+                                          .leader_epoch = topic->partitions[partition].leader_epoch,
+                                          .added = topic->partitions[partition].added};
+    memcpy(participant.topic_id, topic->id, sizeof participant.topic_id);
+    return participant;
 }
 
-static struct txn_row *row_find(const struct txn *txn, const struct brk_joined *joined)
+static struct txn_row *row_find(const struct txn *txn, const struct brk_participant *participant)
 {
     return txn->row_count == 0 ? NULL
-                               : bsearch(joined, txn->rows, txn->row_count, sizeof *txn->rows,
+                               : bsearch(participant, txn->rows, txn->row_count, sizeof *txn->rows,
                                          txn_partition_compare);
 }
 
 /* Return a partition as the image has it, or NULL. */
 static const struct cat_partition *partition_in(const struct cat_image *image,
-                                                const struct brk_joined *joined)
+                                                const struct brk_participant *participant)
 {
-    const struct cat_topic *topic = cat_find_id(image, joined->topic_id);
-    return topic != NULL && joined->partition < topic->partition_count
-               ? &topic->partitions[joined->partition]
+    const struct cat_topic *topic = cat_find_id(image, participant->topic_id);
+    return topic != NULL && participant->partition < topic->partition_count
+               ? &topic->partitions[participant->partition]
                : NULL;
 }
 
-static struct txn_row row_of(const struct cat_image *image, const struct brk_joined *joined)
+static struct txn_row row_of(const struct cat_image *image,
+                             const struct brk_participant *participant)
 {
-    const struct cat_partition *p = partition_in(image, joined);
-    return (struct txn_row){.joined = *joined, .replicated = p != NULL && p->replica_count > 1};
+    const struct cat_partition *p = partition_in(image, participant);
+    return (struct txn_row){.participant = *participant,
+                            .replicated = p != NULL && p->replica_count > 1};
 }
 
 /* Merge sorted and distinct partitions into the rows, which have room for the resulting `total`. */
-static void merge_rows(struct txn_shard *shard, struct txn *txn, const struct brk_joined *rows,
+static void merge_rows(struct txn_shard *shard, struct txn *txn, const struct brk_participant *rows,
                        uint32_t count, uint32_t total)
 {
     const struct cat_image *image = cat_get(shard->broker->catalog);
@@ -205,7 +207,7 @@ static void merge_rows(struct txn_shard *shard, struct txn *txn, const struct br
 /* Add sorted and distinct partitions to the transaction. A new one begins only after all markers of
  * the last. */
 static int add(struct txn_shard *shard, struct txn_request *request, struct txn *txn,
-               const struct brk_joined *rows, uint32_t count)
+               const struct brk_participant *rows, uint32_t count)
 {
     uint32_t total = txn->row_count;
     if (txn_is_ending(txn)) {
@@ -252,10 +254,10 @@ static bool has_loss(struct txn_shard *shard, const struct txn *txn)
     bool loss = false;
     for (uint32_t i = 0; i < txn->row_count && !loss; i++) {
         const struct txn_row *row = &txn->rows[i];
-        const struct cat_partition *p = partition_in(image, &row->joined);
-        int32_t epoch = row->joined.leader_epoch;
+        const struct cat_partition *p = partition_in(image, &row->participant);
+        int32_t epoch = row->participant.leader_epoch;
         loss = p != NULL && (((row->replicated || p->replica_count > 1) && p->loss_epoch > epoch) ||
-                             (row->joined.is_volatile && p->leader_epoch > epoch));
+                             (row->participant.is_volatile && p->leader_epoch > epoch));
     }
     cat_unref(image);
     return loss;
@@ -460,7 +462,7 @@ static int show(struct txn_shard *shard, struct sti_transaction_call *call, cons
     const struct cat_topic *topic = NULL;
     bool allowed = false;
     for (uint32_t i = 0; i < txn->row_count; i++) {
-        const uint8_t *topic_id = txn->rows[i].joined.topic_id;
+        const uint8_t *topic_id = txn->rows[i].participant.topic_id;
         if (topic == NULL || memcmp(topic->id, topic_id, sizeof topic->id) != 0) {
             topic = cat_find_id(image, topic_id);
             allowed = topic != NULL && brk_is_authorized(broker, call->request, STI_OP_DESCRIBE,
@@ -469,7 +471,7 @@ static int show(struct txn_shard *shard, struct sti_transaction_call *call, cons
         if (allowed) {
             *rows[info.row_count++] =
                 (struct sti_transaction_row){.struct_size = sizeof **rows,
-                                             .partition = txn->rows[i].joined.partition,
+                                             .partition = txn->rows[i].participant.partition,
                                              .topic = topic->name};
         }
     }
@@ -567,16 +569,18 @@ static int verify_partition(struct txn_shard *shard, struct txn_request *request
     if (!is_current(txn, producer)) {
         return refuse(txn, producer, &request->err);
     }
-    struct txn_row *row = txn->state == STI_TRANSACTION_OPEN ? row_find(txn, &v->joined) : NULL;
+    struct txn_row *row =
+        txn->state == STI_TRANSACTION_OPEN ? row_find(txn, &v->participant) : NULL;
     if (row == NULL) {
         return v->must_be_added
                    ? sti_err_set(&request->err, STI_E_NO_TRANSACTION,
                                  "the partition was not added to an open transaction of %.120s",
                                  txn->id)
-                   : add(shard, request, txn, &v->joined, 1);
+                   : add(shard, request, txn, &v->participant, 1);
     }
-    if (v->joined.added > row->joined.added) { /* it has taken the ID of a deleted topic */
-        row->joined = v->joined;
+    if (v->participant.added >
+        row->participant.added) { /* it has taken the ID of a deleted topic */
+        row->participant = v->participant;
         txn_changed(shard, txn);
     }
     return STI_OK;
@@ -586,9 +590,9 @@ static int verify_partition(struct txn_shard *shard, struct txn_request *request
 static void set_volatile(struct txn_shard *shard, struct txn *txn, struct txn_row *row,
                          int32_t leader_epoch)
 {
-    row->joined.is_volatile = true;
+    row->participant.is_volatile = true;
     if (!row->replicated) { /* it has lost nothing in earlier epochs */
-        row->joined.leader_epoch = leader_epoch;
+        row->participant.leader_epoch = leader_epoch;
     }
     txn_changed(shard, txn);
 }
@@ -610,18 +614,18 @@ static int apply_verification(struct txn_shard *shard, struct txn_request *reque
     struct brk_verification *v = request->verification;
     uint64_t now = sti_now_us(shard->broker->host);
     struct txn *txn = *subject =
-        v->kind == BRK_ASK_JOIN
+        v->kind == BRK_ASK_ADD
             ? txn_find(shard, v->id)
             : find_writer(shard, (struct txn_producer){v->producer_id, v->epoch});
-    int rc = v->kind == BRK_ASK_JOIN ? verify_partition(shard, request, txn)
+    int rc = v->kind == BRK_ASK_ADD ? verify_partition(shard, request, txn)
              : v->kind == BRK_ASK_ABORT || v->kind == BRK_ASK_EVICT
                  ? abort_open(shard, txn, v->kind, &request->err)
                  : STI_OK;
-    struct txn_row *row = rc == STI_OK && txn != NULL ? row_find(txn, &v->joined) : NULL;
+    struct txn_row *row = rc == STI_OK && txn != NULL ? row_find(txn, &v->participant) : NULL;
     if (row != NULL) {
-        if (txn->state == STI_TRANSACTION_OPEN && v->joined.is_volatile &&
-            !row->joined.is_volatile) {
-            set_volatile(shard, txn, row, v->joined.leader_epoch);
+        if (txn->state == STI_TRANSACTION_OPEN && v->participant.is_volatile &&
+            !row->participant.is_volatile) {
+            set_volatile(shard, txn, row, v->participant.leader_epoch);
         }
         v->number = txn->number;
         v->owner = txn_owner_key(txn);
@@ -635,7 +639,7 @@ bool txn_is_exempt(const struct txn_shard *shard, const struct txn_request *requ
 {
     const struct sti_transaction_call *call = request->call;
     if (call == NULL) {
-        return request->verification->kind != BRK_ASK_JOIN;
+        return request->verification->kind != BRK_ASK_ADD;
     }
     const struct txn *txn =
         call->operation == STI_TRANSACTION_END ? txn_find(shard, call->transaction.id) : NULL;

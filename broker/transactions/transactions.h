@@ -3,7 +3,7 @@
 #define STREAMIT_BROKER_TRANSACTIONS_TRANSACTIONS_H
 
 #include "broker/coordinator/coordinator.h"
-#include "broker/partition/producers/producer_id.h"
+#include "broker/partition/producers/producers.h"
 #include "streamit/peer.h"
 
 struct brk_transactions_conf {

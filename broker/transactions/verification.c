@@ -83,12 +83,12 @@ static void ask_there(struct broker *broker, struct brk_verification *v, int32_t
     m.epoch = v->epoch;
     m.transactional_id = v->id;
     m.must_be_added = v->must_be_added;
-    m.topic_id =
-        (ProtobufCBinaryData){.len = sizeof v->joined.topic_id, .data = v->joined.topic_id};
-    m.partition = v->joined.partition;
-    m.leader_epoch = v->joined.leader_epoch;
-    m.added = v->joined.added;
-    m.is_volatile = v->joined.is_volatile;
+    m.topic_id = (ProtobufCBinaryData){.len = sizeof v->participant.topic_id,
+                                       .data = v->participant.topic_id};
+    m.partition = v->participant.partition;
+    m.leader_epoch = v->participant.leader_epoch;
+    m.added = v->participant.added;
+    m.is_volatile = v->participant.is_volatile;
     if (call != NULL) {
         *call = (struct sti_peer_call){
             .timeout_ms = TIMEOUT_MS, .method = "question", .done = answered_there, .user = v};
@@ -123,20 +123,20 @@ static int admit(struct broker *broker, struct brk_verification *v, struct sti_e
 void brk_transactions_ask(struct broker *broker, struct brk_verification *v)
 {
     struct sti_err err;
-    if (v->kind == BRK_ASK_JOIN && admit(broker, v, &err) != STI_OK) {
+    if (v->kind == BRK_ASK_ADD && admit(broker, v, &err) != STI_OK) {
         complete(v, err.code, &err);
         return;
     }
     const struct cat_image *image = cat_get(broker->catalog);
     const struct cat_topic *journal = cat_find(image, CAT_TRANSACTIONS_TOPIC);
-    const struct cat_topic *topic = cat_find_id(image, v->joined.topic_id);
+    const struct cat_topic *topic = cat_find_id(image, v->participant.topic_id);
     int32_t index = (int32_t)(v->producer_id % PRODUCER_ID_COORDINATORS);
     int32_t node = journal != NULL && index < journal->partition_count
                        ? journal->partitions[index].leader
                        : -1;
-    if (topic != NULL && v->joined.partition < topic->partition_count) {
-        v->joined.added = topic->partitions[v->joined.partition].added;
-    } else if (v->kind == BRK_ASK_JOIN) {
+    if (topic != NULL && v->participant.partition < topic->partition_count) {
+        v->participant.added = topic->partitions[v->participant.partition].added;
+    } else if (v->kind == BRK_ASK_ADD) {
         node = -1; /* the partition is opened before its image is published */
     }
     cat_unref(image);
@@ -182,18 +182,19 @@ void brk_transactions_serve_verification(struct broker *broker, struct sti_peer_
     if (in == NULL) {
         sti_peer_of(&broker->cluster->peer)->respond(incoming, STI_E_UNAVAILABLE, NULL, NULL, 0);
     } else {
-        *in = (struct incoming){.verification = {.kind = m->kind,
-                                                 .producer_id = m->producer_id,
-                                                 .epoch = m->epoch,
-                                                 .joined = {.partition = m->partition,
-                                                            .leader_epoch = m->leader_epoch,
-                                                            .added = m->added,
-                                                            .is_volatile = m->is_volatile != 0},
-                                                 .must_be_added = m->must_be_added != 0,
-                                                 .done = served},
-                                .broker = broker,
-                                .call = incoming};
-        memcpy(in->verification.joined.topic_id, m->topic_id.data, m->topic_id.len);
+        *in =
+            (struct incoming){.verification = {.kind = m->kind,
+                                               .producer_id = m->producer_id,
+                                               .epoch = m->epoch,
+                                               .participant = {.partition = m->partition,
+                                                               .leader_epoch = m->leader_epoch,
+                                                               .added = m->added,
+                                                               .is_volatile = m->is_volatile != 0},
+                                               .must_be_added = m->must_be_added != 0,
+                                               .done = served},
+                              .broker = broker,
+                              .call = incoming};
+        memcpy(in->verification.participant.topic_id, m->topic_id.data, m->topic_id.len);
         (void)snprintf(in->verification.id, sizeof in->verification.id, "%s", m->transactional_id);
         (void)snprintf(in->verification.principal, sizeof in->verification.principal, "%s",
                        m->principal);

@@ -8,7 +8,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "broker/partition/producers/producer_state.h"
+#include "broker/partition/producers/producers.h"
 #include "fuzz.h"
 #include "streamit/command_log.h"
 #include "streamit/log_files.h"

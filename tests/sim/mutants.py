@@ -38,7 +38,7 @@ STALL = "broker/partition/stall.c"
 RULES = "broker/transactions/state_machine.c"
 SHARD = "broker/transactions/shard.c"
 MARKERS = "broker/transactions/markers.c"
-JOINS = "broker/partition/transactions/verification.c"
+VERIFICATION = "broker/partition/transactions/verification.c"
 ACKS = "broker/partition/acks.c"
 STABLE = "broker/partition/transactions/last_stable.c"
 SPANS = "broker/partition/transactions/transaction_index.c"
@@ -46,7 +46,7 @@ FILTER = "broker/compaction/filter.c"
 PRODUCERS = "broker/partition/producers/producer_state.c"
 REMOTE = "broker/partition/remote/remote.c"
 BASE = "broker/partition/remote/remote_state.c"
-EPOCHS = "broker/partition/epochs.c"
+EPOCHS = "broker/partition/log/epochs.c"
 COMMITS = "broker/catalog/remote_logs.c"
 PUBLISH = "broker/tiering/publish.c"
 UPLOAD = "broker/tiering/upload.c"
@@ -143,9 +143,9 @@ MUTANTS = [
     # A node whose disk hangs is fenced.
     (38, CONTROLLER, "member->stalled = answer->stalled;", "member->stalled = answer->stalled && !MUTANT(38);"),
     # A leader without followers gives its partition to eligible replicas only.
-    (39, STALL, ".heirs = up & p->eligible & ~p->restarted}", ".heirs = MUTANT(39) ? up : up & p->eligible & ~p->restarted}"),
+    (39, STALL, ".successors = up & p->eligible & ~p->restarted}", ".successors = MUTANT(39) ? up : up & p->eligible & ~p->restarted}"),
     # And it does not keep the partition.
-    (40, STALL, "bool helps = handover.heirs != 0", "bool helps = !MUTANT(40) && handover.heirs != 0"),
+    (40, STALL, "bool helps = handover.successors != 0", "bool helps = !MUTANT(40) && handover.successors != 0"),
     # Nodes that hang together are not fenced.
     (41, IMPAIRMENT, "(hanging == 1 ||", "(MUTANT(41) || hanging == 1 ||"),
     # A leader that has handed over counts as impaired until its followers reach it.
@@ -164,18 +164,18 @@ MUTANTS = [
     # The next transaction begins when all markers are acknowledged.
     (72, MARKERS, "delivery->rows[i].written ? TXN_MARKER_WRITTEN", "delivery->rows[i].written || MUTANT(72) ? TXN_MARKER_WRITTEN"),
     # A marker must name the number of the open transaction.
-    (73, JOINS, "if (is_open && (join == NULL ||", "if (is_open && !MUTANT(73) && (join == NULL ||"),
+    (73, VERIFICATION, "if (is_open && (entry == NULL ||", "if (is_open && !MUTANT(73) && (entry == NULL ||"),
     # With several replicas, each answer follows a write to the journal.
     (74, SHARD, "if (replicated ||", "if ((replicated && !MUTANT(74)) ||"),
     # A marker cancels the question of its producer.
-    (75, JOINS, "if (has_parked(part, join)) {", "if (has_parked(part, join) && MUTANT(75)) { return STI_OK; } if (has_parked(part, join)) {"),
+    (75, VERIFICATION, "if (has_parked(part, entry)) {", "if (has_parked(part, entry) && MUTANT(75)) { return STI_OK; } if (has_parked(part, entry)) {"),
     # A leader asks about the open transactions of its log.
-    (76, JOINS, "if (join->question == NULL && join->due_us <= now &&", "if (MUTANT(76)) { return; } if (join->question == NULL && join->due_us <= now &&"),
+    (76, VERIFICATION, "if (entry->pending == NULL && entry->due_us <= now &&", "if (MUTANT(76)) { return; } if (entry->pending == NULL && entry->due_us <= now &&"),
     # While the ISR has one member, batches are synced. So are markers.
     (77, ACKS, "part->isr_count_min == 1 &&",
      "!MUTANT((batch->header.attributes & STI_BATCH_CONTROL) == 0 ? 77 : 78) && part->isr_count_min == 1 &&"),
     # The last stable offset moves when the marker is below the high watermark.
-    (79, SPANS, "int64_t first = at < log->ended.count ?", "int64_t first = at < log->ended.count && !MUTANT(79) ?"),
+    (79, SPANS, "int64_t first = at < index->ended.count ?", "int64_t first = at < index->ended.count && !MUTANT(79) ?"),
     # A producer with an open transaction is not evicted.
     (80, PRODUCERS, "age)->pinned) {", "age)->pinned && !MUTANT(80)) {"),
     # Without the state of the producers, the last stable offset is not known.
@@ -185,8 +185,8 @@ MUTANTS = [
     # In the old protocol, an END on another connection must be repeated.
     (83, RULES, "if (keeps_epoch(call) && !brk_caller_admit(", "if (keeps_epoch(call) && !MUTANT(83) && !brk_caller_admit("),
     # An aborted transaction is listed before its marker can be read. Here it is listed with the next batch.
-    (84, STABLE, "int64_t end = collect(&part->transactions.log.aborted, MAX(from, since), to, out);",
-     "struct txlog_spans listed = part->transactions.log.aborted;"
+    (84, STABLE, "int64_t end = collect(&part->transactions.index.aborted, MAX(from, since), to, out);",
+     "struct txnindex_spans listed = part->transactions.index.aborted;"
      "listed.count -= MUTANT(84) && listed.count > 0 && listed.rows[listed.count - 1].last + 1 == part->append.next_offset;"
      "int64_t end = collect(&listed, MAX(from, since), to, out);"),
     # Compaction learns no key from an aborted batch.
@@ -196,7 +196,7 @@ MUTANTS = [
     # A partition with an offset in an open transaction goes to no member.
     (87, ASSIGN, "(p->target->kafka ? p->txn_pending : 0)", "(p->target->kafka || MUTANT(87) ? p->txn_pending : 0)"),
     # A transaction that is open across a loss of records does not get the outcome of a later one.
-    (88, JOINS, "*lost = first.leader_epoch <", "*lost = !MUTANT(88) && first.leader_epoch <"),
+    (88, VERIFICATION, "*lost = first.leader_epoch <", "*lost = !MUTANT(88) && first.leader_epoch <"),
     # The following need --tiered. No key is written twice.
     (90, PUBLISH, "commit->row.nonce = (uint64_t)publish->attempt", "commit->row.nonce = MUTANT(90) ? commit->row.version : (uint64_t)publish->attempt"),
     # An upload ends at or below the high watermark.

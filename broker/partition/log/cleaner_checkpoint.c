@@ -58,7 +58,7 @@ void brk_compacted_load(struct brk_partition *part, struct sti_storage_partition
     }
     pthread_mutex_lock(&part->mu);
     if (!part->compaction.progress.known) {
-        found.cuts = part->compaction.progress.cuts;
+        found.truncations = part->compaction.progress.truncations;
         part->compaction.progress = found;
     }
     pthread_mutex_unlock(&part->mu);
@@ -98,7 +98,7 @@ int brk_compacted_truncate(struct brk_partition *part, int64_t offset, struct st
     STI_ASSERT_ON_STRAND(&part->strand);
     brk_compacted_load(part, part->store);
     pthread_mutex_lock(&part->mu);
-    part->compaction.progress.cuts++; /* this cancels a running compaction */
+    part->compaction.progress.truncations++; /* this cancels a running compaction */
     struct brk_compacted progress = part->compaction.progress;
     pthread_mutex_unlock(&part->mu);
     if (!progress.known && brk_has_blobs(part)) {

@@ -10,7 +10,7 @@
  *
  * A replica in storage that is not durable has a row too, because a restart leaves nothing to find.
  *
- * A change takes effect in memory at once, and is durable after brk_places_save. A dropped row is
+ * A change takes effect in memory at once, and is durable after brk_locations_save. A dropped row is
  * obeyed until then, because a restart would still find it.
  */
 #include <search.h>
@@ -33,14 +33,14 @@ struct key {
 struct row {
     struct key key; /* must be first */
     struct list_node node;
-    struct brk_place place;
+    struct brk_location location;
     uint64_t version; /* of its last change; 0: it was loaded */
     bool dropped;
 };
 
-static struct brk_places *places_of(const struct broker *broker)
+static struct brk_locations *locations_of(const struct broker *broker)
 {
-    return &broker->partitions->moves.places;
+    return &broker->partitions->moves.locations;
 }
 
 static int compare_keys(const void *a, const void *b)
@@ -49,44 +49,44 @@ static int compare_keys(const void *a, const void *b)
 }
 
 /* @return the row; NULL if there is none and `add` is false, or if memory has run out */
-static struct row *row_find(struct brk_places *places, const uint8_t topic_id[16],
+static struct row *row_find(struct brk_locations *locations, const uint8_t topic_id[16],
                             int32_t partition, bool add)
 {
-    STI_ASSERT_LOCKED(&places->mu);
+    STI_ASSERT_LOCKED(&locations->mu);
     struct key key = {.partition = partition};
     memcpy(key.topic_id, topic_id, sizeof key.topic_id);
-    struct row **found = (struct row **)tfind(&key, &places->tree, compare_keys);
+    struct row **found = (struct row **)tfind(&key, &locations->tree, compare_keys);
     struct row *row = found == NULL && add ? calloc(1, sizeof *row) : NULL;
     if (row == NULL) {
         return found != NULL ? *found : NULL;
     }
     row->key = key;
-    if (tsearch(row, &places->tree, compare_keys) == NULL) {
+    if (tsearch(row, &locations->tree, compare_keys) == NULL) {
         free(row);
         return NULL;
     }
-    list_push_back(&places->rows, &row->node);
+    list_push_back(&locations->rows, &row->node);
     return row;
 }
 
-static void row_free(struct brk_places *places, struct row *row)
+static void row_free(struct brk_locations *locations, struct row *row)
 {
-    (void)tdelete(row, &places->tree, compare_keys);
+    (void)tdelete(row, &locations->tree, compare_keys);
     list_remove(&row->node);
     free(row);
 }
 
 static void row_set(struct row *row, const char *storage, const char *other)
 {
-    (void)snprintf(row->place.storage, sizeof row->place.storage, "%s", storage);
-    (void)snprintf(row->place.other, sizeof row->place.other, "%s", other);
+    (void)snprintf(row->location.storage, sizeof row->location.storage, "%s", storage);
+    (void)snprintf(row->location.other, sizeof row->location.other, "%s", other);
 }
 
-static void row_drop(struct brk_places *places, struct row *row)
+static void row_drop(struct brk_locations *locations, struct row *row)
 {
-    row->place.other[0] = '\0';
+    row->location.other[0] = '\0';
     row->dropped = true;
-    row->version = ++places->version;
+    row->version = ++locations->version;
 }
 
 static void save_soon(struct broker *broker)
@@ -99,111 +99,113 @@ static void save_soon(struct broker *broker)
 
 /* ---- the rows -------------------------------------------------------------------------------- */
 
-void brk_places_init(struct brk_places *places)
+void brk_locations_init(struct brk_locations *locations)
 {
-    pthread_mutex_init(&places->write_mu, NULL);
-    pthread_mutex_init(&places->mu, NULL);
+    pthread_mutex_init(&locations->write_mu, NULL);
+    pthread_mutex_init(&locations->mu, NULL);
 }
 
-void brk_places_fini(struct brk_places *places)
+void brk_locations_fini(struct brk_locations *locations)
 {
-    LIST_FOR_EACH_SAFE (row, &places->rows, struct row, node) {
-        row_free(places, row);
+    LIST_FOR_EACH_SAFE (row, &locations->rows, struct row, node) {
+        row_free(locations, row);
     }
-    pthread_mutex_destroy(&places->mu);
-    pthread_mutex_destroy(&places->write_mu);
+    pthread_mutex_destroy(&locations->mu);
+    pthread_mutex_destroy(&locations->write_mu);
 }
 
-bool brk_place_get(struct broker *broker, const uint8_t topic_id[16], int32_t partition,
-                   struct brk_place *out)
+bool brk_location_get(struct broker *broker, const uint8_t topic_id[16], int32_t partition,
+                      struct brk_location *out)
 {
-    struct brk_places *places = places_of(broker);
-    pthread_mutex_lock(&places->mu);
-    const struct row *row = row_find(places, topic_id, partition, false);
-    *out = row != NULL ? row->place : (struct brk_place){.storage = ""};
-    pthread_mutex_unlock(&places->mu);
+    struct brk_locations *locations = locations_of(broker);
+    pthread_mutex_lock(&locations->mu);
+    const struct row *row = row_find(locations, topic_id, partition, false);
+    *out = row != NULL ? row->location : (struct brk_location){.storage = ""};
+    pthread_mutex_unlock(&locations->mu);
     return row != NULL;
 }
 
-int brk_place_set(const struct brk_partition *part, const struct sti_binding *storage,
-                  const char *other, struct sti_err *err)
+int brk_location_set(const struct brk_partition *part, const struct sti_binding *storage,
+                     const char *other, struct sti_err *err)
 {
-    struct brk_places *places = places_of(part->broker);
+    struct brk_locations *locations = locations_of(part->broker);
     bool needed = other[0] != '\0' || !brk_is_durable(storage);
-    pthread_mutex_lock(&places->mu);
-    struct row *row = row_find(places, part->topic_id, part->index, needed);
-    bool changes = row != NULL && (row->dropped == needed || strcmp(row->place.other, other) != 0 ||
-                                   strcmp(row->place.storage, storage->name) != 0);
+    pthread_mutex_lock(&locations->mu);
+    struct row *row = row_find(locations, part->topic_id, part->index, needed);
+    bool changes =
+        row != NULL && (row->dropped == needed || strcmp(row->location.other, other) != 0 ||
+                        strcmp(row->location.storage, storage->name) != 0);
     if (changes) {
         row_set(row, storage->name, other);
         row->dropped = !needed;
-        row->version = ++places->version;
+        row->version = ++locations->version;
     }
-    pthread_mutex_unlock(&places->mu);
+    pthread_mutex_unlock(&locations->mu);
     if (changes) {
         save_soon(part->broker);
     }
     return row != NULL || !needed ? STI_OK : sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
 }
 
-void brk_places_prune(struct broker *broker)
+void brk_locations_prune(struct broker *broker)
 {
-    struct brk_places *places = places_of(broker);
+    struct brk_locations *locations = locations_of(broker);
     const struct cat_image *image = cat_get(broker->catalog);
-    pthread_mutex_lock(&places->mu);
-    LIST_FOR_EACH (row, &places->rows, struct row, node) {
+    pthread_mutex_lock(&locations->mu);
+    LIST_FOR_EACH (row, &locations->rows, struct row, node) {
         const struct cat_topic *topic = cat_find_id(image, row->key.topic_id);
         bool local = topic != NULL && row->key.partition < topic->partition_count &&
                      cat_replica_index(&topic->partitions[row->key.partition],
                                        broker->host->node->node_id) >= 0;
         if (!local && row->version == 0) { /* a newer row may be ahead of the image */
-            row_drop(places, row);
+            row_drop(locations, row);
         }
     }
-    pthread_mutex_unlock(&places->mu);
+    pthread_mutex_unlock(&locations->mu);
     cat_unref(image);
 }
 
-bool brk_places_name(struct broker *broker, const char *storage)
+bool brk_locations_use(struct broker *broker, const char *storage)
 {
-    struct brk_places *places = places_of(broker);
+    struct brk_locations *locations = locations_of(broker);
     bool found = false;
-    pthread_mutex_lock(&places->mu);
-    LIST_FOR_EACH (row, &places->rows, struct row, node) {
-        found = found || strcmp(row->place.other, storage) == 0 ||
-                (!row->dropped && strcmp(row->place.storage, storage) == 0);
+    pthread_mutex_lock(&locations->mu);
+    LIST_FOR_EACH (row, &locations->rows, struct row, node) {
+        found = found || strcmp(row->location.other, storage) == 0 ||
+                (!row->dropped && strcmp(row->location.storage, storage) == 0);
     }
-    pthread_mutex_unlock(&places->mu);
+    pthread_mutex_unlock(&locations->mu);
     return found;
 }
 
 /* ---- the note -------------------------------------------------------------------------------- */
 
-int brk_places_load(struct broker *broker, struct sti_err *err)
+int brk_locations_load(struct broker *broker, struct sti_err *err)
 {
-    struct brk_places *places = places_of(broker);
+    struct brk_locations *locations = locations_of(broker);
     int rc;
     Streamit__Internal__Places *note =
         brk_note_load(broker, note_name, &streamit__internal__places__descriptor, &rc, err);
     if (note == NULL) {
         return rc;
     }
-    pthread_mutex_lock(&places->mu);
+    pthread_mutex_lock(&locations->mu);
     for (size_t i = 0; rc == STI_OK && i < note->n_rows; i++) {
         const Streamit__Internal__Place *from = note->rows[i];
         struct row *row = NULL;
         if (from->topic_id.len != 16 || from->partition < 0 ||
             strcmp(from->storage, from->other) == 0) {
             rc = STI_E_DATA_LOSS;
-        } else if ((row = row_find(places, from->topic_id.data, from->partition, true)) == NULL) {
+        } else if ((row = row_find(locations, from->topic_id.data, from->partition, true)) ==
+                   NULL) {
             rc = STI_E_NO_MEMORY;
         } else {
             row_set(row, from->storage, from->other);
             /* The last process may have died before the note was synced: write it again. */
-            places->version += from->other[0] != '\0';
+            locations->version += from->other[0] != '\0';
         }
     }
-    pthread_mutex_unlock(&places->mu);
+    pthread_mutex_unlock(&locations->mu);
     streamit__internal__places__free_unpacked(note, NULL);
     return rc == STI_OK ? rc
                         : sti_err_set(err, rc, "the stored metadata \"%s\" cannot be loaded: %s",
@@ -211,23 +213,23 @@ int brk_places_load(struct broker *broker, struct sti_err *err)
 }
 
 /* Encode the note. The caller frees it. Returns NULL if memory has run out. */
-static uint8_t *note_make(struct brk_places *places, size_t *len)
+static uint8_t *note_make(struct brk_locations *locations, size_t *len)
 {
-    STI_ASSERT_LOCKED(&places->mu);
+    STI_ASSERT_LOCKED(&locations->mu);
     Streamit__Internal__Places note = STREAMIT__INTERNAL__PLACES__INIT;
     size_t count = 0;
-    LIST_FOR_EACH (row, &places->rows, struct row, node) {
+    LIST_FOR_EACH (row, &locations->rows, struct row, node) {
         count++;
     }
     note.rows = cat_alloc_rows(count, sizeof **note.rows);
-    LIST_FOR_EACH (row, &places->rows, struct row, node) {
+    LIST_FOR_EACH (row, &locations->rows, struct row, node) {
         if (note.rows != NULL && !row->dropped) {
             Streamit__Internal__Place *to = note.rows[note.n_rows++];
             streamit__internal__place__init(to);
             to->topic_id = (ProtobufCBinaryData){.len = 16, .data = row->key.topic_id};
             to->partition = row->key.partition;
-            to->storage = row->place.storage;
-            to->other = row->place.other;
+            to->storage = row->location.storage;
+            to->other = row->location.other;
         }
     }
     uint8_t *data = note.rows == NULL ? NULL : cat_pack(&note.base, len);
@@ -235,28 +237,28 @@ static uint8_t *note_make(struct brk_places *places, size_t *len)
     return data;
 }
 
-int brk_places_save(struct broker *broker, struct sti_err *err)
+int brk_locations_save(struct broker *broker, struct sti_err *err)
 {
-    struct brk_places *places = places_of(broker);
+    struct brk_locations *locations = locations_of(broker);
     size_t len = 0;
-    pthread_mutex_lock(&places->write_mu);
-    pthread_mutex_lock(&places->mu);
-    uint64_t version = places->version;
-    bool changed = version != places->saved;
-    uint8_t *data = changed ? note_make(places, &len) : NULL;
-    pthread_mutex_unlock(&places->mu);
+    pthread_mutex_lock(&locations->write_mu);
+    pthread_mutex_lock(&locations->mu);
+    uint64_t version = locations->version;
+    bool changed = version != locations->saved;
+    uint8_t *data = changed ? note_make(locations, &len) : NULL;
+    pthread_mutex_unlock(&locations->mu);
     int rc = changed ? brk_note_save(broker, note_name, data, len, err) : STI_OK;
     if (changed && rc == STI_OK) {
-        pthread_mutex_lock(&places->mu);
-        places->saved = version;
-        LIST_FOR_EACH_SAFE (row, &places->rows, struct row, node) {
+        pthread_mutex_lock(&locations->mu);
+        locations->saved = version;
+        LIST_FOR_EACH_SAFE (row, &locations->rows, struct row, node) {
             if (row->dropped && row->version <= version) {
-                row_free(places, row);
+                row_free(locations, row);
             }
         }
-        pthread_mutex_unlock(&places->mu);
+        pthread_mutex_unlock(&locations->mu);
     }
-    pthread_mutex_unlock(&places->write_mu);
+    pthread_mutex_unlock(&locations->write_mu);
     return rc;
 }
 
@@ -265,9 +267,9 @@ int brk_places_save(struct broker *broker, struct sti_err *err)
 struct search {
     const struct brk_partition *part;
     const struct sti_storage_open *args;
-    struct brk_place place;  /* its row, for a removal */
-    struct sti_binding last; /* the last instance that has a copy */
-    const char *before;      /* the name of the one before it */
+    struct brk_location location; /* its row, for a removal */
+    struct sti_binding last;      /* the last instance that has a copy */
+    const char *before;           /* the name of the one before it */
     uint32_t count;
     int64_t start, end;       /* of the records of all copies together */
     struct sti_binding whole; /* the last instance that has all of them; no vtable: none */
@@ -281,8 +283,8 @@ static void remove_from(void *arg, const struct sti_binding *storage)
     struct sti_err err = {.code = STI_OK};
     const char *known = search->part->storage.name;
     if (known != NULL && strcmp(known, storage->name) != 0 &&
-        strcmp(search->place.storage, storage->name) != 0 &&
-        strcmp(search->place.other, storage->name) != 0) {
+        strcmp(search->location.storage, storage->name) != 0 &&
+        strcmp(search->location.other, storage->name) != 0) {
         return; /* a broken disk must not fail the removals on the others */
     }
     int rc = sti_storage_of(storage)->remove(storage->self, &id, &err);
@@ -292,19 +294,19 @@ static void remove_from(void *arg, const struct sti_binding *storage)
     }
 }
 
-int brk_place_remove_all(const struct brk_partition *part, struct sti_err *err)
+int brk_location_remove_all(const struct brk_partition *part, struct sti_err *err)
 {
-    struct brk_places *places = places_of(part->broker);
+    struct brk_locations *locations = locations_of(part->broker);
     struct search search = {.part = part};
-    (void)brk_place_get(part->broker, part->topic_id, part->index, &search.place);
+    (void)brk_location_get(part->broker, part->topic_id, part->index, &search.location);
     part->broker->host->each(part->broker->host->ctx, STI_STORAGE_ID, remove_from, &search);
-    pthread_mutex_lock(&places->mu);
-    struct row *row = row_find(places, part->topic_id, part->index, false);
+    pthread_mutex_lock(&locations->mu);
+    struct row *row = row_find(locations, part->topic_id, part->index, false);
     bool drops = row != NULL && search.err.code == STI_OK;
     if (drops) {
-        row_drop(places, row);
+        row_drop(locations, row);
     }
-    pthread_mutex_unlock(&places->mu);
+    pthread_mutex_unlock(&locations->mu);
     if (drops) {
         save_soon(part->broker);
     }
@@ -347,8 +349,8 @@ static void look_in(struct search *search, const struct sti_binding *storage)
     }
 }
 
-int brk_place_check_free(struct brk_partition *part, const struct sti_binding *storage,
-                         const struct sti_storage_settings *settings, struct sti_err *err)
+int brk_location_check_free(struct brk_partition *part, const struct sti_binding *storage,
+                            const struct sti_storage_settings *settings, struct sti_err *err)
 {
     static const struct sti_storage_events events = {.struct_size = sizeof events};
     const struct sti_partition_id id = brk_partition_id(part);
@@ -375,7 +377,7 @@ static void look_in_other(void *arg, const struct sti_binding *storage)
     }
 }
 
-/* brk_place_find for a replica without a row. */
+/* brk_location_find for a replica without a row. */
 static int search_instances(const struct brk_partition *part, const struct sti_storage_open *args,
                             struct sti_binding *out, struct sti_err *err)
 {
@@ -418,23 +420,23 @@ static int search_instances(const struct brk_partition *part, const struct sti_s
     return STI_OK;
 }
 
-int brk_place_find(const struct brk_partition *part, const struct sti_storage_open *args,
-                   struct sti_binding *out, struct sti_err *err)
+int brk_location_find(const struct brk_partition *part, const struct sti_storage_open *args,
+                      struct sti_binding *out, struct sti_err *err)
 {
-    struct brk_place place;
-    int rc = brk_place_get(part->broker, part->topic_id, part->index, &place)
-                 ? brk_storage_bind(part->broker, place.storage, out, err)
+    struct brk_location location;
+    int rc = brk_location_get(part->broker, part->topic_id, part->index, &location)
+                 ? brk_storage_bind(part->broker, location.storage, out, err)
                  : search_instances(part, args, out, err);
-    if (rc == STI_E_NOT_FOUND && place.storage[0] != '\0') {
+    if (rc == STI_E_NOT_FOUND && location.storage[0] != '\0') {
         return sti_err_set(
             err, rc,
             "%.60s-%d was last in storage %.40s: add that instance again, even if it is empty",
-            part->topic, part->index, place.storage);
+            part->topic, part->index, location.storage);
     }
     if (rc != STI_OK) {
         return rc;
     }
     /* No append may reach a copy before the row that chooses it is durable. */
-    return place.other[0] != '\0' ? brk_places_save(part->broker, err)
-                                  : brk_place_set(part, out, "", err);
+    return location.other[0] != '\0' ? brk_locations_save(part->broker, err)
+                                     : brk_location_set(part, out, "", err);
 }

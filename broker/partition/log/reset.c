@@ -51,15 +51,3 @@ int brk_log_reset(struct brk_partition *part, int64_t start, const char *reason,
     }
     return rc;
 }
-
-void brk_damage_ended(struct brk_partition *part)
-{
-    STI_ASSERT_LOCKED(&part->mu);
-    struct sti_err reason;
-    sti_err_set(&reason, STI_E_UNAVAILABLE, "%s-%d was repaired, and is opened again", part->topic,
-                part->index);
-    part->health.damaged = false;
-    part->health.retry_us = 0;
-    brk_partition_set_offline_reason(part, &reason);
-    brk_reopen_schedule(part->broker);
-}

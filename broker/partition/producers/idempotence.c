@@ -1,6 +1,6 @@
 /* idempotence.c -- detects duplicate batches and gaps in sequences.
  *
- * There are two kinds of sequence numbers: those of an idempotent producer (producer_state.h), and
+ * There are two kinds of sequence numbers: those of an idempotent producer (producers.h), and
  * those of the rows in a stream of requests (struct sti_produce_order). The strand checks both when
  * it assigns offsets to a batch.
  *
@@ -23,7 +23,6 @@
 
 #include "broker/catalog/catalog.h"
 #include "broker/partition/internal.h"
-#include "broker/partition/producers/producer_id.h"
 #include "lib/base/strand.h"
 
 enum {
@@ -47,28 +46,29 @@ static struct producers_limits limits_of(const struct brk_partition *part)
                                      .pool = &part->broker->partitions->producer_bytes};
 }
 
-static struct txlog_limits txlog_limits_of(const struct brk_partition *part)
+static struct txnindex_limits txnindex_limits_of(const struct brk_partition *part)
 {
     struct brk_partitions *parts = part->broker->partitions;
-    return (struct txlog_limits){.spans_max = (uint32_t)parts->conf->transactions_aborted_max,
-                                 .pool = &parts->producer_bytes,
-                                 .shares = &parts->span_bytes,
-                                 .owner = strand_owner(&part->strand),
-                                 .now_us = sti_now_us(part->broker->host),
-                                 .high_watermark = atomic_load(&part->offsets.high_watermark)};
+    return (struct txnindex_limits){.spans_max = (uint32_t)parts->conf->transactions_aborted_max,
+                                    .pool = &parts->producer_bytes,
+                                    .shares = &parts->span_bytes,
+                                    .owner = strand_owner(&part->strand),
+                                    .now_us = sti_now_us(part->broker->host),
+                                    .high_watermark = atomic_load(&part->offsets.high_watermark)};
 }
 
 /* Show readers these transactions, which are given. NULL: they are not known. */
-static void transactions_publish(struct brk_partition *part, const struct txlog *log, bool damaged)
+static void transactions_publish(struct brk_partition *part, const struct txnindex *index,
+                                 bool damaged)
 {
     pthread_mutex_lock(&part->mu);
-    struct txlog old = part->transactions.log;
-    part->transactions.log = log != NULL ? *log : (struct txlog){.account = NULL};
-    part->transactions.known = log != NULL;
+    struct txnindex old = part->transactions.index;
+    part->transactions.index = index != NULL ? *index : (struct txnindex){.account = NULL};
+    part->transactions.known = index != NULL;
     part->transactions.damaged = damaged;
     atomic_fetch_add(&part->transactions.version, 2);
     pthread_mutex_unlock(&part->mu);
-    txlog_clear(&old);
+    txnindex_clear(&old);
 }
 
 static uint32_t now_s(const struct brk_partition *part)
@@ -108,7 +108,7 @@ void brk_producers_opened(struct brk_partition *part, const struct sti_storage_s
                                !brk_start_is_unknown(part) &&
                                (!brk_has_remote(part) || state->log_start <= brk_log_start(part));
     if (part->producers.complete) {
-        transactions_publish(part, &(struct txlog){.account = NULL}, false);
+        transactions_publish(part, &(struct txnindex){.account = NULL}, false);
     }
     part->producers.saved_end = -1;
     part->producers.behind = state->bytes; /* an upper bound, until a snapshot is loaded */
@@ -166,8 +166,8 @@ struct load {
     struct brk_partition *part;
     struct producers *producers;
     struct producers_limits limits;
-    struct txlog log;
-    struct txlog_limits log_limits;
+    struct txnindex index;
+    struct txnindex_limits index_limits;
     uint64_t cost;
     int64_t producers_end; /* `producers` already has the batches below this offset */
     uint32_t now_s;
@@ -181,14 +181,14 @@ static int replay_header(void *arg, const struct sti_batch_header *header)
     /* Without a snapshot, appends wait while the whole log is read. That is no hung disk. */
     if (load->cost / PROGRESS_COST > steps) {
         pthread_mutex_lock(&load->part->mu);
-        brk_stall_progress(load->part);
+        brk_activity_progress(load->part);
         pthread_mutex_unlock(&load->part->mu);
     }
     if ((header->attributes & STI_BATCH_TRANSACTIONAL) != 0) {
-        if (!txlog_reserve(&load->log, &load->log_limits)) {
+        if (!txnindex_reserve(&load->index, &load->index_limits)) {
             return STI_E_NO_MEMORY;
         }
-        txlog_note(&load->log, &load->log_limits, header, header->base_offset);
+        txnindex_note(&load->index, &load->index_limits, header, header->base_offset);
     }
     return header->base_offset < load->producers_end
                ? STI_OK
@@ -198,12 +198,12 @@ static int replay_header(void *arg, const struct sti_batch_header *header)
 
 /* Drop what compaction has removed since a snapshot that ends at `end`.
  * @return false if it may have changed a transaction that is open in the snapshot */
-static bool follow_compaction(struct brk_partition *part, struct txlog *log, int64_t end)
+static bool follow_compaction(struct brk_partition *part, struct txnindex *index, int64_t end)
 {
     brk_compacted_load(part, part->store);
     struct brk_compacted compacted = brk_partition_snapshot(part).compacted;
-    txlog_trim(log, compacted.end);
-    return compacted.known && (log->open.count == 0 || end >= compacted.end);
+    txnindex_trim(index, compacted.end);
+    return compacted.known && (index->open.count == 0 || end >= compacted.end);
 }
 
 /* Load a snapshot if it matches the log and ends after *end, and advance *end. Errors are ignored,
@@ -214,12 +214,12 @@ static void load_snapshot(struct load *load, int file, int64_t *end)
     struct producers found = {.tables = NULL};
     struct producers_end to;
     struct sti_batch_header last;
-    struct txlog log = {.account = NULL};
+    struct txnindex index = {.account = NULL};
     void *data = NULL;
     size_t len = 0, used = 0;
     int rc = sti_storage_of(&part->storage)->blob_get(part->store, files[file], &data, &len, NULL);
     if (rc == STI_OK) {
-        rc = txlog_load(&log, &load->log_limits, data, len, &used);
+        rc = txnindex_load(&index, &load->index_limits, data, len, &used);
     }
     if (rc == STI_OK) {
         rc = producers_load(&found, &load->limits, (uint8_t *)data + used, len - used, load->now_s,
@@ -229,16 +229,16 @@ static void load_snapshot(struct load *load, int file, int64_t *end)
     if (rc == STI_OK && to.offset > *end && to.offset <= part->append.next_offset &&
         brk_read_header(part, part->store, to.offset - 1, &last, NULL) == STI_OK &&
         sti_batch_last_offset(&last) == to.offset - 1 && last.leader_epoch == to.leader_epoch &&
-        last.crc == to.crc && (used == 0 || follow_compaction(part, &log, to.offset))) {
+        last.crc == to.crc && (used == 0 || follow_compaction(part, &index, to.offset))) {
         producers_move(load->producers, &found);
-        struct txlog older = load->log;
-        load->log = log;
-        log = older;
+        struct txnindex older = load->index;
+        load->index = index;
+        index = older;
         *end = part->producers.saved_end = to.offset;
         part->producers.file = (uint8_t)file;
     }
     producers_clear(&found);
-    txlog_clear(&log);
+    txnindex_clear(&index);
 }
 
 static int load_state(struct brk_partition *part, struct sti_err *err)
@@ -247,7 +247,7 @@ static int load_state(struct brk_partition *part, struct sti_err *err)
     struct load load = {.part = part,
                         .producers = producers,
                         .limits = limits_of(part),
-                        .log_limits = txlog_limits_of(part),
+                        .index_limits = txnindex_limits_of(part),
                         .now_s = now_s(part)};
     int64_t end = atomic_load(&part->offsets.log_start);
     uint32_t before = producers->count;
@@ -268,7 +268,7 @@ static int load_state(struct brk_partition *part, struct sti_err *err)
     }
     if (rc != STI_OK) {
         producers_clear(producers);
-        txlog_clear(&load.log);
+        txnindex_clear(&load.index);
         (void)sti_err_wrap(err, rc, "%.80s-%d: read the state of producers", part->topic,
                            part->index);
     }
@@ -276,7 +276,7 @@ static int load_state(struct brk_partition *part, struct sti_err *err)
     part->producers.complete = rc == STI_OK;
     part->producers.behind = load.cost;
     update_metrics(part, before);
-    transactions_publish(part, rc == STI_OK ? &load.log : NULL, rc == STI_E_DATA_LOSS);
+    transactions_publish(part, rc == STI_OK ? &load.index : NULL, rc == STI_E_DATA_LOSS);
     if (rc == STI_E_DATA_LOSS && brk_has_transactions(part->broker)) {
         brk_wake_fetches(part, BRK_WAKE_ALL);
     } else if (rc == STI_OK && part->leads && brk_has_transactions(part->broker)) {
@@ -328,7 +328,7 @@ struct description {
 static void describe_producer(void *arg, const struct producer_view *producer)
 {
     const struct description *to = arg;
-    const struct txlog_span *open = txlog_open(&to->part->transactions.log, producer->id);
+    const struct txnindex_span *open = txnindex_open(&to->part->transactions.index, producer->id);
     int64_t idle_ms = (int64_t)(now_s(to->part) - producer->used_s) * 1000;
     const struct sti_producer_info info = {
         .struct_size = sizeof info,
@@ -352,8 +352,8 @@ int brk_producers_describe(struct brk_partition *part, struct sti_transaction_ca
         return rc;
     }
     producers_visit(&part->producers.known, describe_producer, &to);
-    for (uint32_t i = 0; i < part->transactions.log.open.count; i++) {
-        const struct txlog_span *open = &part->transactions.log.open.rows[i];
+    for (uint32_t i = 0; i < part->transactions.index.open.count; i++) {
+        const struct txnindex_span *open = &part->transactions.index.open.rows[i];
         /* The batches of committed offsets have no sequence, so they leave no producer state. */
         if (!producers_has(&part->producers.known, open->producer_id)) {
             describe_producer(&to, &(struct producer_view){.id = open->producer_id,
@@ -418,7 +418,7 @@ static bool make_snapshot(struct brk_partition *part, struct sti_storage_partiti
     end.crc = last.crc;
     *out = (struct snapshot_job){.part = part, .store = store};
     out->data = producers_save(&part->producers.known, &end, &out->len);
-    out->data = txlog_save(&part->transactions.log, out->data, &out->len);
+    out->data = txnindex_save(&part->transactions.index, out->data, &out->len);
     if (out->data == NULL) {
         return false;
     }
@@ -578,7 +578,8 @@ static bool reuses_sequence(const struct brk_partition *part, const struct sti_b
                             int rc, int64_t first)
 {
     if (rc == STI_E_IDEMPOTENT_REPLAY) {
-        const struct txlog_span *open = txlog_open(&part->transactions.log, header->producer_id);
+        const struct txnindex_span *open =
+            txnindex_open(&part->transactions.index, header->producer_id);
         return open == NULL || first < open->first;
     }
     return rc == STI_E_OUT_OF_ORDER_SEQUENCE &&
@@ -639,14 +640,14 @@ static int note_producer(struct brk_partition *part, const struct brk_batch *bat
 /* Readers know of a transaction and of its abort before the batch or marker is written. */
 static int note_transactional(struct brk_partition *part, const struct brk_batch *batch)
 {
-    const struct txlog_limits limits = txlog_limits_of(part);
+    const struct txnindex_limits limits = txnindex_limits_of(part);
     pthread_mutex_lock(&part->mu);
-    bool room = txlog_reserve(&part->transactions.log, &limits);
+    bool room = txnindex_reserve(&part->transactions.index, &limits);
     pthread_mutex_unlock(&part->mu);
     int rc = room ? note_producer(part, batch) : STI_E_NO_MEMORY;
     if (rc == STI_OK) {
         pthread_mutex_lock(&part->mu);
-        txlog_note(&part->transactions.log, &limits, &batch->header, batch->entry.base_offset);
+        txnindex_note(&part->transactions.index, &limits, &batch->header, batch->entry.base_offset);
         pthread_mutex_unlock(&part->mu);
     }
     return rc;
@@ -722,6 +723,6 @@ void brk_sequence_failed(struct brk_partition *part, const struct brk_batch *bat
         brk_producers_invalidate(part);
     }
     if (has_producer && brk_has_transactions(part->broker)) {
-        brk_joins_schedule(part, sti_now_us(part->broker->host) + RELOAD_US);
+        brk_verification_schedule(part, sti_now_us(part->broker->host) + RELOAD_US);
     }
 }

@@ -1,5 +1,5 @@
 /* producer_id.c -- makes producer IDs from serial numbers. The functions must never change. */
-#include "broker/partition/producers/producer_id.h"
+#include "broker/partition/producers/producers.h"
 
 #include "lib/base/encoding.h"
 #include "lib/base/principal.h"

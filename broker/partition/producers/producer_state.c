@@ -7,7 +7,7 @@
  * A client can send a new producer in every batch, and followers note those on a network thread. So
  * adding or evicting a producer visits neither all tombstones nor all open transactions.
  */
-#include "broker/partition/producers/producer_state.h"
+#include "broker/partition/producers/producers.h"
 
 #include <inttypes.h>
 #include <stdio.h>
@@ -15,7 +15,7 @@
 #include <string.h>
 #include <sys/param.h>
 
-#include "broker/partition/producers/producer_id.h"
+#include "broker/partition/producers/producers.h"
 #include "lib/base/buffer.h"
 #include "lib/base/cursor.h"
 #include "lib/base/encoding.h"

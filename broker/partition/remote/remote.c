@@ -14,7 +14,7 @@
 #include "broker/partition/internal.h"
 
 /* A segment takes a small share of its disk. On a low disk it is also closed soon. */
-enum { DISK_SEGMENTS = 128, SEGMENT_BYTES_MIN = 1 << 20, HURRIED_MS = 30000 };
+enum { DISK_SEGMENTS = 128, SEGMENT_BYTES_MIN = 1 << 20, SHORT_SEGMENT_MS = 30000 };
 
 #define RENEWED                                                                                    \
     "this replica lacks records that the object store has: it starts with an empty log at the "    \
@@ -47,7 +47,7 @@ void brk_remote_update(struct brk_partition *part, const struct cat_topic *topic
         remote->enabled = topic->remotes != NULL;
         remote->attached |= attach;
         remote->unannounced = true;
-        remote->doubted = false;
+        remote->manifest_missing = false;
         remote->generation = topic->remote_generation;
         remote->row = *row;
         atomic_store(&part->offsets.remote_start, row->version > 0 ? row->start : -1);
@@ -104,7 +104,7 @@ bool brk_remote_view(struct brk_partition *part, bool detach, struct brk_remote_
     *out = (struct brk_remote_view){.online = part->state == BRK_PART_ONLINE,
                                     .leads = part->leads && !part->health.records_lost,
                                     .stopped = remote->stopped,
-                                    .doubted = remote->doubted,
+                                    .manifest_missing = remote->manifest_missing,
                                     .outdated = is_outdated(part),
                                     .wants_base = wants_base(part),
                                     .generation = remote->generation,
@@ -131,11 +131,11 @@ void brk_remote_absent(struct brk_partition *part, uint32_t generation)
     pthread_mutex_unlock(&part->mu);
 }
 
-void brk_remote_doubt(struct brk_partition *part, uint64_t nonce, bool missing)
+void brk_remote_set_manifest_missing(struct brk_partition *part, uint64_t nonce, bool missing)
 {
     pthread_mutex_lock(&part->mu);
     if (part->remote->row.nonce == nonce) {
-        part->remote->doubted = missing;
+        part->remote->manifest_missing = missing;
     }
     pthread_mutex_unlock(&part->mu);
 }
@@ -158,10 +158,10 @@ bool brk_storage_settings(struct brk_partition *part, struct sti_storage_setting
     pthread_mutex_lock(&part->mu);
     struct brk_remote *remote = part->remote;
     bool tiered = remote != NULL && remote->enabled && part->disk != NULL;
-    bool hurried = tiered && brk_disk_is_tight(part->disk);
-    bool changed = remote != NULL && remote->hurried != hurried;
+    bool short_segments = tiered && brk_disk_is_tight(part->disk);
+    bool changed = remote != NULL && remote->short_segments != short_segments;
     if (changed) {
-        remote->hurried = hurried;
+        remote->short_segments = short_segments;
     }
     pthread_mutex_unlock(&part->mu);
     /* Only closed segments are uploaded soon, and can be deleted. */
@@ -170,7 +170,7 @@ bool brk_storage_settings(struct brk_partition *part, struct sti_storage_setting
         out->segment_bytes =
             MIN(out->segment_bytes, MAX(disk_bytes / DISK_SEGMENTS, SEGMENT_BYTES_MIN));
     }
-    out->segment_ms = hurried ? MIN(out->segment_ms, HURRIED_MS) : out->segment_ms;
+    out->segment_ms = short_segments ? MIN(out->segment_ms, SHORT_SEGMENT_MS) : out->segment_ms;
     return changed;
 }
 
@@ -296,7 +296,7 @@ static bool base_take(struct brk_partition *part, const Streamit__Internal__Remo
     }
     if (was_missing) {
         part->transactions.retry_us = 0;
-        brk_joins_post(part);
+        brk_verification_post(part);
     }
     pthread_mutex_unlock(&part->mu);
     return true;

@@ -24,14 +24,14 @@ struct brk_remote {
     bool enabled;          /* the topic is tiered now */
     bool stopped;          /* remote.log.copy.disable: nothing is uploaded */
     bool attached;         /* broker/tiering has the partition in its list */
-    bool doubted;          /* the manifest of `row` was not found */
+    bool manifest_missing; /* the manifest of `row` was not found */
     bool unannounced;      /* replication and fetches have not been told of the last change */
     uint32_t generation;   /* see cat_topic.remote_generation */
     uint32_t settings_crc; /* see cat_settings_crc */
     struct cat_remote row;
     /* NULL, or the base. Its producers are left out while `saved` is set. Strand writes. */
     Streamit__Internal__RemoteState *base;
-    bool hurried;             /* storage has the short segments of a low disk. @thread strand */
+    bool short_segments;      /* storage has the short segments of a low disk. @thread strand */
     bool saved;               /* storage has the base as a blob */
     int64_t goals[BRK_GOALS]; /* 0: none. They end with the leader epoch */
     uint32_t failed_goals;    /* bit i: goal i fails with `failure` until failure_until_us */
@@ -42,10 +42,10 @@ struct brk_remote {
 /* A partition as broker/tiering needs it, at one moment. */
 struct brk_remote_view {
     bool online, leads;
-    bool stopped;    /* see struct brk_remote */
-    bool doubted;    /* see brk_remote_doubt */
-    bool outdated;   /* the manifest has older settings than the topic */
-    bool wants_base; /* the replica needs the state of the manifest in `row` */
+    bool stopped;          /* see struct brk_remote */
+    bool manifest_missing; /* the committed manifest was not found in the store */
+    bool outdated;         /* the manifest has older settings than the topic */
+    bool wants_base;       /* the replica needs the state of the manifest in `row` */
     uint32_t generation, log_generation;
     int32_t leader_epoch;
     struct cat_remote row;
@@ -81,7 +81,22 @@ static inline int brk_start_unknown_error(const struct brk_partition *part, stru
                        part->index);
 }
 
-/* ---- remote_state.c --------------------------------------------------------------------------- */
+/* How a local log relates to a remote log. */
+enum brk_match {
+    BRK_CONTINUES,
+    BRK_ENDS_EARLIER,
+    BRK_BEGINS_LATER,
+    BRK_DIFFERS,
+    BRK_UNREADABLE /* the header that decides is corrupted */
+};
+
+/* The leader epoch of the record before the end of a valid state. */
+static inline int32_t brk_state_epoch(const Streamit__Internal__RemoteState *state)
+{
+    return state->epochs[state->n_epochs - 1];
+}
+
+/* ---- remote_frame.c -------------------------------------------------------------------------- */
 
 /* Encode a message with a format version and a checksum (docs/internals/FORMAT.md).
  * @return bytes that the caller frees; NULL if memory has run out */
@@ -106,11 +121,60 @@ bool brk_base_offer(struct brk_base_offer *offer);
 /* Report that the store has no remote log to adopt: see brk_start_is_unknown. */
 void brk_remote_absent(struct brk_partition *part, uint32_t generation);
 /* Note whether the manifest `nonce` is missing. The leader then looks for a newer one. */
-void brk_remote_doubt(struct brk_partition *part, uint64_t nonce, bool missing);
+void brk_remote_set_manifest_missing(struct brk_partition *part, uint64_t nonce, bool missing);
 /* Wake the fetches that wait for a load from the object store. */
 void brk_remote_loaded(struct brk_partition *part);
 /* Drop the goals in the set `goals`, and tell their clients why, until `until_us`. */
 void brk_goals_fail(struct brk_partition *part, uint32_t goals, const struct sti_err *reason,
                     uint64_t until_us);
+
+/* ---- remote_state.c -------------------------------------------------------------------------- */
+
+/* Compare the log with a remote log that ends at `end` in `last_epoch`. Blocks on the disk. */
+enum brk_match brk_log_match(struct brk_partition *part, struct sti_storage_partition *store,
+                             int64_t end, int32_t last_epoch);
+/* Return the base, or NULL. @locks part->mu held, also for the next two */
+const Streamit__Internal__RemoteState *brk_base(const struct brk_partition *part);
+/* True if there is no base, although only the object store has the first records. */
+bool brk_base_is_missing(const struct brk_partition *part);
+/* True if the log is empty, and must start again at the remote end before it fetches. */
+bool brk_awaits_remote_end(const struct brk_partition *part);
+/* Return STI_E_UNAVAILABLE, the error of a replica whose base is missing. */
+int brk_base_missing_error(const struct brk_partition *part, struct sti_err *err);
+/* Make a copy of `state` the base. Returns false if memory has run out.
+ * @thread strand, like the next four */
+bool brk_base_set(struct brk_partition *part, const Streamit__Internal__RemoteState *state);
+/* Write the base to its blob if that has failed before. */
+void brk_base_save(struct brk_partition *part);
+/* Read the base from its blob, unless there is one. brk_base_check must follow. */
+void brk_base_load(struct brk_partition *part, struct sti_storage_partition *store);
+/* Drop the base unless the log continues it. Call this after each change other than an append or a
+ * trim. An empty log gets the epoch of the remote record before it in state->last_epoch. */
+void brk_base_check(struct brk_partition *part, struct sti_storage_partition *store,
+                    struct sti_storage_state *state);
+/* Load the producers of the base, if there is one, and raise *end to its offset.
+ * @return STI_OK, STI_E_NO_MEMORY, STI_E_UNAVAILABLE (the base is missing) */
+int brk_base_producers(struct brk_partition *part, struct producers *producers,
+                       const struct producers_limits *limits, uint32_t now_s, int64_t *end,
+                       struct sti_err *err);
+
+/* ---- remote.c: on the strand ----------------------------------------------------------------- */
+
+/* Write the settings for storage. A tiered partition gets shorter segments while its disk is low.
+ * @return true if that has changed since the last call */
+bool brk_storage_settings(struct brk_partition *part, struct sti_storage_settings *out);
+/* Load the base of a log that was just opened, and reset the log of a leader if it must be.
+ * @param state  is updated @return STI_OK, or an error of storage's `reset` */
+int brk_remote_open(struct brk_partition *part, struct sti_storage_partition *store,
+                    struct sti_storage_state *state, struct sti_err *err);
+/* Reset the log if next_role makes this node the leader, and the log must be reset for that.
+ * @locks part->mu held; it is released meanwhile. The log must be held */
+void brk_remote_before_leading(struct brk_partition *part);
+/* Return the offset at which a follower starts again if it has nothing in common with its leader. */
+int64_t brk_remote_restart_offset(struct brk_partition *part, int64_t leader_start);
+/* Ask for an upload or a deletion up to *offset. With STI_OK, *offset is what was reached.
+ * @return STI_OK, STI_E_TIMED_OUT (not yet), or the reason of brk_goals_fail */
+int brk_goal_set(struct brk_partition *part, enum brk_goal goal, int64_t *offset,
+                 struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_PARTITION_REMOTE_REMOTE_H */

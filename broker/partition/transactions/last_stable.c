@@ -15,7 +15,7 @@ int64_t brk_stable_offset(const struct brk_partition *part)
     if (!part->transactions.known) {
         return -1;
     }
-    int64_t stable = txlog_stable(&part->transactions.log, high);
+    int64_t stable = txnindex_stable(&part->transactions.index, high);
     int64_t start = atomic_load(&part->offsets.log_start);
     return MAX(stable, MIN(start, high));
 }
@@ -25,7 +25,7 @@ int64_t brk_stable_offset_load(struct brk_partition *part)
     pthread_mutex_lock(&part->mu);
     int64_t stable = brk_stable_offset(part);
     if (stable < 0) {
-        brk_joins_post(part);
+        brk_verification_post(part);
     }
     pthread_mutex_unlock(&part->mu);
     return stable;
@@ -35,7 +35,7 @@ struct brk_open_transaction brk_oldest_transaction(struct brk_partition *part)
 {
     struct brk_open_transaction oldest = {.age_ms = 0};
     pthread_mutex_lock(&part->mu);
-    const struct txlog_spans *open = &part->transactions.log.open;
+    const struct txnindex_spans *open = &part->transactions.index.open;
     int64_t stable = brk_stable_offset(part);
     if (open->count > 0 && open->rows->first <= stable) {
         oldest.producer_id = open->rows->producer_id;
@@ -62,12 +62,12 @@ int brk_stable_check(struct brk_partition *part, struct sti_err *err)
 int64_t brk_deletable_end(struct brk_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    const struct txlog_spans *open = &part->transactions.log.open;
+    const struct txnindex_spans *open = &part->transactions.index.open;
     int64_t high = atomic_load(&part->offsets.high_watermark), end = brk_stable_offset(part);
     if (part->transactions.damaged || brk_is_damaged(part)) {
         end = high; /* no transaction ends in this log */
     } else if (end < 0) {
-        brk_joins_post(part);
+        brk_verification_post(part);
     } else if (part->remote == NULL || !part->remote->enabled) { /* uploads need stable records */
         /* A marker shows that the outcome is decided. Followers with a full disk can store it only
          * after a deletion, so the deletion must not wait for them. */
@@ -77,9 +77,9 @@ int64_t brk_deletable_end(struct brk_partition *part)
     return end;
 }
 
-/* ---- the task of verification.c --------------------------------------------------------------------- */
+/* ---- the task of verification.c -------------------------------------------------------------- */
 
-void brk_joins_post(struct brk_partition *part)
+void brk_verification_post(struct brk_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
     if (brk_has_transactions(part->broker) && !part->transactions.posted &&
@@ -95,12 +95,12 @@ static void on_timeout(struct brk_timeout *timeout)
         STI_CONTAINER_OF(timeout, struct brk_partition, transactions.timeout);
     pthread_mutex_lock(&part->mu);
     part->transactions.due_us = 0;
-    brk_joins_post(part);
+    brk_verification_post(part);
     pthread_mutex_unlock(&part->mu);
     brk_partition_unref(part);
 }
 
-void brk_joins_schedule(struct brk_partition *part, uint64_t due_us)
+void brk_verification_schedule(struct brk_partition *part, uint64_t due_us)
 {
     struct brk_timeouts *timeouts = &part->broker->timeouts;
     struct brk_timeout *timeout = &part->transactions.timeout;
@@ -124,24 +124,24 @@ void brk_joins_schedule(struct brk_partition *part, uint64_t due_us)
 void brk_aborted_forget(struct brk_partition *part, int64_t offset)
 {
     pthread_mutex_lock(&part->mu);
-    if (txlog_search(&part->transactions.log.aborted, offset) > 0) {
+    if (txnindex_search(&part->transactions.index.aborted, offset) > 0) {
         atomic_fetch_add(&part->transactions.version, 2);
-        txlog_trim(&part->transactions.log, offset);
+        txnindex_trim(&part->transactions.index, offset);
     }
     pthread_mutex_unlock(&part->mu);
 }
 
 /* Append the spans that begin before `to`, and have their markers at `from` or later.
  * @return -1; if some are merged, the offset after their markers. Only later spans are appended then */
-static int64_t collect(const struct txlog_spans *spans, int64_t from, int64_t to,
+static int64_t collect(const struct txnindex_spans *spans, int64_t from, int64_t to,
                        struct buffer *out)
 {
     size_t before = out->len;
     int64_t end = -1;
-    for (uint32_t i = txlog_search(spans, from); i < spans->count && spans->rows[i].stable < to;
+    for (uint32_t i = txnindex_search(spans, from); i < spans->count && spans->rows[i].stable < to;
          i++) {
-        const struct txlog_span *span = &spans->rows[i];
-        if (span->first < to && span->producer_id == TXLOG_MERGED) {
+        const struct txnindex_span *span = &spans->rows[i];
+        if (span->first < to && span->producer_id == TXNINDEX_MERGED) {
             out->len = before;
             end = span->last + 1;
         } else if (span->first < to) {
@@ -153,25 +153,25 @@ static int64_t collect(const struct txlog_spans *spans, int64_t from, int64_t to
 }
 
 struct scan {
-    struct txlog log;
+    struct txnindex index;
     int64_t to;
 };
 
 /* Follow the transactions that have a batch before scan->to, until all have ended. */
 static int scan_header(void *arg, const struct sti_batch_header *header)
 {
-    static const struct txlog_limits limits = {.spans_max = UINT32_MAX,
-                                               .high_watermark = INT64_MAX};
+    static const struct txnindex_limits limits = {.spans_max = UINT32_MAX,
+                                                  .high_watermark = INT64_MAX};
     struct scan *scan = arg;
     bool inside = header->base_offset < scan->to;
-    if (!inside && scan->log.open.count == 0) {
+    if (!inside && scan->index.open.count == 0) {
         return STI_E_END;
     }
     if ((header->attributes & (inside ? STI_BATCH_TRANSACTIONAL : STI_BATCH_CONTROL)) != 0) {
-        if (!txlog_reserve(&scan->log, &limits)) {
+        if (!txnindex_reserve(&scan->index, &limits)) {
             return STI_E_NO_MEMORY;
         }
-        txlog_note(&scan->log, &limits, header, header->base_offset);
+        txnindex_note(&scan->index, &limits, header, header->base_offset);
     }
     return STI_OK;
 }
@@ -189,7 +189,7 @@ static int find_since(struct brk_partition *part, struct sti_storage_partition *
     size_t before = out->len;
     pthread_mutex_lock(&part->mu);
     int rc = brk_stable_offset(part) >= 0 ? STI_OK : STI_E_UNAVAILABLE;
-    int64_t end = collect(&part->transactions.log.aborted, MAX(from, since), to, out);
+    int64_t end = collect(&part->transactions.index.aborted, MAX(from, since), to, out);
     pthread_mutex_unlock(&part->mu);
     if (rc == STI_OK && end >= 0) {
         struct scan scan = {.to = to};
@@ -201,8 +201,8 @@ static int find_since(struct brk_partition *part, struct sti_storage_partition *
         if (rc == STI_OK && atomic_load(&part->transactions.version) % 2 != 0) {
             rc = STI_E_UNAVAILABLE;
         }
-        (void)collect(&scan.log.aborted, from, to, out);
-        txlog_clear(&scan.log);
+        (void)collect(&scan.index.aborted, from, to, out);
+        txnindex_clear(&scan.index);
     }
     if (rc == STI_OK && out->failed) {
         rc = STI_E_NO_MEMORY;
@@ -231,15 +231,15 @@ int brk_transaction_outcome(struct brk_partition *part, struct sti_storage_parti
     pthread_mutex_lock(&part->mu);
     int64_t high = atomic_load(&part->offsets.high_watermark);
     bool known = brk_stable_offset(part) >= 0;
-    const struct txlog_span *open = txlog_open(&part->transactions.log, producer_id);
+    const struct txnindex_span *open = txnindex_open(&part->transactions.index, producer_id);
     bool is_open = open != NULL && open->first <= offset;
     bool pending = is_open || offset >= high ||
-                   txlog_is_pending(&part->transactions.log, producer_id, offset, high);
+                   txnindex_is_pending(&part->transactions.index, producer_id, offset, high);
     if (is_open && since != NULL) {
         *since = high;
     }
     if (!known) {
-        brk_joins_post(part);
+        brk_verification_post(part);
     }
     pthread_mutex_unlock(&part->mu);
     if (!known || pending) {
@@ -294,9 +294,10 @@ int64_t brk_log_far_end(struct brk_partition *part, uint64_t bytes_max)
     return end;
 }
 
-static void evicted(struct brk_verification *question)
+static void evicted(struct brk_verification *verification)
 {
-    free(question); /* after a failure the transaction is still open, and the caller asks again */
+    free(
+        verification); /* after a failure the transaction is still open, and the caller asks again */
 }
 
 void brk_transactions_evict(struct brk_partition *part, int64_t before, uint64_t bytes_max)
@@ -307,7 +308,7 @@ void brk_transactions_evict(struct brk_partition *part, int64_t before, uint64_t
     int64_t end = brk_log_far_end(part, bytes_max);
     struct buffer old = {0};
     pthread_mutex_lock(&part->mu);
-    const struct txlog_spans *open = &part->transactions.log.open;
+    const struct txnindex_spans *open = &part->transactions.index.open;
     for (uint32_t i = 0; part->transactions.known && i < open->count; i++) {
         if (open->rows[i].first < MIN(before, end)) {
             buffer_put(&old, &open->rows[i], sizeof *open->rows);
@@ -315,18 +316,18 @@ void brk_transactions_evict(struct brk_partition *part, int64_t before, uint64_t
     }
     if (old.len > 0) {
         part->transactions.evicted_end = MIN(before, end);
-        brk_joins_post(part);
+        brk_verification_post(part);
     }
     pthread_mutex_unlock(&part->mu);
-    const struct txlog_span *spans = (const void *)old.data;
+    const struct txnindex_span *spans = (const void *)old.data;
     for (size_t i = 0; !old.failed && i < old.len / sizeof *spans; i++) {
-        struct brk_verification *question = malloc(sizeof *question);
-        if (question != NULL) {
-            *question = (struct brk_verification){.kind = BRK_ASK_EVICT,
-                                                  .producer_id = spans[i].producer_id,
-                                                  .epoch = (int32_t)spans[i].epoch,
-                                                  .done = evicted};
-            part->broker->partitions->callbacks->ask(part->broker, question);
+        struct brk_verification *verification = malloc(sizeof *verification);
+        if (verification != NULL) {
+            *verification = (struct brk_verification){.kind = BRK_ASK_EVICT,
+                                                      .producer_id = spans[i].producer_id,
+                                                      .epoch = (int32_t)spans[i].epoch,
+                                                      .done = evicted};
+            part->broker->partitions->callbacks->ask(part->broker, verification);
         }
     }
     free(old.data);

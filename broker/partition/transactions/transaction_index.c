@@ -1,5 +1,5 @@
 /* transaction_index.c -- follows the transactions of a partition through its batch headers. */
-#include "broker/partition/transactions/transaction_index.h"
+#include "broker/partition/transactions/transactions.h"
 
 #include <inttypes.h>
 #include <stdio.h>
@@ -13,7 +13,7 @@
 
 enum { SPANS_MIN = 8, SNAP_VERSION = 2, SNAP_CRC_FROM = 6, SNAP_HEAD = 18, SNAP_SPAN = 32 };
 
-static void remove_spans(struct txlog_spans *spans, uint32_t at, uint32_t count)
+static void remove_spans(struct txnindex_spans *spans, uint32_t at, uint32_t count)
 {
     if (count > 0) {
         spans->count -= count;
@@ -23,52 +23,52 @@ static void remove_spans(struct txlog_spans *spans, uint32_t at, uint32_t count)
 }
 
 /* @return false if memory has run out */
-static bool open_accounts(struct txlog *log, const struct txlog_limits *limits)
+static bool open_accounts(struct txnindex *index, const struct txnindex_limits *limits)
 {
     char owner[CLIENT_NAME_SIZE];
-    if (log->share == NULL) {
+    if (index->share == NULL) {
         (void)snprintf(owner, sizeof owner, "%" PRIx64, limits->owner);
-        log->share = pool_open(limits->shares, owner);
+        index->share = pool_open(limits->shares, owner);
     }
-    if (log->share != NULL && log->account == NULL) {
-        log->account = pool_open(limits->pool, "transactions of partitions");
+    if (index->share != NULL && index->account == NULL) {
+        index->account = pool_open(limits->pool, "transactions of partitions");
     }
-    return log->account != NULL;
+    return index->account != NULL;
 }
 
 /* @return false if a pool has no room; nothing is charged then */
-static bool charge(struct txlog *log, uint64_t bytes, bool force)
+static bool charge(struct txnindex *index, uint64_t bytes, bool force)
 {
     if (force) {
-        pool_force(log->share, bytes);
-        pool_force(log->account, bytes);
-    } else if (pool_take(log->share, bytes) != POOL_OK) {
+        pool_force(index->share, bytes);
+        pool_force(index->account, bytes);
+    } else if (pool_take(index->share, bytes) != POOL_OK) {
         return false;
-    } else if (pool_take(log->account, bytes) != POOL_OK) {
-        pool_give(log->share, bytes);
+    } else if (pool_take(index->account, bytes) != POOL_OK) {
+        pool_give(index->share, bytes);
         return false;
     }
-    log->charged += bytes;
+    index->charged += bytes;
     return true;
 }
 
-static void uncharge(struct txlog *log, uint64_t bytes)
+static void uncharge(struct txnindex *index, uint64_t bytes)
 {
-    if (log->account != NULL) {
-        pool_give(log->share, bytes);
-        pool_give(log->account, bytes);
-        log->charged -= bytes;
+    if (index->account != NULL) {
+        pool_give(index->share, bytes);
+        pool_give(index->account, bytes);
+        index->charged -= bytes;
     }
 }
 
 /* Give back the memory of a list that is mostly empty. Room for one more span remains. */
-static void shrink(struct txlog *log, struct txlog_spans *spans)
+static void shrink(struct txnindex *index, struct txnindex_spans *spans)
 {
     uint32_t capacity = MAX(SPANS_MIN, spans->count * 2);
-    struct txlog_span *rows =
+    struct txnindex_span *rows =
         capacity > spans->capacity / 2 ? NULL : realloc(spans->rows, capacity * sizeof *rows);
     if (rows != NULL) {
-        uncharge(log, (spans->capacity - capacity) * sizeof *rows);
+        uncharge(index, (spans->capacity - capacity) * sizeof *rows);
         spans->rows = rows;
         spans->capacity = capacity;
     }
@@ -76,21 +76,21 @@ static void shrink(struct txlog *log, struct txlog_spans *spans)
 
 /* Make room for one more span, unless `max` or a pool forbids it. A `max` of UINT32_MAX
  * overrides the pools. @return false if memory has run out */
-static bool grow(struct txlog *log, struct txlog_spans *spans, const struct txlog_limits *limits,
-                 uint32_t max)
+static bool grow(struct txnindex *index, struct txnindex_spans *spans,
+                 const struct txnindex_limits *limits, uint32_t max)
 {
     if (spans->count < spans->capacity || spans->capacity >= max) {
         return true;
     }
-    if (limits->pool != NULL && !open_accounts(log, limits)) {
+    if (limits->pool != NULL && !open_accounts(index, limits)) {
         return false;
     }
     uint32_t capacity = MIN(max, MAX(SPANS_MIN, spans->capacity * 2));
-    if (log->account != NULL && !charge(log, (capacity - spans->capacity) * sizeof *spans->rows,
-                                        spans->capacity == 0 || max == UINT32_MAX)) {
+    if (index->account != NULL && !charge(index, (capacity - spans->capacity) * sizeof *spans->rows,
+                                          spans->capacity == 0 || max == UINT32_MAX)) {
         return true;
     }
-    struct txlog_span *rows = realloc(spans->rows, capacity * sizeof *rows);
+    struct txnindex_span *rows = realloc(spans->rows, capacity * sizeof *rows);
     if (rows != NULL) {
         spans->rows = rows;
         spans->capacity = capacity;
@@ -100,9 +100,9 @@ static bool grow(struct txlog *log, struct txlog_spans *spans, const struct txlo
 
 /* Append a span. Without room, first merge the two neighbours that cover the fewest offsets. The
  * newer half stays exact, because most readers are there. */
-static void push(struct txlog_spans *spans, struct txlog_span span)
+static void push(struct txnindex_spans *spans, struct txnindex_span span)
 {
-    struct txlog_span *rows = spans->rows;
+    struct txnindex_span *rows = spans->rows;
     if (spans->count == spans->capacity) {
         uint32_t best = 0;
         int64_t shortest = INT64_MAX;
@@ -111,7 +111,7 @@ static void push(struct txlog_spans *spans, struct txlog_span span)
             best = len < shortest ? i : best;
             shortest = MIN(shortest, len);
         }
-        rows[best].producer_id = TXLOG_MERGED;
+        rows[best].producer_id = TXNINDEX_MERGED;
         rows[best].last = rows[best + 1].last;
         rows[best].first = rows[best].last - shortest;
         remove_spans(spans, best + 1, 1);
@@ -119,71 +119,72 @@ static void push(struct txlog_spans *spans, struct txlog_span span)
     rows[spans->count++] = span;
 }
 
-bool txlog_reserve(struct txlog *log, const struct txlog_limits *limits)
+bool txnindex_reserve(struct txnindex *index, const struct txnindex_limits *limits)
 {
-    remove_spans(&log->ended, 0, txlog_search(&log->ended, limits->high_watermark));
-    shrink(log, &log->ended);
-    return grow(log, &log->open, limits, UINT32_MAX) &&
-           grow(log, &log->ended, limits, limits->spans_max) &&
-           grow(log, &log->aborted, limits, limits->spans_max);
+    remove_spans(&index->ended, 0, txnindex_search(&index->ended, limits->high_watermark));
+    shrink(index, &index->ended);
+    return grow(index, &index->open, limits, UINT32_MAX) &&
+           grow(index, &index->ended, limits, limits->spans_max) &&
+           grow(index, &index->aborted, limits, limits->spans_max);
 }
 
-void txlog_note(struct txlog *log, const struct txlog_limits *limits,
-                const struct sti_batch_header *header, int64_t offset)
+void txnindex_note(struct txnindex *index, const struct txnindex_limits *limits,
+                   const struct sti_batch_header *header, int64_t offset)
 {
-    const struct txlog_span *open = txlog_open(log, header->producer_id);
+    const struct txnindex_span *open = txnindex_open(index, header->producer_id);
     bool is_marker = (header->attributes & STI_BATCH_CONTROL) != 0;
     if (!is_marker && open == NULL) {
-        log->open.rows[log->open.count++] = (struct txlog_span){.producer_id = header->producer_id,
-                                                                .first = offset,
-                                                                .epoch = header->producer_epoch,
-                                                                .since_us = limits->now_us};
+        index->open.rows[index->open.count++] =
+            (struct txnindex_span){.producer_id = header->producer_id,
+                                   .first = offset,
+                                   .epoch = header->producer_epoch,
+                                   .since_us = limits->now_us};
     } else if (is_marker && open != NULL) {
-        const struct txlog_span span = {.producer_id = open->producer_id,
-                                        .first = open->first,
-                                        .last = offset,
-                                        .stable = log->open.rows[0].first};
-        remove_spans(&log->open, (uint32_t)(open - log->open.rows), 1);
-        shrink(log, &log->open);
+        const struct txnindex_span span = {.producer_id = open->producer_id,
+                                           .first = open->first,
+                                           .last = offset,
+                                           .stable = index->open.rows[0].first};
+        remove_spans(&index->open, (uint32_t)(open - index->open.rows), 1);
+        shrink(index, &index->open);
         if (offset >= limits->high_watermark) { /* the marker can still be lost */
-            push(&log->ended, span);
+            push(&index->ended, span);
         }
         if (header->base_sequence == 0) {
-            push(&log->aborted, span);
+            push(&index->aborted, span);
         }
     }
 }
 
-void txlog_trim(struct txlog *log, int64_t offset)
+void txnindex_trim(struct txnindex *index, int64_t offset)
 {
-    remove_spans(&log->aborted, 0, txlog_search(&log->aborted, offset));
-    shrink(log, &log->aborted);
+    remove_spans(&index->aborted, 0, txnindex_search(&index->aborted, offset));
+    shrink(index, &index->aborted);
 }
 
-void txlog_clear(struct txlog *log)
+void txnindex_clear(struct txnindex *index)
 {
-    free(log->open.rows);
-    free(log->ended.rows);
-    free(log->aborted.rows);
-    uncharge(log, log->charged);
-    pool_close(log->account);
-    pool_close(log->share);
-    *log = (struct txlog){.account = NULL};
+    free(index->open.rows);
+    free(index->ended.rows);
+    free(index->aborted.rows);
+    uncharge(index, index->charged);
+    pool_close(index->account);
+    pool_close(index->share);
+    *index = (struct txnindex){.account = NULL};
 }
 
 /* ---- queries --------------------------------------------------------------------------------- */
 
-const struct txlog_span *txlog_open(const struct txlog *log, int64_t producer_id)
+const struct txnindex_span *txnindex_open(const struct txnindex *index, int64_t producer_id)
 {
-    for (uint32_t i = 0; i < log->open.count; i++) {
-        if (log->open.rows[i].producer_id == producer_id) {
-            return &log->open.rows[i];
+    for (uint32_t i = 0; i < index->open.count; i++) {
+        if (index->open.rows[i].producer_id == producer_id) {
+            return &index->open.rows[i];
         }
     }
     return NULL;
 }
 
-uint32_t txlog_search(const struct txlog_spans *spans, int64_t offset)
+uint32_t txnindex_search(const struct txnindex_spans *spans, int64_t offset)
 {
     uint32_t at = 0;
     for (uint32_t end = spans->count; at < end;) {
@@ -197,36 +198,36 @@ uint32_t txlog_search(const struct txlog_spans *spans, int64_t offset)
     return at;
 }
 
-int64_t txlog_stable(const struct txlog *log, int64_t high_watermark)
+int64_t txnindex_stable(const struct txnindex *index, int64_t high_watermark)
 {
-    uint32_t at = txlog_search(&log->ended, high_watermark);
-    int64_t first = at < log->ended.count ? log->ended.rows[at].stable
-                    : log->open.count > 0 ? log->open.rows[0].first
-                                          : high_watermark;
+    uint32_t at = txnindex_search(&index->ended, high_watermark);
+    int64_t first = at < index->ended.count ? index->ended.rows[at].stable
+                    : index->open.count > 0 ? index->open.rows[0].first
+                                            : high_watermark;
     return MIN(first, high_watermark);
 }
 
-bool txlog_is_pending(const struct txlog *log, int64_t producer_id, int64_t offset,
-                      int64_t high_watermark)
+bool txnindex_is_pending(const struct txnindex *index, int64_t producer_id, int64_t offset,
+                         int64_t high_watermark)
 {
-    const struct txlog_span *span = txlog_open(log, producer_id);
+    const struct txnindex_span *span = txnindex_open(index, producer_id);
     bool pending = span != NULL && span->first <= offset;
-    for (uint32_t i = txlog_search(&log->ended, MAX(high_watermark, offset));
-         !pending && i < log->ended.count; i++) {
-        span = &log->ended.rows[i];
+    for (uint32_t i = txnindex_search(&index->ended, MAX(high_watermark, offset));
+         !pending && i < index->ended.count; i++) {
+        span = &index->ended.rows[i];
         pending = span->first <= offset &&
-                  (span->producer_id == producer_id || span->producer_id == TXLOG_MERGED);
+                  (span->producer_id == producer_id || span->producer_id == TXNINDEX_MERGED);
     }
     return pending;
 }
 
 /* ---- snapshots ------------------------------------------------------------------------------- */
 
-uint8_t *txlog_save(const struct txlog *log, uint8_t *producers, size_t *len)
+uint8_t *txnindex_save(const struct txnindex *index, uint8_t *producers, size_t *len)
 {
-    const struct txlog_spans *const lists[] = {&log->open, &log->ended, &log->aborted};
+    const struct txnindex_spans *const lists[] = {&index->open, &index->ended, &index->aborted};
     struct buffer buf = {0};
-    if (producers == NULL || (log->open.count | log->ended.count | log->aborted.count) == 0) {
+    if (producers == NULL || (index->open.count | index->ended.count | index->aborted.count) == 0) {
         return producers;
     }
     buffer_put16(&buf, SNAP_VERSION);
@@ -253,10 +254,10 @@ uint8_t *txlog_save(const struct txlog *log, uint8_t *producers, size_t *len)
     return buf.data;
 }
 
-int txlog_load(struct txlog *log, const struct txlog_limits *limits, const uint8_t *data,
-               size_t len, size_t *used)
+int txnindex_load(struct txnindex *index, const struct txnindex_limits *limits, const uint8_t *data,
+                  size_t len, size_t *used)
 {
-    struct txlog_spans *const lists[] = {&log->open, &log->ended, &log->aborted};
+    struct txnindex_spans *const lists[] = {&index->open, &index->ended, &index->aborted};
     struct cursor cur = cursor_of_bytes(data, len);
     uint64_t counts[3];
     *used = 0;
@@ -273,14 +274,14 @@ int txlog_load(struct txlog *log, const struct txlog_limits *limits, const uint8
     }
     for (int i = 0; i < 3; i++) {
         for (uint64_t k = 0; k < counts[i]; k++) {
-            struct txlog_span span = {.producer_id = (int64_t)cursor_get64(&cur)};
+            struct txnindex_span span = {.producer_id = (int64_t)cursor_get64(&cur)};
             span.first = (int64_t)cursor_get64(&cur);
             span.last = (int64_t)cursor_get64(&cur);
             span.stable = (int64_t)cursor_get64(&cur);
             if (span.first < 0 || span.last < 0 || span.stable < 0) {
                 return STI_E_DATA_LOSS;
             }
-            if (!grow(log, lists[i], limits, i == 0 ? UINT32_MAX : limits->spans_max)) {
+            if (!grow(index, lists[i], limits, i == 0 ? UINT32_MAX : limits->spans_max)) {
                 return STI_E_NO_MEMORY;
             }
             if (i == 0) {

@@ -1,7 +1,7 @@
 /* verification.c -- the leader's side of transactions: it asks their coordinators, and checks each batch
  * and marker where it gets its offsets.
  *
- * A *join* is what this leader knows about the current transaction of one producer. It is not
+ * An *entry* is what this leader knows about the current transaction of one producer. It is not
  * stored, and ends with the leader epoch or a marker. The leader asks the coordinator
  *
  *   - before the first batch of a transaction; the producer's batches are parked meanwhile;
@@ -10,9 +10,9 @@
  *     or it blocks compaction;
  *   - before the only replica switches to storage that is not durable.
  *
- * A join has at most one question. The answer to a cancelled question is ignored.
+ * An entry has at most one verification. The answer to a cancelled verification is ignored.
  *
- * Threads. Joins belong to the active append, or to a task that holds the log.
+ * Threads. Entries belong to the active append, or to a task that holds the log.
  */
 #include <search.h>
 #include <stdio.h>
@@ -20,29 +20,30 @@
 #include <string.h>
 
 #include "broker/partition/internal.h"
-#include "broker/partition/producers/producer_id.h"
 
 enum {
-    RETRY_US = 100000, /* after a question that has failed */
+    RETRY_US = 100000, /* after a verification that has failed */
     LOAD_RETRY_US = 1000000,
-    CHECKS_MAX = 4,  /* questions that ask_due has in flight */
-    URGENT_MAX = 96, /* further ones in the node: see is_urgent. A lane of relay.c carries more */
+    CHECKS_MAX = 4, /* verifications that ask_due has in flight */
+    URGENT_MAX =
+        96, /* further ones in the node: see is_urgent. A lane of peer_window.c carries more */
     URGENT_RETRY_US = 500000,
-    RETRIED_MAX = 64, /* batches of a client that are checked again after its question has failed */
+    RETRIED_MAX =
+        64, /* batches of a client that are checked again after its verification has failed */
     GRACE_US = 500000 /* after its timeout, the coordinator normally ends a transaction itself */
 };
 
 #define NUMBER_LOCAL UINT64_MAX /* names a transaction that this leader ends itself */
 
-struct join {
+struct txn_entry {
     struct list_node node;
     int64_t producer_id;
-    uint64_t owner;                    /* client_key_of of its client; 0: not known yet */
-    uint64_t number;                   /* of the transaction; 0: not known */
-    uint64_t due_us;                   /* when to ask again */
-    struct brk_verification *question; /* in flight, or NULL */
-    uint64_t urgent_us; /* after a failed question, it is not urgent before this time */
-    bool is_check;      /* its kind; a close can free the question on any thread */
+    uint64_t owner;                   /* client_key_of of its client; 0: not known yet */
+    uint64_t number;                  /* of the transaction; 0: not known */
+    uint64_t due_us;                  /* when to ask again */
+    struct brk_verification *pending; /* in flight, or NULL */
+    uint64_t urgent_us; /* after a failed verification, it is not urgent before this time */
+    bool is_check;      /* its kind; a close can free the verification on any thread */
     struct brk_parked parked;
     bool reported;  /* the coordinator has is_volatile, or gets it before the first batch */
     bool confirmed; /* batches with this epoch and transactional id may be appended */
@@ -56,57 +57,57 @@ static int compare_ids(const void *a, const void *b)
     return (left > right) - (left < right);
 }
 
-/* Each transactional batch looks for its join. Clients choose the IDs, so they could make them
+/* Each transactional batch looks for its entry. Clients choose the IDs, so they could make them
  * collide in a hash table. */
-static struct join *join_find(const struct brk_partition *part, int64_t producer_id)
+static struct txn_entry *entry_find(const struct brk_partition *part, int64_t producer_id)
 {
-    int64_t **found = tfind(&producer_id, &part->transactions.joins_by_id, compare_ids);
-    return found == NULL ? NULL : STI_CONTAINER_OF(*found, struct join, producer_id);
+    int64_t **found = tfind(&producer_id, &part->transactions.entries_by_id, compare_ids);
+    return found == NULL ? NULL : STI_CONTAINER_OF(*found, struct txn_entry, producer_id);
 }
 
-/* Find or add a join. Returns NULL if memory has run out. */
-static struct join *join_get(struct brk_partition *part, int64_t producer_id)
+/* Find or add an entry. Returns NULL if memory has run out. */
+static struct txn_entry *entry_get(struct brk_partition *part, int64_t producer_id)
 {
-    struct join *join = join_find(part, producer_id);
-    if (join == NULL && (join = calloc(1, sizeof *join)) != NULL) {
-        join->producer_id = producer_id;
-        if (tsearch(&join->producer_id, &part->transactions.joins_by_id, compare_ids) == NULL) {
-            free(join);
+    struct txn_entry *entry = entry_find(part, producer_id);
+    if (entry == NULL && (entry = calloc(1, sizeof *entry)) != NULL) {
+        entry->producer_id = producer_id;
+        if (tsearch(&entry->producer_id, &part->transactions.entries_by_id, compare_ids) == NULL) {
+            free(entry);
             return NULL;
         }
-        list_push_back(&part->transactions.joins, &join->node);
-        part->transactions.join_count++;
+        list_push_back(&part->transactions.entries, &entry->node);
+        part->transactions.entry_count++;
     }
-    return join;
+    return entry;
 }
 
-static void join_free(struct brk_partition *part, struct join *join)
+static void entry_free(struct brk_partition *part, struct txn_entry *entry)
 {
-    STI_ASSERT(join->parked.queue.head == NULL);
-    (void)tdelete(&join->producer_id, &part->transactions.joins_by_id, compare_ids);
-    part->transactions.join_count--;
-    list_remove(&join->node);
-    free(join);
+    STI_ASSERT(entry->parked.queue.head == NULL);
+    (void)tdelete(&entry->producer_id, &part->transactions.entries_by_id, compare_ids);
+    part->transactions.entry_count--;
+    list_remove(&entry->node);
+    free(entry);
 }
 
-static void join_schedule(struct brk_partition *part, struct join *join, uint64_t delay_us)
+static void entry_schedule(struct brk_partition *part, struct txn_entry *entry, uint64_t delay_us)
 {
-    join->due_us = sti_now_us(part->broker->host) + delay_us;
-    brk_joins_schedule(part, join->due_us);
+    entry->due_us = sti_now_us(part->broker->host) + delay_us;
+    brk_verification_schedule(part, entry->due_us);
 }
 
 /* Only the active append and tasks that hold the log change the state, so they read it freely. */
-static const struct txlog_span *open_of(const struct brk_partition *part, int64_t producer_id)
+static const struct txnindex_span *open_of(const struct brk_partition *part, int64_t producer_id)
 {
-    return txlog_open(&part->transactions.log, producer_id);
+    return txnindex_open(&part->transactions.index, producer_id);
 }
 
 /* ---- parked batches -------------------------------------------------------------------------- */
 
-static bool has_parked(struct brk_partition *part, const struct join *join)
+static bool has_parked(struct brk_partition *part, const struct txn_entry *entry)
 {
     pthread_mutex_lock(&part->mu);
-    bool any = join->parked.queue.head != NULL;
+    bool any = entry->parked.queue.head != NULL;
     pthread_mutex_unlock(&part->mu);
     return any;
 }
@@ -134,7 +135,7 @@ static void queue_prepend(struct brk_partition *part, struct brk_batch_queue *fr
     }
 }
 
-void brk_joins_unpark(struct brk_partition *part)
+void brk_verification_unpark(struct brk_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
     for (struct list_node *node; (node = list_last(&part->transactions.parked)) != NULL;) {
@@ -147,10 +148,10 @@ void brk_joins_unpark(struct brk_partition *part)
     }
 }
 
-/* End the wait of a producer's batches. Those whose question has failed get its error, and the others
- * are checked again. A client whose question has failed may have named the producer of another one.
- * So it goes last, and keeps only some batches: each can cause a new question. The log is held. */
-static void parked_release(struct brk_partition *part, struct join *join,
+/* End the wait of a producer's batches. Those whose verification has failed get its error, and the others
+ * are checked again. A client whose verification has failed may have named the producer of another one.
+ * So it goes last, and keeps only some batches: each can cause a new verification. The log is held. */
+static void parked_release(struct brk_partition *part, struct txn_entry *entry,
                            const struct brk_verification *q)
 {
     struct brk_batch_queue again = {NULL, NULL}, last = {NULL, NULL}, refused = {NULL, NULL};
@@ -159,16 +160,16 @@ static void parked_release(struct brk_partition *part, struct join *join,
     const struct sti_request asker = brk_verification_request(q);
     uint64_t owner = client_key_of(&asker);
     pthread_mutex_lock(&part->mu);
-    struct brk_batch *batch = join->parked.queue.head, *next;
-    join->parked.queue = again;
-    list_remove(&join->parked.node);
+    struct brk_batch *batch = entry->parked.queue.head, *next;
+    entry->parked.queue = again;
+    list_remove(&entry->parked.node);
     for (; batch != NULL; batch = next) {
         next = batch->next;
         batch->parked = NULL;
         bool foreign = q->status == STI_E_UNKNOWN_PRODUCER;
         bool named = (foreign || batch->header.producer_epoch == q->epoch) &&
                      strcmp(batch->transaction->id, q->id) == 0;
-        bool meant = q->status != STI_OK && (q->kind != BRK_ASK_JOIN || named);
+        bool meant = q->status != STI_OK && (q->kind != BRK_ASK_ADD || named);
         if (meant && q->status == STI_E_THROTTLED && batch->row != NULL) {
             batch->row->retry_after_ms = RETRY_US / 1000;
         }
@@ -231,13 +232,14 @@ static void marker_free(struct brk_marker *marker, int status)
 }
 
 /* End an open transaction with a marker, before all queued batches. The log is held. */
-static void end_locally(struct brk_partition *part, struct join *join, int32_t epoch, int outcome)
+static void end_locally(struct brk_partition *part, struct txn_entry *entry, int32_t epoch,
+                        int outcome)
 {
     struct brk_marker *marker = calloc(1, sizeof *marker);
     struct brk_batch_queue queue = {NULL, NULL};
-    join->confirmed = false;
-    join->number = NUMBER_LOCAL;
-    join_schedule(part, join, RETRY_US);
+    entry->confirmed = false;
+    entry->number = NUMBER_LOCAL;
+    entry_schedule(part, entry, RETRY_US);
     if (marker == NULL) {
         return;
     }
@@ -246,12 +248,12 @@ static void end_locally(struct brk_partition *part, struct join *join, int32_t e
         sti_log(part->broker->host, STI_LOG_WARN, "transaction_unknown",
                 "the outcome of an open transaction is not known, so it is aborted",
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
-                STI_F_INT("producer_id", join->producer_id));
+                STI_F_INT("producer_id", entry->producer_id));
     }
     brk_partition_ref(part);
     marker->done = marker_free;
     brk_marker_init(marker, part,
-                    &(struct brk_decision){.producer_id = join->producer_id,
+                    &(struct brk_decision){.producer_id = entry->producer_id,
                                            .epoch = epoch,
                                            .commit = outcome == STI_OUTCOME_COMMIT,
                                            .number = NUMBER_LOCAL});
@@ -262,14 +264,14 @@ static void end_locally(struct brk_partition *part, struct join *join, int32_t e
     pthread_mutex_unlock(&part->mu);
 }
 
-/* ---- questions ------------------------------------------------------------------------------- */
+/* ---- verifications --------------------------------------------------------------------------- */
 
 /* Find out if the open transaction of a producer began before the last loss of records. Its marker
  * may then be lost, and in the old protocol an answer can be about a later one of the same epoch.
  * @return STI_OK, or an error of storage's `headers` */
 static int check_loss(struct brk_partition *part, int64_t producer_id, bool *lost)
 {
-    const struct txlog_span *open = open_of(part, producer_id);
+    const struct txnindex_span *open = open_of(part, producer_id);
     struct sti_batch_header first = {.leader_epoch = -1};
     struct sti_err err;
     *lost = false;
@@ -283,34 +285,34 @@ static int check_loss(struct brk_partition *part, int64_t producer_id, bool *los
     return rc == STI_E_OFFSET_OUT_OF_RANGE ? STI_OK : rc;
 }
 
-static void apply_answer(struct brk_partition *part, struct join *join,
+static void apply_answer(struct brk_partition *part, struct txn_entry *entry,
                          const struct brk_verification *q, bool lost)
 {
-    const struct txlog_span *open = open_of(part, q->producer_id);
+    const struct txnindex_span *open = open_of(part, q->producer_id);
     bool is_open = q->status == STI_OK && q->outcome == STI_OUTCOME_NONE && q->number != 0;
     /* A new transaction can follow an open one only after a loss of its marker. */
     bool replaces = is_open && open != NULL &&
-                    (open->epoch != q->epoch || (join->number != 0 && join->number != q->number));
+                    (open->epoch != q->epoch || (entry->number != 0 && entry->number != q->number));
     if (open != NULL && q->status == STI_OK && (!is_open || replaces || lost)) {
-        end_locally(part, join, (int32_t)open->epoch, lost ? STI_OUTCOME_NONE : q->outcome);
+        end_locally(part, entry, (int32_t)open->epoch, lost ? STI_OUTCOME_NONE : q->outcome);
     } else if (is_open) {
-        join->number = q->number;
-        join->owner = q->owner;
-        join->reported = q->joined.is_volatile;
-        join_schedule(part, join, q->left_ms * UINT64_C(1000) + GRACE_US);
-        if (q->kind == BRK_ASK_JOIN) {
-            join->confirmed = true;
-            join->epoch = q->epoch;
-            memcpy(join->id, q->id, sizeof join->id);
+        entry->number = q->number;
+        entry->owner = q->owner;
+        entry->reported = q->participant.is_volatile;
+        entry_schedule(part, entry, q->left_ms * UINT64_C(1000) + GRACE_US);
+        if (q->kind == BRK_ASK_ADD) {
+            entry->confirmed = true;
+            entry->epoch = q->epoch;
+            memcpy(entry->id, q->id, sizeof entry->id);
         }
-    } else if (open == NULL && (q->status == STI_OK || !join->confirmed)) {
-        join_free(part, join);
+    } else if (open == NULL && (q->status == STI_OK || !entry->confirmed)) {
+        entry_free(part, entry);
     } else {
-        join_schedule(part, join, RETRY_US);
+        entry_schedule(part, entry, RETRY_US);
     }
 }
 
-static void question_free(struct brk_verification *q)
+static void verification_free(struct brk_verification *q)
 {
     if (q->urgent) {
         atomic_fetch_sub(&q->part->broker->partitions->urgent_checks, 1);
@@ -323,11 +325,11 @@ static void answer_run(struct sti_task *task)
 {
     struct brk_verification *q = STI_CONTAINER_OF(task, struct brk_verification, task);
     struct brk_partition *part = q->part;
-    struct join *join = join_find(part, q->producer_id);
-    if (join != NULL && join->question == q) {
+    struct txn_entry *entry = entry_find(part, q->producer_id);
+    if (entry != NULL && entry->pending == q) {
         bool lost = false;
-        join->question = NULL;
-        join->urgent_us =
+        entry->pending = NULL;
+        entry->urgent_us =
             q->status == STI_OK ? 0 : sti_now_us(part->broker->host) + URGENT_RETRY_US;
         if (brk_partition_snapshot(part).state != BRK_PART_ONLINE ||
             brk_producers_load(part, &q->err) != STI_OK ||
@@ -335,17 +337,17 @@ static void answer_run(struct sti_task *task)
             q->status = sti_err_set(&q->err, STI_E_UNAVAILABLE, "%s-%d is not online", part->topic,
                                     part->index);
         }
-        parked_release(part, join, q);
-        apply_answer(part, join, q, lost);
+        parked_release(part, entry, q);
+        apply_answer(part, entry, q, lost);
     }
     brk_log_release(part);
-    question_free(q);
+    verification_free(q);
 }
 
 static void answered(struct brk_verification *q)
 {
     if (!brk_log_try_hold(q->part, &q->task)) {
-        question_free(q); /* the close fails the parked batches */
+        verification_free(q); /* the close fails the parked batches */
     }
 }
 
@@ -362,31 +364,31 @@ static bool is_volatile(struct brk_partition *part)
 
 /* Ask for the first parked batch of the producer, or else about its transaction. An open transaction
  * without a number goes first: its marker needs the number, and the batch may wait for that marker.
- * @param urgent  the question counts towards URGENT_MAX */
-static void ask(struct brk_partition *part, struct join *join, bool urgent)
+ * @param urgent  the verification counts towards URGENT_MAX */
+static void ask(struct brk_partition *part, struct txn_entry *entry, bool urgent)
 {
-    const struct txlog_span *open = open_of(part, join->producer_id);
-    struct brk_verification *q = join->question = calloc(1, sizeof *q);
+    const struct txnindex_span *open = open_of(part, entry->producer_id);
+    struct brk_verification *q = entry->pending = calloc(1, sizeof *q);
     if (q == NULL) {
-        join_schedule(part, join, RETRY_US);
+        entry_schedule(part, entry, RETRY_US);
         return;
     }
     *q = (struct brk_verification){
         .kind = BRK_ASK_CHECK,
-        .producer_id = join->producer_id,
-        .epoch = open != NULL ? (int32_t)open->epoch : join->epoch,
-        .joined = {.partition = part->index, .leader_epoch = part->role->leader_epoch},
+        .producer_id = entry->producer_id,
+        .epoch = open != NULL ? (int32_t)open->epoch : entry->epoch,
+        .participant = {.partition = part->index, .leader_epoch = part->role->leader_epoch},
         .urgent = urgent,
         .done = answered,
         .part = part,
         .task.run = answer_run};
-    memcpy(q->joined.topic_id, part->topic_id, sizeof part->topic_id);
+    memcpy(q->participant.topic_id, part->topic_id, sizeof part->topic_id);
     pthread_mutex_lock(&part->mu);
-    q->joined.is_volatile = is_volatile(part);
+    q->participant.is_volatile = is_volatile(part);
     const struct brk_batch *batch =
-        open != NULL && join->number == 0 ? NULL : join->parked.queue.head;
+        open != NULL && entry->number == 0 ? NULL : entry->parked.queue.head;
     if (batch != NULL) {
-        q->kind = BRK_ASK_JOIN;
+        q->kind = BRK_ASK_ADD;
         q->epoch = batch->header.producer_epoch;
         q->must_be_added = (batch->transaction->flags & STI_TRANSACTION_EXPLICIT) != 0;
         (void)snprintf(q->id, sizeof q->id, "%s", batch->transaction->id);
@@ -397,9 +399,9 @@ static void ask(struct brk_partition *part, struct join *join, bool urgent)
         (void)snprintf(q->peer, sizeof q->peer, "%s", batch->request->peer);
     }
     pthread_mutex_unlock(&part->mu);
-    join->is_check = q->kind == BRK_ASK_CHECK;
-    join->reported =
-        q->joined.is_volatile && (join->reported || (open == NULL && !join->confirmed));
+    entry->is_check = q->kind == BRK_ASK_CHECK;
+    entry->reported =
+        q->participant.is_volatile && (entry->reported || (open == NULL && !entry->confirmed));
     atomic_fetch_add(&part->broker->partitions->urgent_checks, urgent);
     brk_partition_ref(part);
     part->broker->partitions->callbacks->ask(part->broker, q);
@@ -408,70 +410,70 @@ static void ask(struct brk_partition *part, struct join *join, bool urgent)
 /* After a loss, do not wait for the coordinator. A follower may have compacted the transaction with a
  * marker that it has truncated since. If it led next, it would not end the transaction.
  * @return true if the transaction is being ended */
-static bool end_if_lost(struct brk_partition *part, struct join *join)
+static bool end_if_lost(struct brk_partition *part, struct txn_entry *entry)
 {
     bool lost;
-    if (check_loss(part, join->producer_id, &lost) != STI_OK || !lost) {
+    if (check_loss(part, entry->producer_id, &lost) != STI_OK || !lost) {
         return false;
     }
-    end_locally(part, join, (int32_t)open_of(part, join->producer_id)->epoch, STI_OUTCOME_NONE);
+    end_locally(part, entry, (int32_t)open_of(part, entry->producer_id)->epoch, STI_OUTCOME_NONE);
     return true;
 }
 
-/* True if only the last eighth of the joins is left, which is for clients that have few. */
+/* True if only the last eighth of the entries is left, which is for clients that have few. */
 static bool is_nearly_full(const struct brk_partition *part)
 {
     int64_t max = part->broker->partitions->conf->transactions_open_max;
-    return part->transactions.join_count >= max - max / POOL_RESERVE_PART;
+    return part->transactions.entry_count >= max - max / POOL_RESERVE_PART;
 }
 
-/* A join whose owner is unknown counts for every client. So it must not wait long for its question
+/* An entry whose owner is unknown counts for every client. So it must not wait long for its verification
  * in a nearly full partition. */
-static bool is_urgent(const struct brk_partition *part, const struct join *join, uint64_t now)
+static bool is_urgent(const struct brk_partition *part, const struct txn_entry *entry, uint64_t now)
 {
-    return join->owner == 0 && join->urgent_us <= now && is_nearly_full(part) &&
+    return entry->owner == 0 && entry->urgent_us <= now && is_nearly_full(part) &&
            atomic_load(&part->broker->partitions->urgent_checks) < URGENT_MAX;
 }
 
 /* Ask about the transactions that are new to this leader, or whose time is over. No client pays for
- * these questions, and all transactions of a client can be due at once. So each run asks only a few,
- * and the others follow every RETRY_US. A batch or a marker causes its own question at once.
+ * these verifications, and all transactions of a client can be due at once. So each run asks only a few,
+ * and the others follow every RETRY_US. A batch or a marker causes its own verification at once.
  * @param evicted_end  transactions that began below this offset are due: see brk_transactions_evict */
 static void ask_due(struct brk_partition *part, int64_t evicted_end)
 {
-    const struct txlog_spans *open = &part->transactions.log.open;
-    struct list *joins = &part->transactions.joins, asked = {0};
+    const struct txnindex_spans *open = &part->transactions.index.open;
+    struct list *entries = &part->transactions.entries, asked = {0};
     uint64_t now = sti_now_us(part->broker->host), due = BRK_NEVER;
     uint32_t checks = 0;
     for (uint32_t i = 0; i < open->count; i++) {
-        struct join *join = join_get(part, open->rows[i].producer_id);
-        if (join == NULL) {
+        struct txn_entry *entry = entry_get(part, open->rows[i].producer_id);
+        if (entry == NULL) {
             due = now + RETRY_US;
         } else if (open->rows[i].first < evicted_end) {
-            join->due_us = now;
+            entry->due_us = now;
         }
     }
-    LIST_FOR_EACH (join, joins, struct join, node) {
-        checks += join->question != NULL && join->is_check;
+    LIST_FOR_EACH (entry, entries, struct txn_entry, node) {
+        checks += entry->pending != NULL && entry->is_check;
     }
-    LIST_FOR_EACH_SAFE (join, joins, struct join, node) {
-        if (join->question == NULL && join->due_us <= now && !end_if_lost(part, join) &&
-            (checks < CHECKS_MAX || is_urgent(part, join, now))) {
-            ask(part, join, checks++ >= CHECKS_MAX);
-            list_remove(&join->node);
-            list_push_back(&asked, &join->node);
+    LIST_FOR_EACH_SAFE (entry, entries, struct txn_entry, node) {
+        if (entry->pending == NULL && entry->due_us <= now && !end_if_lost(part, entry) &&
+            (checks < CHECKS_MAX || is_urgent(part, entry, now))) {
+            ask(part, entry, checks++ >= CHECKS_MAX);
+            list_remove(&entry->node);
+            list_push_back(&asked, &entry->node);
         }
-        if (join->question == NULL) {
-            due = MIN(due, join->due_us > now ? join->due_us : now + RETRY_US);
+        if (entry->pending == NULL) {
+            due = MIN(due, entry->due_us > now ? entry->due_us : now + RETRY_US);
         }
     }
-    list_move_all(joins, &asked);
+    list_move_all(entries, &asked);
     if (due != BRK_NEVER) {
-        brk_joins_schedule(part, due);
+        brk_verification_schedule(part, due);
     }
 }
 
-void brk_joins_run(struct sti_task *task)
+void brk_verification_run(struct sti_task *task)
 {
     struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, transactions.task);
     uint64_t now = sti_now_us(part->broker->host);
@@ -493,41 +495,41 @@ void brk_joins_run(struct sti_task *task)
     if (serves && part->producers.complete) {
         ask_due(part, evicted_end);
     } else if (serves) {
-        brk_joins_schedule(part, part->transactions.retry_us);
+        brk_verification_schedule(part, part->transactions.retry_us);
     }
     brk_log_release(part);
 }
 
-bool brk_joins_report_volatile(struct brk_partition *part)
+bool brk_verification_report_volatile(struct brk_partition *part)
 {
     if (part->role->replica_count > 1 || !brk_has_transactions(part->broker)) {
         return true;
     }
-    const struct txlog_spans *open = &part->transactions.log.open;
+    const struct txnindex_spans *open = &part->transactions.index.open;
     uint64_t now = sti_now_us(part->broker->host);
     bool all = part->producers.complete;
     for (uint32_t i = 0; i < open->count; i++) {
-        all = all && join_find(part, open->rows[i].producer_id) != NULL;
+        all = all && entry_find(part, open->rows[i].producer_id) != NULL;
     }
-    LIST_FOR_EACH (join, &part->transactions.joins, struct join, node) {
-        if (!join->reported) {
-            join->due_us = now;
+    LIST_FOR_EACH (entry, &part->transactions.entries, struct txn_entry, node) {
+        if (!entry->reported) {
+            entry->due_us = now;
             all = false;
         }
     }
     if (!all) {
-        brk_joins_schedule(part, now);
+        brk_verification_schedule(part, now);
     }
     return all;
 }
 
-void brk_joins_clear(struct brk_partition *part)
+void brk_verification_clear(struct brk_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    brk_joins_unpark(part);
+    brk_verification_unpark(part);
     pthread_mutex_unlock(&part->mu);
-    LIST_FOR_EACH_SAFE (join, &part->transactions.joins, struct join, node) {
-        join_free(part, join);
+    LIST_FOR_EACH_SAFE (entry, &part->transactions.entries, struct txn_entry, node) {
+        entry_free(part, entry);
     }
     if (brk_timeout_cancel(&part->broker->timeouts, &part->transactions.timeout)) {
         pthread_mutex_lock(&part->mu);
@@ -567,10 +569,11 @@ static int check_marker(struct brk_partition *part, const struct brk_marker *mar
 {
     int64_t producer_id = marker->batch.header.producer_id;
     bool is_open = open_of(part, producer_id) != NULL;
-    struct join *join = is_open ? join_get(part, producer_id) : join_find(part, producer_id);
-    if (is_open && (join == NULL || join->number != marker->number)) {
-        if (join != NULL && join->question == NULL) {
-            ask(part, join, false);
+    struct txn_entry *entry =
+        is_open ? entry_get(part, producer_id) : entry_find(part, producer_id);
+    if (is_open && (entry == NULL || entry->number != marker->number)) {
+        if (entry != NULL && entry->pending == NULL) {
+            ask(part, entry, false);
         }
         return sti_err_set(err, STI_E_UNAVAILABLE, "the marker may belong to another transaction");
     }
@@ -580,38 +583,38 @@ static int check_marker(struct brk_partition *part, const struct brk_marker *mar
         return sti_err_set(err, STI_E_DISK_FULL,
                            "the disk is full, and its reserve is not used for empty partitions");
     }
-    if (join == NULL) {
+    if (entry == NULL) {
         return STI_OK;
     }
-    /* This cancels the question: its answer could open the transaction again. */
-    if (has_parked(part, join)) {
-        ask(part, join, false); /* with the number still set, this asks for the batch */
-        join->confirmed = false;
-        join->number = 0;
+    /* This cancels the verification: its answer could open the transaction again. */
+    if (has_parked(part, entry)) {
+        ask(part, entry, false); /* with the number still set, this asks for the batch */
+        entry->confirmed = false;
+        entry->number = 0;
     } else {
-        join_free(part, join);
+        entry_free(part, entry);
     }
     return STI_OK;
 }
 
-/* True if a client may have more than `limit` joins. After a load, some owners are not known yet. */
+/* True if a client may have more than `limit` entries. After a load, some owners are not known yet. */
 static bool has_more(const struct brk_partition *part, uint64_t owner, int64_t limit)
 {
-    LIST_FOR_EACH (join, &part->transactions.joins, struct join, node) {
-        if ((join->owner == owner || join->owner == 0) && limit-- == 0) {
+    LIST_FOR_EACH (entry, &part->transactions.entries, struct txn_entry, node) {
+        if ((entry->owner == owner || entry->owner == 0) && limit-- == 0) {
             return true;
         }
     }
     return false;
 }
 
-/* Check that a client may have one more join. */
+/* Check that a client may have one more entry. */
 static int check_room(const struct brk_partition *part, const struct sti_request *request,
                       struct sti_err *err)
 {
     uint64_t owner = client_key_of(request);
     int64_t max = part->broker->partitions->conf->transactions_open_max;
-    int64_t count = part->transactions.join_count;
+    int64_t count = part->transactions.entry_count;
     if (!is_nearly_full(part) || (count < max && !has_more(part, owner, max / POOL_SMALL_PART))) {
         return STI_OK;
     }
@@ -623,7 +626,7 @@ static int check_room(const struct brk_partition *part, const struct sti_request
                        part->topic, part->index, name, (long long)max);
 }
 
-int brk_join_check(struct brk_partition *part, struct brk_batch *batch, struct sti_err *err)
+int brk_verification_check(struct brk_partition *part, struct brk_batch *batch, struct sti_err *err)
 {
     const struct sti_batch_header *header = &batch->header;
     int rc = brk_producers_load(part, err);
@@ -632,8 +635,8 @@ int brk_join_check(struct brk_partition *part, struct brk_batch *batch, struct s
                    ? rc
                    : check_marker(part, STI_CONTAINER_OF(batch, struct brk_marker, batch), err);
     }
-    struct join *join = join_find(part, header->producer_id);
-    if (join == NULL) {
+    struct txn_entry *entry = entry_find(part, header->producer_id);
+    if (entry == NULL) {
         if (open_of(part, header->producer_id) == NULL &&
             check_room(part, batch->request, err) != STI_OK) {
             if (batch->row != NULL) {
@@ -641,46 +644,46 @@ int brk_join_check(struct brk_partition *part, struct brk_batch *batch, struct s
             }
             return STI_E_THROTTLED;
         }
-        if ((join = join_get(part, header->producer_id)) == NULL) {
+        if ((entry = entry_get(part, header->producer_id)) == NULL) {
             return sti_err_set(err, STI_E_NO_MEMORY, "%.80s-%d: out of memory", part->topic,
                                part->index);
         }
-        join->owner = client_key_of(batch->request);
+        entry->owner = client_key_of(batch->request);
     }
-    if (join->confirmed && strcmp(join->id, batch->transaction->id) != 0) {
+    if (entry->confirmed && strcmp(entry->id, batch->transaction->id) != 0) {
         return sti_err_set(err, STI_E_UNKNOWN_PRODUCER,
                            "producer id %lld does not belong to this transactional id",
                            (long long)header->producer_id);
     }
-    bool joined = join->confirmed && join->epoch == header->producer_epoch;
-    return joined && !has_parked(part, join) ? STI_OK : BRK_MUST_PARK;
+    bool verified = entry->confirmed && entry->epoch == header->producer_epoch;
+    return verified && !has_parked(part, entry) ? STI_OK : BRK_MUST_PARK;
 }
 
-void brk_join_park(struct brk_partition *part, struct brk_batch *batch)
+void brk_verification_park(struct brk_partition *part, struct brk_batch *batch)
 {
-    struct join *join = join_find(part, batch->header.producer_id);
+    struct txn_entry *entry = entry_find(part, batch->header.producer_id);
     pthread_mutex_lock(&part->mu);
     bool late = batch->timed_out;
     batch->state = late ? BRK_BATCH_DONE : BRK_BATCH_QUEUED;
     if (!late) {
-        if (join->parked.queue.head == NULL) {
-            list_push_back(&part->transactions.parked, &join->parked.node);
+        if (entry->parked.queue.head == NULL) {
+            list_push_back(&part->transactions.parked, &entry->parked.node);
         }
-        queue_push(&join->parked.queue, batch);
-        batch->parked = &join->parked;
+        queue_push(&entry->parked.queue, batch);
+        batch->parked = &entry->parked;
     }
     pthread_mutex_unlock(&part->mu);
     if (late) {
         brk_batches_fail(part, batch, STI_E_TIMED_OUT, "has not joined the transaction in time");
     }
-    if (join->question != NULL) {
+    if (entry->pending != NULL) {
         return;
     }
-    /* Without a batch, the question would be charged to nobody. */
-    if (late && !join->confirmed && open_of(part, join->producer_id) == NULL &&
-        !has_parked(part, join)) {
-        join_free(part, join);
+    /* Without a batch, the verification would be charged to nobody. */
+    if (late && !entry->confirmed && open_of(part, entry->producer_id) == NULL &&
+        !has_parked(part, entry)) {
+        entry_free(part, entry);
     } else {
-        ask(part, join, false);
+        ask(part, entry, false);
     }
 }

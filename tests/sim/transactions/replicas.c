@@ -8,7 +8,7 @@
 
 #include "broker/groups/groups.h"
 #include "broker/partition/partition.h"
-#include "broker/partition/producers/producer_id.h"
+#include "broker/partition/producers/producers.h"
 #include "streamit/engine.h"
 #include "txn.h"
 
@@ -65,7 +65,7 @@ static bool is_settled(const struct sim *sim, struct tx_partition of, bool tell)
         if (part != NULL) {
             snapshot = brk_partition_snapshot(part);
             stable = brk_stable_offset_load(part);
-            open = part->transactions.log.open.count;
+            open = part->transactions.index.open.count;
             brk_partition_unref(part);
         }
         /* A follower may get the last high watermark only with the next record. */

@@ -114,7 +114,7 @@ static void on_synced(void *ctx, int64_t synced_end)
         return;
     }
     pthread_mutex_lock(&part->mu);
-    brk_stall_synced(part);
+    brk_activity_synced(part);
     uint32_t generation;
     do {
         struct sti_storage_state state = {.struct_size = sizeof state, .synced_end = synced_end};
@@ -278,12 +278,12 @@ void brk_copy_check(struct brk_log *log)
     }
 }
 
-/* Set the storage instance and the disk of the partition. @return as brk_place_find */
+/* Set the storage instance and the disk of the partition. @return as brk_location_find */
 static int bind_storage(struct brk_partition *part, const struct sti_storage_open *args,
                         struct sti_err *err)
 {
     struct sti_binding storage;
-    int rc = brk_place_find(part, args, &storage, err);
+    int rc = brk_location_find(part, args, &storage, err);
     struct brk_disk *disk = rc == STI_OK ? brk_disk_find(part->broker, storage.name) : NULL;
     if (rc == STI_OK && disk == NULL) {
         rc = sti_err_set(err, STI_E_NOT_FOUND, "a reload is adding storage %s", storage.name);
@@ -398,7 +398,7 @@ static void load_offsets(struct brk_partition *part, struct sti_storage_partitio
         high = state->written_end;
     }
     part->store = store;
-    brk_stall_progress(part); /* appends may wait behind many opens */
+    brk_activity_progress(part); /* appends may wait behind many opens */
     atomic_store(&part->offsets.log_start, state->log_start);
     atomic_store(&part->offsets.written_end, state->written_end);
     if (state->synced_end > atomic_load(&part->offsets.synced_end)) {
@@ -514,15 +514,15 @@ static void open_finish(struct brk_partition *part, int state, const struct sti_
             brk_failure_report(part);
         }
         if (part->leads) {
-            brk_joins_post(part);
+            brk_verification_post(part);
         }
     }
     bool needs_base = brk_awaits_remote_end(part) || brk_base_is_missing(part);
     bool moves = brk_must_move(part);
     pthread_mutex_unlock(&part->mu);
-    struct brk_place place;
-    if (moves || (brk_place_get(part->broker, part->topic_id, part->index, &place) &&
-                  place.other[0] != '\0')) {
+    struct brk_location location;
+    if (moves || (brk_location_get(part->broker, part->topic_id, part->index, &location) &&
+                  location.other[0] != '\0')) {
         brk_moves_schedule(part->broker);
     }
     if (poisoned) {
@@ -690,7 +690,7 @@ void brk_partition_fail_all(struct brk_partition *part, bool closed)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     pthread_mutex_lock(&part->mu);
-    brk_joins_unpark(part);
+    brk_verification_unpark(part);
     struct brk_batch *queued = brk_batches_take(&part->append.queue);
     bool moved = part->close.moved, remove = part->close.remove && !moved;
     pthread_mutex_unlock(&part->mu);
@@ -727,7 +727,7 @@ void brk_close_run(struct sti_task *task)
     if (!stop_reads(part)) {
         return; /* the last read posts this task again */
     }
-    brk_joins_clear(part);
+    brk_verification_clear(part);
     brk_producers_close(part);
     if (part->close.store != NULL) {
         if (!part->close.remove) {
@@ -743,7 +743,7 @@ void brk_close_run(struct sti_task *task)
     pthread_mutex_lock(&part->mu);
     struct sti_replication_partition *repl = part->repl;
     part->repl = NULL;
-    brk_stall_progress(part);
+    brk_activity_progress(part);
     if (!part->close.remove && (rc != STI_OK || part->health.unsaved)) {
         atomic_store(&part->broker->partitions->unsaved, true);
     }
@@ -755,7 +755,7 @@ void brk_close_run(struct sti_task *task)
     if (part->close.remove) {
         /* An error of the close does not matter, because the log is deleted. */
         sti_err_clear(&err);
-        rc = brk_place_remove_all(part, &err);
+        rc = brk_location_remove_all(part, &err);
         log_close_result(part, rc, &err);
         if (!part->close.moved) {
             brk_discarded_remove(part);
@@ -800,7 +800,7 @@ void brk_settings_run(struct sti_task *task)
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
         return;
     }
-    brk_stall_task_ended(part);
+    brk_activity_task_ended(part);
     brk_retention_post(part);
     pthread_mutex_lock(&part->mu);
     /* Keep `durable` set if a newer change has requested it in the meantime. */

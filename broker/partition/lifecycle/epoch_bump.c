@@ -33,12 +33,12 @@ static bool instance_is_volatile(const struct broker *broker, const char *name)
 static bool is_volatile(struct broker *broker, const struct cat_topic *topic)
 {
     struct topic_config values;
-    struct brk_place place;
+    struct brk_location location;
     topic_config_of(broker->defaults, topic, &values);
     bool found = instance_is_volatile(broker, values.storage);
     for (int32_t i = 0; !found && i < topic->partition_count; i++) {
-        found = brk_place_get(broker, topic->id, i, &place) &&
-                instance_is_volatile(broker, place.storage);
+        found = brk_location_get(broker, topic->id, i, &location) &&
+                instance_is_volatile(broker, location.storage);
     }
     return found;
 }

@@ -1,4 +1,74 @@
-/* producer_state.h -- the state that one partition keeps about its idempotent producers.
+/* producers.h -- the idempotent producers of a partition: their IDs, their state and its snapshots. */
+#ifndef STREAMIT_BROKER_PARTITION_PRODUCERS_PRODUCERS_H
+#define STREAMIT_BROKER_PARTITION_PRODUCERS_PRODUCERS_H
+
+#include "broker/partition/log/log.h"
+#include "lib/limits/resource_pool.h"
+
+enum {
+    BRK_REFUSALS = 1024,      /* hash slots for refused sequences */
+    BRK_BATCH_COST = 16 << 10 /* the fixed cost of reading a batch, expressed in bytes */
+};
+
+/* The sequences that were refused recently: refused_sequences.c. */
+struct brk_refusals {
+    pthread_mutex_t mu; /* a leaf */
+    struct brk_refusal {
+        uint64_t key, until_us;
+        int32_t sequence;
+    } slots[BRK_REFUSALS];
+};
+
+/* ---- producer_id.c --------------------------------------------------------------------------- */
+
+/* The layout of producer IDs (decision 0071).
+ *
+ * The cluster counts serial numbers (cluster/producer_ids.c). An ID is one of these:
+ *
+ *     0 to 2^51 - 1      the serial number itself, while the cluster has no key
+ *     2^51 to 2^52 - 1   for an anonymous client: 2^51 + 50 scrambled bits of the serial number
+ *     2^52 to 2^62 - 1   for a transactional id: 2^52 + 16 x one of the above + the partition
+ *                        of its coordinator
+ *     2^62 to 2^63 - 1   for a principal: 2^62 + 22 bits of its keyed hash + 40 scrambled bits
+ *
+ * The bits above the lowest 40 of the last kind are the *tag*. All IDs of a principal have the same
+ * tag, so a follower can tell the owners of batches apart without knowing their names. The other
+ * IDs have no owner, and their tag is 0.
+ */
+
+enum { PRODUCER_ID_OWNED_BIT = 62, PRODUCER_ID_TAG_SHIFT = 40 };
+
+enum { PRODUCER_ID_TRANSACTIONAL_BIT = 52, PRODUCER_ID_COORDINATORS = 16 };
+
+static inline bool producer_id_is_transactional(int64_t id)
+{
+    return id >= INT64_C(1) << PRODUCER_ID_TRANSACTIONAL_BIT && id < INT64_C(1)
+                                                                         << PRODUCER_ID_OWNED_BIT;
+}
+
+/* Make a transactional ID from a new one without an owner. */
+static inline int64_t producer_id_transactional(int64_t id, int32_t coordinator)
+{
+    return (INT64_C(1) << PRODUCER_ID_TRANSACTIONAL_BIT) + id * PRODUCER_ID_COORDINATORS +
+           coordinator;
+}
+
+/* Return the tag of an ID, or 0 if it has no owner. */
+static inline uint32_t producer_id_tag(int64_t id)
+{
+    return id < INT64_C(1) << PRODUCER_ID_OWNED_BIT ? 0 : (uint32_t)(id >> PRODUCER_ID_TAG_SHIFT);
+}
+
+/* Return the tag of a principal's IDs; 0 if it is anonymous, empty or NULL. */
+uint32_t producer_id_tag_of(const uint64_t key[2], const char *principal);
+
+/* Make an ID. With the same key and tag, two serial numbers give different IDs, unless they differ
+ * by a multiple of 2^40. */
+int64_t producer_id_make(const uint64_t key[2], uint32_t tag, int64_t serial);
+
+/* ---- producer_state.c ------------------------------------------------------------------------ */
+
+/* The state that one partition keeps about its idempotent producers.
  *
  * Each batch contains the producer's ID and epoch, and the sequence of its first record (bytes
  * 43-56, record_batch.h). The leader compares these with the producer's last batches to detect
@@ -8,7 +78,7 @@
  * leader notes a batch before it is written, so that one append can contain several batches of a
  * producer. After a failed append or a truncation, idempotence.c rebuilds the state.
  *
- * Each owner (producer_id.h) has its own table, so no owner can evict the producers of another. A
+ * Each owner (producers.h) has its own table, so no owner can evict the producers of another. A
  * table keeps at most `max` producers. The one whose last batch is the oldest is evicted first, so
  * all replicas evict the same ones. Idle producers expire. A tombstone keeps the ID and epoch of a
  * removed producer, so that a retry of its first batch is not taken for a new producer.
@@ -27,11 +97,6 @@
  *
  * A producer takes 128 bytes. The caller serializes all calls; nothing here does I/O.
  */
-#ifndef STREAMIT_BROKER_PARTITION_PRODUCERS_PRODUCER_STATE_H
-#define STREAMIT_BROKER_PARTITION_PRODUCERS_PRODUCER_STATE_H
-
-#include "lib/limits/resource_pool.h"
-#include "streamit/record_batch.h"
 
 enum {
     PRODUCERS_BATCHES = 5,         /* per producer; clients keep no more in flight */
@@ -135,4 +200,60 @@ uint8_t *producers_save(const struct producers *producers, const struct producer
 int producers_load(struct producers *producers, const struct producers_limits *limits,
                    const uint8_t *data, size_t len, uint32_t now_s, struct producers_end *end);
 
-#endif /* STREAMIT_BROKER_PARTITION_PRODUCERS_PRODUCER_STATE_H */
+/* ---- refused_sequences.c --------------------------------------------------------------------- */
+
+/* Remember the sequence of a row that has failed, if it has STI_PRODUCE_ANY_SEQUENCE. */
+void brk_refusal_note(struct broker *broker, const struct sti_request *request,
+                      const struct sti_produce_row *row);
+/* True if a batch of an unknown producer may be appended whatever its sequence is: refused_sequences.c. */
+bool brk_may_continue_unknown(struct broker *broker, const struct brk_batch *batch);
+
+/* ---- idempotence.c --------------------------------------------------------------------------- */
+
+/* Hold the log for a task that calls brk_producers_describe, and then brk_producers_release. Readers
+ * may ask for that, so they must not keep appends waiting.
+ * @return STI_OK; STI_E_THROTTLED, STI_E_UNAVAILABLE: the task does not run */
+int brk_producers_hold(struct brk_partition *part, struct sti_task *task, struct sti_err *err);
+void brk_producers_release(struct brk_partition *part);
+/* Visit the remembered producers and the open transactions. May block to load them.
+ * @return STI_OK, STI_E_UNAVAILABLE, or an error of the load @thread strand, with the log held */
+int brk_producers_describe(struct brk_partition *part, struct sti_transaction_call *call,
+                           struct sti_err *err);
+/* Report that compaction has rewritten batches below `end`. That keeps the producer state, but may
+ * invalidate its snapshot. @thread strand */
+void brk_producers_compacted(struct brk_partition *part, int64_t end);
+
+/* ---- idempotence.c: on the strand, or in the active append ----------------------------------- */
+
+/* Check the sequence of a batch that has its offsets, and record it. Call it in log order.
+ * @return STI_OK (append it); STI_E_IDEMPOTENT_REPLAY (a duplicate, which now has the offsets of
+ * its original); STI_E_WOULD_BLOCK (an inline append must be deferred; nothing has changed); an
+ * error of producers_check, STI_E_PRECONDITION (a gap in a stream), STI_E_NO_MEMORY, or an error of
+ * storage's `headers` */
+int brk_sequence_check(struct brk_partition *part, struct brk_batch *batch, struct sti_err *err);
+/* Undo brk_sequence_check for batches whose append has failed. */
+void brk_sequence_failed(struct brk_partition *part, const struct brk_batch *batches);
+/* Reset the producer state for a log that was opened or restarted. */
+void brk_producers_opened(struct brk_partition *part, const struct sti_storage_state *state);
+/* Load the producer state, unless it is loaded.
+ * @return STI_OK, STI_E_WOULD_BLOCK (in an inline append), STI_E_NO_MEMORY, or an error of storage's
+ * `headers` */
+int brk_producers_load(struct brk_partition *part, struct sti_err *err);
+/* Drop the producer state. The next batch of an idempotent producer loads it again. */
+void brk_producers_invalidate(struct brk_partition *part);
+/* Call this before committed batches from `offset` on are removed, or replaced by those of another
+ * replica. It lowers the compaction checkpoint. With transactions it also drops the producer state
+ * and its snapshots.
+ * @return STI_OK; STI_E_UNAVAILABLE or an error of storage's `blob_put`: the log must not be changed
+ * @thread strand, with the log held */
+int brk_committed_change(struct brk_partition *part, int64_t offset, struct sti_err *err);
+/* True if enough was appended to justify a new snapshot. This is cheap. */
+bool brk_producers_snapshot_is_due(const struct brk_partition *part);
+/* Write a snapshot in the background. May block to load the state first. */
+void brk_producers_save(struct brk_partition *part);
+/* Write a snapshot if enough has changed, and free the state. Call it before storage is closed. */
+void brk_producers_close(struct brk_partition *part);
+/* Remove the producers that were idle for too long. */
+void brk_producers_expire(struct brk_partition *part);
+
+#endif /* STREAMIT_BROKER_PARTITION_PRODUCERS_PRODUCERS_H */

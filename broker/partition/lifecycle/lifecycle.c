@@ -77,7 +77,7 @@ struct brk_partition *brk_partition_new(struct brk_topic *parent, int32_t index,
     part->append.task.run = brk_append_run;
     part->append.inline_task.run = brk_inline_run;
     part->role_task.run = brk_role_run;
-    part->transactions.task.run = brk_joins_run;
+    part->transactions.task.run = brk_verification_run;
     part->isolated = strcmp(part->topic, CAT_OFFSETS_TOPIC) != 0;
     part->config.task.run = brk_settings_run;
     part->close.fail_task.run = fail_run;

@@ -1,0 +1,81 @@
+/* batch.h -- a record batch on its way into a log, from a producer or from the leader. */
+#ifndef STREAMIT_BROKER_PARTITION_BATCH_H
+#define STREAMIT_BROKER_PARTITION_BATCH_H
+
+#include "broker/common/broker.h"
+#include "streamit/broker.h"
+#include "streamit/replication.h"
+#include "streamit/storage.h"
+
+enum { BRK_STAMP_LEN = STI_BATCH_HEADER_LEN - STI_BATCH_PATCH_LEN };
+
+enum brk_batch_state {
+    BRK_BATCH_IDLE = 0,
+    BRK_BATCH_QUEUED,
+    BRK_BATCH_APPENDING,
+    BRK_BATCH_WAITING, /* written, but not yet acknowledged */
+    BRK_BATCH_DONE
+};
+
+/* A batch to append. The caller keeps its memory until `done` runs, which is without locks. */
+struct brk_batch {
+    struct brk_batch *next;
+    struct brk_batch *prev;                    /* valid in a queue, except at its head */
+    struct brk_parked *parked;                 /* the parked queue that it is in, or NULL */
+    struct brk_partition *part;                /* the caller holds a reference */
+    struct sti_produce_row *row;               /* receives the results; may be NULL */
+    const struct sti_request *request;         /* the sender; NULL unless it is a client */
+    const struct sti_transaction *transaction; /* as its sender names it, or NULL */
+    void (*done)(struct brk_batch *batch, int status, const struct sti_err *err);
+    int acks;                                  /* enum sti_acks */
+    int32_t replicas_min, replicas_synced_min; /* as in struct sti_produce */
+    uint64_t started_us;
+    int state;                /* enum brk_batch_state: @locks part->mu */
+    bool append_time;         /* its timestamps were not checked, so they must be replaced */
+    bool restamped;           /* timestamp.c has rewritten the header into `stamp` */
+    bool timed_out;           /* the request timed out during the write. @locks part->mu */
+    bool replicated;          /* the batch comes from the leader */
+    bool duplicate;           /* the log already contains the batch */
+    int32_t replicated_epoch; /* the leader epoch in which a replicated batch was fetched */
+    uint8_t stamp[BRK_STAMP_LEN];
+    struct sti_batch_header header;
+    struct sti_append_batch entry;
+    struct sti_slice *slices; /* slice 0 is reserved for `stamp`; the payload follows */
+    struct brk_stamps stamps; /* the end of each stage, for metrics */
+};
+
+struct brk_batch_queue {
+    struct brk_batch *head, *tail;
+};
+
+/* One batch of a struct brk_replicated_set. */
+struct brk_replicated_batch {
+    struct brk_batch batch;
+    struct brk_replicated_set *set;
+};
+
+/* The batches of one response from the leader, in one allocation. */
+struct brk_replicated_set {
+    struct sti_replica_append *op; /* the operation of the replication plugin */
+    struct brk_partition *part;    /* holds a reference */
+    _Atomic uint32_t pending;
+    atomic_bool failed;
+    struct sti_task *raise_start; /* runs after the batches, if the log was restarted for them */
+    struct sti_err err;           /* the first failure */
+    uint32_t count;
+    struct brk_replicated_batch rows[]; /* followed by the slices of all batches */
+};
+
+/* Point a batch at its bytes. batch->header must be decoded, and batch->slices must have room for
+ * slice_count + 1 slices. */
+void brk_batch_set_payload(struct brk_batch *batch, const struct sti_slice *slices,
+                           uint32_t slice_count);
+/* Limit a batch without records to the offsets `from` to `last`. Compaction on the leader creates
+ * such batches, and one may span the end of this log or of a segment. */
+void brk_gap_shorten(struct brk_batch *batch, int64_t from, int64_t last);
+/* Split borrowed slices into batches, and check their CRCs. The caller frees *out.
+ * @return STI_OK, STI_E_CORRUPT_BATCH, STI_E_NO_MEMORY, or another error of sti_batch_check */
+int brk_replicated_set_parse(const struct sti_slice *from, uint32_t from_count,
+                             struct brk_replicated_set **out);
+
+#endif /* STREAMIT_BROKER_PARTITION_BATCH_H */

@@ -1,0 +1,66 @@
+/* health.c -- why a replica is offline or closed, and when its next reopen or repair may start. */
+#include <stdlib.h>
+
+#include "broker/partition/internal.h"
+
+enum { RETRIES_MAX = 20 }; /* the retry delay doubles at most this often */
+
+int brk_partition_closed_error(const struct brk_partition *part, struct sti_err *err)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    return part->close.moved
+               ? sti_err_set(err, part->leads ? STI_E_NOT_LEADER : STI_E_UNAVAILABLE,
+                             "%s-%d was moved to other nodes", part->topic, part->index)
+           : part->close.remove
+               ? sti_err_set(err, STI_E_UNKNOWN_TOPIC, "topic %s is being deleted", part->topic)
+               : sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is closed: this node is stopping",
+                             part->topic, part->index);
+}
+
+void brk_partition_set_offline_reason(struct brk_partition *part, const struct sti_err *reason)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    part->health.offline_code = reason->code;
+    if (part->health.offline_reason == NULL && reason->code != STI_OK) {
+        /* If this allocation fails, only the code is kept. */
+        part->health.offline_reason = malloc(sizeof *part->health.offline_reason);
+    }
+    if (part->health.offline_reason != NULL) {
+        *part->health.offline_reason = *reason;
+    }
+}
+
+void brk_partition_offline_reason(const struct brk_partition *part, struct sti_err *out)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    sti_err_clear(out);
+    if (part->health.offline_reason != NULL) {
+        *out = *part->health.offline_reason;
+    } else if (part->health.offline_code != STI_OK) {
+        sti_err_set(out, part->health.offline_code, "%s-%d is offline: %s", part->topic,
+                    part->index, sti_status_text(part->health.offline_code));
+    }
+}
+
+void brk_retry_backoff(struct brk_partition *part, bool failed)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    const struct brk_partitions_conf *conf = part->broker->partitions->conf;
+    uint32_t retries = MIN(part->health.retries + 1u, RETRIES_MAX);
+    uint64_t delay_ms = (uint64_t)conf->reopen_min_ms << retries;
+    uint64_t max_ms = (uint64_t)conf->reopen_max_ms;
+    part->health.retries = failed ? (uint8_t)retries : 0;
+    part->health.retry_us = sti_now_us(part->broker->host) + MIN(delay_ms, max_ms) * 1000u;
+}
+
+void brk_damage_ended(struct brk_partition *part)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    struct sti_err reason;
+    sti_err_set(&reason, STI_E_UNAVAILABLE, "%s-%d was repaired, and is opened again", part->topic,
+                part->index);
+    part->health.damaged = false;
+    part->health.retry_us = 0;
+    brk_partition_set_offline_reason(part, &reason);
+    brk_reopen_schedule(part->broker);
+}

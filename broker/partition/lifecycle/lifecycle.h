@@ -1,0 +1,177 @@
+/* lifecycle.h -- how a replica is created, opened, taken offline, reopened and closed. */
+#ifndef STREAMIT_BROKER_PARTITION_LIFECYCLE_LIFECYCLE_H
+#define STREAMIT_BROKER_PARTITION_LIFECYCLE_LIFECYCLE_H
+
+#include "broker/catalog/image.h"
+#include "broker/common/propose.h"
+#include "broker/partition/log/log.h"
+
+struct brk_role;
+struct brk_topic;
+
+enum { BRK_OPEN_LANES = 256 }; /* slots for the owners of partitions that wait to be opened */
+
+enum brk_open_state {
+    BRK_OPEN_NONE = 0,
+    BRK_OPEN_BACKGROUND = 1, /* no client waits for the partition */
+    BRK_OPEN_URGENT = 2,     /* a client waits for the partition */
+    BRK_OPEN_POSTED = 3      /* the open is posted or running */
+};
+
+/* Partitions that wait to be opened: open_queue.c. */
+struct brk_open_queue {
+    pthread_mutex_t mu;
+    _Atomic uint64_t owners[BRK_OPEN_LANES];        /* of `urgent`: see client_key_slot */
+    struct list urgent[BRK_OPEN_LANES], background; /* @locks mu */
+    struct list posted;                             /* the opens in progress. @locks mu */
+    uint32_t lane;     /* the index in `urgent` that was served last. @locks mu */
+    uint32_t running;  /* the length of `posted`. @locks mu */
+    uint32_t parallel; /* the limit of `running`, except for one more slot */
+    uint32_t pauses;   /* no open starts while this is above 0. @locks mu */
+    uint64_t started_us;
+    _Atomic uint32_t total, pending, failed; /* counts of the partitions found at startup */
+    _Atomic uint64_t bytes, cut_bytes;       /* bytes that recovery has read and truncated */
+    _Atomic uint64_t progress_us, health_us; /* the times of the last reports */
+};
+
+/* The bump of leader epochs at startup: epoch_bump.c. */
+struct brk_epoch_bump {
+    struct brk_proposal proposal;
+    bool all;           /* the bump is for all topics, not only for volatile ones */
+    pthread_mutex_t mu; /* a leaf; protects the fields below */
+    bool running, tried;
+    uint32_t topics;
+    struct sti_err err; /* the result of the last attempt */
+};
+
+/* A reopen or an epoch bump of one partition. */
+struct brk_reopen {
+    struct sti_task task;
+    struct brk_partition *part; /* holds a reference */
+    struct brk_proposal proposal;
+};
+
+/* ---- health.c -------------------------------------------------------------------------------- */
+
+/* Return the error for a request to a closed partition: STI_E_UNKNOWN_TOPIC (deleted),
+ * STI_E_NOT_LEADER (reassigned while it led) or STI_E_UNAVAILABLE. @locks part->mu held */
+int brk_partition_closed_error(const struct brk_partition *part, struct sti_err *err);
+/* Copy the reason why the partition is offline; STI_OK if there is none. @locks part->mu held */
+void brk_partition_offline_reason(const struct brk_partition *part, struct sti_err *out);
+/* Store the reason why the partition refuses appends. @locks part->mu held */
+void brk_partition_set_offline_reason(struct brk_partition *part, const struct sti_err *reason);
+/* Set the earliest time of the next reopen or repair. A failure doubles the delay.
+ * @locks part->mu held */
+void brk_retry_backoff(struct brk_partition *part, bool failed);
+/* Let reopen.c bring a partition online whose corruption is gone. Any thread. @locks part->mu held */
+void brk_damage_ended(struct brk_partition *part);
+
+/* ---- open_queue.c ---------------------------------------------------------------------------- */
+
+/* Pause and resume the opening of partitions while startup loads the topics. Pauses nest. */
+void brk_open_queue_pause(struct broker *broker);
+void brk_open_queue_resume(struct broker *broker);
+/* Open this partition before those for which no client waits. Has no effect once the open runs. */
+void brk_open_queue_prioritize(struct brk_partition *part);
+/* The same for a partition that clients need but do not request. A request overtakes it. */
+void brk_open_queue_promote(struct brk_partition *part);
+/* Initialize and destroy the queue. */
+void brk_open_queue_init(struct broker *broker);
+void brk_open_queue_fini(struct broker *broker);
+/* Queue a partition. One that is not urgent counts in the progress reports of the startup. */
+void brk_open_queue_add(struct brk_partition *part, bool urgent);
+/* Post the open of a queued partition at once, so that it runs before the close. */
+void brk_open_queue_post_now(struct brk_partition *part);
+/* Count bytes that recovery has read. */
+void brk_open_queue_add_bytes(struct brk_partition *part, uint64_t bytes);
+/* Free the slot of a finished open, and report progress. @thread strand */
+void brk_open_queue_finish(struct brk_partition *part, bool failed, uint64_t cut_bytes);
+
+/* ---- replica_failure.c ----------------------------------------------------------------------- */
+
+/* Report to the cluster that the disk is full, if this node is the leader. @locks none */
+void brk_replica_report_disk_full(struct brk_partition *part);
+/* True if a replica failure must be reported to the cluster. @locks part->mu held */
+bool brk_failure_is_unreported(const struct brk_partition *part);
+/* Post a task that reports a failure of this replica, if necessary. @locks part->mu held */
+void brk_failure_report(struct brk_partition *part);
+/* Encode the command that reports a failure. Returns NULL if memory has run out.
+ * @param lost  true: records are missing (doubtful); false: appends are refused (faulty) */
+uint8_t *brk_failure_encode(const struct brk_partition *part, int32_t epoch, bool lost,
+                            size_t *len);
+extern const struct brk_proposal_kind brk_failure_proposals;
+
+/* ---- epoch_bump.c ---------------------------------------------------------------------------- */
+
+/* Raise the leader epochs if records may have been lost. Opens are paused until that has ended. */
+void brk_epoch_bump_start(struct broker *broker);
+/* Return the error of the startup epoch bump, or STI_OK. With `durable`, a bump that concerns only
+ * volatile topics is ignored. */
+int brk_epoch_bump_check(struct broker *broker, bool durable, struct sti_err *err);
+/* Return the IDs of the topics whose storage on this node is not durable, or NULL if memory has run
+ * out. The caller frees the array; the IDs point into the image. */
+const uint8_t **brk_volatile_topics(struct broker *broker, const struct cat_image *image,
+                                    uint32_t *count);
+/* Retry the startup epoch bump if it has failed. Returns true if it had failed. */
+bool brk_epoch_bump_retry(struct broker *broker);
+
+/* ---- open.c ---------------------------------------------------------------------------------- */
+
+/* Publish the number of offline partitions to /ready and to the metrics. */
+void brk_offline_report(struct broker *broker);
+/* Change the state. Going offline also lists the partition and reports it to the cluster.
+ * @param reason  NULL keeps the previous offline reason
+ * @locks part->mu held */
+void brk_partition_set_state(struct brk_partition *part, int state, const struct sti_err *reason);
+/* The strand tasks that open, reconfigure and close a partition. */
+void brk_open_run(struct sti_task *task);
+void brk_settings_run(struct sti_task *task);
+void brk_close_run(struct sti_task *task);
+/* Create an empty log for a move. Its events are ignored until log->counts is set.
+ * @return as storage's `open` */
+int brk_copy_create(struct brk_log *log, const struct sti_binding *storage,
+                    const struct sti_storage_settings *settings, struct sti_storage_partition **out,
+                    struct sti_err *err);
+/* Send the events that were ignored while the log of the partition was a copy. @thread strand */
+void brk_copy_check(struct brk_log *log);
+/* Open a partition whose handles reopen.c has closed. Takes over the job. @thread strand */
+void brk_open_again(struct brk_reopen *job);
+/* Free a job, and allow the next reopen of its partition. */
+void brk_reopen_free(struct brk_reopen *job);
+/* Fail the queued batches of a closing partition, and wake its fetches. Written batches fail only
+ * if storage is `closed` or the topic is deleted; until then they may still be acknowledged.
+ * @thread strand */
+void brk_partition_fail_all(struct brk_partition *part, bool closed);
+
+/* ---- reopen.c -------------------------------------------------------------------------------- */
+
+/* The ticker function that starts reopens, repairs and failure reports. */
+uint64_t brk_reopen_run(void *ctx);
+
+/* ---- lifecycle.c ----------------------------------------------------------------------------- */
+
+/* Create a partition with one reference. Returns NULL if memory has run out, or if `role` is NULL.
+ * @param role  given */
+struct brk_partition *brk_partition_new(struct brk_topic *parent, int32_t index,
+                                        struct brk_role *role, const struct topic_config *values,
+                                        bool create);
+/* Queue a partition to be opened. The callback `settled` reports the result. */
+void brk_partition_open(struct brk_partition *part, bool urgent);
+/* Take the references that the close drops, for a partition that is closed without an open. */
+void brk_partition_adopt(struct brk_partition *part);
+/* Apply a new topic configuration. Ends the process if memory has run out. */
+void brk_partition_update_config(struct brk_partition *part, const struct topic_config *values);
+/* Take a partition offline if it was never written to, because its topic is about to be deleted. If
+ * the deletion fails, reopen.c brings it back. Returns false if it was written to. */
+bool brk_partition_suspend_if_empty(struct brk_partition *part, const struct sti_err *reason);
+/* At shutdown, fail the batches that wait for the open, and wake all fetches. */
+void brk_partition_drain(struct brk_partition *part);
+/* At shutdown, fail the batches that wait for acknowledgement if another node may lead by now. */
+void brk_partition_abandon_acks(struct brk_partition *part);
+/* Stop serving and close the partition; `remove` also deletes its log. The callback `settled`
+ * reports the result. */
+void brk_partition_close(struct brk_partition *part, bool remove);
+/* Close a partition and delete its log, because the replica was reassigned. `role` is given. */
+void brk_partition_leave(struct brk_partition *part, struct brk_role *role);
+
+#endif /* STREAMIT_BROKER_PARTITION_LIFECYCLE_LIFECYCLE_H */
