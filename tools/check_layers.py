@@ -64,9 +64,9 @@ FILE_ORDER = {
                          "log/cleaner_checkpoint", "log/watermark_checkpoint", "timestamp", "transactions/transaction_index",
                          "transactions/last_stable", "producers/refused_sequences", "producers/idempotence",
                          "transactions/verification", "lifecycle/open_queue", "acks", "lifecycle/replica_failure", "stall", "append",
-                         "log/discarded", "log/reset", "remote/remote retention", "role", "isr", "replica_verify",
-                         "follower_read_buffer", "replication_ops", "repair", "lifecycle/epoch_bump", "lifecycle/open",
-                         "lifecycle/reopen", "move", "move_queue", "lifecycle/lifecycle", "manager"],
+                         "log/reset", "remote/remote retention", "role", "isr", "replica_verify", "follower_read_buffer",
+                         "replication_ops", "repair", "lifecycle/epoch_bump", "lifecycle/open", "lifecycle/reopen", "move",
+                         "move_queue", "lifecycle/lifecycle", "manager"],
 
     "broker/cluster": ["state", "impairment", "peer_service", "controller", "replica_ends", "membership", "watchdog", "restart_election", "unclean_recovery",
                        "maintenance", "describe", "producer_ids", "cluster"],

@@ -399,7 +399,7 @@ static void truncate_run(struct sti_task *task)
     free(job);
     int rc = find_truncation_offset(part, op, &end, &err);
     if (rc == STI_OK) {
-        brk_discarded_keep(part, end);
+        brk_discarded_report(part, end);
     }
     bool restarts = rc == STI_OK && keeps_nothing(part, op, end);
     if (restarts) {

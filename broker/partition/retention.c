@@ -455,9 +455,7 @@ uint64_t brk_retention_tick(void *ctx)
     struct broker *broker = ctx;
     int64_t now_ms;
     /* Report the start and the end of a clock jump, even if no partition reads the clock. */
-    if (brk_clock_read(broker, &now_ms)) {
-        brk_discarded_expire(broker, now_ms);
-    }
+    (void)brk_clock_read(broker, &now_ms);
     brk_retention_check_now(broker, NULL);
     return next_us(broker);
 }

@@ -1,12 +1,8 @@
 /* test_replica.c -- the operations of a replication plugin, driven by a plain one: partition t-0
  * and t-1 of this node play leader and follower, and the test carries records between them. */
-#include <fcntl.h>
-#include <glob.h>
-#include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/statvfs.h>
 #include <unistd.h>
 
 #include "fixture.h"
@@ -552,45 +548,6 @@ static void test_no_truncation_without_the_cleaner_checkpoint(void **state)
     assert_int_equal(truncate_to(&follower, 10, 1), STI_OK);
 }
 
-static size_t files_in(const char *dir, const char *pattern)
-{
-    char path[PATH_MAX];
-    glob_t found = {0};
-    (void)snprintf(path, sizeof path, "%s/discarded/%s", dir, pattern);
-    size_t count = glob(path, 0, NULL, &found) == 0 ? found.gl_pathc : 0;
-    globfree(&found);
-    return count;
-}
-
-static void test_discarded_copies_share_a_budget_and_go_with_their_topic(void **state)
-{
-    struct fixture *fix = *state;
-    static char dir[] = "/tmp/streamit-test-XXXXXX";
-    char other[PATH_MAX];
-    struct statvfs disk;
-    fix_stop(fix);
-    assert_non_null(fix->node.data_dir = mkdtemp(dir));
-    fix_start(fix);
-    struct fr_partition follower = follow_after_a_loss(fix);
-    assert_int_equal(truncate_to(&follower, 20, 1), STI_OK);
-    assert_int_equal(files_in(dir, "t-0.*.20.log"), 1);
-    /* A sparse copy of the topic "t-0.1" uses the whole budget. */
-    (void)snprintf(other, sizeof other, "%s/discarded/t-0.1-0.1.0.log", dir);
-    int fd = open(other, O_WRONLY | O_CREAT | O_CLOEXEC, 0600);
-    assert_int_equal(fstatvfs(fd, &disk), 0);
-    assert_int_equal(ftruncate(fd, (off_t)(disk.f_bavail * disk.f_frsize / 2)), 0);
-    assert_int_equal(close(fd), 0);
-    follower = part_of(fix, 0);
-    assert_int_equal(truncate_to(&follower, 10, 1), STI_OK);
-    assert_int_equal(files_in(dir, "*"), 2);
-    assert_int_equal(fix_delete(fix, "t"), STI_OK);
-    fix_wait_idle(fix);
-    assert_int_equal(unlink(other), 0);
-    assert_int_equal(files_in(dir, "*"), 0);
-    *strrchr(other, '/') = '\0';
-    assert_true(rmdir(other) == 0 && rmdir(dir) == 0);
-}
-
 /* A truncation waits for the append under way, and the next one for it. */
 static void test_truncation_beside_appends(void **state)
 {
@@ -973,7 +930,6 @@ int main(void)
         TEST(an_epoch_of_its_own),
         TEST(acknowledged_records_stay),
         TEST(no_truncation_without_the_cleaner_checkpoint),
-        TEST(discarded_copies_share_a_budget_and_go_with_their_topic),
         TEST(truncation_beside_appends),
         TEST(late_events),
         TEST(log_start),

@@ -10,7 +10,6 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 
 import cluster  # noqa: E402
 import harness  # noqa: E402
-import record_batch  # noqa: E402
 
 
 class Recover(cluster.ClusterCase):
@@ -120,10 +119,6 @@ class Recover(cluster.ClusterCase):
         harness.until("the other replica leads", lambda: [row["leader"] for row in nodes.partitions("t")] == [behind.id])
         line = ahead.start().wait_log("records_discarded")
         self.assertEqual([line[key] for key in ("topic", "partition", "offset", "end_offset")], ["t", 0, 1, 3])
-        self.assertEqual(line["kept_offset"], 3)
-        self.assertEqual([record.value for batch in record_batch.decode_all(harness.read(line["file"])) for record in batch.records], [b"b", b"c"])
-        os.utime(line["file"], (0, 0))
-        harness.until("an old copy is deleted", lambda: not os.path.exists(line["file"]))
         nodes.wait_in_sync("t")
         self.visible(ahead, "a leader was elected that lacks records of this replica")
         self.assertEqual(self.consume(nodes, "t"), ["a"])
@@ -221,7 +216,7 @@ class Recover(cluster.ClusterCase):
         os.unlink(os.path.join(last.data_dir, "metadata_raft", "note-watermarks"))
         last.start()
         line = first.start().wait_log("records_discarded")
-        self.assertEqual([line[key] for key in ("offset", "end_offset", "kept_offset")], [1, 2, 2])
+        self.assertEqual([line[key] for key in ("offset", "end_offset")], [1, 2])
 
     def test_a_backup_of_the_stopped_cluster(self):
         nodes = self.with_a_record()

@@ -757,9 +757,6 @@ void brk_close_run(struct sti_task *task)
         sti_err_clear(&err);
         rc = brk_location_remove_all(part, &err);
         log_close_result(part, rc, &err);
-        if (!part->close.moved) {
-            brk_discarded_remove(part);
-        }
     }
     /* The broker may be freed after this call. */
     part->broker->partitions->callbacks->settled(part, true, rc, &err);

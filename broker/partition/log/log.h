@@ -165,16 +165,6 @@ void brk_watermarks_stop(struct broker *broker);
 /* The ticker function that writes the watermark checkpoint. */
 uint64_t brk_watermarks_run(void *ctx);
 
-/* ---- discarded.c ----------------------------------------------------------------------------- */
-
-/* Call this before the log is truncated at `offset`. Unless that removes only the last moments
- * before a failover, log the records and copy them aside. @thread strand, with the log held */
-void brk_discarded_keep(struct brk_partition *part, int64_t offset);
-/* Delete the copies of a partition whose topic is deleted. Blocks. */
-void brk_discarded_remove(const struct brk_partition *part);
-/* Delete the copies of discarded records that are older than a day. Blocks. */
-void brk_discarded_expire(struct broker *broker, int64_t now_ms);
-
 /* ---- reset.c: on the strand ------------------------------------------------------------------ */
 
 /* Read the offsets from storage after a truncation or reset, and start a new generation. The log
@@ -187,5 +177,7 @@ bool brk_is_committed(struct brk_partition *part, int64_t offset);
  * @return STI_OK, or an error of brk_committed_change or of storage's `reset` */
 int brk_log_reset(struct brk_partition *part, int64_t start, const char *reason,
                   struct sti_err *err);
+/* Log the records that a truncation at `offset` removes, unless a failover explains them. */
+void brk_discarded_report(struct brk_partition *part, int64_t offset);
 
 #endif /* STREAMIT_BROKER_PARTITION_LOG_LOG_H */

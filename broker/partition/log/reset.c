@@ -1,6 +1,8 @@
 /* reset.c -- replaces a log by an empty one, and publishes the offsets after any such change. */
 #include "broker/partition/internal.h"
 
+enum { FAILOVER_MS = 5000 }; /* the most time between the records that a failover removes */
+
 void brk_offsets_reload(struct brk_partition *part)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
@@ -50,4 +52,29 @@ int brk_log_reset(struct brk_partition *part, int64_t start, const char *reason,
                 STI_F_INT("log_end", end), STI_F_INT("log_start", start));
     }
     return rc;
+}
+
+void brk_discarded_report(struct brk_partition *part, int64_t offset)
+{
+    STI_ASSERT_ON_STRAND(&part->strand);
+    struct sti_batch_header first, last;
+    struct sti_err err;
+    int64_t start = atomic_load(&part->offsets.log_start);
+    int64_t end = atomic_load(&part->offsets.written_end);
+    offset = MAX(offset, start);
+    pthread_mutex_lock(&part->mu);
+    bool loss = part->role->loss_epoch > part->epochs.last;
+    bool committed = offset < part->offsets.former_high;
+    pthread_mutex_unlock(&part->mu);
+    if (offset >= end ||
+        (!loss && !committed &&
+         brk_read_header(part, part->store, offset, &first, &err) == STI_OK &&
+         brk_read_header(part, part->store, end - 1, &last, &err) == STI_OK &&
+         (double)last.max_timestamp - (double)first.max_timestamp <= FAILOVER_MS)) {
+        return;
+    }
+    sti_log(part->broker->host, STI_LOG_WARN | STI_LOG_EVERY, "records_discarded",
+            "a leader was elected that lacks these records, so this replica deletes them",
+            STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
+            STI_F_INT("offset", offset), STI_F_INT("end_offset", end));
 }

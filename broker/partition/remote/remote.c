@@ -226,7 +226,7 @@ int brk_remote_open(struct brk_partition *part, struct sti_storage_partition *st
 static bool renew(struct brk_partition *part, int64_t end)
 {
     struct sti_err err;
-    brk_discarded_keep(part, end);
+    brk_discarded_report(part, end);
     int rc = brk_log_reset(part, end, RENEWED, &err);
     if (rc != STI_OK) {
         sti_log(part->broker->host, STI_LOG_ERROR, "log_not_renewed", err.msg,
