@@ -21,7 +21,9 @@
 #include "broker/compaction/compaction.h"
 #include "broker/locate.h"
 #include "broker/options.h"
+#include "broker/recovery/recovery.h"
 #include "broker/reload.h"
+#include "broker/storage_moves/storage_moves.h"
 #include "broker/users/users.h"
 
 enum {
@@ -131,7 +133,10 @@ static const struct brk_module modules[] = {
     {STATE(partitions), CONF(partitions), .init = brk_partitions_init, .check = partitions_check,
      .start = partitions_start, .serve = brk_retention_start, .drain = brk_retention_stop,
      .stop = partitions_stop, .fini = brk_partitions_fini},
-    {.serve = brk_comparison_start, .drain = brk_comparison_stop},
+    {STATE(recovery), .init = brk_recovery_init, .serve = brk_comparison_start,
+     .drain = brk_recovery_stop, .fini = brk_recovery_fini},
+    {STATE(moves), .init = brk_moves_init, .serve = brk_moves_start, .drain = brk_moves_stop,
+     .fini = brk_moves_fini},
     {STATE(cluster), CONF(cluster), .init = brk_cluster_init, .check = cluster_plugins_check,
      .bind = brk_cluster_bind, .fini = brk_cluster_fini},
     {STATE(users), .init = brk_users_init, .serve = brk_users_start, .drain = brk_users_stop,
@@ -142,8 +147,6 @@ static const struct brk_module modules[] = {
     {STATE(topics), CONF(topics), .init = brk_topics_init, .check = topics_check,
      .start = brk_topic_metrics_start, .serve = brk_orphans_start, .stop = brk_topic_metrics_stop,
      .fini = brk_topics_fini},
-    {.serve = brk_moves_start, .drain = brk_moves_stop},
-    {.drain = brk_reopen_stop},
     {CONF(tiering), .init = brk_tiering_init, .bind = tiering_bind, .serve = brk_tiering_start,
      .drain = brk_tiering_stop, .fini = brk_tiering_fini},
     {STATE(requests), CONF(requests), .init = brk_requests_init, .start = brk_requests_start,
@@ -184,6 +187,9 @@ static void on_role(struct brk_partition *part)
 static const struct brk_partitions_callbacks partition_callbacks = {
     .wake = brk_fetch_wake,
     .settled = brk_topic_settled,
+    .schedule_recovery = brk_recovery_schedule,
+    .schedule_moves = brk_moves_schedule,
+    .forget_move = brk_move_forget,
     .unusable = brk_topics_schedule_recheck,
     .role_changed = on_role,
     .confirm_leadership = brk_confirm_leadership,

@@ -9,6 +9,7 @@
 
 #include "broker/cluster/cluster.h"
 #include "broker/options.h"
+#include "broker/storage_moves/storage_moves.h"
 #include "lib/base/address.h"
 #include "streamit/assignment.h"
 #include "streamit/objects.h"

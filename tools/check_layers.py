@@ -49,7 +49,7 @@ LAYERS = {
 # The order of the folders inside a layer. A folder may include itself and the folders before it. Files that lie
 # directly in the layer come last.
 FOLDER_ORDER = {
-    "broker": ["common", "catalog", "limits", "partition", "cluster", "users", "compaction", "topics", "tiering", "requests", "coordinator", "transactions",
+    "broker": ["common", "catalog", "limits", "partition", "recovery", "storage_moves", "cluster", "users", "compaction", "topics", "tiering", "requests", "coordinator", "transactions",
                "groups"],
     "lib": ["base", "limits", "datadir", "tls", "net", "http2", "peer", "metadata_log", "console", "objects"],
 }
@@ -59,14 +59,18 @@ FOLDER_ORDER = {
 FILE_ORDER = {
     "broker/catalog": ["image", "command", "draft", "access", "remote_logs", "elections", "nodes", "placement", "topic_limits", "topic_config", "catalog"],
 
-    "broker/partition": ["partition", "table", "lifecycle/health", "log/log_locations", "clock", "producers/producer_id",
-                         "producers/producer_state", "remote/remote_frame", "remote/remote_state", "log/epochs",
-                         "log/cleaner_checkpoint", "log/watermark_checkpoint", "timestamp", "transactions/transaction_index",
-                         "transactions/last_stable", "producers/refused_sequences", "producers/idempotence",
-                         "transactions/verification", "lifecycle/open_queue", "acks", "lifecycle/replica_failure", "stall", "append",
-                         "log/reset", "remote/remote retention", "role", "isr", "replica_verify", "follower_read_buffer",
-                         "replication_ops", "repair", "lifecycle/epoch_bump", "lifecycle/open", "lifecycle/reopen", "move",
-                         "move_queue", "lifecycle/lifecycle", "manager"],
+    "broker/partition": ["partition", "table", "log/log", "log/job", "lifecycle/health", "log/log_locations", "clock",
+                         "producers/producer_id", "producers/producer_state", "remote/remote_frame", "remote/remote_state",
+                         "log/epochs", "log/cleaner_checkpoint", "log/watermark_checkpoint", "timestamp",
+                         "transactions/transaction_index", "transactions/last_stable", "producers/refused_sequences",
+                         "producers/idempotence", "transactions/verification", "lifecycle/open_queue", "acks",
+                         "lifecycle/replica_failure", "append", "log/change", "remote/remote retention", "role", "isr", "log/digest",
+                         "follower_read_buffer", "replication_ops", "lifecycle/epoch_bump", "lifecycle/open", "lifecycle/reopen",
+                         "lifecycle/lifecycle", "manager"],
+
+    "broker/recovery": ["handover", "hung_disk", "comparison", "repair recovery"],
+
+    "broker/storage_moves": ["move", "move_queue"],
 
     "broker/cluster": ["state", "impairment", "peer_service", "controller", "replica_ends", "membership", "watchdog", "restart_election", "unclean_recovery",
                        "maintenance", "describe", "producer_ids", "cluster"],

@@ -13,7 +13,7 @@
 #include <sys/param.h>
 
 #include "broker/cluster/cluster.h"
-#include "broker/partition/stall.h"
+#include "broker/recovery/recovery.h"
 
 enum {
     HANDOVER_SESSIONS = 15,  /* the first waiting time after a handover */

@@ -54,6 +54,8 @@ struct broker {
 
     struct brk_limits *limits;
     struct brk_partitions *partitions;
+    struct brk_recovery *recovery;
+    struct brk_moves *moves;
     struct brk_cluster *cluster;
     struct brk_users *users;
     struct brk_compaction *compaction;

@@ -11,7 +11,7 @@
  * The records of a transaction change in one run, which then drops it from the list of aborted ones.
  * Only a later run removes its marker.
  *
- * A run is a chain of short tasks on the executor, one at a time, throttled by
+ * A run is a job (partition/log/log.h) of short steps on the executor, throttled by
  * compaction_bytes_per_s. It keeps the storage of the partition open. It ends early when the
  * partition closes, when it finds corruption, or when the log was truncated or repaired, because
  * the data that it has read is then stale.
@@ -41,16 +41,9 @@ enum {
 };
 
 struct run {
-    struct sti_timer timer;      /* its task runs the next step */
-    struct sti_task strand_task; /* runs `exclusive`, before `step` */
-    int (*exclusive)(struct run *run);
-    void (*step)(struct run *run);
+    struct brk_job job;
     struct broker *broker;
-    struct brk_partition *part;
     struct brk_cleaner_slot *slot;
-    const struct sti_storage *vt;
-    void *instance; /* of `vt`, unless a move cancels the run */
-    struct sti_storage_partition *store, *staged;
     struct brk_compacted checkpoint; /* read at the start; the run updates and saves it */
     struct brk_horizon horizon;
     int64_t purged_end; /* this run may remove tombstones below this offset */
@@ -65,16 +58,14 @@ struct run {
     uint32_t headers;
     bool needs_markers; /* it has read batches whose markers may not be synced */
     bool heavy;         /* counted in compaction->heavy */
-    int status;         /* result of the last step */
-    struct sti_err err;
-    struct sti_storage_read read;
-    struct sti_slice slice;
-    struct sti_storage_sync sync;
     uint64_t started_us, read_bytes, removed_bytes;
     uint64_t paced_bytes; /* what counts against compaction_bytes_per_s */
 };
 
-static void run_end(struct run *run);
+static struct run *run_of(struct brk_job *job)
+{
+    return STI_CONTAINER_OF(job, struct run, job);
+}
 
 /* ---- steps --------------------------------------------------------------------------------- */
 
@@ -93,22 +84,16 @@ static bool gives_way(struct run *run)
     return !run->heavy && atomic_exchange(&all->crowded, false);
 }
 
-static void run_task(struct sti_task *task)
+static int check(struct brk_job *job, const struct brk_partition_snapshot *snapshot)
 {
-    struct run *run = STI_CONTAINER_OF(task, struct run, timer.task);
-    struct brk_partition_snapshot snapshot = brk_partition_snapshot(run->part);
-    if (run->status == STI_E_OFFSET_OUT_OF_RANGE || /* retention has deleted the offset */
-        (run->status == STI_OK && (snapshot.closing || snapshot.moving))) {
-        run->status = STI_E_CANCELLED;
+    struct run *run = run_of(job);
+    if (snapshot->poisoned || brk_is_moving(job->part) ||
+        snapshot->compacted.truncations != run->checkpoint.truncations) {
+        return STI_E_CANCELLED;
     }
-    if (run->status == STI_OK && run->step != run_end && gives_way(run)) {
-        run->status = STI_E_THROTTLED;
-    }
-    if (run->status == STI_OK) {
-        run->step(run);
-    } else {
-        run_end(run);
-    }
+    /* A follower may have copied empty batches since the run began. */
+    run->checkpoint.changed_end = MAX(run->checkpoint.changed_end, snapshot->compacted.changed_end);
+    return gives_way(run) ? STI_E_THROTTLED : STI_OK;
 }
 
 /* Count bytes against the rate limit. A run in the extra slot does not raise the total rate. */
@@ -117,100 +102,50 @@ static void pace(struct run *run, uint64_t bytes)
     const struct brk_compaction *all = run->broker->compaction;
     uint64_t parallel = (uint64_t)all->conf->parallel;
     run->paced_bytes += bytes + (atomic_load(&all->running) > parallel ? bytes / parallel : 0);
-}
-
-/* Schedule the next step, delayed by the rate limit. The caller must not use `run` afterwards. */
-static void resume(struct run *run)
-{
-    const struct sti_host *host = run->broker->host;
-    uint64_t rate = (uint64_t)run->broker->compaction->conf->bytes_per_s;
-    uint64_t due_us = run->started_us + run->paced_bytes * 1000 / (rate / 1000);
-    if (due_us > sti_now_us(host)) {
-        host->timer_arm(host->ctx, &run->timer, due_us);
-    } else {
-        host->post(host->ctx, &run->timer.task);
-    }
-}
-
-/* Finish a step. If `status` is STI_OK, continue with `step`; otherwise end the run. */
-static void step_done(struct run *run, int status, void (*step)(struct run *run))
-{
-    run->status = status;
-    run->step = step;
-    resume(run);
-}
-
-static void io_done(struct run *run, int status, const struct sti_err *err)
-{
-    run->status = status;
-    if (status != STI_OK && err != NULL) {
-        run->err = *err;
-    }
-    resume(run);
-}
-
-static void read_done(struct sti_storage_read *read, int status, const struct sti_err *err)
-{
-    io_done(STI_CONTAINER_OF(read, struct run, read), status, err);
-}
-
-/* Read the batches from `offset` up to `end`, and continue with `step`. At `end` it gets no
- * slice. */
-static void read_next(struct run *run, int64_t end, void (*step)(struct run *run))
-{
-    run->step = step;
-    run->read = (struct sti_storage_read){.struct_size = sizeof run->read,
-                                          .flags = STI_READ_MEMORY,
-                                          .offset = run->offset,
-                                          .end_offset = end,
-                                          .max_bytes = READ_BYTES,
-                                          .slices = &run->slice,
-                                          .slice_max = 1,
-                                          .done = read_done};
-    int rc = run->offset >= end ? STI_E_END : run->vt->read(run->store, &run->read);
-    if (rc != STI_OK) {
-        io_done(run, rc == STI_E_END ? STI_OK : rc, NULL);
-    }
+    run->job.due_us =
+        run->started_us + run->paced_bytes * 1000 / ((uint64_t)all->conf->bytes_per_s / 1000);
 }
 
 /* Tell the filter the aborted transactions of the last read, from a batch on. */
 static int list_aborted(struct run *run, const struct sti_batch_header *header)
 {
-    int64_t from = MAX(header->base_offset, run->read.offset);
-    int64_t to = MIN(run->read.next_offset, run->filter.end);
+    int64_t from = MAX(header->base_offset, run->job.read.offset);
+    int64_t to = MIN(run->job.read.next_offset, run->filter.end);
     /* A follower can get such batches before the cluster state that has transactions. */
-    if (!brk_has_transactions(run->broker) || brk_stable_offset_load(run->part) < to) {
+    if (!brk_has_transactions(run->broker) || brk_stable_offset_load(run->job.part) < to) {
         return STI_E_CANCELLED;
     }
     run->needs_markers = true;
-    int rc = brk_aborted_find(run->part, run->store, from, to, &run->filter.aborted);
+    int rc = brk_aborted_find(run->job.part, run->job.log, from, to, &run->filter.aborted);
     return rc == STI_E_UNAVAILABLE ? STI_E_CANCELLED : rc;
 }
 
 /* Check each batch of the last read and pass it to `visit`, until one fails or the task has
- * decompressed enough. The next read then repeats the rest. Releases the slice. */
+ * decompressed enough. The next read then repeats the rest. */
 static int each_batch(struct run *run, int (*visit)(struct run *run, const uint8_t *data,
                                                     const struct sti_batch_header *header))
 {
     int rc = STI_OK;
-    if (run->read.slice_count == 0) {
+    if (run->job.read.slice_count == 0) {
         return rc;
     }
     uint64_t pos = 0, inflated_end = run->filter.inflated + TASK_INFLATED;
     bool listed = false;
     run->filter.aborted.len = 0;
-    while (rc == STI_OK && pos < run->slice.len && run->filter.inflated < inflated_end) {
+    while (rc == STI_OK && pos < run->job.slice.len && run->filter.inflated < inflated_end) {
         struct sti_batch_header header;
-        const uint8_t *data = run->slice.data + pos;
-        rc = sti_batch_header_decode(data, (size_t)(run->slice.len - pos), &header, &run->err);
+        const uint8_t *data = run->job.slice.data + pos;
+        rc = sti_batch_header_decode(data, (size_t)(run->job.slice.len - pos), &header,
+                                     &run->job.err);
         if (rc == STI_OK) {
-            uint64_t left = run->slice.len - pos;
+            uint64_t left = run->job.slice.len - pos;
             const struct sti_slice batch =
                 sti_slice_borrow(data, header.total_len < left ? header.total_len : left);
-            rc = sti_batch_check(&batch, 1, STI_CHECK_CRC, header.total_len, &header, &run->err);
+            rc =
+                sti_batch_check(&batch, 1, STI_CHECK_CRC, header.total_len, &header, &run->job.err);
         }
         if (rc != STI_OK) {
-            (void)sti_err_wrap(&run->err, rc, "the batch behind offset %lld",
+            (void)sti_err_wrap(&run->job.err, rc, "the batch behind offset %lld",
                                (long long)run->offset);
         }
         if (rc == STI_OK && !listed && (header.attributes & STI_BATCH_TRANSACTIONAL) != 0 &&
@@ -226,8 +161,6 @@ static int each_batch(struct run *run, int (*visit)(struct run *run, const uint8
     }
     run->read_bytes += pos;
     pace(run, pos);
-    sti_slice_release(&run->slice);
-    run->read.slice_count = 0;
     return rc;
 }
 
@@ -237,15 +170,15 @@ static void report(struct run *run)
 {
     const struct sti_host *host = run->broker->host;
     struct brk_metrics *m = &run->broker->metrics;
-    struct brk_partition *part = run->part;
+    struct brk_partition *part = run->job.part;
     uint64_t took_us = sti_now_us(host) - run->started_us;
     sti_metric_add(m->compaction_read, run->read_bytes);
     sti_metric_add(m->compaction_removed, run->removed_bytes);
     sti_metric_add(m->compaction_records, run->filter.removed);
-    if (run->status == STI_E_CANCELLED) {
+    if (run->job.status == STI_E_CANCELLED) {
         return; /* a later run starts over */
     }
-    if (run->status == STI_E_THROTTLED) {
+    if (run->job.status == STI_E_THROTTLED) {
         sti_log(
             host, STI_LOG_WARN, "compaction_postponed",
             "the partition decompresses much, and other topics wait (broker.compaction_parallel)",
@@ -253,14 +186,11 @@ static void report(struct run *run)
             STI_F_UINT("bytes", run->read_bytes), STI_F_UINT("decompressed", run->filter.inflated));
         return;
     }
-    if (run->status != STI_OK) {
-        if (run->err.msg[0] == '\0') {
-            sti_err_set(&run->err, run->status, "%s", sti_status_text(run->status));
-        }
+    if (run->job.status != STI_OK) {
         sti_metric_add(m->compactions_failed, 1);
-        sti_log(host, STI_LOG_ERROR, "compaction_failed", run->err.msg,
+        sti_log(host, STI_LOG_ERROR, "compaction_failed", run->job.err.msg,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
-                STI_F_STR("code", sti_status_name(run->status)));
+                STI_F_STR("code", sti_status_name(run->job.status)));
         return;
     }
     sti_histogram_record(m->compaction_us, took_us);
@@ -284,20 +214,18 @@ static uint64_t retry_delay_us(int status)
     }
 }
 
-static void run_end(struct run *run)
+static void run_end(struct brk_job *job)
 {
-    STI_ASSERT(atomic_load(&run->part->compaction.running));
+    struct run *run = run_of(job);
+    STI_ASSERT(atomic_load(&job->part->compaction.running));
     struct broker *broker = run->broker;
-    struct brk_partition *part = run->part;
+    struct brk_partition *part = job->part;
     uint64_t now = sti_now_us(broker->host);
-    if (run->read.slice_count > 0) {
-        sti_slice_release(&run->slice);
-    }
-    if (run->staged != NULL) {
-        (void)run->vt->close(run->staged, NULL);
+    if (job->status == STI_E_OFFSET_OUT_OF_RANGE) { /* retention has deleted the offset */
+        job->status = STI_E_CANCELLED;
     }
     report(run);
-    atomic_store(&part->compaction.retry_us, now + retry_delay_us(run->status));
+    atomic_store(&part->compaction.retry_us, now + retry_delay_us(job->status));
     /* Clear `running` after retry_us is set: the ticker reads them in the opposite order. */
     atomic_store(&part->compaction.running, false);
     filter_fini(&run->filter);
@@ -306,119 +234,75 @@ static void run_end(struct run *run)
     atomic_store(&run->slot->taken, false);
     atomic_fetch_sub(&broker->compaction->running, 1);
     brk_ticker_schedule(&broker->compaction->ticker, now); /* start the next run */
-    free(run);
-    brk_partition_read_end(part); /* after this call the broker may be freed */
-    brk_partition_unref(part);
+    brk_job_finish(job, run);
 }
 
 /* ---- on the strand ------------------------------------------------------------------------- */
 
-static void strand_run(struct sti_task *task)
-{
-    struct run *run = STI_CONTAINER_OF(task, struct run, strand_task);
-    struct brk_partition *part = run->part;
-    struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
-    bool same = snapshot.readable && !snapshot.poisoned && !snapshot.moving &&
-                snapshot.compacted.truncations == run->checkpoint.truncations;
-    /* A follower may have copied empty batches since the run began. */
-    run->checkpoint.changed_end = MAX(run->checkpoint.changed_end, snapshot.compacted.changed_end);
-    int rc = same ? run->exclusive(run) : STI_E_CANCELLED;
-    brk_log_release(part);
-    step_done(run, rc, run->step);
-}
-
-/* Run `exclusive` on the partition's strand while no append is in progress; then continue with
- * `step`. The run is cancelled instead if the log was truncated or repaired since its start, or
- * is being moved. */
-static void run_exclusive(struct run *run, int (*exclusive)(struct run *run),
-                          void (*step)(struct run *run))
-{
-    struct brk_partition *part = run->part;
-    run->strand_task.run = strand_run;
-    run->exclusive = exclusive;
-    run->step = step;
-    if (!brk_log_try_hold(part, &run->strand_task)) {
-        step_done(run, STI_E_CANCELLED, NULL);
-    }
-}
-
 /* Record that the log is compacted up to the end of the filter. */
-static int save_checkpoint(struct run *run)
+static void save_checkpoint(struct brk_job *job)
 {
-    STI_ASSERT_ON_STRAND(&run->part->strand);
+    struct run *run = run_of(job);
     run->checkpoint.end = MAX(run->checkpoint.end, run->filter.end);
     run->checkpoint.horizon_ms = run->filter.horizon_ms;
-    int rc = brk_compacted_save(run->part, &run->checkpoint, &run->err);
+    int rc = brk_compacted_save(job->part, &run->checkpoint, &job->err);
     if (rc == STI_OK) {
-        brk_aborted_forget(run->part, run->checkpoint.end);
+        brk_aborted_forget(job->part, run->checkpoint.end);
     }
-    return rc;
+    brk_job_continue(job, rc, NULL);
 }
 
 /* ---- 3. the segments ----------------------------------------------------------------------- */
 
-static void next_segment(struct run *run);
-static void write_batches(struct run *run);
+static void next_segment(struct brk_job *job);
+static void write_batches(struct brk_job *job);
 
-static int swap_segments(struct run *run)
+static void swap_segments(struct brk_job *job)
 {
-    STI_ASSERT_ON_STRAND(&run->part->strand);
-    struct sti_storage_state before = {.struct_size = sizeof before}, after = before;
+    struct run *run = run_of(job);
     int64_t end = run->output.next;
     int rc = STI_OK;
-    run->vt->state(run->store, &before);
+    uint64_t before = brk_log_state(job->log).bytes;
     /* must be durable before a segment changes */
     if (run->checkpoint.changed_end < run->filter.end ||
         run->checkpoint.purged_end < run->purged_end) {
         run->checkpoint.changed_end = MAX(run->checkpoint.changed_end, run->filter.end);
         run->checkpoint.purged_end = MAX(run->checkpoint.purged_end, run->purged_end);
-        rc = brk_compacted_save(run->part, &run->checkpoint, &run->err);
+        rc = brk_compacted_save(job->part, &run->checkpoint, &job->err);
     }
     if (rc == STI_OK) {
-        atomic_fetch_add(&run->part->transactions.version, 1);
-        rc = run->vt->replace(run->store, run->staged, &run->err);
-        atomic_fetch_add(&run->part->transactions.version, 1);
-        run->staged = NULL;
+        const struct brk_log_change change = {.kind = BRK_REPLACE,
+                                              .reason = BRK_CHANGE_COMPACTION,
+                                              .offset = run->segment,
+                                              .staged = job->staged};
+        rc = brk_log_change(job->part, &change, &job->err);
+        job->staged = NULL;
     }
     if (rc == STI_OK) {
-        brk_producers_compacted(run->part, end);
+        brk_producers_compacted(job->part, end);
         run->offset = end;
         run->empty_from = run->kept ? -1 : run->segment;
-        run->vt->state(run->store, &after);
-        run->removed_bytes += before.bytes > after.bytes ? before.bytes - after.bytes : 0;
+        uint64_t after = brk_log_state(job->log).bytes;
+        run->removed_bytes += before > after ? before - after : 0;
     }
     /* A failed precondition means that retention has deleted the segments meanwhile. */
-    return rc == STI_E_PRECONDITION ? STI_E_CANCELLED : rc;
+    brk_job_continue(job, rc == STI_E_PRECONDITION ? STI_E_CANCELLED : rc, next_segment);
 }
 
 /* Swap the staged log in. It is already synced, so appends are blocked only briefly. */
-static void replace(struct run *run)
+static void replace(struct brk_job *job)
 {
-    run_exclusive(run, swap_segments, next_segment);
-}
-
-static void sync_done(struct sti_storage_sync *sync, int status, const struct sti_err *err)
-{
-    io_done(STI_CONTAINER_OF(sync, struct run, sync), status, err);
+    brk_job_exclusive(job, swap_segments);
 }
 
 /* Sync the staged log. Before that, sync the markers of its batches: if a power failure lost one,
  * this replica would not write it again, and the transaction would stay open on the others. */
-static void sync_staged(struct run *run)
+static void sync_staged(struct brk_job *job)
 {
-    struct sti_storage_partition *log = run->needs_markers ? run->store : run->staged;
-    run->step = run->needs_markers ? sync_staged : replace;
+    struct run *run = run_of(job);
+    bool markers = run->needs_markers;
     run->needs_markers = false;
-    run->sync = (struct sti_storage_sync){.struct_size = sizeof run->sync, .done = sync_done};
-    int rc = run->vt->sync(log, &run->sync);
-    if (rc != STI_OK) {
-        io_done(run, rc, NULL);
-    }
-}
-
-static void append_done(struct sti_storage_append *append, int status, const struct sti_err *err)
-{
-    io_done(STI_CONTAINER_OF(append, struct run, output.append), status, err);
+    brk_job_sync(job, markers ? job->log : NULL, markers ? sync_staged : replace);
 }
 
 /* Rewritten batches can be far larger than the old ones. Bytes beyond the size of the old segments
@@ -428,39 +312,27 @@ static int check_growth(struct run *run, uint64_t bytes)
 {
     uint64_t growth = bytes - MIN(bytes, run->room);
     run->room -= bytes - growth;
-    if (growth == 0 || cat_is_journal(run->part->topic)) {
+    if (growth == 0 || cat_is_journal(run->job.part->topic)) {
         return STI_OK;
     }
-    int rc = brk_disk_check_append(run->part->disk, growth, &run->err);
+    int rc = brk_disk_check_append(run->job.log->disk, growth, &run->job.err);
     if (rc == STI_OK) {
-        (void)brk_disk_append_done(run->part->disk, growth, STI_OK, NULL);
+        (void)brk_disk_append_done(run->job.log->disk, growth, STI_OK, NULL);
     }
     return rc;
 }
 
-/* Append the collected batches to the staged log, and continue with `step`. */
-static void append(struct run *run, void (*step)(struct run *run))
+static void read_to_write(struct brk_job *job)
 {
-    run->step = step;
-    run->output.append.done = append_done;
-    pace(run, run->output.bytes.len);
-    int rc =
-        output_append(&run->output) ? run->vt->append(run->staged, &run->output.append) : STI_E_END;
-    if (rc != STI_OK) {
-        io_done(run, rc == STI_E_END ? STI_OK : rc, NULL);
-    }
-}
-
-static void read_to_write(struct run *run)
-{
-    read_next(run, run->segment_end, write_batches);
+    struct run *run = run_of(job);
+    brk_job_read(job, run->offset, run->segment_end, READ_BYTES, write_batches);
 }
 
 static int write_batch(struct run *run, const uint8_t *data, const struct sti_batch_header *header)
 {
     const uint8_t *rewritten;
     size_t len;
-    int rc = filter_batch(&run->filter, header, data, &rewritten, &len, &run->err);
+    int rc = filter_batch(&run->filter, header, data, &rewritten, &len, &run->job.err);
     run->offset = sti_batch_last_offset(header) + 1;
     run->kept = run->kept || rc != FILTER_DROP;
     return rc == FILTER_KEEP      ? output_add(&run->output, data, (size_t)header->total_len)
@@ -469,9 +341,10 @@ static int write_batch(struct run *run, const uint8_t *data, const struct sti_ba
                                   : rc;
 }
 
-static void write_batches(struct run *run)
+static void write_batches(struct brk_job *job)
 {
-    bool last = run->read.slice_count == 0;
+    struct run *run = run_of(job);
+    bool last = job->read.slice_count == 0;
     int rc = each_batch(run, write_batch);
     if (rc == STI_OK && last) {
         rc = output_close(&run->output);
@@ -479,60 +352,63 @@ static void write_batches(struct run *run)
     if (rc == STI_OK) {
         rc = check_growth(run, run->output.bytes.len);
     }
-    if (rc != STI_OK) {
-        step_done(run, rc, NULL);
+    brk_job_step *next = last ? sync_staged : read_to_write;
+    pace(run, rc == STI_OK ? run->output.bytes.len : 0);
+    if (rc == STI_OK && output_append(&run->output)) {
+        brk_job_append(job, NULL, &run->output.append, next);
     } else {
-        append(run, last ? sync_staged : read_to_write);
+        brk_job_continue(job, rc, next);
     }
 }
 
 /* Start to rewrite the current segment, and as many following ones as the limits allow. An empty
  * segment before them is included: it has nothing to remove, so it would otherwise stay forever. */
-static void stage(struct run *run)
+static void stage(struct brk_job *job)
 {
+    struct run *run = run_of(job);
     struct sti_storage_space space = {.struct_size = sizeof space, .free_bytes = UINT64_MAX};
     int64_t from = run->segment, to = run->segment_end, end, newest_ms;
     uint64_t bytes, sum = run->segment_bytes;
-    if (STI_IFACE_HAS(run->vt, space)) {
-        (void)run->vt->space(run->instance, &space, NULL);
+    if (STI_IFACE_HAS(job->log->vt, space)) {
+        (void)job->log->vt->space(job->log->storage.self, &space, NULL);
     }
     if (sum > space.free_bytes / 2) { /* leave half of the free space to producers */
-        step_done(run,
-                  sti_err_set(&run->err, STI_E_DISK_FULL,
-                              "rewriting a segment needs %llu bytes, but only %llu are free",
-                              (unsigned long long)sum, (unsigned long long)space.free_bytes),
-                  NULL);
+        brk_job_continue(job,
+                         sti_err_set(&job->err, STI_E_DISK_FULL,
+                                     "rewriting a segment needs %llu bytes, but only %llu are free",
+                                     (unsigned long long)sum, (unsigned long long)space.free_bytes),
+                         NULL);
         return;
     }
     for (int count = 1; count < GROUP_SEGMENTS && to < run->filter.end; count++) {
-        if (run->vt->segment(run->store, to, &end, &bytes, &newest_ms) != STI_OK ||
+        if (job->log->vt->segment(job->log->store, to, &end, &bytes, &newest_ms) != STI_OK ||
             sum + bytes > GROUP_BYTES || sum + bytes > space.free_bytes / 2) {
             break;
         }
         to = end;
         sum += bytes;
     }
-    if (run->empty_from >= 0 &&
-        run->vt->segment(run->store, run->empty_from, &end, &bytes, &newest_ms) == STI_OK) {
+    if (run->empty_from >= 0 && job->log->vt->segment(job->log->store, run->empty_from, &end,
+                                                      &bytes, &newest_ms) == STI_OK) {
         from = run->segment = run->empty_from;
         sum += bytes;
     }
-    int rc = run->vt->stage(run->store, &from, &to, &run->staged, &run->err);
+    int rc = job->log->vt->stage(job->log->store, &from, &to, &job->staged, &job->err);
     if (rc != STI_OK) {
-        step_done(run, rc == STI_E_NOT_FOUND ? STI_E_CANCELLED : rc, NULL);
+        brk_job_continue(job, rc == STI_E_NOT_FOUND ? STI_E_CANCELLED : rc, NULL);
         return;
     }
     output_begin(&run->output, from);
     run->offset = run->segment;
     run->segment_end = to;
     run->room = sum;
-    read_to_write(run);
+    read_to_write(job);
 }
 
 /* Check one batch. @return STI_E_END if the segment must be rewritten */
 static int scan_batch(struct run *run, const uint8_t *data, const struct sti_batch_header *header)
 {
-    int rc = filter_batch(&run->filter, header, data, NULL, NULL, &run->err);
+    int rc = filter_batch(&run->filter, header, data, NULL, NULL, &run->job.err);
     run->offset = sti_batch_last_offset(header) + 1;
     run->kept = run->kept || rc != FILTER_DROP;
     return rc == FILTER_REWRITE || (rc == FILTER_DROP && header->record_count > 0) ? STI_E_END
@@ -540,39 +416,41 @@ static int scan_batch(struct run *run, const uint8_t *data, const struct sti_bat
                                                                                    : rc;
 }
 
-static void scan_segment(struct run *run)
+static void scan_segment(struct brk_job *job)
 {
-    bool last = run->read.slice_count == 0;
+    struct run *run = run_of(job);
+    bool last = job->read.slice_count == 0;
     int rc = each_batch(run, scan_batch);
     if (rc == STI_E_END) {
-        stage(run);
+        stage(job);
     } else if (rc != STI_OK) {
-        step_done(run, rc, NULL);
+        brk_job_continue(job, rc, NULL);
     } else if (last) {
         run->offset = run->segment_end;
         run->empty_from = run->kept ? -1 : run->segment;
-        next_segment(run);
+        next_segment(job);
     } else {
-        read_next(run, run->segment_end, scan_segment);
+        brk_job_read(job, run->offset, run->segment_end, READ_BYTES, scan_segment);
     }
 }
 
-static void next_segment(struct run *run)
+static void next_segment(struct brk_job *job)
 {
+    struct run *run = run_of(job);
     int64_t newest_ms;
     if (run->offset >= run->filter.end) {
-        run_exclusive(run, save_checkpoint, run_end);
+        brk_job_exclusive(job, save_checkpoint);
         return;
     }
     run->segment = run->offset;
     run->kept = false;
-    int rc = run->vt->segment(run->store, run->offset, &run->segment_end, &run->segment_bytes,
-                              &newest_ms);
+    int rc = job->log->vt->segment(job->log->store, run->offset, &run->segment_end,
+                                   &run->segment_bytes, &newest_ms);
     if (rc != STI_OK) { /* the segment has disappeared, so the log was reset */
-        step_done(run, STI_E_CANCELLED, NULL);
+        brk_job_continue(job, STI_E_CANCELLED, NULL);
         return;
     }
-    read_next(run, run->segment_end, scan_segment);
+    brk_job_read(job, run->offset, run->segment_end, READ_BYTES, scan_segment);
 }
 
 /* ---- 2. keys and producers ----------------------------------------------------------------- */
@@ -580,8 +458,9 @@ static void next_segment(struct run *run)
 /* Add a batch to the producer state. Their number and memory are limited, but none expires. */
 static int track_producer(struct run *run, const struct sti_batch_header *header)
 {
-    const struct producers_limits limits = {.max = atomic_load(&run->part->config.producers_max),
-                                            .pool = &run->part->broker->partitions->producer_bytes};
+    const struct producers_limits limits = {
+        .max = atomic_load(&run->job.part->config.producers_max),
+        .pool = &run->job.part->broker->partitions->producer_bytes};
     return producers_note(&run->filter.producers, &limits, header, header->base_offset, 0);
 }
 
@@ -589,11 +468,11 @@ static int map_batch(struct run *run, const uint8_t *data, const struct sti_batc
 {
     int rc = track_producer(run, header);
     if (rc == STI_OK) {
-        rc = filter_map_batch(&run->filter, header, data, &run->err);
+        rc = filter_map_batch(&run->filter, header, data, &run->job.err);
     }
     if (rc == STI_E_RESOURCE_EXHAUSTED) {
         if (header->base_offset <= run->segment) {
-            return sti_err_set(&run->err, rc,
+            return sti_err_set(&run->job.err, rc,
                                "compaction_memory_bytes is too small for the keys of the batch at "
                                "offset %lld",
                                (long long)header->base_offset);
@@ -605,18 +484,19 @@ static int map_batch(struct run *run, const uint8_t *data, const struct sti_batc
     return rc;
 }
 
-static void build_map(struct run *run)
+static void build_map(struct brk_job *job)
 {
-    bool last = run->read.slice_count == 0;
+    struct run *run = run_of(job);
+    bool last = job->read.slice_count == 0;
     int rc = each_batch(run, map_batch);
     if (rc != STI_OK && rc != STI_E_END) {
-        step_done(run, rc, NULL);
+        brk_job_continue(job, rc, NULL);
     } else if (last || rc == STI_E_END) {
-        run->offset = atomic_load(&run->part->offsets.log_start);
+        run->offset = atomic_load(&job->part->offsets.log_start);
         run->empty_from = -1;
-        next_segment(run);
+        next_segment(job);
     } else {
-        read_next(run, run->filter.end, build_map);
+        brk_job_read(job, run->offset, run->filter.end, READ_BYTES, build_map);
     }
 }
 
@@ -628,22 +508,23 @@ static int on_header(void *arg, const struct sti_batch_header *header)
     return rc != STI_OK ? rc : --run->headers > 0 ? 0 : 1;
 }
 
-static void load_producers(struct run *run)
+static void load_producers(struct brk_job *job)
 {
+    struct run *run = run_of(job);
     int rc = STI_OK;
     run->headers = HEADERS;
     if (run->offset < run->checkpoint.end) {
-        rc = run->vt->headers(run->store, run->offset, run->checkpoint.end, on_header, run,
-                              &run->err);
+        rc = job->log->vt->headers(job->log->store, run->offset, run->checkpoint.end, on_header,
+                                   run, &job->err);
     }
     if (rc == 1) {
-        step_done(run, STI_OK, load_producers);
+        brk_job_continue(job, STI_OK, load_producers);
     } else if (rc != STI_OK) {
-        step_done(run, rc, NULL);
+        brk_job_continue(job, rc, NULL);
     } else {
         run->offset = MAX(run->offset, run->checkpoint.end);
         run->segment = run->offset; /* the dirty part starts here */
-        read_next(run, run->filter.end, build_map);
+        brk_job_read(job, run->offset, run->filter.end, READ_BYTES, build_map);
     }
 }
 
@@ -655,17 +536,17 @@ static void on_horizon(struct brk_horizon *horizon)
     run->filter.safe_end = atomic_load(&horizon->end);
     run->filter.markers_end = MIN(run->filter.safe_end, run->checkpoint.end);
     if (cat_is_journal(
-            run->part->topic)) { /* a replay may overlap this run: see coordinator/replay.c */
+            run->job.part->topic)) { /* a replay may overlap this run: see coordinator/replay.c */
         run->filter.safe_end = run->filter.markers_end;
     }
     run->purged_end = MIN(run->filter.safe_end, run->filter.end);
-    resume(run);
+    brk_job_next(&run->job, load_producers, 0);
 }
 
-static void query_horizon(struct run *run)
+static void query_horizon(struct brk_job *job)
 {
-    run->step = load_producers;
-    brk_horizon_query(run->part, &run->horizon);
+    struct run *run = run_of(job);
+    brk_horizon_query(job->part, &run->horizon);
 }
 
 bool brk_compact_begin(const struct brk_compact_plan *plan)
@@ -680,13 +561,9 @@ bool brk_compact_begin(const struct brk_compact_plan *plan)
         return false;
     }
     broker->host->random(broker->host->ctx, secret, sizeof secret);
-    run->timer.task.run = run_task;
+    run->job = (struct brk_job){.check = check, .end = run_end};
     run->broker = broker;
-    run->part = part;
     run->slot = plan->slot;
-    run->vt = brk_storage_of(part, plan->store);
-    run->instance = brk_partition_snapshot(part).storage.self;
-    run->store = plan->store;
     run->started_us = sti_now_us(broker->host);
     run->filter.large_mu = &broker->compaction->large_mu;
     run->filter.end = plan->end;
@@ -702,6 +579,7 @@ bool brk_compact_begin(const struct brk_compact_plan *plan)
         free(run);
         return false;
     }
-    step_done(run, STI_OK, query_horizon);
+    brk_job_init(&run->job, brk_log_ref(plan->log));
+    brk_job_next(&run->job, query_horizon, 0);
     return true;
 }

@@ -39,20 +39,19 @@ struct usage {
     struct brk_compacted compacted;
 };
 
-static void measure(struct brk_partition *part, struct sti_storage_partition *store, int64_t stable,
+static void measure(struct brk_partition *part, struct brk_log *log, int64_t stable,
                     const struct topic_config *values, int64_t now_ms, struct usage *out)
 {
-    const struct sti_storage *vt = brk_storage_of(part, store);
-    struct sti_storage_state state = {.struct_size = sizeof state};
+    const struct sti_storage *vt = log->vt;
     int64_t end, newest_ms;
     int64_t start = atomic_load(&part->offsets.log_start);
     uint64_t bytes;
-    vt->state(store, &state);
+    struct sti_storage_state state = brk_log_state(log);
     int64_t limit = MIN(stable, state.synced_end);
-    brk_compacted_load(part, store);
+    brk_compacted_load(log);
     *out = (struct usage){.end = start, .compacted = brk_partition_snapshot(part).compacted};
     out->dirty_start = MAX(out->compacted.end, start);
-    while (vt->segment(store, out->end, &end, &bytes, &newest_ms) == STI_OK && end <= limit) {
+    while (vt->segment(log->store, out->end, &end, &bytes, &newest_ms) == STI_OK && end <= limit) {
         bool dirty = end > out->compacted.end;
         if (dirty && values->min_compaction_lag_ms > 0 && !cat_is_journal(part->topic) &&
             newest_ms > now_ms - values->min_compaction_lag_ms) {
@@ -70,7 +69,7 @@ static int first_time(void *arg, const struct sti_batch_header *header)
     return 1;
 }
 
-static bool is_due(struct brk_partition *part, struct sti_storage_partition *store,
+static bool is_due(struct brk_partition *part, struct brk_log *log,
                    const struct topic_config *values, int64_t now_ms, const struct usage *usage)
 {
     uint64_t ratio =
@@ -81,9 +80,8 @@ static bool is_due(struct brk_partition *part, struct sti_storage_partition *sto
         return true;
     }
     if (usage->dirty > 0 && values->max_compaction_lag_ms < now_ms) {
-        (void)brk_storage_of(part, store)
-            ->headers(store, usage->dirty_start, usage->dirty_start + 1, first_time, &first_ms,
-                      NULL);
+        (void)log->vt->headers(log->store, usage->dirty_start, usage->dirty_start + 1, first_time,
+                               &first_ms, NULL);
     }
     bool expired = usage->compacted.horizon_ms > 0 && usage->compacted.horizon_ms <= now_ms;
     return first_ms < now_ms - values->max_compaction_lag_ms || expired;
@@ -122,7 +120,7 @@ static void plan_release(struct brk_compact_plan *plan)
 {
     struct brk_partition *part = plan->part;
     if (part != NULL) {
-        brk_partition_read_end(part);
+        brk_log_put(plan->log);
         brk_partition_unref(part);
         plan->part = NULL;
     }
@@ -134,29 +132,28 @@ static void consider(struct candidate *candidate, struct brk_partition *part,
 {
     uint64_t owner = strand_owner(&part->strand);
     struct brk_compact_plan plan = {.part = part,
-                                    .store = brk_partition_read_begin(part),
+                                    .log = brk_log_get(part),
                                     .now_ms = candidate->now_ms,
                                     .delete_retention_ms = values->delete_retention_ms};
     uint64_t now_us = sti_now_us(part->broker->host);
     struct usage usage = {.dirty = 0};
     bool due = false;
-    if (plan.store == NULL) {
+    if (plan.log == NULL) {
         brk_partition_unref(part);
         return;
     }
     struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
-    bool possible = snapshot.state == BRK_PART_ONLINE && !snapshot.closing && !snapshot.moving &&
+    bool possible = snapshot.state == BRK_PART_ONLINE && !brk_is_moving(part) &&
                     !atomic_load(&part->compaction.running) &&
                     atomic_load(&part->compaction.loads) == 0;
     uint64_t ready_us = atomic_load(&part->compaction.retry_us);
-    possible =
-        possible && ready_us <= now_us && STI_IFACE_HAS(brk_storage_of(part, plan.store), replace);
+    possible = possible && ready_us <= now_us && STI_IFACE_HAS(plan.log->vt, replace);
     int64_t stable = possible ? brk_stable_offset_load(part) : -1;
     if (stable >= 0) {
-        measure(part, plan.store, stable, values, candidate->now_ms, &usage);
+        measure(part, plan.log, stable, values, candidate->now_ms, &usage);
         candidate->all_dirty += usage.dirty;
         plan.end = usage.end;
-        due = is_due(part, plan.store, values, candidate->now_ms, &usage);
+        due = is_due(part, plan.log, values, candidate->now_ms, &usage);
         if (candidate->rolls && values->max_compaction_lag_ms < candidate->now_ms &&
             usage.end < snapshot.written_end) {
             brk_retention_post(part);
@@ -248,7 +245,7 @@ static uint64_t tick(void *ctx)
     atomic_store(&all->crowded, found && full);
     sti_metric_set(broker->metrics.compaction_dirty, candidate.all_dirty);
     if (found && !full && start(all, &candidate)) {
-        return sti_now_us(broker->host); /* look for another partition at once */
+        next = sti_now_us(broker->host); /* look for another partition at once */
     }
     plan_release(&candidate.plan);
     return next;

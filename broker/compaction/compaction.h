@@ -9,6 +9,7 @@
 #include "broker/compaction/filter.h"
 #include "broker/compaction/output.h"
 #include "broker/partition/partition.h"
+#include "broker/storage_moves/storage_moves.h"
 #include "streamit/peer.h"
 
 struct brk_compaction_conf {
@@ -93,14 +94,13 @@ void brk_stale_on_role(struct brk_partition *part);
 
 /* The input of one compaction run. */
 struct brk_compact_plan {
-    struct brk_partition *part;          /* holds a reference; `compaction.running` is set */
-    struct sti_storage_partition *store; /* from brk_partition_read_begin */
-    int64_t end;                         /* compact up to this segment boundary */
+    struct brk_partition *part; /* holds a reference; `compaction.running` is set */
+    struct brk_log *log;        /* from brk_log_get */
+    int64_t end;                /* compact up to this segment boundary */
     int64_t now_ms, delete_retention_ms;
     struct brk_cleaner_slot *slot;
 };
-/* Start a run, which takes over the reference and the read of the plan.
- * @return false if memory has run out; the caller then releases both */
+/* Start a run, which takes its own references. Returns false if memory has run out. */
 bool brk_compact_begin(const struct brk_compact_plan *plan);
 
 #endif /* STREAMIT_BROKER_COMPACTION_COMPACTION_H */

@@ -51,7 +51,7 @@ static void check_run(struct sti_task *task)
 {
     struct check *check = STI_CONTAINER_OF(task, struct check, task);
     brk_replica_check_purged(check->part, check->purged_end);
-    brk_log_release(check->part);
+    brk_log_release(check->part, BRK_HOLD_TASK);
     check_free(check);
 }
 
@@ -60,7 +60,7 @@ static void check_end(struct check *check, const struct brk_replica_end *answer)
 {
     bool answered = answer != NULL && (answer->known || answer->failed);
     check->purged_end = answered ? answer->purged_end : 0;
-    if (!answered || !brk_log_try_hold(check->part, &check->task)) {
+    if (!answered || !brk_log_try_hold(check->part, &check->task, BRK_HOLD_TASK)) {
         check_free(check);
     }
 }

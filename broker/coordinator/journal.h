@@ -56,11 +56,7 @@ struct coordinator_replay {
     bool waits;                 /* the start waits until the high watermark is at `awaited` */
     int64_t awaited, offset, end;
     uint64_t started_us, records, skipped;
-    struct sti_task task;
-    struct sti_storage_read read;
-    struct sti_slice slices[STI_FETCH_SLICES_MAX];
-    int status;
-    struct sti_err err;
+    struct brk_job job;
 };
 
 /* Return a partition with a reference if this node leads it and it is online, else NULL.

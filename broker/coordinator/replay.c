@@ -13,8 +13,6 @@
 #include <string.h>
 #include <sys/param.h>
 
-#include "lib/base/cursor.h"
-
 enum { READ_BYTES = 1 << 20 };
 
 struct brk_partition *brk_journal_led(const struct brk_journal_topic *journal, int32_t index,
@@ -36,55 +34,20 @@ struct brk_partition *brk_journal_led(const struct brk_journal_topic *journal, i
     return NULL;
 }
 
-static void load_end(struct coordinator_replay *load, int status)
+static void replay_end(struct brk_job *job)
 {
+    struct coordinator_replay *load = STI_CONTAINER_OF(job, struct coordinator_replay, job);
+    if (!load->active) {
+        job->status = STI_E_CANCELLED;
+    } else if (job->status == STI_E_CANCELLED) {
+        job->status = sti_err_set(&job->err, STI_E_UNAVAILABLE, "%s-%d is not open",
+                                  job->part->topic, job->part->index);
+    }
     atomic_fetch_sub(&load->part->compaction.loads, 1);
-    brk_partition_unref(load->part);
+    brk_job_finish(job, NULL);
     load->part = NULL;
     load->active = false;
-    load->done(load, status, &load->err);
-}
-
-static void read_done(struct sti_storage_read *op, int status, const struct sti_err *err)
-{
-    struct coordinator_replay *load = STI_CONTAINER_OF(op, struct coordinator_replay, read);
-    const struct sti_host *host = load->part->broker->host;
-    load->status = status;
-    sti_err_clear(&load->err);
-    if (status != STI_OK && err != NULL) {
-        load->err = *err;
-    }
-    host->strand_post(host->ctx, load->strand, &load->task);
-}
-
-/* Start the next read, or finish the load at the end of the log. */
-static void load_next(struct coordinator_replay *load)
-{
-    struct brk_partition *part = load->part;
-    int64_t start = atomic_load(&part->offsets.log_start);
-    load->offset = MAX(load->offset, start);
-    if (load->offset >= load->end) {
-        load_end(load, STI_OK);
-        return;
-    }
-    struct sti_storage_partition *store = brk_partition_read_begin(part);
-    if (store == NULL) {
-        load_end(load, sti_err_set(&load->err, STI_E_UNAVAILABLE, "%s-%d is not open", part->topic,
-                                   part->index));
-        return;
-    }
-    load->read = (struct sti_storage_read){.struct_size = sizeof load->read,
-                                           .flags = STI_READ_MEMORY,
-                                           .offset = load->offset,
-                                           .end_offset = load->end,
-                                           .max_bytes = READ_BYTES,
-                                           .slices = load->slices,
-                                           .slice_max = STI_FETCH_SLICES_MAX,
-                                           .done = read_done};
-    int rc = brk_storage_of(part, store)->read(store, &load->read);
-    if (rc != STI_OK) {
-        read_done(&load->read, rc, NULL);
-    }
+    load->done(load, job->status, &job->err);
 }
 
 /* Apply the records of one batch. Unknown and malformed records are logged and skipped. */
@@ -115,15 +78,14 @@ static int replay_batch(struct coordinator_replay *load, const uint8_t *data, si
     return rc == STI_E_END ? STI_OK : rc;
 }
 
-/* Apply the batches of the last read. */
-static int replay_slices(struct coordinator_replay *load, struct sti_err *err)
+/* Apply the batches of the last read, if any. Then read on, or end at the end of the log. */
+static void replay_step(struct brk_job *job)
 {
-    size_t len, at = 0;
-    int rc = STI_OK;
-    uint8_t *data = slices_join(load->slices, load->read.slice_count, &len);
-    if (data == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-    }
+    struct coordinator_replay *load = STI_CONTAINER_OF(job, struct coordinator_replay, job);
+    struct sti_err *err = &job->err;
+    const uint8_t *data = job->slice.data;
+    size_t len = job->read.slice_count > 0 ? (size_t)job->slice.len : 0, at = 0;
+    int rc = load->active ? STI_OK : STI_E_CANCELLED;
     while (rc == STI_OK && at < len) {
         struct sti_batch_header header;
         rc = sti_batch_header_decode(data + at, len - at, &header, err);
@@ -136,25 +98,12 @@ static int replay_slices(struct coordinator_replay *load, struct sti_err *err)
             load->offset = sti_batch_last_offset(&header) + 1;
         }
     }
-    free(data);
-    return rc;
-}
-
-static void read_run(struct sti_task *task)
-{
-    struct coordinator_replay *load = STI_CONTAINER_OF(task, struct coordinator_replay, task);
-    int rc = load->active ? load->status : STI_E_CANCELLED;
-    if (rc == STI_OK) {
-        rc = replay_slices(load, &load->err);
-    }
-    for (uint32_t i = 0; i < load->read.slice_count; i++) {
-        sti_slice_release(&load->slices[i]);
-    }
-    brk_partition_read_end(load->part);
-    if (rc == STI_OK) {
-        load_next(load);
+    int64_t start = atomic_load(&job->part->offsets.log_start);
+    load->offset = MAX(load->offset, start);
+    if (brk_job_ok(job, rc, err) && load->offset < load->end) {
+        brk_job_read(job, load->offset, load->end, READ_BYTES, replay_step);
     } else {
-        load_end(load, rc);
+        replay_end(job);
     }
 }
 
@@ -165,19 +114,20 @@ bool brk_journal_load_start(struct coordinator_replay *load, struct brk_partitio
     load->awaited = load->waits ? MIN(load->awaited, snapshot.written_end) : snapshot.written_end;
     load->waits =
         !snapshot.high_known || snapshot.high_watermark < load->awaited || load->part != NULL;
-    if (load->waits) {
+    struct brk_log *log = load->waits ? NULL : brk_log_get(part);
+    if (log == NULL) {
         return false;
     }
-    brk_partition_ref(part);
+    load->job = (struct brk_job){.end = replay_end, .timer.strand = load->strand};
+    brk_job_init(&load->job, log);
     atomic_fetch_add(&part->compaction.loads, 1);
     load->part = part;
     load->active = true;
-    load->task.run = read_run;
     load->started_us = sti_now_us(part->broker->host);
     load->records = load->skipped = 0;
     load->offset = 0;
     load->end = snapshot.high_watermark;
-    load_next(load);
+    replay_step(&load->job);
     return true;
 }
 

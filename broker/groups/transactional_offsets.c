@@ -167,14 +167,14 @@ static struct grp_txn_commit *finish(struct grp_txn_commit *commit, bool applies
 }
 
 /* Finish those commits of a producer whose transactions have ended.
- * @param store  as with brk_transaction_outcome */
-static void settle(struct grp_txn_commit *first, struct sti_storage_partition *store)
+ * @param log  as with brk_transaction_outcome */
+static void settle(struct grp_txn_commit *first, struct brk_log *log)
 {
     struct grp_shard *shard = first == NULL ? NULL : first->shard;
     enum sti_outcome outcome;
     /* In a later leader epoch, the log may have another batch at that offset. */
     while (first != NULL && brk_has_transactions(shard->broker) &&
-           brk_transaction_outcome(shard->base.part, store, first->transaction.producer_id,
+           brk_transaction_outcome(shard->base.part, log, first->transaction.producer_id,
                                    first->offset, &first->since, &outcome) == STI_OK &&
            outcome != STI_OUTCOME_NONE &&
            brk_partition_snapshot(shard->base.part).leader_epoch == shard->base.leader_epoch) {
@@ -566,18 +566,17 @@ void grp_txn_settle(struct grp_shard *shard, bool all)
     shard->ended.all = false;
     shard->ended.count = 0;
     pthread_mutex_unlock(&shard->broker->groups->coordinator.mu);
-    struct sti_storage_partition *store =
-        list_is_empty(&shard->unmarked) ? NULL : brk_partition_read_begin(shard->base.part);
+    struct brk_log *log = list_is_empty(&shard->unmarked) ? NULL : brk_log_get(shard->base.part);
     if (all || ended.all) {
         LIST_FOR_EACH_SAFE (first, &shard->unmarked, struct grp_txn_commit, node) {
-            settle(first, store);
+            settle(first, log);
         }
     }
     for (uint32_t i = 0; i < ended.count; i++) {
-        settle(first_of(shard, ended.producer_ids[i]), store);
+        settle(first_of(shard, ended.producer_ids[i]), log);
     }
-    if (store != NULL) {
-        brk_partition_read_end(shard->base.part);
+    if (log != NULL) {
+        brk_log_put(log);
     }
     resume_waiters(shard, all, now);
 }

@@ -61,7 +61,7 @@ struct brk_disk {
     bool enforced;        /* the instance is measured and durable, so the levels apply */
     _Atomic int level;
     _Atomic bool tight;                       /* see brk_disk_is_tight */
-    _Atomic uint32_t syncs;                   /* counts completed syncs, for partition/stall.c */
+    _Atomic uint32_t syncs;                   /* counts completed syncs, for recovery/handover.c */
     _Atomic uint64_t total_bytes, free_bytes; /* at the last check */
     _Atomic uint64_t appended_bytes;          /* since the last check */
     _Atomic uint64_t check_after_bytes;       /* check again when appended_bytes reaches this */

@@ -20,25 +20,23 @@ static bool awaits_sync(const struct brk_partition *part, const struct brk_batch
            atomic_load(&part->offsets.synced_end) <= batch->entry.last_offset;
 }
 
-/* A sync in progress. It holds a reference, a read and a turn. */
+/* A sync in progress. It holds a turn, and references to the log and its partition. */
 struct sync {
     struct fair_task turn;
     struct sti_storage_sync op;
-    struct brk_partition *part;
-    struct sti_storage_partition *store;
+    struct brk_log *log;
     uint32_t generation;
 };
 
 static void sync_done(struct sti_storage_sync *op, int status, const struct sti_err *err)
 {
     struct sync *sync = STI_CONTAINER_OF(op, struct sync, op);
-    struct brk_partition *part = sync->part;
+    struct brk_partition *part = sync->log->part;
+    struct brk_log *log = sync->log;
     (void)err;
     fair_queue_leave(&part->broker->partitions->syncing, sync->turn.owner);
     pthread_mutex_lock(&part->mu);
     part->acks.syncing = false;
-    /* The next sync begins before this read ends, so a move would never see its own read alone. */
-    part->move.retired_unread |= part->reads == 2;
     bool moved = status == STI_OK && sync->generation == part->offsets.generation &&
                  op->synced_end > atomic_load(&part->offsets.synced_end);
     if (moved) { /* the event `synced` has not come yet */
@@ -55,14 +53,14 @@ static void sync_done(struct sti_storage_sync *op, int status, const struct sti_
         brk_acks_resolve(part);
     }
     free(sync);
-    brk_partition_read_end(part); /* the broker may be freed after this */
+    brk_log_put(log); /* the broker may be freed after this */
     brk_partition_unref(part);
 }
 
 static void sync_run(struct sti_task *task)
 {
     struct sync *sync = STI_CONTAINER_OF(task, struct sync, turn.task);
-    int rc = brk_storage_of(sync->part, sync->store)->sync(sync->store, &sync->op);
+    int rc = sync->log->vt->sync(sync->log->store, &sync->op);
     if (rc != STI_OK) {
         sync_done(&sync->op, rc, NULL);
     }
@@ -72,18 +70,16 @@ static void sync_run(struct sti_task *task)
  * next batch or retry starts it. @locks part->mu held */
 static void sync_start(struct brk_partition *part)
 {
-    bool needed = !part->acks.syncing && part->store != NULL && !atomic_load(&part->config.durable);
+    bool needed = !part->acks.syncing && part->log != NULL && !atomic_load(&part->config.durable);
     struct sync *sync = needed ? malloc(sizeof *sync) : NULL;
     if (sync != NULL) {
         /* An owner has separate turns on each disk, because one of them may be slow. */
         uint64_t owner = strand_owner(&part->strand) + (uintptr_t)part->storage.self;
         *sync = (struct sync){.turn = {.task.run = sync_run, .owner = owner},
                               .op = {.struct_size = sizeof sync->op, .done = sync_done},
-                              .part = part,
-                              .store = part->store,
+                              .log = brk_log_ref(part->log),
                               .generation = part->offsets.generation};
         part->acks.syncing = true;
-        part->reads++;
         brk_partition_ref(part);
         fair_queue_enter(&part->broker->partitions->syncing, &sync->turn);
     }
@@ -304,15 +300,20 @@ void brk_partition_fail_poisoned(struct brk_partition *part)
                             "stored: see the node's log");
 }
 
+/* A follower must not fetch while it is offline (replica_failure.c), while it may have keys that the
+ * leader has deleted, or before its log starts at the remote end. @locks part->mu held */
+static bool follower_may_fetch(const struct brk_partition *part)
+{
+    bool may_be_stale = part->compaction.unchecked && part->compaction.opened_end > 0;
+    return part->state != BRK_PART_OFFLINE && !may_be_stale && !brk_awaits_remote_end(part);
+}
+
 struct sti_replication_role brk_replication_role(struct brk_partition *part)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     const struct brk_role *role = part->role;
     pthread_mutex_lock(&part->mu);
-    /* An offline follower must not fetch: see replica_failure.c. Nor may one with records that the leader may have deleted. */
-    bool unchecked = part->compaction.unchecked && part->compaction.opened_end > 0;
-    bool idle = !part->leads &&
-                (part->state == BRK_PART_OFFLINE || unchecked || brk_awaits_remote_end(part));
+    bool idle = !part->leads && !follower_may_fetch(part);
     struct sti_replication_role out = {.struct_size = sizeof out,
                                        .generation = part->offsets.generation,
                                        .node = part->broker->host->node->node_id,

@@ -275,7 +275,7 @@ static void append_start(struct brk_partition *part)
     }
     if (rc == STI_OK) {
         brk_compacted_note_copies(part, part->append.batches);
-        rc = sti_storage_of(&part->storage)->append(part->store, &part->append.op);
+        rc = part->log->vt->append(part->log->store, &part->append.op);
         if (rc != STI_OK) {
             sti_err_set(&err, rc, "%s-%d: the append failed: %s", part->topic, part->index,
                         sti_status_text(rc));
@@ -334,7 +334,7 @@ static void append_succeeded(struct brk_partition *part, struct brk_batch *batch
 }
 
 /* Find out why storage answered STI_E_POISONED. Corruption is reported as such, even if its event
- * has not arrived yet. The active append keeps `store` open.
+ * has not arrived yet. The active append keeps `log` open.
  * @return the offline reason or STI_E_DATA_LOSS if the log is corrupted, else STI_E_POISONED */
 static int refusal_reason(struct brk_partition *part, struct sti_err *err)
 {
@@ -348,7 +348,7 @@ static int refusal_reason(struct brk_partition *part, struct sti_err *err)
     if (known) {
         return err->code;
     }
-    sti_storage_of(&part->storage)->state(part->store, &state);
+    state = brk_log_state(part->log);
     if ((state.flags & STI_STORAGE_STATE_DAMAGED) != 0) {
         return sti_err_set(err, STI_E_DATA_LOSS,
                            "%s-%d takes no appends: its log is corrupted, see the node's log",
@@ -387,11 +387,7 @@ static bool append_end(struct brk_partition *part)
     bool wake = part->append.wake_pending;
     brk_activity_progress(part);
     part->append.active = part->append.is_inline = part->append.wake_pending = false;
-    while (part->append.held != NULL) {
-        struct sti_task *task = part->append.held;
-        part->append.held = task->next;
-        brk_strand_post(part, task);
-    }
+    brk_holds_post(part);
     brk_append_post(part);
     pthread_mutex_unlock(&part->mu);
     return wake;
@@ -470,8 +466,8 @@ void brk_append_run(struct sti_task *task)
     bool start = part->append.deferred;
     part->append.posted = part->append.deferred = false;
     /* A reopen may have begun or failed. The end of a reopen posts this task again. */
-    if (!part->append.active && part->append.holds == 0 && part->state != BRK_PART_OPENING &&
-        part->store != NULL) {
+    if (!part->append.active && !brk_is_held(&part->holds) && part->state != BRK_PART_OPENING &&
+        part->log != NULL) {
         part->append.batches = queue_take(part, &part->append.count);
         part->append.active = start = part->append.batches != NULL;
     }
@@ -500,7 +496,7 @@ void brk_inline_run(struct sti_task *task)
 {
     struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, append.inline_task);
     STI_ASSERT_ON_STRAND(&part->strand);
-    const struct sti_storage *vt = sti_storage_of(&part->storage);
+    const struct sti_storage *vt = part->log->vt;
     struct sti_err err;
     uint64_t bytes = 0;
     for (const struct brk_batch *batch = part->append.batches; batch != NULL; batch = batch->next) {
@@ -519,7 +515,7 @@ void brk_inline_run(struct sti_task *task)
     part->append.waits = thread_waits();
     int rc = check_disk(part, &err);
     if (rc == STI_OK) {
-        rc = vt->append(part->store, &part->append.op);
+        rc = vt->append(part->log->store, &part->append.op);
     }
     if (rc != STI_OK) {
         part->append.assigned = true;
@@ -532,7 +528,7 @@ static bool can_inline(const struct brk_partition *part, const struct brk_batch 
 {
     STI_ASSERT_LOCKED(&part->mu);
     return part->append.queue.head == batches && !part->append.posted && !part->append.active &&
-           part->append.holds == 0 &&
+           !brk_is_held(&part->holds) &&
            !atomic_load_explicit(&part->config.durable, memory_order_relaxed);
 }
 
@@ -552,7 +548,7 @@ static bool queue_add(struct brk_partition *part, struct brk_batch *batches,
         batch->prev = part->append.queue.tail;
         part->append.queue.tail = batch;
     }
-    if (part->state != BRK_PART_ONLINE) {
+    if (!brk_can_append(part)) {
         brk_open_queue_prioritize(part); /* the append starts when the partition is open */
         return false;
     }
@@ -616,7 +612,7 @@ int brk_log_append(struct brk_partition *part, struct brk_batch *batches, enum b
             (batches->header.attributes & STI_BATCH_CONTROL) != 0) {
             marker_refused(part, batches->header.producer_id);
         }
-    } else if (part->state == BRK_PART_ONLINE || part->state == BRK_PART_OPENING) {
+    } else if (brk_can_append(part) || part->state == BRK_PART_OPENING) {
         run_inline = queue_add(part, batches, mode);
     } else if (part->state == BRK_PART_CLOSED) {
         rc = brk_partition_closed_error(part, err);

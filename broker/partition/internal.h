@@ -4,7 +4,6 @@
 #define STREAMIT_BROKER_PARTITION_INTERNAL_H
 
 #include "broker/partition/remote/remote.h"
-#include "broker/partition/stall.h"
 
 /* Post a task to the strand of a partition. */
 static inline void brk_strand_post(struct brk_partition *part, struct sti_task *task)
@@ -13,7 +12,7 @@ static inline void brk_strand_post(struct brk_partition *part, struct sti_task *
     host->strand_post(host->ctx, &part->strand, task);
 }
 
-/* Tell stall.c that a task has ended, so strands that wait for a thread do not count as hung. */
+/* Tell recovery/hung_disk.c that a task has ended, so strands that wait for a thread do not count as hung. */
 static inline void brk_activity_task_ended(const struct brk_partition *part)
 {
     _Atomic bool *progressed = &part->broker->partitions->progressed;
@@ -22,11 +21,11 @@ static inline void brk_activity_task_ended(const struct brk_partition *part)
     }
 }
 
-/* Tell stall.c that a task of this partition has ended work on the disk. @locks part->mu held */
+/* Tell recovery/hung_disk.c that a task of this partition has ended work on the disk. @locks part->mu held */
 static inline void brk_activity_progress(struct brk_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    part->stall.append = 0;
+    part->progressed = true;
     if (!part->append.is_inline) {
         brk_activity_task_ended(part);
     }
@@ -61,39 +60,35 @@ static inline bool brk_must_move(const struct brk_partition *part)
            strcmp(part->storage.name, part->config.values.storage) != 0;
 }
 
-/* Identify the partition to storage. */
-static inline struct sti_partition_id brk_partition_id(const struct brk_partition *part)
+/* True once the close is requested. The strand then takes no new tasks.
+ * @locks part->mu held, also for the next three */
+static inline bool brk_is_closing(const struct brk_partition *part)
 {
-    struct sti_partition_id id = {
-        .struct_size = sizeof id, .partition = part->index, .topic = part->topic};
-    memcpy(id.topic_id, part->topic_id, sizeof id.topic_id);
-    return id;
+    return part->state == BRK_PART_CLOSED;
 }
 
-/* Look up a storage instance. @return STI_OK, or an error of the host's `bind` */
-static inline int brk_storage_bind(const struct broker *broker, const char *name,
-                                   struct sti_binding *out, struct sti_err *err)
+/* True if new work may read the log. That includes a poisoned and a corrupted one. */
+static inline bool brk_can_read(const struct brk_partition *part)
 {
-    const struct sti_host *host = broker->host;
-    return host->bind(host->ctx, STI_STORAGE_ID, name, STI_STORAGE_MAJOR, 0, out, err);
+    return part->log != NULL && !brk_is_closing(part);
 }
 
-/* True if the instance keeps its data when the node stops. */
-static inline bool brk_is_durable(const struct sti_binding *storage)
+/* True if the log may be trimmed, truncated or reset. That includes a corrupted one. */
+static inline bool brk_can_change(const struct brk_partition *part)
 {
-    return (storage->vtable->caps & STI_STORAGE_DURABLE) != 0;
+    return brk_can_read(part) && !part->health.poisoned;
+}
+
+/* True if the log takes batches. The role is a separate check. */
+static inline bool brk_can_append(const struct brk_partition *part)
+{
+    return part->state == BRK_PART_ONLINE;
 }
 
 /* True if the partition is offline because its log is corrupted. @locks part->mu held */
 static inline bool brk_is_damaged(const struct brk_partition *part)
 {
     return part->state == BRK_PART_OFFLINE && part->health.offline_code == STI_E_DATA_LOSS;
-}
-
-/* Return the vtable of the replication plugin. */
-static inline const struct sti_replication *brk_replication(const struct broker *broker)
-{
-    return sti_replication_of(&broker->partitions->replication);
 }
 
 /* ---- partition.c, table.c -------------------------------------------------------------------- */
@@ -110,8 +105,6 @@ int brk_role_check_follower(const struct brk_partition *part, int32_t epoch, str
 int brk_records_lost_error(const struct brk_partition *part, struct sti_err *err);
 /* Post the append task if batches are queued and an append may start. @locks part->mu held */
 void brk_append_post(struct brk_partition *part);
-/* brk_log_try_hold without its check. Tasks run in order. @locks part->mu held */
-void brk_log_hold(struct brk_partition *part, struct sti_task *task);
 /* Empty a queue, and return its batches as a list. @locks part->mu held */
 struct brk_batch *brk_batches_take(struct brk_batch_queue *queue);
 /* Return the length of a list of batches. */
@@ -121,16 +114,8 @@ uint32_t brk_batches_count(const struct brk_batch *batches);
 void brk_batches_complete(struct brk_batch *batches, int status, const struct sti_err *err);
 void brk_batches_fail(struct brk_partition *part, struct brk_batch *batches, int status,
                       const char *reason);
-/* Schedule a round of reopen.c. Any thread may call this, with any lock of the broker. */
-void brk_reopen_schedule(struct broker *broker);
-/* Schedule a search for replicas that must move. Any thread, with any lock of the broker. */
-void brk_moves_schedule(struct broker *broker);
 /* Schedule the watermark checkpoint after a watermark or role has changed. This is cheap. */
 void brk_watermarks_schedule(struct broker *broker);
-/* Call `visit` for every local partition, in the order of topic names. It runs with the table shard
- * locked for reading, so it must not block. */
-void brk_table_visit(struct broker *broker, void (*visit)(struct brk_partition *part, void *arg),
-                     void *arg);
 /* Remove all topics from the table, and drop their references. */
 void brk_table_clear(struct broker *broker);
 
@@ -181,34 +166,13 @@ void brk_clock_init(struct broker *broker);
 /* The ticker function that posts the retention tasks of all partitions. */
 uint64_t brk_retention_tick(void *ctx);
 
-/* ---- isr.c, replica_verify.c, replication_ops.c, repair.c ------------------------------------ */
+/* ---- isr.c, replication_ops.c ---------------------------------------------------------------- */
 
 /* Implements change_isr of struct sti_replication_ops. */
 int brk_isr_change(void *ctx, struct sti_isr_change *op);
 extern const struct brk_proposal_kind brk_isr_proposals;
-/* Implements digest of struct sti_replication_ops. */
-int brk_replica_digest(void *ctx, int32_t leader_epoch, struct sti_replica_part *op);
-/* The ticker function that compares the next range with its leader. */
-uint64_t brk_comparison_run(void *ctx);
-/* Drop the references of an unfinished round, and destroy the ticker. */
-void brk_comparison_fini(struct brk_comparison *verify);
 /* Open replication for a partition. @return STI_OK, or an error of the plugin
  * @thread strand */
 int brk_replication_open(struct brk_partition *part, struct sti_err *err);
-/* Start to repair a corrupted log, if that is possible now.
- * @return true if the log still needs a repair
- * @locks part->mu held */
-bool brk_repair_post(struct brk_partition *part);
-
-/* ---- move.c, move_queue.c -------------------------------------------------------------------- */
-
-/* Start to remove the other copy of a replica, and then to move it if it must. Its end clears
- * moves.running, and schedules the ticker.
- * @return false if the partition is not online, or memory has run out @locks none */
-bool brk_move_begin(struct brk_partition *part);
-/* Let the appends of a log go on, unless its move is already switching. Any thread. */
-void brk_move_release(struct brk_partition *part);
-/* The ticker function that starts the next move, and reports those that cannot run. */
-uint64_t brk_moves_run(void *ctx);
 
 #endif /* STREAMIT_BROKER_PARTITION_INTERNAL_H */

@@ -29,12 +29,9 @@ bool brk_partitions_init(struct broker *broker, const void *options)
     fair_queue_init(&parts->syncing, broker->host, FAIR_SLOTS_MAX, SYNCS_PER_OWNER_MAX);
     brk_open_queue_init(broker);
     brk_clock_init(broker);
-    brk_locations_init(&parts->moves.locations);
-    brk_ticker_init(&parts->moves.ticker, broker->host, brk_moves_run, broker);
-    brk_ticker_init(&parts->reopening, broker->host, brk_reopen_run, broker);
+    brk_locations_init(&parts->locations);
     brk_ticker_init(&parts->checkpoint.ticker, broker->host, brk_watermarks_run, broker);
     atomic_init(&parts->checkpoint.scheduled, true);
-    brk_ticker_init(&parts->comparison.ticker, broker->host, brk_comparison_run, broker);
     brk_ticker_init(&parts->retention, broker->host, brk_retention_tick, broker);
     return true;
 }
@@ -42,13 +39,10 @@ bool brk_partitions_init(struct broker *broker, const void *options)
 void brk_partitions_fini(struct broker *broker)
 {
     struct brk_partitions *parts = broker->partitions;
-    brk_comparison_fini(&parts->comparison);
     brk_table_clear(broker);
     brk_ticker_fini(&parts->checkpoint.ticker);
     brk_ticker_fini(&parts->retention);
-    brk_ticker_fini(&parts->reopening);
-    brk_ticker_fini(&parts->moves.ticker);
-    brk_locations_fini(&parts->moves.locations);
+    brk_locations_fini(&parts->locations);
     brk_open_queue_fini(broker);
     brk_proposals_fini(&parts->reports);
     fair_queue_fini(&parts->syncing);
@@ -62,4 +56,11 @@ void brk_partitions_fini(struct broker *broker)
     for (int i = 0; i < BRK_SHARDS; i++) {
         pthread_rwlock_destroy(&parts->table[i].lock);
     }
+}
+
+size_t brk_partitions_extend(struct broker *broker, size_t size)
+{
+    size_t key = broker->partitions->extension_bytes / sizeof(uint64_t);
+    broker->partitions->extension_bytes += roundup(size, sizeof(uint64_t));
+    return key;
 }

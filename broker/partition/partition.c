@@ -20,7 +20,7 @@ void brk_partition_ref(struct brk_partition *part)
 void brk_partition_unref(struct brk_partition *part)
 {
     if (atomic_fetch_sub_explicit(&part->refs, 1, memory_order_acq_rel) == 1) {
-        STI_ASSERT(part->reads == 0 && list_is_empty(&part->fetch.waiters));
+        STI_ASSERT(part->log == NULL && list_is_empty(&part->fetch.waiters));
         free(part->role);
         free(part->next_role);
         pthread_mutex_destroy(&part->mu);
@@ -28,70 +28,11 @@ void brk_partition_unref(struct brk_partition *part)
         free(part->epochs.table);
         free(part->health.offline_reason);
         free(part->config.next);
-        free(part->move.failure);
         if (part->remote != NULL) {
             streamit__internal__remote_state__free_unpacked(part->remote->base, NULL);
             free(part->remote);
         }
         free(part);
-    }
-}
-
-struct sti_storage_partition *brk_partition_read_begin(struct brk_partition *part)
-{
-    pthread_mutex_lock(&part->mu);
-    struct sti_storage_partition *store = part->store;
-    if (store != NULL) {
-        part->reads++;
-    }
-    pthread_mutex_unlock(&part->mu);
-    return store;
-}
-
-void brk_partition_read_end(struct brk_partition *part)
-{
-    pthread_mutex_lock(&part->mu);
-    STI_ASSERT(part->reads > 0);
-    if (--part->reads == 0 && part->close.waits_for_reads) {
-        part->close.waits_for_reads = false;
-        brk_strand_post(part, &part->close.task);
-    }
-    if (part->reads == 1) { /* during a move, that read is its own */
-        part->move.retired_unread = true;
-    }
-    pthread_mutex_unlock(&part->mu);
-}
-
-const struct sti_storage *brk_storage_of(const struct brk_partition *part,
-                                         const struct sti_storage_partition *store)
-{
-    /* A move sets these two in the opposite order. */
-    const void *current = __atomic_load_n(&part->storage.vtable, __ATOMIC_ACQUIRE);
-    return store != NULL && store == atomic_load(&part->move.retired) ? part->move.retired_vt
-                                                                      : current;
-}
-
-static int copy_header(void *arg, const struct sti_batch_header *header)
-{
-    *(struct sti_batch_header *)arg = *header;
-    return 0;
-}
-
-int brk_read_header(struct brk_partition *part, struct sti_storage_partition *store, int64_t offset,
-                    struct sti_batch_header *out, struct sti_err *err)
-{
-    return brk_storage_of(part, store)->headers(store, offset, offset + 1, copy_header, out, err);
-}
-
-void brk_corruption_report(struct brk_partition *part, struct sti_storage_partition *store,
-                           int64_t offset)
-{
-    const struct sti_storage *vt = brk_storage_of(part, store);
-    struct sti_storage_sync sync = {.struct_size = sizeof sync};
-    if (STI_IFACE_HAS(vt, inspect) &&
-        ((vt->iface.caps & STI_STORAGE_DURABLE) == 0 ||
-         sti_storage_sync_wait(vt->sync, store, &sync, NULL) == STI_OK)) {
-        vt->inspect(store, offset);
     }
 }
 
@@ -199,9 +140,9 @@ static void snapshot_fill(const struct brk_partition *part, struct brk_partition
     *out = (struct brk_partition_snapshot){
         .state = part->state,
         .offline_code = part->state == BRK_PART_OFFLINE ? part->health.offline_code : STI_OK,
-        .readable = part->store != NULL,
+        .readable = part->log != NULL,
         .poisoned = part->health.poisoned,
-        .closing = part->close.requested,
+        .closing = brk_is_closing(part),
         .leads = part->leads,
         .high_known = atomic_load(&part->offsets.high_known),
         .leader = role->leader,
@@ -219,7 +160,7 @@ static void snapshot_fill(const struct brk_partition *part, struct brk_partition
         .written_end = atomic_load(&part->offsets.written_end),
         .unreadable = part->health.unreadable,
         .unchecked = part->compaction.unchecked,
-        .moving = part->move.active,
+        .electable = part->electable,
         .storage = part->storage,
         .compacted = part->compaction.progress};
     STI_ASSERT(role->replica_count <= CAT_REPLICATION_MAX);
@@ -233,6 +174,39 @@ struct brk_partition_snapshot brk_partition_snapshot(struct brk_partition *part)
     snapshot_fill(part, &snapshot);
     pthread_mutex_unlock(&part->mu);
     return snapshot;
+}
+
+struct topic_config brk_partition_config(struct brk_partition *part)
+{
+    pthread_mutex_lock(&part->mu);
+    struct topic_config values = part->config.values;
+    pthread_mutex_unlock(&part->mu);
+    return values;
+}
+
+struct brk_activity brk_partition_activity(struct brk_partition *part)
+{
+    pthread_mutex_lock(&part->mu);
+    int64_t synced_end = atomic_load(&part->offsets.synced_end);
+    const struct brk_activity activity = {
+        .progressed = part->progressed,
+        .follower_read = part->follower_read,
+        .online = brk_can_append(part),
+        .replicated = part->role->replica_count > 1,
+        .appends_wait = part->append.active || part->append.queue.head != NULL,
+        .held_by_move = brk_hold_count(&part->holds, BRK_HOLD_MOVE) > 0,
+        .acks_wait = part->acks.queue.head != NULL,
+        .settings_wait = part->config.posted,
+        .strand_waits = strand_is_queued(&part->strand),
+        .needs_sync = atomic_load(&part->config.durable) &&
+                      synced_end < atomic_load(&part->offsets.written_end),
+        .needs_followers = part->leads && part->role->isr_count < (uint32_t)part->role->min_insync,
+        .partition_epoch = part->role->partition_epoch,
+        .disk_syncs = part->disk == NULL ? 0 : atomic_load(&part->disk->syncs),
+        .synced_end = synced_end};
+    part->progressed = part->follower_read = false;
+    pthread_mutex_unlock(&part->mu);
+    return activity;
 }
 
 int brk_partition_check_serving(struct brk_partition *part, int32_t known_epoch,
@@ -253,49 +227,10 @@ void brk_append_post(struct brk_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
     if (part->append.queue.head != NULL && !part->append.posted && !part->append.active &&
-        part->append.holds == 0) {
+        !brk_is_held(&part->holds)) {
         part->append.posted = true;
         brk_strand_post(part, &part->append.task);
     }
-}
-
-void brk_log_hold(struct brk_partition *part, struct sti_task *task)
-{
-    STI_ASSERT_LOCKED(&part->mu);
-    struct sti_task **at = &part->append.held;
-    part->append.holds++;
-    if (!part->append.active) {
-        brk_strand_post(part, task);
-        return;
-    }
-    while (*at != NULL) {
-        at = &(*at)->next;
-    }
-    task->next = NULL;
-    *at = task;
-}
-
-bool brk_log_try_hold(struct brk_partition *part, struct sti_task *task)
-{
-    pthread_mutex_lock(&part->mu);
-    bool open = !part->close.requested;
-    if (open) {
-        brk_log_hold(part, task);
-    }
-    pthread_mutex_unlock(&part->mu);
-    return open;
-}
-
-void brk_log_release(struct brk_partition *part)
-{
-    pthread_mutex_lock(&part->mu);
-    STI_ASSERT(part->append.holds > 0 && !part->append.active);
-    part->append.holds--;
-    brk_activity_progress(part);
-    if (part->state == BRK_PART_ONLINE) {
-        brk_append_post(part);
-    }
-    pthread_mutex_unlock(&part->mu);
 }
 
 struct brk_batch *brk_batches_take(struct brk_batch_queue *queue)
@@ -359,22 +294,6 @@ void brk_batches_fail(struct brk_partition *part, struct brk_batch *batches, int
 }
 
 /* ---- background work ------------------------------------------------------------------------- */
-
-void brk_reopen_schedule(struct broker *broker)
-{
-    uint64_t delay_us = (uint64_t)broker->partitions->conf->reopen_min_ms * 1000u;
-    if (delay_us > 0) {
-        brk_ticker_schedule(&broker->partitions->reopening, sti_now_us(broker->host) + delay_us);
-    }
-}
-
-void brk_moves_schedule(struct broker *broker)
-{
-    struct brk_moves *moves = &broker->partitions->moves;
-    if (atomic_load(&moves->started)) {
-        brk_ticker_schedule(&moves->ticker, sti_now_us(broker->host));
-    }
-}
 
 void brk_watermarks_schedule(struct broker *broker)
 {

@@ -15,7 +15,6 @@
 #include "broker/common/propose.h"
 #include "broker/limits/limits.h"
 #include "broker/partition/lifecycle/lifecycle.h"
-#include "broker/partition/move.h"
 #include "broker/partition/producers/producers.h"
 #include "broker/partition/transactions/transactions.h"
 #include "lib/base/buffer.h"
@@ -52,22 +51,6 @@ struct brk_counts {
     uint64_t fetched;        /* bytes returned to consumers */
 };
 
-/* The comparison of followers with their leaders: replica_verify.c. It needs no lock, because the
- * ticker does not run while a request to a leader is in flight. */
-struct brk_comparison {
-    struct brk_ticker ticker;
-    struct brk_topic **topics; /* the topics of this round, with references; or NULL */
-    int64_t topic_count, topic;
-    int32_t next;               /* the next partition of topics[topic] */
-    struct brk_partition *part; /* the current partition, with a reference; or NULL */
-    int64_t offset;             /* the start of the next range */
-    uint32_t digest;            /* the local checksum of the requested range */
-    uint32_t tries;             /* consecutive failed requests */
-    bool rechecking;            /* the range has differed once, and is being checked again */
-    uint64_t started_us, difference_count;
-    struct sti_replica_part request;
-};
-
 struct brk_table_shard {
     pthread_rwlock_t lock;
     struct brk_topic *topics;
@@ -81,12 +64,18 @@ enum brk_wake {
     BRK_WAKE_ALL = 2      /* the state of the partition has changed */
 };
 
-/* Callbacks into later folders. They run without a lock, except for confirm_leadership. */
+/* Callbacks into later folders. They run without a lock, unless they say otherwise. */
 struct brk_partitions_callbacks {
     void (*wake)(struct brk_partition *part, enum brk_wake reason);
     /* An open or a close has ended. After a close, the callback drops the partition's reference to
      * its topic, and the broker may be freed as soon as the callback returns. */
     void (*settled)(struct brk_partition *part, bool closed, int status, const struct sti_err *err);
+    /* A partition may need a reopen, a repair or a failure report. @locks any */
+    void (*schedule_recovery)(struct broker *broker);
+    /* A replica may have to move, or the locations must be saved. @locks any */
+    void (*schedule_moves)(struct broker *broker, uint64_t delay_us);
+    /* The topic names another storage instance, or the log is closed. @locks part->mu held */
+    void (*forget_move)(struct brk_partition *part);
     /* A reopen has failed with data loss in a cluster, so a replica may have to be copied again. */
     void (*unusable)(struct broker *broker);
     /* An open has ended, or the role has changed.
@@ -121,11 +110,11 @@ struct brk_partitions {
     struct sti_binding replication;
     struct brk_table_shard table[BRK_SHARDS];
     struct brk_open_queue open_queue;
-    struct brk_ticker reopening, retention;
+    struct brk_ticker retention;
     struct brk_proposal_queue isr; /* changes of in-sync replicas: isr.c */
     struct brk_watermarks checkpoint;
-    struct brk_comparison comparison;
-    struct brk_moves moves;
+    struct brk_locations locations;
+    size_t extension_bytes; /* behind each partition: see brk_partitions_extend */
     struct brk_clock clock;
     struct brk_refusals refusals;
     _Atomic uint64_t snapshot_bytes;     /* of producers, that wait to be written: idempotence.c */
@@ -134,11 +123,12 @@ struct brk_partitions {
     struct resource_pool
         span_bytes;            /* the part of it for transactions, by the owner of the topic */
     struct fair_queue syncing; /* the syncs of transactions, by the owner of the topic: acks.c */
-    struct brk_proposal_queue reports;    /* of failed replicas: replica_failure.c */
-    _Atomic uint64_t checks_without_read; /* runs of stall.c since a follower last read */
-    _Atomic bool progressed;              /* some work on a disk has ended since stall.c last ran */
-    _Atomic bool has_transactions;        /* see brk_has_transactions */
-    _Atomic uint32_t urgent_checks;       /* urgent verifications in flight: see verification.c */
+    struct brk_proposal_queue reports; /* of failed replicas: replica_failure.c */
+    _Atomic uint64_t
+        checks_without_read; /* runs of recovery/hung_disk.c since a follower last read */
+    _Atomic bool progressed; /* some work on a disk has ended since recovery/hung_disk.c last ran */
+    _Atomic bool has_transactions;  /* see brk_has_transactions */
+    _Atomic uint32_t urgent_checks; /* urgent verifications in flight: see verification.c */
     _Atomic uint32_t offline;
     pthread_mutex_t offline_mu;
     struct list offline_list; /* starts with the earliest failure. @locks offline_mu */
@@ -150,7 +140,7 @@ struct brk_partitions {
 enum brk_part_state {
     BRK_PART_OPENING = 0,
     BRK_PART_ONLINE = 1,
-    BRK_PART_OFFLINE = 2, /* refuses appends; can be read if `store` is set */
+    BRK_PART_OFFLINE = 2, /* refuses appends; can be read if `log` is set */
     BRK_PART_CLOSED = 3   /* by a deletion, a reassignment or a shutdown */
 };
 
@@ -190,12 +180,11 @@ struct brk_partition {
     pthread_mutex_t mu;
     struct sti_strand strand;
     int state;           /* enum brk_part_state */
-    uint32_t reads;      /* users of `store` outside the strand */
     bool leaving;        /* the replica was reassigned and is being removed. @locks table shard */
     _Atomic bool create; /* the log may not exist yet, and is created when it is opened */
-    struct sti_binding storage;          /* strand writes; see brk_storage_of */
-    struct brk_disk *_Atomic disk;       /* free space; NULL if the storage instance is unknown */
-    struct sti_storage_partition *store; /* NULL unless the log can be read. Strand writes */
+    struct sti_binding storage;    /* where the log was last found. Strand writes */
+    struct brk_disk *_Atomic disk; /* free space; NULL if the storage instance is unknown */
+    struct brk_log *log;           /* NULL unless the log can be read. Strand writes */
     struct sti_replication_partition *repl; /* strand writes */
     struct brk_counts counts;
     struct brk_remote *remote; /* NULL if the topic was never tiered: see remote.h */
@@ -236,13 +225,11 @@ struct brk_partition {
     struct {                          /* append.c */
         struct brk_batch_queue queue; /* batches that wait for the strand */
         struct sti_task task, inline_task;
-        struct sti_task *held; /* tasks that wait for the end of the active append */
-        uint32_t holds;        /* brk_log_hold: no append starts while this is above 0 */
-        bool posted;           /* `task` is posted */
-        bool active;           /* an append is in progress */
-        bool is_inline;        /* the active append runs on the thread of its request */
-        bool deferred;         /* the active append was passed on to the strand */
-        bool wake_pending;     /* wake the fetches when the inline append ends */
+        bool posted;       /* `task` is posted */
+        bool active;       /* an append is in progress */
+        bool is_inline;    /* the active append runs on the thread of its request */
+        bool deferred;     /* the active append was passed on to the strand */
+        bool wake_pending; /* wake the fetches when the inline append ends */
         /* The fields from here on belong to the active append, and need no lock. */
         bool assigned; /* the batches of a deferred append already have their offsets */
         uint32_t count;
@@ -296,15 +283,15 @@ struct brk_partition {
         /* Changes when `index` may lose an aborted transaction of batches that were read before. It is
          * odd while compaction replaces segments. */
         _Atomic uint32_t version;
-        struct list parked;   /* each brk_parked that has batches */
-        struct sti_task task; /* loads the state, and asks coordinators */
+        bool becomes_volatile; /* see brk_verification_set_volatile */
+        struct list parked;    /* each brk_parked that has batches */
+        struct sti_task task;  /* loads the state, and asks coordinators */
         bool posted;
         struct brk_timeout timeout; /* posts `task`; holds a reference while due_us is not 0 */
         uint64_t due_us;
-        int64_t evicted_end;   /* `task` asks about the transactions that began below it */
-        uint32_t descriptions; /* descriptions of the producers that hold the log */
-        struct list entries;   /* for the active append, or with the log held */
-        void *entries_by_id;   /* the same entries, in a tree of tsearch */
+        int64_t evicted_end; /* `task` asks about the transactions that began below it */
+        struct list entries; /* for the active append, or with the log held */
+        void *entries_by_id; /* the same entries, in a tree of tsearch */
         uint32_t entry_count;
         uint64_t retry_us; /* `task` loads nothing before this time. @thread strand */
     } transactions;
@@ -349,13 +336,7 @@ struct brk_partition {
         bool repairing;         /* repair.c is repairing the log */
     } health;
 
-    struct {                  /* stall.c. The counters count consecutive checks. */
-        uint8_t append, sync; /* an append has not ended, or a sync has not advanced */
-        uint8_t alone;        /* this leader needs its followers, and none has fetched */
-        int64_t synced_end;   /* at the last check */
-        uint32_t disk_syncs;  /* disk->syncs at the last check */
-        uint64_t processes; /* a sum of the replicas' incarnations when the ISR became too small */
-    } stall;
+    bool progressed, follower_read; /* since the last brk_partition_activity */
 
     struct { /* open_queue.c. @locks open_queue.mu */
         struct list_node node;
@@ -366,15 +347,14 @@ struct brk_partition {
     } open;
 
     struct {
-        struct sti_storage_partition *store; /* the log while it is being closed. Strand writes */
+        struct brk_log *log; /* the log while it is being closed. Strand writes */
         struct sti_task task, fail_task;
-        bool requested;
-        bool remove;          /* delete the log after the close */
-        bool moved;           /* the log is deleted because the replica was reassigned */
-        bool waits_for_reads; /* the last read posts `task` again */
+        bool remove; /* delete the log after the close */
+        bool moved;  /* the log is deleted because the replica was reassigned */
     } close;
 
-    struct brk_move move;
+    struct brk_holds holds;
+    uint64_t extensions[]; /* see brk_partitions_extend */
 };
 
 /* The role and the offsets of a partition at one moment. See the fields of struct brk_partition. */
@@ -383,8 +363,8 @@ struct brk_partition_snapshot {
     int offline_code; /* STI_OK unless the state is BRK_PART_OFFLINE */
     bool readable;    /* the log is open for reads */
     bool poisoned, closing, leads, high_known;
-    bool unchecked;             /* see compaction.unchecked */
-    bool moving;                /* see move.active */
+    bool unchecked; /* see compaction.unchecked */
+    bool electable;
     struct sti_binding storage; /* all zero until the open has found the log */
     int32_t leader, leader_epoch, partition_epoch, min_insync;
     int32_t last_epoch; /* the leader epoch of the last batch */
@@ -394,6 +374,20 @@ struct brk_partition_snapshot {
     int64_t log_start, local_start, high_watermark, written_end; /* see brk_log_start */
     int64_t unreadable;                                          /* see health.unreadable */
     struct brk_compacted compacted;
+};
+
+/* What a partition waits for at one moment, for the checks of broker/recovery. */
+struct brk_activity {
+    bool progressed,
+        follower_read; /* since the last call: work on the disk has ended; a follower has read */
+    bool online, replicated;
+    bool appends_wait, held_by_move, acks_wait, settings_wait;
+    bool strand_waits;    /* for a thread */
+    bool needs_sync;      /* acknowledgements need a sync, and the log has records without one */
+    bool needs_followers; /* this leader has too small an ISR to acknowledge records */
+    int32_t partition_epoch;
+    uint32_t disk_syncs; /* counts the syncs of all logs of its disk */
+    int64_t synced_end;
 };
 
 /* The progress of deleting the files of a topic. */
@@ -442,9 +436,14 @@ void brk_partitions_fini(struct broker *broker);
 /* Start or stop a periodic task. A stop waits for the current run. */
 void brk_retention_start(struct broker *broker);
 void brk_retention_stop(struct broker *broker);
-void brk_comparison_start(struct broker *broker);
-void brk_comparison_stop(struct broker *broker);
-void brk_reopen_stop(struct broker *broker);
+/* Give every partition `size` zeroed bytes that belong to a later folder. Call it in the `init` of
+ * that folder. @return the key for brk_partition_extension */
+size_t brk_partitions_extend(struct broker *broker, size_t size);
+
+static inline void *brk_partition_extension(struct brk_partition *part, size_t key)
+{
+    return &part->extensions[key];
+}
 
 /* ---- the table of topics --------------------------------------------------------------------- */
 
@@ -473,6 +472,10 @@ struct brk_table_shard *brk_shard_of(struct broker *broker, const char *name);
 /* List all topics, sorted by name, each with a reference. The caller frees *out, which may be NULL.
  * If memory runs out, the list is incomplete. @return the number of topics */
 int64_t brk_table_all(struct broker *broker, struct brk_topic ***out);
+/* Call `visit` for every local partition, in the order of topic names. It runs with the table shard
+ * locked for reading, so it must not block. */
+void brk_table_visit(struct broker *broker, void (*visit)(struct brk_partition *part, void *arg),
+                     void *arg);
 
 /* ---- the life of a partition ----------------------------------------------------------------- */
 
@@ -492,12 +495,14 @@ static inline bool brk_has_remote(const struct brk_partition *part)
 {
     return atomic_load(&part->offsets.remote_start) >= 0;
 }
+
 /* The log start offset for clients: that of the remote log if there is one. Any thread. */
 static inline int64_t brk_log_start(const struct brk_partition *part)
 {
     int64_t start = atomic_load(&part->offsets.remote_start);
     return start >= 0 ? start : atomic_load(&part->offsets.log_start);
 }
+
 /* Return the role and the offsets, read in one critical section. @locks takes part->mu */
 struct brk_partition_snapshot brk_partition_snapshot(struct brk_partition *part);
 /* Check that this node may serve clients as the leader.
@@ -511,22 +516,17 @@ int brk_role_check_serving(const struct brk_partition *part, int32_t known_epoch
  * @param out  receives a snapshot from the same critical section; may be NULL */
 int brk_partition_check_serving(struct brk_partition *part, int32_t known_epoch,
                                 struct brk_partition_snapshot *out, struct sti_err *err);
-/* True if the log is missing, or is corrupted and cannot be repaired in place. The whole replica
- * must then be copied again. @locks takes part->mu */
-bool brk_partition_is_unusable(struct brk_partition *part);
+/* Return the settings that the strand has applied. @locks takes part->mu */
+struct topic_config brk_partition_config(struct brk_partition *part);
+/* Return the activity, and begin its next period. @locks takes part->mu */
+struct brk_activity brk_partition_activity(struct brk_partition *part);
 
 /* ---- reading the log ------------------------------------------------------------------------- */
 
-/* Use the log outside the strand; it stays open until the read ends. brk_partition_read_begin
- * returns NULL if the log is not open, and no read has then begun. */
-struct sti_storage_partition *brk_partition_read_begin(struct brk_partition *part);
-void brk_partition_read_end(struct brk_partition *part);
-/* Read the header of the batch that contains `offset`. @return as storage's `headers` */
-int brk_read_header(struct brk_partition *part, struct sti_storage_partition *store, int64_t offset,
-                    struct sti_batch_header *out, struct sti_err *err);
-/* Let storage find the corruption in the segment of `offset`. The partition goes offline. Blocks. */
-void brk_corruption_report(struct brk_partition *part, struct sti_storage_partition *store,
-                           int64_t offset);
+/* Request records or their checksum from the leader that a snapshot names. The reference to the log
+ * keeps replication open. @return STI_E_UNAVAILABLE, or as `fetch_part` of the replication plugin */
+int brk_fetch_from_leader(struct brk_log *log, const struct brk_partition_snapshot *snapshot,
+                          struct sti_replica_part *op);
 
 /* ---- changing the log ------------------------------------------------------------------------ */
 
@@ -542,6 +542,7 @@ static inline uint64_t brk_replicable_bytes_max(const struct broker *broker)
                ? replication->batch_bytes_max(binding->self)
                : UINT64_MAX;
 }
+
 /* Append a list of validated batches in order. On success, `done` of each batch runs once, possibly
  * before this function returns.
  * @return STI_OK, STI_E_NOT_ENOUGH_REPLICAS, an error of brk_role_check_serving or (for replicated
@@ -552,11 +553,6 @@ int brk_log_append(struct brk_partition *part, struct brk_batch *batches, enum b
  * completes after the write, without waiting for acknowledgements.
  * @return true if the batch was removed; false if `done` has run or will run */
 bool brk_batch_cancel(struct brk_partition *part, struct brk_batch *batch);
-/* Run a task on the strand while no append is active. No append starts until brk_log_release.
- * @return false if the partition is closing; the task then does not run */
-bool brk_log_try_hold(struct brk_partition *part, struct sti_task *task);
-/* End a hold, so that appends can start again. */
-void brk_log_release(struct brk_partition *part);
 /* Delete the oldest records. Takes over a reference to `part`. `done` runs once, possibly before
  * this function returns, with STI_OK, STI_E_NOT_LEADER, STI_E_PRECONDITION (a compacted topic),
  * STI_E_OFFSET_OUT_OF_RANGE, STI_E_UNAVAILABLE, the offline reason, a storage error, or
@@ -567,6 +563,8 @@ void brk_records_delete(struct brk_partition *part, struct brk_deletion *deletio
 void brk_retention_post(struct brk_partition *part);
 /* Run retention now for the partitions on a disk, or for all if `disk` is NULL. @locks none */
 void brk_retention_check_now(struct broker *broker, const struct brk_disk *disk);
+/* Let retention delete what lies below the log start offset of the leader. @locks none */
+void brk_retention_follow(struct brk_partition *part, int64_t leader_start);
 
 /* ---- transactions ---------------------------------------------------------------------------- */
 
@@ -576,13 +574,6 @@ static inline bool brk_has_transactions(const struct broker *broker)
     return atomic_load_explicit(&broker->partitions->has_transactions, memory_order_relaxed);
 }
 
-/* ---- compaction ------------------------------------------------------------------------------ */
-
-/* End the check of a follower's log (compaction.unchecked). The log is deleted if it ends before
- * the leader's `purged_end`. After a failure, the log stays unchecked.
- * @thread strand, with the log held */
-void brk_replica_check_purged(struct brk_partition *part, int64_t purged_end);
-
 /* ---- the wall clock for all code that deletes by time ---------------------------------------- */
 
 /* Read the wall clock. Returns false if it must not decide a deletion, because it has jumped
@@ -590,5 +581,36 @@ void brk_replica_check_purged(struct brk_partition *part, int64_t purged_end);
 bool brk_clock_read(struct broker *broker, int64_t *now_ms);
 /* Return the wall clock for a time from which an expiry counts, without a recent jump back. */
 int64_t brk_clock_stamp(struct broker *broker);
+
+/* ---- the plugins ----------------------------------------------------------------------------- */
+
+/* Look up a storage instance. @return STI_OK, or an error of the host's `bind` */
+static inline int brk_storage_bind(const struct broker *broker, const char *name,
+                                   struct sti_binding *out, struct sti_err *err)
+{
+    const struct sti_host *host = broker->host;
+    return host->bind(host->ctx, STI_STORAGE_ID, name, STI_STORAGE_MAJOR, 0, out, err);
+}
+
+/* True if the instance keeps its data when the node stops. */
+static inline bool brk_is_durable(const struct sti_binding *storage)
+{
+    return (storage->vtable->caps & STI_STORAGE_DURABLE) != 0;
+}
+
+/* Identify the partition to storage. */
+static inline struct sti_partition_id brk_partition_id(const struct brk_partition *part)
+{
+    struct sti_partition_id id = {
+        .struct_size = sizeof id, .partition = part->index, .topic = part->topic};
+    memcpy(id.topic_id, part->topic_id, sizeof id.topic_id);
+    return id;
+}
+
+/* Return the vtable of the replication plugin. */
+static inline const struct sti_replication *brk_replication(const struct broker *broker)
+{
+    return sti_replication_of(&broker->partitions->replication);
+}
 
 #endif /* STREAMIT_BROKER_PARTITION_PARTITION_H */

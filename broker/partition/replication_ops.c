@@ -15,10 +15,6 @@
 #include "lib/base/cursor.h"
 #include "lib/base/strand.h"
 
-#define RENEWED                                                                                    \
-    "the leader has deleted the records that this replica needs next: the replica starts with "    \
-    "an empty log"
-
 static int not_open(const struct brk_partition *part, struct sti_err *err)
 {
     return sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is not open", part->topic, part->index);
@@ -34,7 +30,7 @@ static bool may_wait(const struct sti_replica_read *op)
 static void read_done(struct sti_storage_read *read, int status, const struct sti_err *err)
 {
     struct sti_replica_read *op = read->user;
-    brk_partition_read_end(op->state);
+    brk_log_put(op->state);
     op->done(op, status, err);
 }
 
@@ -58,7 +54,7 @@ static int read_prepare(struct brk_partition *part, struct sti_replica_read *op)
     bool diverges = false;
     pthread_mutex_lock(&part->mu);
     int rc = brk_role_check_leader(part, op->leader_epoch, &err);
-    part->stall.alone = 0; /* a follower reaches this node */
+    part->follower_read = true;
     if (atomic_load(&part->broker->partitions->checks_without_read) != 0) {
         atomic_store(&part->broker->partitions->checks_without_read, 0);
     }
@@ -103,17 +99,17 @@ static int read_prepare(struct brk_partition *part, struct sti_replica_read *op)
 static int replica_read(void *ctx, struct sti_replica_read *op)
 {
     struct brk_partition *part = ctx;
-    struct sti_storage_partition *store = brk_partition_read_begin(part);
+    struct brk_log *log = brk_log_get(part);
     struct sti_err err;
-    if (store == NULL) {
+    if (log == NULL) {
         return STI_E_UNAVAILABLE;
     }
     int rc = read_prepare(part, op);
     if (rc == STI_E_WOULD_BLOCK && (op->read->flags & STI_READ_NO_WAIT) == 0 &&
-        (rc = brk_epochs_load(part, store, &err)) == STI_OK) {
+        (rc = brk_epochs_load(part, log, &err)) == STI_OK) {
         rc = read_prepare(part, op);
     }
-    op->state = part;
+    op->state = log;
     if (op->read->end_offset <= 0) {
         op->read->end_offset = INT64_MAX;
     }
@@ -128,10 +124,10 @@ static int replica_read(void *ctx, struct sti_replica_read *op)
         return STI_OK;
     }
     if (rc == STI_OK) {
-        rc = brk_storage_of(part, store)->read(store, op->read);
+        rc = log->vt->read(log->store, op->read);
     }
     if (rc != STI_OK) {
-        brk_partition_read_end(part);
+        brk_log_put(log);
     }
     return rc;
 }
@@ -153,7 +149,7 @@ static uint64_t batch_len(struct cursor c)
 static void set_free(struct brk_replicated_set *set)
 {
     /* The log is held at once, so that no append of a new leader comes first. */
-    if (set->raise_start != NULL && !brk_log_try_hold(set->part, set->raise_start)) {
+    if (set->raise_start != NULL && !brk_log_try_hold(set->part, set->raise_start, BRK_HOLD_TASK)) {
         free(set->raise_start);
         brk_partition_unref(set->part);
     }
@@ -302,7 +298,7 @@ static int replica_append(void *ctx, struct sti_replica_append *op)
 /* ---- truncation and reset -------------------------------------------------------------------- */
 
 /* A change of a follower's log that must not overlap an append. */
-struct log_change {
+struct held_task {
     struct sti_task task;            /* must be first */
     struct brk_partition *part;      /* holds a reference */
     struct sti_replica_truncate *op; /* for truncate_run */
@@ -313,19 +309,19 @@ struct log_change {
 
 /* Copy a change, and run it on the strand with the log held.
  * @return STI_OK, STI_E_NO_MEMORY, STI_E_UNAVAILABLE (the partition is closing) */
-static int log_change_post(const struct log_change *log_change)
+static int held_task_post(const struct held_task *held_task)
 {
-    struct log_change *job = malloc(sizeof *job);
-    if (job == NULL) {
+    struct held_task *held = malloc(sizeof *held);
+    if (held == NULL) {
         return STI_E_NO_MEMORY;
     }
-    *job = *log_change;
-    brk_partition_ref(log_change->part);
-    if (brk_log_try_hold(log_change->part, &job->task)) {
+    *held = *held_task;
+    brk_partition_ref(held_task->part);
+    if (brk_log_try_hold(held_task->part, &held->task, BRK_HOLD_TASK)) {
         return STI_OK;
     }
-    brk_partition_unref(log_change->part);
-    free(job);
+    brk_partition_unref(held_task->part);
+    free(held);
     return STI_E_UNAVAILABLE;
 }
 
@@ -339,13 +335,13 @@ static int find_truncation_offset(struct brk_partition *part, const struct sti_r
     int32_t epoch;
     pthread_mutex_lock(&part->mu);
     int rc = brk_role_check_follower(part, op->leader_epoch, err);
-    if (rc == STI_OK && part->store == NULL) {
+    if (rc == STI_OK && part->log == NULL) {
         rc = not_open(part, err);
     }
     bool known = brk_epochs_known(part, op->diverging_epoch);
     pthread_mutex_unlock(&part->mu);
     if (rc == STI_OK && !known) {
-        rc = brk_epochs_load(part, part->store, err);
+        rc = brk_epochs_load(part, part->log, err);
     }
     if (rc != STI_OK) {
         return rc;
@@ -367,17 +363,6 @@ static int find_truncation_offset(struct brk_partition *part, const struct sti_r
     return STI_OK;
 }
 
-/* Prepare a truncation below the high watermark. Compaction may have merged batches there, so *end
- * is rounded down to the start of a batch. @thread strand, with the log held */
-static int truncate_committed(struct brk_partition *part, int64_t *end, struct sti_err *err)
-{
-    STI_ASSERT_ON_STRAND(&part->strand);
-    struct sti_batch_header header = {.base_offset = *end};
-    int rc = brk_read_header(part, part->store, *end, &header, err);
-    *end = MIN(header.base_offset, *end);
-    return rc == STI_OK || rc == STI_E_DATA_LOSS ? brk_committed_change(part, *end, err) : rc;
-}
-
 /* True if a truncation at `end` keeps no record that both logs still have. `end` may then lie
  * inside a batch or below this log, and the records before it may differ from the leader's. */
 static bool keeps_nothing(const struct brk_partition *part, const struct sti_replica_truncate *op,
@@ -391,149 +376,85 @@ static bool keeps_nothing(const struct brk_partition *part, const struct sti_rep
 
 static void truncate_run(struct sti_task *task)
 {
-    struct log_change *job = STI_CONTAINER_OF(task, struct log_change, task);
-    struct sti_replica_truncate *op = job->op;
-    struct brk_partition *part = job->part;
+    struct held_task *held = STI_CONTAINER_OF(task, struct held_task, task);
+    struct sti_replica_truncate *op = held->op;
+    struct brk_partition *part = held->part;
     struct sti_err err;
-    int64_t end;
-    free(job);
-    int rc = find_truncation_offset(part, op, &end, &err);
+    struct brk_log_change change = {.reason = BRK_CHANGE_LEADER};
+    free(held);
+    int rc = find_truncation_offset(part, op, &change.valid_end, &err);
     if (rc == STI_OK) {
-        brk_discarded_report(part, end);
+        bool restarts = keeps_nothing(part, op, change.valid_end);
+        change.kind = restarts ? BRK_RESET : BRK_TRUNCATE;
+        change.offset =
+            restarts ? brk_remote_restart_offset(part, op->log_start) : change.valid_end;
+        rc = brk_log_change(part, &change, &err);
     }
-    bool restarts = rc == STI_OK && keeps_nothing(part, op, end);
-    if (restarts) {
-        rc = brk_log_reset(part, brk_remote_restart_offset(part, op->log_start), RENEWED, &err);
-    } else if (rc == STI_OK && brk_is_committed(part, end)) {
-        rc = truncate_committed(part, &end, &err);
-    }
-    if (rc == STI_OK && !restarts) {
-        rc = sti_storage_of(&part->storage)->truncate(part->store, end, &err);
-    }
-    if (rc == STI_OK) {
-        brk_offsets_reload(part);
-    }
-    brk_log_release(part);
+    brk_log_release(part, BRK_HOLD_TASK);
     op->done(op, rc, rc == STI_OK ? NULL : &err);
     brk_partition_unref(part);
 }
 
 static int replica_truncate(void *ctx, struct sti_replica_truncate *op)
 {
-    return log_change_post(&(struct log_change){.task.run = truncate_run, .part = ctx, .op = op});
+    return held_task_post(&(struct held_task){.task.run = truncate_run, .part = ctx, .op = op});
 }
 
 /* Start an empty log at the leader's log start offset, because the leader has deleted the records
  * that this follower needs next. */
 static void reset_run(struct sti_task *task)
 {
-    struct log_change *job = STI_CONTAINER_OF(task, struct log_change, task);
-    struct brk_partition *part = job->part;
+    struct held_task *held = STI_CONTAINER_OF(task, struct held_task, task);
+    struct brk_partition *part = held->part;
     struct sti_err err;
     pthread_mutex_lock(&part->mu);
-    int64_t start = job->start, end = atomic_load(&part->offsets.written_end);
-    bool needed = job->generation == part->offsets.generation && !part->leads && start > end &&
-                  !brk_has_remote(part) && part->store != NULL && !part->health.poisoned;
+    int64_t start = held->start, end = atomic_load(&part->offsets.written_end);
+    bool needed = held->generation == part->offsets.generation && !part->leads && start > end &&
+                  !brk_has_remote(part) && brk_can_change(part);
     pthread_mutex_unlock(&part->mu);
-    free(job);
-    int rc = needed ? brk_log_reset(part, start, RENEWED, &err) : STI_OK;
+    free(held);
+    const struct brk_log_change change = {
+        .kind = BRK_RESET, .reason = BRK_CHANGE_LEADER, .offset = start, .valid_end = end};
+    int rc = needed ? brk_log_change(part, &change, &err) : STI_OK;
     if (rc != STI_OK) { /* the leader's next response causes a retry */
         sti_log(part->broker->host, STI_LOG_ERROR, "log_not_renewed", err.msg,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
-    } else if (needed) {
-        brk_offsets_reload(part);
     }
-    brk_log_release(part);
+    brk_log_release(part, BRK_HOLD_TASK);
     if (rc == STI_OK && !needed) { /* an append may have reached the leader's start meanwhile */
         brk_retention_post(part);
     }
     brk_partition_unref(part);
 }
 
-/* Delete the log, so that it is copied again. @thread strand, with the log held */
-static int stale_log_reset(struct brk_partition *part, int64_t purged_end, struct sti_err *err)
-{
-    int rc = sti_storage_of(&part->storage)->reset(part->store, 0, err);
-    if (rc == STI_OK) {
-        brk_offsets_reload(part);
-        sti_log(part->broker->host, STI_LOG_WARN, "stale_log_renewed",
-                "this replica is older than the removal of tombstones and may have deleted keys: "
-                "it starts with an empty log, and copies the leader's",
-                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
-                STI_F_INT("log_end", part->compaction.opened_end),
-                STI_F_INT("purged_end", purged_end));
-    }
-    return rc;
-}
-
-void brk_replica_check_purged(struct brk_partition *part, int64_t purged_end)
-{
-    STI_ASSERT_ON_STRAND(&part->strand);
-    struct sti_err err;
-    pthread_mutex_lock(&part->mu);
-    bool usable =
-        part->compaction.unchecked && part->state == BRK_PART_ONLINE && part->store != NULL;
-    bool behind =
-        purged_end > MAX(part->compaction.opened_end, part->compaction.progress.purged_end);
-    bool stale = behind && part->compaction.opened_end > 0;
-    if (usable && stale && part->electable) { /* the cluster must first stop relying on this log */
-        part->health.records_lost = true;
-        brk_failure_report(part);
-        usable = false;
-    }
-    pthread_mutex_unlock(&part->mu);
-    if (!usable) {
-        return;
-    }
-    int rc = stale    ? brk_committed_change(part, 0, &err)
-             : behind ? brk_compacted_truncate(part, INT64_MAX, &err)
-                      : STI_OK;
-    if (rc == STI_OK && stale) {
-        rc = stale_log_reset(part, purged_end, &err);
-    }
-    if (rc == STI_OK && behind) { /* the copy lacks the same tombstones as the leader's log */
-        struct brk_compacted progress = brk_partition_snapshot(part).compacted;
-        progress.purged_end = purged_end;
-        rc = brk_compacted_save(part, &progress, &err);
-    }
-    if (rc != STI_OK) {
-        sti_log(part->broker->host, STI_LOG_ERROR, "log_not_renewed", err.msg,
-                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
-        return;
-    }
-    pthread_mutex_lock(&part->mu);
-    part->compaction.unchecked = false;
-    pthread_mutex_unlock(&part->mu);
-    brk_replication_notify(part);
-}
-
 /* Move the start forward again after lower_start_run. If the first batch was not appended, the log
  * is still empty and ends below the published offsets, so it is restarted at these. */
 static void raise_start_run(struct sti_task *task)
 {
-    struct log_change *job = STI_CONTAINER_OF(task, struct log_change, task);
-    struct brk_partition *part = job->part;
+    struct held_task *held = STI_CONTAINER_OF(task, struct held_task, task);
+    struct brk_partition *part = held->part;
     int64_t end = atomic_load(&part->offsets.written_end);
     struct sti_err err;
-    free(job);
-    if (part->store != NULL && part->append.next_offset < end) {
+    free(held);
+    if (part->log != NULL && part->append.next_offset < end) {
         /* If this fails too, the lower offsets are published, as after a restart of the node. */
-        (void)sti_storage_of(&part->storage)->reset(part->store, end, &err);
-        brk_offsets_reload(part);
+        const struct brk_log_change change = {
+            .kind = BRK_RESET, .reason = BRK_CHANGE_RAISE_START, .offset = end};
+        (void)brk_log_change(part, &change, &err);
     }
-    brk_log_release(part);
+    brk_log_release(part, BRK_HOLD_TASK);
     brk_retention_post(part);
     brk_partition_unref(part);
 }
 
 /* Restart the empty log at the base offset of the first batch, and append the batches. The lower
- * start is hidden from the replication plugin, which would otherwise fetch deleted records. The job
+ * start is hidden from the replication plugin, which would otherwise fetch deleted records. The task
  * and its reference then pass to the set, for raise_start_run. */
 static void lower_start_run(struct sti_task *task)
 {
-    struct log_change *job = STI_CONTAINER_OF(task, struct log_change, task);
-    struct brk_partition *part = job->part;
-    struct brk_replicated_set *set = job->set;
+    struct held_task *held = STI_CONTAINER_OF(task, struct held_task, task);
+    struct brk_partition *part = held->part;
+    struct brk_replicated_set *set = held->set;
     struct brk_batch *first = &set->rows[0].batch;
     struct sti_replica_append *op = set->op;
     struct sti_err err;
@@ -542,23 +463,18 @@ static void lower_start_run(struct sti_task *task)
     task->run = raise_start_run;
     set->raise_start = task;
     pthread_mutex_lock(&part->mu);
-    bool needed = !part->leads && part->store != NULL && !part->health.poisoned &&
-                  log_starts_within(part, first);
+    bool needed = !part->leads && brk_can_change(part) && log_starts_within(part, first);
     pthread_mutex_unlock(&part->mu);
     if (needed) {
-        const struct sti_storage *vt = sti_storage_of(&part->storage);
-        struct sti_storage_state state = {.struct_size = sizeof state};
-        rc = vt->reset(part->store, first->entry.base_offset, &err);
-        vt->state(part->store, &state);
-        pthread_mutex_lock(&part->mu);
-        part->append.next_offset = state.written_end;
-        pthread_mutex_unlock(&part->mu);
-        brk_producers_opened(part, &state);
+        const struct brk_log_change change = {.kind = BRK_RESET,
+                                              .reason = BRK_CHANGE_LOWER_START,
+                                              .offset = first->entry.base_offset};
+        rc = brk_log_change(part, &change, &err);
     }
     if (rc == STI_OK) {
         rc = brk_log_append(part, first, BRK_APPEND_REPLICATED, &err);
     }
-    brk_log_release(part);
+    brk_log_release(part, BRK_HOLD_TASK);
     if (rc != STI_OK) {
         set_free(set);
         op->done(op, rc, &err);
@@ -568,8 +484,8 @@ static void lower_start_run(struct sti_task *task)
 
 static int lower_start(struct brk_partition *part, struct brk_replicated_set *set)
 {
-    return log_change_post(
-        &(struct log_change){.task.run = lower_start_run, .part = part, .set = set});
+    return held_task_post(
+        &(struct held_task){.task.run = lower_start_run, .part = part, .set = set});
 }
 
 /* ---- the interface --------------------------------------------------------------------------- */
@@ -591,7 +507,7 @@ static void set_log_start(void *ctx, uint32_t generation, int64_t offset)
         part->broker->partitions->callbacks->remote_changed(part, false);
     } else if (behind) {
         /* If memory has run out, the leader's next response causes a retry. */
-        (void)log_change_post(&(struct log_change){
+        (void)held_task_post(&(struct held_task){
             .task.run = reset_run, .part = part, .start = offset, .generation = generation});
     } else if (trims) {
         brk_retention_post(part);
@@ -631,4 +547,14 @@ int brk_replication_open(struct brk_partition *part, struct sti_err *err)
         brk_replication_notify(part); /* a sync may have completed during the open */
     }
     return rc;
+}
+
+int brk_fetch_from_leader(struct brk_log *log, const struct brk_partition_snapshot *snapshot,
+                          struct sti_replica_part *op)
+{
+    const struct brk_partition *part = log->part;
+    return part->repl == NULL
+               ? STI_E_UNAVAILABLE
+               : brk_replication(part->broker)
+                     ->fetch_part(part->repl, snapshot->leader, snapshot->leader_epoch, op);
 }

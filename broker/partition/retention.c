@@ -27,14 +27,14 @@ enum { STEP_SEGMENTS = 32, STEP_BYTES = 256 << 20 };
  * @param state  must be read before this call, so that it excludes a concurrent append
  * @param keep_ms, keep_bytes  -1: no limit
  * @thread strand */
-static bool oldest_is_expired(struct brk_partition *part, struct sti_storage_partition *store,
+static bool oldest_is_expired(struct brk_partition *part, struct brk_log *log,
                               const struct sti_storage_state *state, int64_t keep_ms,
                               int64_t keep_bytes, int64_t *end)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     int64_t newest_ms, now_ms;
     uint64_t bytes;
-    int rc = sti_storage_of(&part->storage)->segment(store, 0, end, &bytes, &newest_ms);
+    int rc = log->vt->segment(log->store, 0, end, &bytes, &newest_ms);
     bool is_active = rc != STI_OK; /* the log has only one segment */
     if (is_active) {
         *end = state->written_end;
@@ -52,12 +52,11 @@ static bool oldest_is_expired(struct brk_partition *part, struct sti_storage_par
 }
 
 /* Move the log start offset forward to `start`. @thread strand */
-static int move_start(struct brk_partition *part, struct sti_storage_partition *store,
-                      int64_t start, struct sti_err *err)
+static int move_start(struct brk_partition *part, struct brk_log *log, int64_t start,
+                      struct sti_err *err)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
-    struct sti_storage_state state = {.struct_size = sizeof state};
-    int rc = sti_storage_of(&part->storage)->trim(store, start, err);
+    int rc = log->vt->trim(log->store, start, err);
     if (rc == STI_E_DISK_FULL && part->disk != NULL) {
         atomic_store(&part->disk->trim_failed, true); /* retention tries again soon */
     }
@@ -65,8 +64,7 @@ static int move_start(struct brk_partition *part, struct sti_storage_partition *
         pthread_mutex_lock(&part->mu);
         brk_activity_progress(part); /* appends may wait behind many trims */
         pthread_mutex_unlock(&part->mu);
-        sti_storage_of(&part->storage)->state(store, &state);
-        atomic_store(&part->offsets.log_start, state.log_start);
+        atomic_store(&part->offsets.log_start, brk_log_state(log).log_start);
         brk_replication_notify(part); /* followers of an idle partition need the new start too */
         brk_wake_fetches(part, BRK_WAKE_RECORDS); /* and so do watches */
     }
@@ -75,37 +73,36 @@ static int move_start(struct brk_partition *part, struct sti_storage_partition *
 
 /* Return the next log start offset on the way to `start`, or -1 if it stays. It moves by one
  * segment at a time. */
-static int64_t step_towards(struct brk_partition *part, struct sti_storage_partition *store,
+static int64_t step_towards(struct brk_partition *part, struct brk_log *log,
                             const struct sti_storage_state *state, int64_t start)
 {
     int64_t high = atomic_load(&part->offsets.high_watermark), newest_ms, end;
     uint64_t bytes;
     start = MIN(start, high);
     start = MIN(start, state->written_end); /* the log may be restarting below the watermark */
-    int rc = sti_storage_of(&part->storage)->segment(store, 0, &end, &bytes, &newest_ms);
+    int rc = log->vt->segment(log->store, 0, &end, &bytes, &newest_ms);
     return start <= state->log_start ? -1 : rc == STI_OK ? MIN(end, start) : start;
 }
 
 /* Return the end of the last segment of the first corrupted range, or -1 if none is known. */
-static int64_t damage_end(struct brk_partition *part, struct sti_storage_partition *store,
-                          const struct sti_storage_state *state)
+static int64_t damage_end(struct brk_log *log, const struct sti_storage_state *state)
 {
-    const struct sti_storage *vt = sti_storage_of(&part->storage);
+    const struct sti_storage *vt = log->vt;
     int64_t from, to, end, newest_ms;
     uint64_t bytes;
-    if (!STI_IFACE_HAS(vt, damage) || vt->damage(store, &from, &to) != STI_OK) {
+    if (!STI_IFACE_HAS(vt, damage) || vt->damage(log->store, &from, &to) != STI_OK) {
         return -1;
     }
-    return vt->segment(store, to - 1, &end, &bytes, &newest_ms) == STI_OK ? end
-                                                                          : state->written_end;
+    return vt->segment(log->store, to - 1, &end, &bytes, &newest_ms) == STI_OK ? end
+                                                                               : state->written_end;
 }
 
 /* Delete the corrupted part of a log, if it ends at or below `limit`. @thread strand */
-static void drop_damage(struct brk_partition *part, struct sti_storage_partition *store,
+static void drop_damage(struct brk_partition *part, struct brk_log *log,
                         const struct sti_storage_state *state, int64_t limit)
 {
-    int64_t end = damage_end(part, store, state);
-    if (end > state->log_start && end <= limit && move_start(part, store, end, NULL) == STI_OK) {
+    int64_t end = damage_end(log, state);
+    if (end > state->log_start && end <= limit && move_start(part, log, end, NULL) == STI_OK) {
         sti_log(part->broker->host, STI_LOG_WARN, "damage_trimmed",
                 "deleted corrupted segments, whose records the object store has",
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
@@ -120,90 +117,104 @@ static void drop_damage(struct brk_partition *part, struct sti_storage_partition
 
 /* Return the next local start offset of a replica that may delete the records below `limit`, or -1
  * if it stays. @thread strand */
-static int64_t tiered_start(struct brk_partition *part, struct sti_storage_partition *store,
+static int64_t tiered_start(struct brk_partition *part, struct brk_log *log,
                             const struct sti_storage_state *state, int64_t limit)
 {
     const struct topic_config *values = &part->config.values;
-    int64_t end = step_towards(part, store, state, MIN(brk_log_start(part), limit));
+    int64_t end = step_towards(part, log, state, MIN(brk_log_start(part), limit));
     int64_t bytes = brk_disk_is_tight(part->disk)         ? 0
                     : values->local_retention_bytes == -2 ? values->retention_bytes
                                                           : values->local_retention_bytes;
     if (end >= 0) {
         return end;
     }
-    bool expired =
-        oldest_is_expired(part, store, state, topic_config_local_ms(values), bytes, &end);
+    bool expired = oldest_is_expired(part, log, state, topic_config_local_ms(values), bytes, &end);
     return expired && end <= MIN(limit, atomic_load(&part->offsets.high_watermark)) ? end : -1;
 }
 
 /* Apply retention to the records of a leader whose uploads are stopped. The log start is in the
  * cluster state, so this is a deletion like that of a client. @thread strand */
-static void expire_without_upload(struct brk_partition *part, struct sti_storage_partition *store,
+static void expire_without_upload(struct brk_partition *part, struct brk_log *log,
                                   const struct sti_storage_state *state)
 {
     const struct topic_config *values = &part->config.values;
     struct sti_err err;
     int64_t end;
     pthread_mutex_lock(&part->mu);
-    bool stopped = part->remote->stopped;
+    bool stopped = part->leads && part->remote->enabled && part->remote->stopped;
     /* By time, the uploaded records must expire first. */
     int64_t keep_ms = part->remote->row.bytes == 0 ? values->retention_ms : -1;
     pthread_mutex_unlock(&part->mu);
-    if (stopped && oldest_is_expired(part, store, state, keep_ms, values->retention_bytes, &end) &&
+    if (stopped && oldest_is_expired(part, log, state, keep_ms, values->retention_bytes, &end) &&
         end <= brk_deletable_end(part)) {
         (void)brk_goal_set(part, BRK_GOAL_DELETE, &end, &err);
     }
 }
 
+/* The offset below which a replica may delete its local records, or -1; and what sets it. */
+struct trim_limit {
+    enum { BY_UPLOAD, BY_LEADER, BY_TRANSACTIONS } by;
+    int64_t offset;
+};
+
+/* @thread strand */
+static struct trim_limit trim_limit(struct brk_partition *part)
+{
+    struct trim_limit limit = {BY_TRANSACTIONS, -1};
+    pthread_mutex_lock(&part->mu);
+    const Streamit__Internal__RemoteState *base = brk_base(part);
+    if (brk_has_remote(part) || (part->leads && part->remote != NULL && part->remote->enabled)) {
+        limit.by = BY_UPLOAD;
+        limit.offset = base != NULL && base->end <= part->remote->row.end ? base->end : -1;
+    } else if (!part->leads) {
+        limit = (struct trim_limit){BY_LEADER, part->offsets.leader_start};
+    }
+    pthread_mutex_unlock(&part->mu);
+    if (limit.by == BY_TRANSACTIONS && topic_config_deletes(&part->config.values)) {
+        limit.offset = brk_deletable_end(part);
+    }
+    return limit;
+}
+
 /* Return the next log start offset, or -1 if it stays. @thread strand */
-static int64_t next_start(struct brk_partition *part, struct sti_storage_partition *store,
+static int64_t next_start(struct brk_partition *part, struct brk_log *log,
                           const struct sti_storage_state *state)
 {
     const struct topic_config *values = &part->config.values;
-    pthread_mutex_lock(&part->mu);
-    const Streamit__Internal__RemoteState *base = brk_base(part);
-    int64_t leader_start = part->offsets.leader_start, end;
-    int64_t limit = base != NULL && base->end <= part->remote->row.end ? base->end : -1;
-    bool has_remote = brk_has_remote(part), tiered = part->remote != NULL && part->remote->enabled;
-    bool damaged = brk_is_damaged(part);
-    pthread_mutex_unlock(&part->mu);
-    if (tiered && part->leads) {
-        expire_without_upload(part, store, state);
+    struct trim_limit limit = trim_limit(part);
+    int64_t end;
+    if (limit.by == BY_LEADER) {
+        return step_towards(part, log, state, limit.offset);
     }
-    if (has_remote && damaged) {
-        drop_damage(part, store, state, limit);
+    if (limit.by == BY_UPLOAD) {
+        expire_without_upload(part, log, state);
+        if (brk_partition_snapshot(part).offline_code == STI_E_DATA_LOSS) {
+            drop_damage(part, log, state, limit.offset);
+        }
+        return tiered_start(part, log, state, limit.offset);
     }
-    if (has_remote) {
-        return tiered_start(part, store, state, limit);
-    }
-    if (!part->leads) {
-        return step_towards(part, store, state, leader_start);
-    }
-    bool expired =
-        !tiered && topic_config_deletes(values) &&
-        oldest_is_expired(part, store, state, values->retention_ms, values->retention_bytes, &end);
-    return expired && end <= brk_deletable_end(part) ? end : -1;
+    bool expired = limit.offset >= 0 && oldest_is_expired(part, log, state, values->retention_ms,
+                                                          values->retention_bytes, &end);
+    return expired && end <= limit.offset ? end : -1;
 }
 
 /* Delete the oldest segment if it has expired. Returns true if it was deleted. @thread strand */
-static bool drop_oldest(struct brk_partition *part, struct sti_storage_partition *store)
+static bool drop_oldest(struct brk_partition *part, struct brk_log *log)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     const struct sti_host *host = part->broker->host;
-    const struct sti_storage *vt = sti_storage_of(&part->storage);
-    struct sti_storage_state before = {.struct_size = sizeof before}, after = before;
     struct sti_err err;
-    vt->state(store, &before);
-    int64_t start = next_start(part, store, &before);
+    struct sti_storage_state before = brk_log_state(log);
+    int64_t start = next_start(part, log, &before);
     if (start < 0) {
         return false;
     }
-    if (move_start(part, store, start, &err) != STI_OK) {
+    if (move_start(part, log, start, &err) != STI_OK) {
         sti_log(host, STI_LOG_ERROR, "retention_failed", err.msg, STI_F_STR("topic", part->topic),
                 STI_F_INT("partition", part->index));
         return false;
     }
-    vt->state(store, &after);
+    struct sti_storage_state after = brk_log_state(log);
     if (after.bytes >= before.bytes) {
         /* Storage has freed nothing yet. The next check retries, but a follower must not wait. */
         return !part->leads && after.log_start > before.log_start;
@@ -217,14 +228,14 @@ static bool drop_oldest(struct brk_partition *part, struct sti_storage_partition
 
 /* Close the active segment if it is too old, in a compacted log or in a tiered one on a low disk.
  * @thread strand */
-static void roll_if_idle(struct brk_partition *part, struct sti_storage_partition *store)
+static void roll_if_idle(struct brk_partition *part, struct brk_log *log)
 {
-    const struct sti_storage *vt = sti_storage_of(&part->storage);
+    const struct sti_storage *vt = log->vt;
     struct sti_err err;
     const struct topic_config *values = &part->config.values;
     bool rolls =
         topic_config_compacts(values) || (values->tiered != 0 && brk_disk_is_tight(part->disk));
-    if (rolls && STI_IFACE_HAS(vt, roll) && vt->roll(store, &err) != STI_OK) {
+    if (rolls && STI_IFACE_HAS(vt, roll) && vt->roll(log->store, &err) != STI_OK) {
         sti_log(part->broker->host, STI_LOG_ERROR, "retention_failed", err.msg,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
     }
@@ -236,7 +247,7 @@ static void retention_run(struct sti_task *task)
     struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, retention.task);
     pthread_mutex_lock(&part->mu);
     part->retention.posted = false;
-    struct sti_storage_partition *store = part->health.poisoned ? NULL : part->store;
+    struct brk_log *log = brk_can_change(part) ? part->log : NULL;
     bool appending = part->append.active;
     bool remote_changed = part->remote != NULL && part->remote->unannounced;
     if (remote_changed) {
@@ -250,18 +261,18 @@ static void retention_run(struct sti_task *task)
     if (!appending) { /* no append can start while this task runs */
         brk_producers_expire(part);
     }
-    if (store != NULL) {
-        brk_epochs_save(part, store);
+    if (log != NULL) {
+        brk_epochs_save(part, log);
         brk_base_save(part);
     }
     struct sti_storage_settings settings;
-    if (store != NULL && brk_storage_settings(part, &settings)) {
-        (void)sti_storage_of(&part->storage)->configure(store, &settings, NULL);
+    if (log != NULL && brk_storage_settings(part, &settings)) {
+        (void)log->vt->configure(log->store, &settings, NULL);
     }
-    if (store != NULL && !appending) {
-        roll_if_idle(part, store);
+    if (log != NULL && !appending) {
+        roll_if_idle(part, log);
     }
-    if (store != NULL && drop_oldest(part, store)) {
+    if (log != NULL && drop_oldest(part, log)) {
         brk_retention_post(part);
     }
     brk_activity_task_ended(part);
@@ -279,14 +290,15 @@ static bool start_is_replicated(struct brk_partition *part, int64_t start)
 }
 
 /* Return the log start offset after the next step of a deletion from `start` up to `before`. Appends
- * wait for a step, and stall.c would take a long one for a hung disk. */
+ * wait for a step, and recovery/hung_disk.c would take a long one for a hung disk. */
 static int64_t step_end(struct brk_partition *part, int64_t start, int64_t before)
 {
-    const struct sti_storage *vt = sti_storage_of(&part->storage);
+    const struct sti_storage *vt = part->log->vt;
     uint64_t sum = 0, bytes;
     int64_t end, newest_ms;
     for (int i = 0; i < STEP_SEGMENTS && sum < STEP_BYTES && start < before; i++) {
-        if (vt->segment(part->store, start, &end, &bytes, &newest_ms) != STI_OK || end <= start) {
+        if (vt->segment(part->log->store, start, &end, &bytes, &newest_ms) != STI_OK ||
+            end <= start) {
             return before;
         }
         start = end;
@@ -299,7 +311,7 @@ static int64_t step_end(struct brk_partition *part, int64_t start, int64_t befor
 static int check_open(const struct brk_partition *part, struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    if (part->store != NULL && !part->health.poisoned && !part->close.requested) {
+    if (brk_can_change(part)) {
         return STI_OK;
     }
     brk_partition_offline_reason(part, err);
@@ -351,7 +363,7 @@ static int records_delete(struct brk_partition *part, int64_t *offset, struct st
     int rc = STI_OK;
     if (before > start) {
         int64_t end = step_end(part, start, before);
-        rc = move_start(part, part->store, end, err);
+        rc = move_start(part, part->log, end, err);
         if (rc == STI_OK && end < before) {
             return STI_E_WOULD_BLOCK;
         }
@@ -421,7 +433,7 @@ void brk_retention_post(struct brk_partition *part)
 {
     pthread_mutex_lock(&part->mu);
     /* Retention also applies to a corrupted log that is offline. */
-    if (part->store != NULL && !part->retention.posted && !part->close.requested) {
+    if (brk_can_read(part) && !part->retention.posted) {
         part->retention.posted = true;
         part->retention.task.run = retention_run;
         /* Post under the lock, so that a later close runs after this task. */
@@ -468,4 +480,12 @@ void brk_retention_start(struct broker *broker)
 void brk_retention_stop(struct broker *broker)
 {
     brk_ticker_stop(&broker->partitions->retention);
+}
+
+void brk_retention_follow(struct brk_partition *part, int64_t leader_start)
+{
+    pthread_mutex_lock(&part->mu);
+    part->offsets.leader_start = MAX(leader_start, part->offsets.leader_start);
+    pthread_mutex_unlock(&part->mu);
+    brk_retention_post(part);
 }

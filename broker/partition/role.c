@@ -96,7 +96,7 @@ void brk_role_run(struct sti_task *task)
     STI_ASSERT_ON_STRAND(&part->strand);
     struct brk_batch *queued = NULL, *written = NULL;
     pthread_mutex_lock(&part->mu);
-    STI_ASSERT(part->append.holds > 0 && !part->append.active);
+    STI_ASSERT(brk_is_held(&part->holds) && !part->append.active);
     brk_remote_before_leading(part);
     struct brk_role *old = part->role;
     bool was_leader = part->leads;
@@ -138,7 +138,7 @@ void brk_role_run(struct sti_task *task)
         brk_verification_post(part);
     }
     pthread_mutex_unlock(&part->mu);
-    brk_log_release(part);
+    brk_log_release(part, BRK_HOLD_TASK);
     part->broker->partitions->callbacks->role_changed(part);
 }
 
@@ -149,8 +149,8 @@ void brk_partition_update_role(struct brk_partition *part, struct brk_role *role
     }
     pthread_mutex_lock(&part->mu);
     const struct brk_role *latest = part->next_role != NULL ? part->next_role : part->role;
-    bool is_newer = !part->close.requested && (role->leader_epoch > latest->leader_epoch ||
-                                               role->partition_epoch > latest->partition_epoch);
+    bool is_newer = !brk_is_closing(part) && (role->leader_epoch > latest->leader_epoch ||
+                                              role->partition_epoch > latest->partition_epoch);
     bool post = is_newer && part->next_role == NULL;
     if (is_newer) {
         struct brk_role *superseded = part->next_role;
@@ -158,7 +158,7 @@ void brk_partition_update_role(struct brk_partition *part, struct brk_role *role
         role = superseded;
     }
     if (post) {
-        brk_log_hold(part, &part->role_task);
+        brk_log_hold(part, &part->role_task, BRK_HOLD_TASK);
     }
     pthread_mutex_unlock(&part->mu);
     free(role);

@@ -461,7 +461,7 @@ static enum row_step row_prepare(struct brk_fetch_row *row, bool loaded)
     int64_t epoch_end = -1;
     bool diverges = false;
     pthread_mutex_lock(&part->mu);
-    int64_t empty_end = drops_empty(row) && part->store != NULL ? brk_compacted_empty_end(part) : 0;
+    int64_t empty_end = drops_empty(row) && part->log != NULL ? brk_compacted_empty_end(part) : 0;
     int state = part->state;
     row->committed = row->fetch->call->isolation == STI_READ_COMMITTED && part->isolated;
     int64_t stable =
@@ -469,7 +469,7 @@ static enum row_step row_prepare(struct brk_fetch_row *row, bool loaded)
     int64_t start = brk_log_start(part), end = row_readable_end(row),
             high = atomic_load(&part->offsets.high_watermark);
     int64_t written = atomic_load(&part->offsets.written_end);
-    bool readable = part->store != NULL;
+    bool readable = part->log != NULL;
     bool known = atomic_load(&part->offsets.high_known);
     row->counted = part->fetch.readable_bytes;
     row->changes = part->fetch.changes;
@@ -528,16 +528,16 @@ static enum row_step row_prepare(struct brk_fetch_row *row, bool loaded)
  * has failed. */
 static bool row_load(struct brk_fetch_row *row)
 {
-    struct sti_storage_partition *store = brk_partition_read_begin(row->part);
+    struct brk_log *log = brk_log_get(row->part);
     struct sti_err err;
-    if (store == NULL) {
+    if (log == NULL) {
         return true; /* closed meanwhile: row_prepare reports it */
     }
     if (drops_empty(row)) {
-        brk_compacted_load(row->part, store);
+        brk_compacted_load(log);
     }
-    int rc = row->row->last_epoch < 0 ? STI_OK : brk_epochs_load(row->part, store, &err);
-    brk_partition_read_end(row->part);
+    int rc = row->row->last_epoch < 0 ? STI_OK : brk_epochs_load(row->part, log, &err);
+    brk_log_put(log);
     if (rc != STI_OK) {
         row_fail(row, rc, &err);
     }
@@ -546,11 +546,10 @@ static bool row_load(struct brk_fetch_row *row)
 
 /* Update the log start offset from storage. Retention publishes a new start only after it has
  * deleted the segments. Without this, a consumer that restarts at the reported offset could fail
- * again. The caller's read keeps `store` open. */
-static void refresh_log_start(struct brk_partition *part, struct sti_storage_partition *store)
+ * again. The caller's read keeps `log` open. */
+static void refresh_log_start(struct brk_partition *part, struct brk_log *log)
 {
-    struct sti_storage_state state = {.struct_size = sizeof state};
-    brk_storage_of(part, store)->state(store, &state);
+    struct sti_storage_state state = brk_log_state(log);
     pthread_mutex_lock(&part->mu);
     if (state.log_start > atomic_load(&part->offsets.log_start)) {
         atomic_store(&part->offsets.log_start, state.log_start);
@@ -608,15 +607,15 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
     struct sti_err own;
     sti_err_clear(&own);
     if (status == STI_OK && row->committed && op->bytes > 0) {
-        status = brk_fetch_list_aborted(row, f->may_scan ? f->store : NULL, &own);
+        status = brk_fetch_list_aborted(row, f->may_scan ? f->log : NULL, &own);
         f->needs_scan = status == STI_E_WOULD_BLOCK;
         f->listed += status == STI_OK ? row->row->aborted.len : 0;
     }
     if (status == STI_E_OFFSET_OUT_OF_RANGE) {
-        refresh_log_start(row->part, f->store);
+        refresh_log_start(row->part, f->log);
         status = !row->remote && row_is_remote(row) ? STI_E_WOULD_BLOCK : status;
     }
-    brk_partition_read_end(row->part);
+    brk_log_put(f->log);
     if (status == STI_OK && row->compacted && op->bytes > 0) {
         status = drop_empty(f, row, &own);
     } else if (status == STI_OK && op->bytes > 0) {
@@ -678,7 +677,7 @@ static bool read_remote(struct brk_fetch *f, struct brk_fetch_row *row)
     row->loading = rc == STI_E_WOULD_BLOCK;
     row->compacted = f->remote.has_empty && drops_empty(row);
     if (row->loading) {
-        brk_partition_read_end(row->part);
+        brk_log_put(f->log);
     } else {
         read_done(&f->read, rc, rc == STI_OK ? NULL : &err);
     }
@@ -727,11 +726,12 @@ static bool read_start(struct brk_fetch *f, uint32_t flags)
         f->respond_now = true;
         return false;
     }
-    struct sti_storage_partition *store = brk_partition_read_begin(row->part);
-    if (store == NULL) {
+    struct brk_log *log = brk_log_get(row->part);
+    if (log == NULL) {
         return false; /* closed meanwhile: return nothing */
     }
-    f->store = store;
+    f->log = log;
+    f->has_files = (log->vt->iface.caps & STI_STORAGE_FILES) != 0;
     row->remote = row_is_remote(row);
     f->read = (struct sti_storage_read){.struct_size = sizeof f->read,
                                         .flags = flags,
@@ -744,7 +744,7 @@ static bool read_start(struct brk_fetch *f, uint32_t flags)
     if (row->remote) {
         return read_remote(f, row);
     }
-    int rc = brk_storage_of(row->part, store)->read(store, &f->read);
+    int rc = log->vt->read(log->store, &f->read);
     if (rc != STI_OK) {
         read_done(&f->read, rc, NULL);
     }

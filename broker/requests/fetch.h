@@ -52,15 +52,16 @@ struct brk_fetch {
     uint32_t row_count, next_row;
     uint64_t started_us, due_us, open_due_us, bytes;
     struct brk_fetch_times times;
-    uint64_t copied;                     /* bytes that fetch_copies.c has copied */
-    uint64_t storage_copied;             /* bytes that storage may have copied */
-    uint64_t listed;                     /* bytes of the lists of aborted transactions */
-    bool is_full;                        /* no further row is read, for lack of memory or of room */
-    bool needs_scan, may_scan;           /* the current row: see brk_fetch_post_scan */
-    uint64_t quota_left;                 /* the client's remaining quota when reading began */
-    struct sti_storage_read read;        /* the read of row next_row */
-    struct sti_storage_partition *store; /* the log of that row */
-    struct brk_remote_read remote;       /* more results of that read, if the row is remote */
+    uint64_t copied;               /* bytes that fetch_copies.c has copied */
+    uint64_t storage_copied;       /* bytes that storage may have copied */
+    uint64_t listed;               /* bytes of the lists of aborted transactions */
+    bool is_full;                  /* no further row is read, for lack of memory or of room */
+    bool needs_scan, may_scan;     /* the current row: see brk_fetch_post_scan */
+    uint64_t quota_left;           /* the client's remaining quota when reading began */
+    struct sti_storage_read read;  /* the read of row next_row */
+    struct brk_log *log;           /* the log of that row; a reference until the read ends */
+    bool has_files;                /* its storage has STI_STORAGE_FILES */
+    struct brk_remote_read remote; /* more results of that read, if the row is remote */
     struct brk_fetch_row **rows;
     struct brk_fetch_row own[]; /* the rows of a fetch without a watch; `rows` follows them */
 };
@@ -160,12 +161,11 @@ int brk_fetch_drop_empty(struct brk_fetch *f, bool keeps_last, struct sti_err *e
 int brk_fetch_charge_stored(struct brk_fetch_row *row, struct sti_err *err);
 
 /* Set row->aborted for a completed read that has batches.
- * @param store  NULL if this thread must not read headers
+ * @param log  NULL if this thread must not read headers
  * @param err    set only with STI_E_THROTTLED
  * @return as brk_aborted_find, STI_E_THROTTLED or STI_E_UNSUPPORTED; after an error the slices were
  * released. STI_E_WOULD_BLOCK also means that the log has changed, and must be read again */
-int brk_fetch_list_aborted(struct brk_fetch_row *row, struct sti_storage_partition *store,
-                           struct sti_err *err);
+int brk_fetch_list_aborted(struct brk_fetch_row *row, struct brk_log *log, struct sti_err *err);
 
 /* Read the remaining rows in a turn of the client, in which it may wait for the disk. */
 void brk_fetch_post_read(struct brk_fetch *f);

@@ -190,8 +190,7 @@ int brk_fetch_charge_stored(struct brk_fetch_row *row, struct sti_err *err)
     f->storage_copied += len;
     if (row->remote) {
         len = f->remote.held;
-    } else if (len == 0 || f->storage_copied <= FREE_BYTES ||
-               (brk_storage_of(row->part, f->store)->iface.caps & STI_STORAGE_FILES) == 0) {
+    } else if (len == 0 || f->storage_copied <= FREE_BYTES || !f->has_files) {
         return STI_OK;
     }
     struct copy *copy = copy_new(f, len, 0, &rc, err);
@@ -205,8 +204,7 @@ int brk_fetch_charge_stored(struct brk_fetch_row *row, struct sti_err *err)
     return STI_OK;
 }
 
-int brk_fetch_list_aborted(struct brk_fetch_row *row, struct sti_storage_partition *store,
-                           struct sti_err *err)
+int brk_fetch_list_aborted(struct brk_fetch_row *row, struct brk_log *log, struct sti_err *err)
 {
     struct sti_storage_read *read = &row->fetch->read;
     struct buffer found = {0};
@@ -215,7 +213,7 @@ int brk_fetch_list_aborted(struct brk_fetch_row *row, struct sti_storage_partiti
         found = row->fetch->remote.aborted;
         rc = found.failed ? STI_E_NO_MEMORY : STI_OK;
     } else {
-        rc = brk_aborted_find(row->part, store, read->offset, read->next_offset, &found);
+        rc = brk_aborted_find(row->part, log, read->offset, read->next_offset, &found);
         rc = row->version != atomic_load(&row->part->transactions.version) ? STI_E_WOULD_BLOCK : rc;
     }
     if (rc == STI_OK && found.len > 0) {

@@ -53,7 +53,7 @@ struct brk_list_offsets {
     /* The search of row `next`. */
     int64_t resume_offset, resume_ms; /* its state from the pass before; the offset is -1 if none */
     struct brk_partition *part;       /* holds a reference; NULL without a search */
-    struct sti_storage_partition *store; /* its log, while a batch is read; else NULL */
+    struct brk_log *log;              /* its log, while a batch is read; else NULL */
     int64_t timestamp_ms;
     struct sti_storage_read read; /* reads one batch at a time */
     struct sti_slice slices[STI_FETCH_SLICES_MAX];
@@ -152,14 +152,13 @@ static bool reads_headers(const struct sti_list_offsets_row *row)
 
 /* Find the largest timestamp below `end` by a binary search in the time index; 0 if there is none.
  * @return STI_OK, or an error of storage's `offset_for_time` */
-static int find_max_timestamp(struct brk_list_offsets *o, struct sti_storage_partition *store,
-                              int64_t end, struct sti_err *err)
+static int find_max_timestamp(struct brk_list_offsets *o, struct brk_log *log, int64_t end,
+                              struct sti_err *err)
 {
     int64_t low = 0, high = INT64_MAX;
     while (low < high) {
         int64_t middle = high - (high - low) / 2, offset = -1, found_ms = -1;
-        int rc =
-            brk_storage_of(o->part, store)->offset_for_time(store, middle, &offset, &found_ms, err);
+        int rc = log->vt->offset_for_time(log->store, middle, &offset, &found_ms, err);
         if (rc == STI_OK && offset < end) {
             low = MAX(middle, found_ms);
         } else if (rc == STI_OK || rc == STI_E_NOT_FOUND) {
@@ -193,8 +192,8 @@ static void search_read_done(struct sti_storage_read *op, int status, const stru
 static void search_begin(struct brk_list_offsets *o, struct brk_partition *part,
                          struct sti_list_offsets_row *row, int64_t end)
 {
-    struct sti_storage_partition *store = brk_partition_read_begin(part);
-    if (store == NULL) {
+    struct brk_log *log = brk_log_get(part);
+    if (log == NULL) {
         row_not_open(part, row);
         return;
     }
@@ -205,10 +204,10 @@ static void search_begin(struct brk_list_offsets *o, struct brk_partition *part,
     o->timestamp_ms = o->resume_offset >= 0 ? o->resume_ms : row->timestamp_ms;
     int rc = STI_OK;
     if (o->timestamp_ms < 0) {
-        rc = find_max_timestamp(o, store, end, &row->err);
+        rc = find_max_timestamp(o, log, end, &row->err);
         o->timestamp_ms = MAX(o->timestamp_ms, brk_remote_max_timestamp(part));
     }
-    brk_partition_read_end(part);
+    brk_log_put(log);
     if (rc != STI_OK) {
         search_end(o, rc, -1, -1);
         return;
@@ -255,11 +254,10 @@ static int search_remote(struct brk_list_offsets *o, int64_t local_start, struct
  * been deleted); an error of storage's `offset_for_time` */
 static int search_locate(struct brk_list_offsets *o, struct sti_err *err)
 {
-    const struct sti_storage *vt = brk_storage_of(o->part, o->store);
-    struct sti_storage_state state = {.struct_size = sizeof state};
+    const struct sti_storage *vt = o->log->vt;
     int64_t offset = -1, found_ms;
-    int rc = vt->offset_for_time(o->store, o->timestamp_ms, &offset, &found_ms, err);
-    vt->state(o->store, &state);
+    int rc = vt->offset_for_time(o->log->store, o->timestamp_ms, &offset, &found_ms, err);
+    struct sti_storage_state state = brk_log_state(o->log);
     if (brk_has_remote(o->part) && state.log_start > o->read.offset) {
         return STI_E_OFFSET_OUT_OF_RANGE;
     }
@@ -272,9 +270,8 @@ static int search_locate(struct brk_list_offsets *o, struct sti_err *err)
  * @return false if search_read_done will run; otherwise the read has ended with *status */
 static bool search_start_read(struct brk_list_offsets *o, int *status, struct sti_err *err)
 {
-    const struct sti_storage *vt = brk_storage_of(o->part, o->store);
-    struct sti_storage_state state = {.struct_size = sizeof state};
-    vt->state(o->store, &state);
+    const struct sti_storage *vt = o->log->vt;
+    struct sti_storage_state state = brk_log_state(o->log);
     bool tiered = brk_has_remote(o->part);
     o->read.offset = MAX(o->read.offset, tiered ? brk_log_start(o->part) : state.log_start);
     if (o->read.offset < state.log_start &&
@@ -286,7 +283,7 @@ static bool search_start_read(struct brk_list_offsets *o, int *status, struct st
         *status = STI_OK;
         return true;
     }
-    return *status != STI_OK || (*status = vt->read(o->store, &o->read)) != STI_OK;
+    return *status != STI_OK || (*status = vt->read(o->log->store, &o->read)) != STI_OK;
 }
 
 /* Read one batch. Returns false if the search has to wait; a callback then continues it. */
@@ -298,8 +295,8 @@ static bool search_read(struct brk_list_offsets *o)
     o->searched = false;
     o->read.slice_count = 0;
     o->read.bytes = 0;
-    o->store = brk_partition_read_begin(o->part);
-    if (o->store == NULL) {
+    o->log = brk_log_get(o->part);
+    if (o->log == NULL) {
         return true;
     }
     sti_err_clear(&err);
@@ -359,8 +356,7 @@ static int batch_find(const struct brk_list_offsets *o, bool markers, struct sti
 /* True if retention has deleted the batch. The next read then finds where the search continues. */
 static bool search_skip_deleted(struct brk_list_offsets *o)
 {
-    struct sti_storage_state state = {.struct_size = sizeof state};
-    brk_storage_of(o->part, o->store)->state(o->store, &state);
+    struct sti_storage_state state = brk_log_state(o->log);
     return o->read_status == STI_E_OFFSET_OUT_OF_RANGE && state.log_start > o->read.offset &&
            state.log_start <= o->read.end_offset;
 }
@@ -374,14 +370,14 @@ static void search_batch(struct brk_list_offsets *o)
     int64_t next = 0;
     o->searched = true;
     o->large = false;
-    if (o->store == NULL) { /* the log was closed between two reads */
+    if (o->log == NULL) { /* the log was closed between two reads */
         row_not_open(o->part, row);
         search_end(o, row->status, -1, -1);
         return;
     }
     bool skipped = o->read_status != STI_OK && search_skip_deleted(o);
-    brk_partition_read_end(o->part);
-    o->store = NULL;
+    brk_log_put(o->log);
+    o->log = NULL;
     if (skipped || o->read_status == STI_E_WOULD_BLOCK) {
         return;
     }
@@ -494,19 +490,19 @@ static int64_t row_end(const struct brk_list_offsets *o, struct brk_partition *p
 static void row_read_epoch(struct brk_partition *part, struct sti_list_offsets_row *row)
 {
     struct sti_batch_header header = {.leader_epoch = -1}; /* stays so if it was just deleted */
-    struct sti_storage_partition *store = brk_partition_read_begin(part);
-    if (store == NULL) {
+    struct brk_log *log = brk_log_get(part);
+    if (log == NULL) {
         row_not_open(part, row);
         return;
     }
     if (row->timestamp_ms == STI_OFFSET_EPOCH_END) {
-        row->status = brk_epochs_find_end(part, store, row->ended_epoch, &row->offset,
+        row->status = brk_epochs_find_end(part, log, row->ended_epoch, &row->offset,
                                           &row->leader_epoch, &row->err);
     } else {
-        (void)brk_read_header(part, store, row->offset, &header, NULL);
+        (void)brk_read_header(log, row->offset, &header, NULL);
         row->leader_epoch = header.leader_epoch;
     }
-    brk_partition_read_end(part);
+    brk_log_put(log);
 }
 
 /* Charge a row that may move the start of a log to the produce quota. The end of the log is no test

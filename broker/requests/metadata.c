@@ -182,15 +182,15 @@ static void describe_replica(const struct metadata_call *m, const struct cat_top
     if (brk_lookup(m->broker, topic->name, topic->id, out->partition, &part, NULL) != STI_OK) {
         return;
     }
-    struct sti_storage_partition *store = brk_partition_read_begin(part);
-    if (store != NULL) {
-        brk_storage_of(part, store)->state(store, &state);
+    struct brk_log *log = brk_log_get(part);
+    if (log != NULL) {
+        state = brk_log_state(log);
         out->disk = (int32_t)m->disks->count - 1;
-        while (out->disk >= 0 && m->disks->rows[out->disk] != part->disk) {
+        while (out->disk >= 0 && m->disks->rows[out->disk] != log->disk) {
             out->disk--;
         }
         out->bytes = state.bytes;
-        brk_partition_read_end(part);
+        brk_log_put(log);
     }
     brk_partition_unref(part);
 }

@@ -335,7 +335,7 @@ static int search(struct log *log)
     int64_t first = log->start / 10, at = first;
     struct sti_err err;
     pthread_mutex_init(&part->mu, NULL);
-    part->storage.vtable = &vtable.iface;
+    struct brk_log open = {.part = part, .vt = &vtable, .store = (void *)log};
     part->epochs.last = log->epochs[log->count - 1];
     atomic_store(&part->offsets.log_start, log->start);
     atomic_store(&part->offsets.remote_start, -1);
@@ -345,8 +345,7 @@ static int search(struct log *log)
     assert_false(brk_epochs_known(part, part->epochs.last - 1));
     pthread_mutex_unlock(&part->mu);
     log->reads = 0;
-    assert_int_equal(brk_epochs_load(part, (struct sti_storage_partition *)(void *)log, &err),
-                     STI_OK);
+    assert_int_equal(brk_epochs_load(part, &open, &err), STI_OK);
     pthread_mutex_lock(&part->mu);
     for (int32_t epoch = -1; epoch <= part->epochs.last + 1 && log->damaged < 0; epoch++) {
         while (at < log->count && log->epochs[at] <= epoch) {

@@ -8,7 +8,7 @@
 #include <time.h>
 
 #include "broker/cluster/cluster.h"
-#include "broker/partition/stall.h"
+#include "broker/recovery/recovery.h"
 #include "broker/requests/requests.h"
 #include "cluster_fixture.h"
 #include "lib/limits/resource_pool.h"

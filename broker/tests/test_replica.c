@@ -429,7 +429,7 @@ static void test_a_copied_gap_is_remembered(void **state)
     assert_int_equal(append_to(&follower, &append, 1, &gap, 1), STI_OK);
     fix_restart(fix);
     struct brk_partition *part = part_of(fix, 1).ctx;
-    brk_compacted_load(part, part->store);
+    brk_compacted_load(part->log);
     pthread_mutex_lock(&part->mu);
     int64_t end = brk_compacted_empty_end(part);
     pthread_mutex_unlock(&part->mu);

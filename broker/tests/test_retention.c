@@ -4,7 +4,7 @@
 #include <time.h>
 
 #include "broker/partition/internal.h"
-#include "broker/partition/stall.h"
+#include "broker/recovery/recovery.h"
 #include "fixture.h"
 
 /* Two batches a segment, looked at every ten milliseconds. */
@@ -474,7 +474,7 @@ static void test_a_deletion_behind_a_failed_reopen(void **state)
     brk_partition_set_state(part, BRK_PART_OFFLINE, &(struct sti_err){.code = STI_E_TIMED_OUT});
     pthread_mutex_unlock(&part->mu);
     FAKE_SET(fix->fs, open_status, STI_E_IO);
-    (void)brk_reopen_run(part->broker);
+    (void)brk_recovery_run(part->broker);
     offsets_send(fix, fix->vt->delete_records, &call, "t", 0, 1);
     blocker_release(&blocker);
     flag_wait(&call.done, 1);
@@ -554,7 +554,7 @@ static bool has_progressed(struct fixture *fix, struct brk_partition *part)
 
 static void release_log(struct sti_task *task)
 {
-    brk_log_release(STI_CONTAINER_OF(task, struct brk_deletion, task)->part);
+    brk_log_release(STI_CONTAINER_OF(task, struct brk_deletion, task)->part, BRK_HOLD_TASK);
 }
 
 /* One request can post such tasks in thousands of partitions, and an append waits behind them. */
@@ -566,17 +566,20 @@ static void test_tasks_that_write_nothing_are_progress(void **state)
     (void)has_progressed(fix, part);
     brk_retention_post(part);
     assert_true(has_progressed(fix, part));
-    assert_true(brk_log_try_hold(part, &job.task));
+    assert_true(brk_log_try_hold(part, &job.task, BRK_HOLD_TASK));
     assert_true(has_progressed(fix, part));
     brk_partition_unref(part);
 }
 
 static void hold_for_a_move(struct sti_task *task)
 {
-    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_deletion, task)->part;
-    pthread_mutex_lock(&part->mu);
-    part->move.hold = BRK_MOVE_HELD;
-    pthread_mutex_unlock(&part->mu);
+    (void)brk_log_convert_hold(STI_CONTAINER_OF(task, struct brk_deletion, task)->part,
+                               BRK_HOLD_TASK, BRK_HOLD_MOVE);
+}
+
+static struct brk_stall_counts *counts_of(struct brk_partition *part)
+{
+    return brk_partition_extension(part, part->broker->recovery->key);
 }
 
 static void test_an_append_does_not_hang_while_a_move_holds_it(void **state)
@@ -586,7 +589,7 @@ static void test_an_append_does_not_hang_while_a_move_holds_it(void **state)
     struct brk_deletion job = {.task.run = hold_for_a_move, .part = part};
     struct produce_call p;
     uint32_t count = 0;
-    assert_true(brk_log_try_hold(part, &job.task));
+    assert_true(brk_log_try_hold(part, &job.task, BRK_HOLD_TASK));
     test_host_settle(fix->th, &part->strand);
     produce_init(&p, STI_ACKS_LEADER);
     produce_add(&p, part->topic, part->index, 1, 10, 1000);
@@ -594,7 +597,7 @@ static void test_an_append_does_not_hang_while_a_move_holds_it(void **state)
     for (int i = 0; i < BACKLOG; i++) {
         count += brk_progress_check(fix->self, false).hung;
     }
-    brk_move_release(part);
+    brk_log_release(part, BRK_HOLD_MOVE);
     produce_wait(&p);
     produce_fini(&p);
     brk_partition_unref(part);
@@ -618,8 +621,8 @@ static void test_a_sync_does_not_hang_while_its_settings_wait_for_a_thread(void 
     brk_partition_update_config(part, &values);
     pthread_mutex_lock(&part->mu);
     atomic_store(&part->offsets.synced_end, 0);
-    part->stall.synced_end = 0;
-    part->stall.sync = 1; /* a request has waited for the sync */
+    counts_of(part)->synced_end = 0;
+    counts_of(part)->sync = 1; /* a request has waited for the sync */
     pthread_mutex_unlock(&part->mu);
     for (int i = 0; i < BACKLOG; i++) {
         atomic_store(&part->broker->partitions->progressed, true);
@@ -640,8 +643,8 @@ static void test_a_sync_hangs_only_if_its_disk_completes_no_other(void **state)
     pthread_mutex_lock(&part->mu);
     atomic_store(&part->config.durable, true);
     atomic_store(&part->offsets.synced_end, 0);
-    part->stall.synced_end = 0;
-    part->stall.sync = 1; /* a request has waited for the sync */
+    counts_of(part)->synced_end = 0;
+    counts_of(part)->sync = 1; /* a request has waited for the sync */
     pthread_mutex_unlock(&part->mu);
     for (int i = 0; i < BACKLOG; i++) {
         brk_activity_synced(part);
@@ -714,13 +717,13 @@ static void test_a_long_load_of_producers_does_not_hang(void **state)
     }
     fix_settle(fix, "t", 0);
     pthread_mutex_lock(&part->mu);
-    part->stall.append = 1;
+    part->progressed = false;
     brk_strand_post(part, &job.task);
     pthread_mutex_unlock(&part->mu);
     block_strand(fix, part, &after);
     blocker_release(&after);
     assert_int_equal(job.offset, STI_OK);
-    assert_int_equal(part->stall.append, 0);
+    assert_true(brk_partition_activity(part).progressed);
     brk_partition_unref(part);
 }
 

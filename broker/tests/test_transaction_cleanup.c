@@ -226,10 +226,11 @@ static void assert_deletion_without_followers(struct fixture *fix, bool commit)
     part->role->min_insync = 2;
     atomic_store(&part->min_insync, 2);
     assert_int_equal(ask(fix, true, STI_OFFSET_LATEST), 0);
-    assert_true(brk_log_try_hold(part, &hold)); /* until the coordinator has stored its decision */
+    assert_true(brk_log_try_hold(
+        part, &hold, BRK_HOLD_TASK)); /* until the coordinator has stored its decision */
     assert_int_equal(end(fix, &p, commit), STI_OK);
     FAKE_SET(fix->fr, hold, true);
-    brk_log_release(part);
+    brk_log_release(part, BRK_HOLD_TASK);
     virtual_host_run(vh, SECOND_US); /* less than the timeout of the transaction */
     assert_int_equal(fix_partition(fix, "t", 0).high_watermark, 3);
     assert_int_equal(ask(fix, true, 1), 1);
@@ -545,7 +546,7 @@ static void test_a_fetch_overlaps_a_compaction(void **state)
     assert_int_equal(header.record_count, 0);
     fetch_fini(&f);
     struct brk_partition *part = partition_of(fix, 0);
-    assert_int_equal(brk_transaction_outcome(part, part->store, producer_id, 0, NULL, &outcome),
+    assert_int_equal(brk_transaction_outcome(part, part->log, producer_id, 0, NULL, &outcome),
                      STI_OK);
     assert_int_equal(outcome, STI_OUTCOME_ABORT);
     brk_partition_unref(part);

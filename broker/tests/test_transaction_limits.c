@@ -507,7 +507,7 @@ static void markers_have_a_window_that_a_stalled_partition_cannot_block(void **s
     assert_int_equal(call(fix, &bob, STI_TRANSACTION_ADD, WIDE - 1), STI_OK);
     struct brk_partition *stalled = partition_of(fix, 0);
     pthread_mutex_lock(&stalled->mu);
-    stalled->append.holds++;
+    brk_log_hold(stalled, NULL, BRK_HOLD_TASK);
     pthread_mutex_unlock(&stalled->mu);
     virtual_host_run(vh, TXN_ROUND_US - virtual_host_now_us(vh) % TXN_ROUND_US);
     assert_int_equal(end(fix, &eve, false), STI_OK);
@@ -520,7 +520,7 @@ static void markers_have_a_window_that_a_stalled_partition_cannot_block(void **s
         0);
     virtual_host_run(vh, TXN_ROUND_US);
     assert_int_equal(count_markers(txn, TXN_MARKER_WRITTEN), WIDE - TXN_WINDOW);
-    brk_log_release(stalled);
+    brk_log_release(stalled, BRK_HOLD_TASK);
     virtual_host_run(vh, MOMENT_US);
     assert_int_equal(txn->state, STI_TRANSACTION_IDLE);
     assert_int_equal(txn->owner->flying, 0);
@@ -540,13 +540,13 @@ static void a_leader_with_many_markers_takes_one_for_each_partition(void **state
     struct brk_partition *stalled = partition_of(fix, 0);
     atomic_store(&broker->partitions->markers, TXN_MARKERS_HELD);
     pthread_mutex_lock(&stalled->mu);
-    stalled->append.holds++;
+    brk_log_hold(stalled, NULL, BRK_HOLD_TASK);
     pthread_mutex_unlock(&stalled->mu);
     assert_int_equal(end(fix, &eve[0], false), STI_OK);
     assert_int_equal(end(fix, &eve[1], false), STI_OK);
     virtual_host_run(vh, MOMENT_US);
     assert_int_equal(atomic_load(&stalled->markers), 1);
-    brk_log_release(stalled);
+    brk_log_release(stalled, BRK_HOLD_TASK);
     virtual_host_run(vh, TXN_ROUND_US);
     for (int i = 0; i < 2; i++) {
         const struct txn *txn =
@@ -868,7 +868,7 @@ static void descriptions_of_producers_do_not_keep_appends_waiting(void **state)
     assert_int_equal(call(fix, &eve, STI_TRANSACTION_PRODUCERS, 0), STI_OK);
     send_begin(fix, &eve, 0, &c);
     assert_int_equal(call(fix, &eve, STI_TRANSACTION_PRODUCERS, 0), STI_E_THROTTLED);
-    brk_producers_release(part);
+    brk_log_release(part, BRK_HOLD_DESCRIBE);
     produce_fini(&c);
     assert_int_equal(c.rows[0].status, STI_OK);
     assert_int_equal(call(fix, &eve, STI_TRANSACTION_PRODUCERS, 0), STI_OK);

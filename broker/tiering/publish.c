@@ -643,13 +643,13 @@ static void version_plan(struct tier_io *io)
  * @return false if the log is not open */
 static bool header_before(struct brk_partition *part, int64_t end, struct sti_batch_header *header)
 {
-    struct sti_storage_partition *store = brk_partition_read_begin(part);
+    struct brk_log *log = brk_log_get(part);
     *header = (struct sti_batch_header){.leader_epoch = -1};
-    if (store != NULL) {
-        (void)brk_read_header(part, store, end - 1, header, NULL);
-        brk_partition_read_end(part);
+    if (log != NULL) {
+        (void)brk_read_header(log, end - 1, header, NULL);
+        brk_log_put(log);
     }
-    return store != NULL;
+    return log != NULL;
 }
 
 /* Keep the versions above `after` that the store has now. The next version is higher. */

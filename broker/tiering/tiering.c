@@ -132,10 +132,10 @@ static int64_t uploaded_end(const struct brk_remote_view *view)
 static uint64_t oldest_age_us(const struct round *round, struct brk_partition *part, int64_t offset)
 {
     struct sti_batch_header header = {.max_timestamp = -1};
-    struct sti_storage_partition *store = brk_partition_read_begin(part);
-    if (store != NULL) {
-        (void)brk_read_header(part, store, offset, &header, NULL);
-        brk_partition_read_end(part);
+    struct brk_log *log = brk_log_get(part);
+    if (log != NULL) {
+        (void)brk_read_header(log, offset, &header, NULL);
+        brk_log_put(log);
     }
     bool known =
         header.max_timestamp >= STI_TIMESTAMP_MS_MIN && header.max_timestamp < round->now_ms;

@@ -28,14 +28,14 @@ static struct tier_publish *publish_of(struct tier_io *io)
 /* The end of the local segment that has `offset`; INT64_MAX unless that segment is closed. */
 static int64_t segment_end(struct brk_partition *part, int64_t offset)
 {
-    struct sti_storage_partition *store = brk_partition_read_begin(part);
+    struct brk_log *log = brk_log_get(part);
     int64_t end = INT64_MAX, newest_ms;
     uint64_t bytes;
-    if (store == NULL) {
+    if (log == NULL) {
         return INT64_MAX;
     }
-    int rc = brk_storage_of(part, store)->segment(store, offset, &end, &bytes, &newest_ms);
-    brk_partition_read_end(part);
+    int rc = log->vt->segment(log->store, offset, &end, &bytes, &newest_ms);
+    brk_log_put(log);
     return rc == STI_OK && end > offset ? end : INT64_MAX;
 }
 
@@ -84,19 +84,19 @@ static int not_open(const struct brk_partition *part, struct sti_err *err)
 int tier_skip(struct tier_publish *publish, int64_t offset, struct sti_err *err)
 {
     struct brk_partition *part = publish->part;
-    struct sti_storage_partition *store = brk_partition_read_begin(part);
+    struct brk_log *log = brk_log_get(part);
     struct skip skip = {publish, offset};
-    if (store == NULL) {
+    if (log == NULL) {
         return not_open(part, err);
     }
-    const struct sti_storage *vt = brk_storage_of(part, store);
+    const struct sti_storage *vt = log->vt;
     int64_t from = MIN(MAX(publish->commit.value.row.end, publish->view.local_start), offset - 1);
     sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-    int rc = vt->headers(store, from, offset, skip_header, &skip, err);
+    int rc = vt->headers(log->store, from, offset, skip_header, &skip, err);
     if (rc == STI_E_DATA_LOSS) { /* a deletion is the way to get rid of corrupted records */
-        rc = vt->headers(store, offset - 1, offset, skip_header, &skip, err);
+        rc = vt->headers(log->store, offset - 1, offset, skip_header, &skip, err);
     }
-    brk_partition_read_end(part);
+    brk_log_put(log);
     return rc;
 }
 
@@ -214,10 +214,10 @@ static int batch_add(struct tier_publish *publish, struct cursor *at)
 }
 
 /* Report the corruption at `offset`. @return STI_E_DATA_LOSS */
-static int damage_report(struct brk_partition *part, struct sti_storage_partition *store,
-                         int64_t offset, struct sti_err *err)
+static int damage_report(struct brk_partition *part, struct brk_log *log, int64_t offset,
+                         struct sti_err *err)
 {
-    brk_corruption_report(part, store, offset);
+    brk_corruption_report(log, offset);
     return sti_err_set(
         err, STI_E_DATA_LOSS,
         "%.80s-%d: the batch at offset %lld is corrupted on node %d, and is not uploaded",
@@ -225,8 +225,7 @@ static int damage_report(struct brk_partition *part, struct sti_storage_partitio
 }
 
 /* Read and check the next batches. @return STI_E_END if the object is complete */
-static int batches_read(struct tier_publish *publish, struct sti_storage_partition *store,
-                        struct sti_err *err)
+static int batches_read(struct tier_publish *publish, struct brk_log *log, struct sti_err *err)
 {
     struct tier_upload *upload = &publish->upload;
     const struct cat_remote *row = &publish->commit.value.row;
@@ -244,7 +243,7 @@ static int batches_read(struct tier_publish *publish, struct sti_storage_partiti
     }
     sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d: its log has changed", publish->part->topic,
                 publish->part->index);
-    int rc = sti_storage_read_wait(brk_storage_of(publish->part, store)->read, store, &op, err);
+    int rc = sti_storage_read_wait(log->vt->read, log->store, &op, err);
     if (rc != STI_OK || op.bytes == 0) {
         return rc != STI_OK ? rc : STI_E_UNAVAILABLE;
     }
@@ -260,19 +259,18 @@ static int batches_read(struct tier_publish *publish, struct sti_storage_partiti
     for (uint32_t i = 0; rc != STI_OK && i < op.slice_count; i++) {
         sti_slice_release(&slices[i]);
     }
-    return rc == STI_E_DATA_LOSS   ? damage_report(publish->part, store, row->end, err)
+    return rc == STI_E_DATA_LOSS   ? damage_report(publish->part, log, row->end, err)
            : rc == STI_E_NO_MEMORY ? sti_err_set(err, rc, "out of memory")
                                    : rc;
 }
 
 /* List the aborted transactions that overlap the object. They are final below the LSO. */
-static int aborted_list(struct tier_publish *publish, struct sti_storage_partition *store,
-                        struct sti_err *err)
+static int aborted_list(struct tier_publish *publish, struct brk_log *log, struct sti_err *err)
 {
     struct brk_partition *part = publish->part;
     struct tier_upload *upload = &publish->upload;
     uint32_t version = atomic_load(&part->transactions.version);
-    int rc = brk_aborted_find(part, store,
+    int rc = brk_aborted_find(part, log,
                               MAX(upload->object.start, atomic_load(&part->offsets.log_start)),
                               upload->object.end, &upload->aborted);
     if (rc == STI_OK && version != atomic_load(&part->transactions.version)) {
@@ -289,14 +287,14 @@ static void read_step(struct tier_io *io)
     struct tier_publish *publish = publish_of(io);
     struct tier_upload *upload = &publish->upload;
     struct brk_partition *part = publish->part;
-    struct sti_storage_partition *store = brk_partition_read_begin(part);
-    int rc = store == NULL ? not_open(part, &io->err) : batches_read(publish, store, &io->err);
+    struct brk_log *log = brk_log_get(part);
+    int rc = log == NULL ? not_open(part, &io->err) : batches_read(publish, log, &io->err);
     bool complete = rc == STI_E_END;
     if (complete) {
-        rc = aborted_list(publish, store, &io->err);
+        rc = aborted_list(publish, log, &io->err);
     }
-    if (store != NULL) {
-        brk_partition_read_end(part);
+    if (log != NULL) {
+        brk_log_put(log);
     }
     if (rc != STI_OK || !complete) {
         tier_continue(io, rc, rc == STI_OK ? read_step : upload_end);

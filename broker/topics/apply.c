@@ -22,6 +22,7 @@
 
 #include "broker/cluster/cluster.h"
 #include "broker/partition/remote/remote.h"
+#include "broker/recovery/recovery.h"
 #include "broker/topics/admin.h"
 #include "broker/users/users.h"
 #include "lib/limits/client_key.h"

@@ -7,6 +7,7 @@
 #include <string.h>
 
 #include "broker/cluster/cluster.h"
+#include "broker/storage_moves/storage_moves.h"
 #include "broker/topics/admin.h"
 
 static int by_name(const void *a, const void *b)
@@ -90,10 +91,10 @@ static void partition_describe(struct brk_partition *part, const char *storage,
     if (part == NULL) {
         return;
     }
-    struct sti_storage_partition *store = brk_partition_read_begin(part);
-    if (store != NULL) {
-        brk_storage_of(part, store)->state(store, &state);
-        brk_partition_read_end(part);
+    struct brk_log *log = brk_log_get(part);
+    if (log != NULL) {
+        state = brk_log_state(log);
+        brk_log_put(log);
         out->bytes = state.bytes;
         out->log_start = brk_log_start(part);
         out->local_start = MAX(out->log_start, atomic_load(&part->offsets.log_start));
@@ -103,7 +104,7 @@ static void partition_describe(struct brk_partition *part, const char *storage,
     struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
     out->storage = snapshot.storage.name;
     if (out->storage != NULL && strcmp(out->storage, storage) != 0) {
-        out->bytes_to_move = out->bytes - MIN(out->bytes, atomic_load(&part->move.copied));
+        out->bytes_to_move = out->bytes - MIN(out->bytes, brk_move_copied(part));
     }
     if (snapshot.leads && !snapshot.high_known) {
         out->high_watermark = -1;

@@ -35,18 +35,10 @@ static void counts_add(struct brk_counts *to, const struct brk_counts *from)
 
 static void partition_add(struct sums *to, struct brk_partition *part)
 {
-    struct sti_storage_state state = {.struct_size = sizeof state};
-    struct sti_storage_partition *store = brk_partition_read_begin(part);
-    if (store != NULL) {
-        brk_storage_of(part, store)->state(store, &state);
-        brk_partition_read_end(part);
-    }
     counts_add(&to->counts, &part->counts);
     to->partitions++;
-    pthread_mutex_lock(&part->mu);
-    to->offline += part->state == BRK_PART_OFFLINE ? 1 : 0;
-    pthread_mutex_unlock(&part->mu);
-    to->bytes += state.bytes;
+    to->offline += brk_partition_snapshot(part).state == BRK_PART_OFFLINE ? 1 : 0;
+    to->bytes += brk_log_bytes(part);
 }
 
 static void topic_add(struct sums *to, struct brk_topic *topic)

@@ -174,7 +174,7 @@ static void producers_run(struct sti_task *task)
         STI_CONTAINER_OF(task, struct detached_call, verification.task);
     struct brk_partition *part = detached->verification.part;
     (void)brk_producers_describe(part, detached->call, &detached->verification.err);
-    brk_producers_release(part);
+    brk_log_release(part, BRK_HOLD_DESCRIBE);
     brk_partition_unref(part);
     detached_end(&detached->verification);
 }

@@ -20,6 +20,7 @@ RESTORED = "plugins/metadata_raft/restored.c"
 MESSAGES = "plugins/metadata_raft/message.c"
 ISR = "plugins/replication_isr/leader.c"
 ROLES = "broker/partition/replication_ops.c"
+LOG_CHANGE = "broker/partition/log/change.c"
 ROLE = "broker/partition/role.c"
 ELECTIONS = "broker/catalog/elections.c"
 NODES = "broker/catalog/nodes.c"
@@ -34,7 +35,8 @@ RETENTION = "broker/partition/retention.c"
 CONTROLLER = "broker/cluster/controller.c"
 IMPAIRMENT = "broker/cluster/impairment.c"
 WATCHDOG = "broker/cluster/watchdog.c"
-STALL = "broker/partition/stall.c"
+HUNG_DISK = "broker/recovery/hung_disk.c"
+HANDOVER = "broker/recovery/handover.c"
 RULES = "broker/transactions/state_machine.c"
 SHARD = "broker/transactions/shard.c"
 MARKERS = "broker/transactions/markers.c"
@@ -52,7 +54,7 @@ PUBLISH = "broker/tiering/publish.c"
 UPLOAD = "broker/tiering/upload.c"
 SWEEP = "broker/tiering/sweep.c"
 TIERING = "broker/tiering/tiering.c"
-MOVE = "broker/partition/move.c"
+MOVE = "broker/storage_moves/move.c"
 HEARTBEAT = "broker/groups/consumer_heartbeat.c"
 APPEND = "broker/partition/append.c"
 DISKSPACE = "broker/limits/diskspace.c"
@@ -90,8 +92,8 @@ MUTANTS = [
     # With flush.policy=commit the high watermark goes by synced ends.
     (12, ISR, "return part->durable ? synced_end : written_end;", "return part->durable && !MUTANT(12) ? synced_end : written_end;"),
     # A follower cuts what its leader has not.
-    (13, ROLES, "rc = sti_storage_of(&part->storage)->truncate(part->store, end, &err);",
-     "rc = MUTANT(13) ? STI_OK : sti_storage_of(&part->storage)->truncate(part->store, end, &err);"),
+    (13, LOG_CHANGE, "rc = log->vt->truncate(log->store, offset, err);",
+     "rc = MUTANT(13) && change->reason == BRK_CHANGE_LEADER ? STI_OK : log->vt->truncate(log->store, offset, err);"),
     # All replicas remember the same producers, and take no batch twice.
     (14, SEQUENCES, "if (rc == STI_OK && !batch->replicated &&", "if (rc == STI_OK && !batch->replicated && !MUTANT(14) &&"),
     # A leader that is replaced does not acknowledge what it has written.
@@ -126,7 +128,7 @@ MUTANTS = [
     (28, RESTART, "brk_candidate_compare(p, &ends[i], &ends[best]) > 0",
      "(!MUTANT(28) && brk_candidate_compare(p, &ends[i], &ends[best]) > 0)"),
     # A replica that is older than the removal of tombstones copies the log again. This bug needs --tombstones.
-    (29, ROLES, "bool stale = behind &&", "bool stale = !MUTANT(29) && behind &&"),
+    (29, LOG_CHANGE, "bool stale = behind &&", "bool stale = !MUTANT(29) && behind &&"),
     # An election after a restart waits until each missing replica has been down for a session.
     (60, RESTART, "if (restart->newly_down ||", "if ((restart->newly_down && !MUTANT(60)) ||"),
     # The following need --deletions. A call times out only when nothing arrives.
@@ -136,16 +138,16 @@ MUTANTS = [
     # And not while replicas outside the ISR are eligible.
     (35, ISR, "(int64_t)members >= part->min_insync;", "(MUTANT(35) || (int64_t)members >= part->min_insync);"),
     # A log that diverges below the leader's start begins again there.
-    (36, ROLES, "bool restarts = rc == STI_OK &&", "bool restarts = !MUTANT(36) && rc == STI_OK &&"),
+    (36, ROLES, "bool restarts = keeps_nothing(", "bool restarts = !MUTANT(36) && keeps_nothing("),
     # A refused connection does not prove that a node leads nothing. This bug and the next seven need --gray.
     (37, CONTROLLER, "return not_ahead ? member->answered_us : 0;",
      "return MUTANT(37) && member->refused ? sti_now_us(member->broker->host) : not_ahead ? member->answered_us : 0;"),
     # A node whose disk hangs is fenced.
     (38, CONTROLLER, "member->stalled = answer->stalled;", "member->stalled = answer->stalled && !MUTANT(38);"),
     # A leader without followers gives its partition to eligible replicas only.
-    (39, STALL, ".successors = up & p->eligible & ~p->restarted}", ".successors = MUTANT(39) ? up : up & p->eligible & ~p->restarted}"),
+    (39, HANDOVER, ".successors = up & p->eligible & ~p->restarted}", ".successors = MUTANT(39) ? up : up & p->eligible & ~p->restarted}"),
     # And it does not keep the partition.
-    (40, STALL, "bool helps = handover.successors != 0", "bool helps = !MUTANT(40) && handover.successors != 0"),
+    (40, HANDOVER, "bool helps = handover.successors != 0", "bool helps = !MUTANT(40) && handover.successors != 0"),
     # Nodes that hang together are not fenced.
     (41, IMPAIRMENT, "(hanging == 1 ||", "(MUTANT(41) || hanging == 1 ||"),
     # A leader that has handed over counts as impaired until its followers reach it.
@@ -206,7 +208,7 @@ MUTANTS = [
     (92, COMMITS, "if (row->epoch != topic->partitions[c->partition].leader_epoch ||",
      "if ((row->epoch != topic->partitions[c->partition].leader_epoch && !MUTANT(92)) ||"),
     # A replica trims only below the remote end.
-    (93, RETENTION, "return tiered_start(part, store, state, limit);", "return tiered_start(part, store, state, MUTANT(93) ? INT64_MAX : limit);"),
+    (93, RETENTION, "return tiered_start(part, log, state, limit.offset);", "return tiered_start(part, log, state, MUTANT(93) && brk_has_remote(part) ? INT64_MAX : limit.offset);"),
     # The epochs of a replica begin with those of its base. Only the unclean elections of --transactions show this.
     (94, EPOCHS, "if (base == NULL) {", "if (base == NULL || MUTANT(94)) {"),
     # So do its producers.
@@ -232,11 +234,13 @@ MUTANTS = [
     (104, PUBLISH, "&& publish->next.version > 0) {", "&& publish->next.version > 0 && !MUTANT(104)) {"),
     (104, PUBLISH, "bool is_local = view->leads &&", "bool is_local = !MUTANT(104) && view->leads &&"),
     # The following need --moves. The new copy is synced before the switch.
-    (110, MOVE, "|| !brk_is_durable(&job->to) ||", "|| MUTANT(110) || !brk_is_durable(&job->to) ||"),
+    (110, MOVE, "&& brk_is_durable(&move->to)) {", "&& !MUTANT(110) && brk_is_durable(&move->to)) {"),
     # The old copy is closed after its last read.
-    (111, MOVE, "if (!unread) {", "if (!unread && !MUTANT(111)) {"),
+    (111, MOVE, "if (brk_log_retire(old, &move->unused)) {",
+     "if (MUTANT(111) && old->refs > 1) { (void)old->vt->close(old->store, NULL); move->copy = NULL; }"
+     "if (move->copy == NULL || brk_log_retire(old, &move->unused)) {"),
     # Appends that a move holds do not count as a hung disk.
-    (112, STALL, "part->move.hold != BRK_MOVE_HELD", "(MUTANT(112) || part->move.hold != BRK_MOVE_HELD)"),
+    (112, HUNG_DISK, "!now->held_by_move", "(MUTANT(112) || !now->held_by_move)"),
     # The following need --consumer-protocol. A member keeps a revoked partition while it lists it as owned.
     (115, HEARTBEAT, "mark_owned(beat, true);", "mark_owned(beat, !MUTANT(115));"),
     # A heartbeat without that list releases nothing.

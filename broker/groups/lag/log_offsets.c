@@ -49,13 +49,12 @@ static int on_header(void *arg, const struct sti_batch_header *header)
 /* Read the header of the batch that holds an offset. @return false if it cannot be read */
 static bool header_at(struct brk_partition *part, int64_t offset, struct sti_batch_header *header)
 {
-    struct sti_storage_partition *store = brk_partition_read_begin(part);
+    struct brk_log *log = brk_log_get(part);
     struct sti_err err;
     bool found = false;
-    if (store != NULL) {
-        found = brk_storage_of(part, store)
-                    ->headers(store, offset, offset + 1, on_header, header, &err) == 1;
-        brk_partition_read_end(part);
+    if (log != NULL) {
+        found = log->vt->headers(log->store, offset, offset + 1, on_header, header, &err) == 1;
+        brk_log_put(log);
     }
     return found;
 }
@@ -89,14 +88,13 @@ static bool is_hidden(struct brk_partition *part, const struct sti_batch_header 
  * last marker would be the lag of an idle group forever. */
 static void find_unread(struct brk_partition *part, struct grp_log_offset *row)
 {
-    struct sti_storage_partition *store = brk_partition_read_begin(part);
+    struct brk_log *log = brk_log_get(part);
     struct leading leading;
     struct sti_err err;
     leading.count = 0;
-    if (store != NULL) { /* after an error, the time is not known */
-        (void)brk_storage_of(part, store)
-            ->headers(store, row->offset, row->end, on_leading, &leading, &err);
-        brk_partition_read_end(part);
+    if (log != NULL) { /* after an error, the time is not known */
+        (void)log->vt->headers(log->store, row->offset, row->end, on_leading, &leading, &err);
+        brk_log_put(log);
     }
     for (uint32_t i = 0; i < leading.count; i++) {
         const struct sti_batch_header *header = &leading.headers[i];

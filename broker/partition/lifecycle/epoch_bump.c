@@ -87,7 +87,7 @@ static void start_done(struct brk_proposal *proposal, int status, const struct s
         brk_open_queue_resume(broker);
     }
     if (status != STI_OK) {
-        brk_reopen_schedule(broker);
+        broker->partitions->callbacks->schedule_recovery(broker);
     }
 }
 

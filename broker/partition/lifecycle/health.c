@@ -62,5 +62,27 @@ void brk_damage_ended(struct brk_partition *part)
     part->health.damaged = false;
     part->health.retry_us = 0;
     brk_partition_set_offline_reason(part, &reason);
-    brk_reopen_schedule(part->broker);
+    part->broker->partitions->callbacks->schedule_recovery(part->broker);
+}
+
+struct brk_log *brk_repair_begin(struct brk_partition *part)
+{
+    pthread_mutex_lock(&part->mu);
+    bool due = brk_is_damaged(part) && brk_can_change(part) && !part->health.repairing &&
+               sti_now_us(part->broker->host) >= part->health.retry_us;
+    struct brk_log *log = due ? brk_log_ref(part->log) : NULL;
+    part->health.repairing |= due;
+    pthread_mutex_unlock(&part->mu);
+    return log;
+}
+
+void brk_repair_end(struct brk_partition *part, bool repaired)
+{
+    pthread_mutex_lock(&part->mu);
+    part->health.repairing = false;
+    brk_retry_backoff(part, !repaired);
+    if (repaired) {
+        brk_damage_ended(part);
+    }
+    pthread_mutex_unlock(&part->mu);
 }

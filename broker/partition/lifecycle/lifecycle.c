@@ -52,7 +52,8 @@ struct brk_partition *brk_partition_new(struct brk_topic *parent, int32_t index,
                                         bool create)
 {
     struct broker *broker = parent->broker;
-    struct brk_partition *part = role == NULL ? NULL : calloc(1, sizeof *part);
+    struct brk_partition *part =
+        role == NULL ? NULL : calloc(1, sizeof *part + broker->partitions->extension_bytes);
     if (part == NULL || (part->topic = strdup(parent->name)) == NULL) {
         free(role);
         free(part);
@@ -71,8 +72,6 @@ struct brk_partition *brk_partition_new(struct brk_topic *parent, int32_t index,
     publish_config(part, values);
     atomic_init(&part->config.durable, values->flush_policy == STI_FLUSH_COMMIT);
     part->create = create;
-    part->move.logs[0].part = part->move.logs[1].part = part;
-    atomic_init(&part->move.logs[0].counts, true);
     part->open.task.run = brk_open_run;
     part->append.task.run = brk_append_run;
     part->append.inline_task.run = brk_inline_run;
@@ -103,7 +102,6 @@ void brk_partition_open(struct brk_partition *part, bool urgent)
 void brk_partition_close(struct brk_partition *part, bool remove)
 {
     pthread_mutex_lock(&part->mu);
-    part->close.requested = true;
     part->close.remove = remove;
     brk_partition_set_state(part, BRK_PART_CLOSED, NULL);
     brk_open_queue_post_now(part);
@@ -111,7 +109,7 @@ void brk_partition_close(struct brk_partition *part, bool remove)
         /* Fail waiting requests on the strand, because the caller holds admin_mu. */
         brk_strand_post(part, &part->close.fail_task);
     }
-    brk_log_hold(part, &part->close.task); /* never released */
+    brk_log_hold(part, &part->close.task, BRK_HOLD_TASK); /* never released */
     pthread_mutex_unlock(&part->mu);
 }
 
@@ -153,7 +151,7 @@ void brk_partition_update_config(struct brk_partition *part, const struct topic_
         /* This also covers batches that are appended before the strand applies the change. */
         atomic_store(&part->config.durable, true);
     }
-    if (!part->config.posted && !part->close.requested) {
+    if (!part->config.posted && !brk_is_closing(part)) {
         part->config.posted = true;
         brk_strand_post(part, &part->config.task);
     }

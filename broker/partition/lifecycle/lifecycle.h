@@ -65,6 +65,11 @@ void brk_partition_set_offline_reason(struct brk_partition *part, const struct s
 void brk_retry_backoff(struct brk_partition *part, bool failed);
 /* Let reopen.c bring a partition online whose corruption is gone. Any thread. @locks part->mu held */
 void brk_damage_ended(struct brk_partition *part);
+/* Mark a corrupted log as being repaired, and return it with a reference. Returns NULL if a repair
+ * runs or is not due. @locks takes part->mu */
+struct brk_log *brk_repair_begin(struct brk_partition *part);
+/* Allow a reopen if the log is `repaired`, or else a later repair. @locks takes part->mu */
+void brk_repair_end(struct brk_partition *part, bool repaired);
 
 /* ---- open_queue.c ---------------------------------------------------------------------------- */
 
@@ -127,13 +132,6 @@ void brk_partition_set_state(struct brk_partition *part, int state, const struct
 void brk_open_run(struct sti_task *task);
 void brk_settings_run(struct sti_task *task);
 void brk_close_run(struct sti_task *task);
-/* Create an empty log for a move. Its events are ignored until log->counts is set.
- * @return as storage's `open` */
-int brk_copy_create(struct brk_log *log, const struct sti_binding *storage,
-                    const struct sti_storage_settings *settings, struct sti_storage_partition **out,
-                    struct sti_err *err);
-/* Send the events that were ignored while the log of the partition was a copy. @thread strand */
-void brk_copy_check(struct brk_log *log);
 /* Open a partition whose handles reopen.c has closed. Takes over the job. @thread strand */
 void brk_open_again(struct brk_reopen *job);
 /* Free a job, and allow the next reopen of its partition. */
@@ -142,11 +140,20 @@ void brk_reopen_free(struct brk_reopen *job);
  * if storage is `closed` or the topic is deleted; until then they may still be acknowledged.
  * @thread strand */
 void brk_partition_fail_all(struct brk_partition *part, bool closed);
+/* Create an empty log for a move. The caller closes *out unless it is NULL.
+ * @return STI_E_NO_MEMORY, or as storage's `open` */
+int brk_log_create_copy(struct brk_partition *part, const struct sti_binding *storage,
+                        const struct sti_storage_settings *settings, struct brk_log **out,
+                        struct sti_err *err);
+/* Make such a copy the log of its partition. The caller has a reference to each of the two logs, and
+ * retires the old one. @thread strand, with the log held */
+void brk_log_switch(struct brk_log *log);
 
 /* ---- reopen.c -------------------------------------------------------------------------------- */
 
-/* The ticker function that starts reopens, repairs and failure reports. */
-uint64_t brk_reopen_run(void *ctx);
+/* Start the reopen or the failure report that is due. Returns true if one is still needed.
+ * @param epochs_bumped  the startup epoch bump has not failed @locks takes part->mu */
+bool brk_reopen_if_due(struct brk_partition *part, bool epochs_bumped);
 
 /* ---- lifecycle.c ----------------------------------------------------------------------------- */
 

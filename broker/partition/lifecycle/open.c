@@ -12,7 +12,7 @@
  * records, or the log is newer than the metadata.
  *
  * The close is the last task of the strand, and drops the strand's reference. It runs when no
- * append is active. If reads are still active, the last of them posts the task again.
+ * append is active. If the log still has users, the last of them posts the task again.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -101,7 +101,7 @@ void brk_partition_set_state(struct brk_partition *part, int state, const struct
 static struct brk_partition *partition_of(void *ctx)
 {
     struct brk_log *log = ctx;
-    return atomic_load(&log->counts) ? log->part : NULL;
+    return atomic_load(&log->is_copy) ? NULL : log->part;
 }
 
 /* A sync has completed. The event may be older than a truncation, after which its offset belongs to
@@ -109,6 +109,7 @@ static struct brk_partition *partition_of(void *ctx)
 static void on_synced(void *ctx, int64_t synced_end)
 {
     struct brk_partition *part = partition_of(ctx);
+    const struct brk_log *log = ctx;
     bool moved = false;
     if (part == NULL) {
         return;
@@ -117,17 +118,13 @@ static void on_synced(void *ctx, int64_t synced_end)
     brk_activity_synced(part);
     uint32_t generation;
     do {
-        struct sti_storage_state state = {.struct_size = sizeof state, .synced_end = synced_end};
-        struct sti_storage_partition *store = part->store != NULL ? part->store : part->close.store;
+        bool is_open = log->store != NULL; /* not yet during storage's `open` */
         generation = part->offsets.generation;
         pthread_mutex_unlock(&part->mu);
-        if (store != NULL) { /* NULL while the log is being opened */
-            brk_storage_of(part, store)->state(store, &state);
-        }
-        synced_end = state.synced_end;
+        synced_end = is_open ? brk_log_state(log).synced_end : synced_end;
         pthread_mutex_lock(&part->mu);
     } while (generation != part->offsets.generation);
-    if (synced_end > atomic_load(&part->offsets.synced_end)) {
+    if (!atomic_load(&log->is_copy) && synced_end > atomic_load(&part->offsets.synced_end)) {
         atomic_store(&part->offsets.synced_end, synced_end);
         moved = part->repl != NULL;
     }
@@ -159,7 +156,7 @@ static void on_failed(void *ctx, const struct sti_err *err)
             STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
     brk_offline_report(part->broker);
     brk_partition_fail_poisoned(part);
-    brk_reopen_schedule(part->broker);
+    part->broker->partitions->callbacks->schedule_recovery(part->broker);
 }
 
 /* Storage has found corruption in an open log. The partition goes offline, as it would at startup.
@@ -186,7 +183,8 @@ static void on_damaged(void *ctx, const struct sti_err *err)
             STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
             STI_F_STR("code", sti_status_name(STI_E_DATA_LOSS)));
     brk_offline_report(part->broker);
-    brk_reopen_schedule(part->broker); /* in a cluster this starts a repair */
+    part->broker->partitions->callbacks->schedule_recovery(
+        part->broker); /* in a cluster this starts a repair */
     if (brk_has_remote(part)) {
         brk_retention_post(part); /* the object store may have the range */
     }
@@ -221,15 +219,30 @@ static int32_t epoch_limit(const struct brk_partition *part)
                                                         : part->role->leader_epoch + ahead;
 }
 
-static int create_storage(struct brk_partition *part, const struct sti_storage_open *found,
-                          struct sti_storage_partition **store, struct sti_storage_state *state,
-                          struct sti_err *err)
+/* Return a log with one reference that is not open yet, or NULL. */
+static struct brk_log *log_new(struct brk_partition *part, bool is_copy)
 {
-    const struct sti_storage *vt = sti_storage_of(&part->storage);
-    struct sti_storage_open args = *found;
-    args.flags = STI_STORAGE_CREATE | STI_STORAGE_SET_ASIDE;
+    struct brk_log *log = malloc(sizeof *log);
+    if (log != NULL) {
+        *log =
+            (struct brk_log){.part = part, .refs = 1, .is_copy = is_copy, .lowest_end = INT64_MAX};
+    }
+    return log;
+}
+
+/* Open or create a log in log->storage. A corrupted log is open although the result is an error. */
+static int log_open(struct brk_log *log, struct sti_storage_open *args, bool create,
+                    struct sti_storage_state *state, struct sti_err *err)
+{
+    struct sti_storage_partition *store = NULL;
+    args->flags = create ? STI_STORAGE_CREATE | STI_STORAGE_SET_ASIDE : 0;
+    log->vt = sti_storage_of(&log->storage);
     sti_err_clear(err);
-    return vt->open(part->storage.self, &args, store, state, err);
+    int rc = log->vt->open(log->storage.self, args, &store, state, err);
+    pthread_mutex_lock(&log->part->mu);
+    log->store = store;
+    pthread_mutex_unlock(&log->part->mu);
+    return rc;
 }
 
 /* Count the files of a new log like an append. The node that has accepted a client's topic has
@@ -248,27 +261,54 @@ static int take_disk_space(const struct brk_partition *part, struct sti_err *err
     return STI_OK;
 }
 
-int brk_copy_create(struct brk_log *log, const struct sti_binding *storage,
-                    const struct sti_storage_settings *settings, struct sti_storage_partition **out,
-                    struct sti_err *err)
+int brk_log_create_copy(struct brk_partition *part, const struct sti_binding *storage,
+                        const struct sti_storage_settings *settings, struct brk_log **out,
+                        struct sti_err *err)
 {
-    struct sti_partition_id id = brk_partition_id(log->part);
+    struct sti_partition_id id = brk_partition_id(part);
     struct sti_storage_state state = {.struct_size = sizeof state};
-    const struct sti_storage_open args = {.struct_size = sizeof args,
-                                          .flags = STI_STORAGE_CREATE | STI_STORAGE_SET_ASIDE,
-                                          .id = &id,
-                                          .settings = settings,
-                                          .events = &events,
-                                          .events_ctx = log};
-    return sti_storage_of(storage)->open(storage->self, &args, out, &state, err);
+    struct brk_log *log = *out = log_new(part, true);
+    if (log == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+    struct sti_storage_open args = {.struct_size = sizeof args,
+                                    .id = &id,
+                                    .settings = settings,
+                                    .events = &events,
+                                    .events_ctx = log};
+    log->storage = *storage;
+    log->disk = brk_disk_find(part->broker, storage->name);
+    int rc = log_open(log, &args, true, &state, err);
+    if (log->store == NULL) {
+        free(log);
+        *out = NULL;
+    }
+    return rc;
 }
 
-void brk_copy_check(struct brk_log *log)
+void brk_log_switch(struct brk_log *log)
 {
-    struct sti_storage_state state = {.struct_size = sizeof state};
+    struct brk_partition *part = log->part;
+    struct brk_log *old = part->log;
+    struct sti_storage_settings settings;
     struct sti_err err;
-    sti_storage_of(&log->part->storage)->state(log->part->store, &state);
-    sti_err_set(&err, STI_E_IO, "storage %s failed at the end of a move", log->part->storage.name);
+    pthread_mutex_lock(&part->mu);
+    STI_ASSERT(brk_is_held(&part->holds) && !part->append.active);
+    part->log = brk_log_ref(log);
+    part->storage = log->storage;
+    part->disk = log->disk;
+    atomic_store(&old->is_copy, true);
+    atomic_store(&log->is_copy, false);
+    if (brk_is_damaged(part)) { /* found during the last step, and only in the old copy */
+        brk_damage_ended(part);
+    }
+    pthread_mutex_unlock(&part->mu);
+    brk_log_put(old);
+    (void)brk_storage_settings(part, &settings); /* some depend on the disk */
+    (void)log->vt->configure(log->store, &settings, NULL);
+    /* Send the events that were ignored while the log was a copy. */
+    struct sti_storage_state state = brk_log_state(log);
+    sti_err_set(&err, STI_E_IO, "storage %s failed at the end of a move", log->storage.name);
     if ((state.flags & STI_STORAGE_STATE_DAMAGED) != 0) {
         on_damaged(log, &err);
     } else if ((state.flags & STI_STORAGE_STATE_POISONED) != 0) {
@@ -276,6 +316,7 @@ void brk_copy_check(struct brk_log *log)
     } else {
         on_synced(log, state.synced_end);
     }
+    brk_replication_notify(part);
 }
 
 /* Set the storage instance and the disk of the partition. @return as brk_location_find */
@@ -297,32 +338,31 @@ static int bind_storage(struct brk_partition *part, const struct sti_storage_ope
     return rc;
 }
 
-static int open_storage(struct brk_partition *part, struct sti_storage_partition **store,
+static int open_storage(struct brk_partition *part, struct brk_log *log,
                         struct sti_storage_state *state, struct sti_err *err)
 {
     struct sti_partition_id id = brk_partition_id(part);
     struct sti_storage_settings settings;
-    struct brk_log *logs = part->move.logs;
     struct sti_storage_open args = {.struct_size = sizeof args,
                                     .id = &id,
                                     .settings = &settings,
                                     .events = &events,
-                                    .events_ctx = &logs[atomic_load(&logs[0].counts) ? 0 : 1],
+                                    .events_ctx = log,
                                     .epoch_end = epoch_limit(part)};
     int rc = bind_storage(part, &args, err);
     if (rc != STI_OK) {
         return rc;
     }
     (void)brk_storage_settings(part, &settings);
-    const struct sti_storage *vt = sti_storage_of(&part->storage);
+    log->storage = part->storage;
+    log->disk = part->disk;
     if (part->create && (rc = take_disk_space(part, err)) == STI_OK &&
-        (rc = create_storage(part, &args, store, state, err)) != STI_E_ALREADY_EXISTS) {
+        (rc = log_open(log, &args, true, state, err)) != STI_E_ALREADY_EXISTS) {
         return rc;
     }
     int refusal = rc;
     struct sti_err reason = *err;
-    sti_err_clear(err);
-    rc = vt->open(part->storage.self, &args, store, state, err);
+    rc = log_open(log, &args, false, state, err);
     if (rc != STI_E_NOT_FOUND) {
         return rc;
     }
@@ -330,8 +370,8 @@ static int open_storage(struct brk_partition *part, struct sti_storage_partition
         *err = reason;
         return refusal;
     }
-    if ((vt->iface.caps & STI_STORAGE_DURABLE) == 0) {
-        return create_storage(part, &args, store, state, err);
+    if (!brk_is_durable(&log->storage)) {
+        return log_open(log, &args, true, state, err);
     }
     reason = *err;
     return sti_err_set(err, STI_E_DATA_LOSS, "%s-%d: its data is missing on storage %s%s%.100s; %s",
@@ -343,29 +383,27 @@ static int open_storage(struct brk_partition *part, struct sti_storage_partition
 
 /* Return the number of offsets from the first corruption to the end of a log whose last batch is
  * corrupted, or else 0. */
-static int64_t count_unreadable(struct brk_partition *part, struct sti_storage_partition *store,
-                                const struct sti_storage_state *state)
+static int64_t count_unreadable(struct brk_log *log, const struct sti_storage_state *state)
 {
-    const struct sti_storage *vt = sti_storage_of(&part->storage);
+    const struct sti_storage *vt = log->vt;
     struct sti_batch_header header;
     struct sti_err err;
     int64_t from, to;
-    bool corrupted =
-        STI_IFACE_HAS(vt, damage) && vt->damage(store, &from, &to) == STI_OK &&
-        brk_read_header(part, store, state->written_end - 1, &header, &err) == STI_E_DATA_LOSS;
+    bool corrupted = STI_IFACE_HAS(vt, damage) && vt->damage(log->store, &from, &to) == STI_OK &&
+                     brk_read_header(log, state->written_end - 1, &header, &err) == STI_E_DATA_LOSS;
     return corrupted ? state->written_end - from : 0;
 }
 
 /* A log that is missing, or whose end is corrupted, has lost its newest records and their epoch. So
  * it must not lead while another replica may have them. `rc` is the result of open_storage. */
-static void check_log_end(struct brk_partition *part, int rc, struct sti_storage_partition *store,
+static void check_log_end(struct brk_partition *part, int rc, struct brk_log *log,
                           const struct sti_storage_state *state)
 {
     bool damaged = rc == STI_E_DATA_LOSS && part->role->replica_count > 1;
-    int64_t unreadable = damaged && store != NULL ? count_unreadable(part, store, state) : 0;
+    int64_t unreadable = damaged && log != NULL ? count_unreadable(log, state) : 0;
     pthread_mutex_lock(&part->mu);
     part->health.unreadable = unreadable;
-    if (damaged && (store == NULL || unreadable > 0)) {
+    if (damaged && (log == NULL || unreadable > 0)) {
         part->health.records_lost = true;
     }
     pthread_mutex_unlock(&part->mu);
@@ -374,13 +412,13 @@ static void check_log_end(struct brk_partition *part, int rc, struct sti_storage
 /* Publish the opened log and its offsets to readers. A high watermark from before a reopen, or from
  * the checkpoint, is kept so that it does not move back. If the log now ends below it, readable
  * records were lost. */
-static void load_offsets(struct brk_partition *part, struct sti_storage_partition *store,
+static void load_offsets(struct brk_partition *part, struct brk_log *log,
                          const struct sti_storage_state *state)
 {
     bool compacted = part->broker->clustered && atomic_load(&part->config.keyed);
     bool empty = state->written_end == state->log_start;
     if (compacted) {
-        brk_compacted_load(part, store); /* followers ask for it */
+        brk_compacted_load(log); /* followers ask for it */
     }
     pthread_mutex_lock(&part->mu);
     part->compaction.unchecked = compacted && !part->leads && !(empty && part->electable);
@@ -397,7 +435,7 @@ static void load_offsets(struct brk_partition *part, struct sti_storage_partitio
         part->epochs.lost = part->role->leader_epoch;
         high = state->written_end;
     }
-    part->store = store;
+    part->log = log;
     brk_activity_progress(part); /* appends may wait behind many opens */
     atomic_store(&part->offsets.log_start, state->log_start);
     atomic_store(&part->offsets.written_end, state->written_end);
@@ -462,14 +500,21 @@ static int open_all(struct brk_partition *part, struct sti_storage_state *state,
                     struct sti_err *err)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
-    struct sti_storage_partition *store = NULL;
-    int rc = open_storage(part, &store, state, err);
-    check_log_end(part, rc, store, state);
-    if (store != NULL) {
+    struct brk_log *log = log_new(part, false);
+    if (log == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "%s-%d: out of memory", part->topic, part->index);
+    }
+    int rc = open_storage(part, log, state, err);
+    if (log->store == NULL) {
+        free(log);
+        log = NULL;
+    }
+    check_log_end(part, rc, log, state);
+    if (log != NULL) {
         struct sti_err later; /* only the first error is reported */
-        int later_rc = brk_remote_open(part, store, state, rc == STI_OK ? err : &later);
+        int later_rc = brk_remote_open(part, log, state, rc == STI_OK ? err : &later);
         rc = rc == STI_OK ? later_rc : rc;
-        load_offsets(part, store, state);
+        load_offsets(part, log, state);
         later_rc = brk_replication_open(part, rc == STI_OK ? err : &later);
         rc = rc == STI_OK ? later_rc : rc;
         part->create = false; /* from now on a missing log means data loss */
@@ -523,10 +568,10 @@ static void open_finish(struct brk_partition *part, int state, const struct sti_
     struct brk_location location;
     if (moves || (brk_location_get(part->broker, part->topic_id, part->index, &location) &&
                   location.other[0] != '\0')) {
-        brk_moves_schedule(part->broker);
+        part->broker->partitions->callbacks->schedule_moves(part->broker, 0);
     }
     if (poisoned) {
-        brk_reopen_schedule(part->broker);
+        part->broker->partitions->callbacks->schedule_recovery(part->broker);
     }
     if (needs_base) {
         part->broker->partitions->callbacks->remote_changed(part, false);
@@ -614,7 +659,8 @@ static int open_bump_epoch(struct brk_partition *part, struct sti_err *err)
     pthread_mutex_lock(&part->mu);
     part->health.reopen_posted = true;
     pthread_mutex_unlock(&part->mu);
-    brk_reopen_schedule(part->broker); /* the ticker retries if the command fails */
+    part->broker->partitions->callbacks->schedule_recovery(
+        part->broker); /* the ticker retries if the command fails */
     bump_begin(job);
     return STI_OK;
 }
@@ -662,7 +708,7 @@ void brk_open_run(struct sti_task *task)
         open_finish(part, rc == STI_OK ? BRK_PART_ONLINE : BRK_PART_OFFLINE, &err);
     }
     if (rc != STI_OK && rc != STI_E_CANCELLED) {
-        brk_reopen_schedule(broker);
+        broker->partitions->callbacks->schedule_recovery(broker);
         brk_offline_report(broker); /* first, so that /ready always lists the partition */
     }
     brk_open_queue_finish(part, rc != STI_OK && rc != STI_E_CANCELLED, state.truncated_bytes);
@@ -671,19 +717,18 @@ void brk_open_run(struct sti_task *task)
 
 /* ---- closing ------------------------------------------------------------------------------- */
 
-/* Take the log away from readers. Returns false if reads are still active. */
-static bool stop_reads(struct brk_partition *part)
+/* Take the log away from the partition. Returns false if it still has users. */
+static bool retire_log(struct brk_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    if (part->store != NULL) {
-        part->close.store = part->store;
-    }
-    part->store = NULL;
-    STI_ASSERT(part->close.requested && !part->append.active);
-    part->close.waits_for_reads = part->reads > 0;
-    bool ended = !part->close.waits_for_reads;
+    STI_ASSERT(brk_is_closing(part) && !part->append.active);
+    struct brk_log *log = part->log;
+    part->log = NULL;
     pthread_mutex_unlock(&part->mu);
-    return ended;
+    if (log != NULL) {
+        part->close.log = log;
+    }
+    return log == NULL || brk_log_retire(log, &part->close.task);
 }
 
 void brk_partition_fail_all(struct brk_partition *part, bool closed)
@@ -724,25 +769,24 @@ void brk_close_run(struct sti_task *task)
     struct sti_err err;
     int rc = STI_OK;
     sti_err_clear(&err);
-    if (!stop_reads(part)) {
-        return; /* the last read posts this task again */
+    if (!retire_log(part)) {
+        return; /* the last brk_log_put posts this task again */
     }
     brk_verification_clear(part);
-    brk_producers_close(part);
-    if (part->close.store != NULL) {
+    brk_producers_close(part, part->close.remove ? NULL : part->close.log);
+    if (part->close.log != NULL) {
         if (!part->close.remove) {
-            brk_epochs_save(part, part->close.store);
+            brk_epochs_save(part, part->close.log);
         }
-        const struct sti_storage *vt = sti_storage_of(&part->storage);
-        rc = part->close.remove && STI_IFACE_HAS(vt, discard) ? vt->discard(part->close.store, &err)
-                                                              : vt->close(part->close.store, &err);
-        part->close.store = NULL;
+        rc = brk_log_close(part->close.log, part->close.remove, &err);
+        part->close.log = NULL;
         log_close_result(part, rc, &err);
     }
     /* Close replication after storage, because storage events call into replication. */
     pthread_mutex_lock(&part->mu);
     struct sti_replication_partition *repl = part->repl;
     part->repl = NULL;
+    part->broker->partitions->callbacks->forget_move(part);
     brk_activity_progress(part);
     if (!part->close.remove && (rc != STI_OK || part->health.unsaved)) {
         atomic_store(&part->broker->partitions->unsaved, true);
@@ -777,21 +821,21 @@ void brk_settings_run(struct sti_task *task)
     part->config.posted = false;
     if (part->config.next != NULL) {
         if (strcmp(part->config.values.storage, part->config.next->storage) != 0) {
-            part->move.retry_us = part->move.failures = 0;
-            brk_moves_schedule(broker);
+            broker->partitions->callbacks->forget_move(part);
+            broker->partitions->callbacks->schedule_moves(broker, 0);
         }
         part->config.values = *part->config.next;
     }
-    struct sti_storage_partition *store = part->store;
+    struct brk_log *log = part->log;
     pthread_mutex_unlock(&part->mu);
     bool durable = part->config.values.flush_policy == STI_FLUSH_COMMIT;
-    if (store == NULL) {
+    if (log == NULL) {
         /* Nothing can be written, so nothing waits for a sync. */
         atomic_store(&part->config.durable, durable);
         return;
     }
     (void)brk_storage_settings(part, &settings);
-    int rc = sti_storage_of(&part->storage)->configure(store, &settings, &err);
+    int rc = log->vt->configure(log->store, &settings, &err);
     if (rc != STI_OK) {
         sti_log(broker->host, STI_LOG_ERROR, "partition_settings_refused", err.msg,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));

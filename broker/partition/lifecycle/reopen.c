@@ -3,11 +3,7 @@
  * A failed write or sync poisons a partition: the content of its files is unknown until they are
  * read again. An open can also fail, for lack of file descriptors or memory, or with a read error.
  * These conditions may be temporary, so the partition is closed and opened again, which recovers
- * its log as at startup. A corrupted log is not reopened; in a cluster, repair.c repairs it.
- *
- * One ticker runs while any partition needs attention. Each round starts the reopens, repairs and
- * failure reports that are due. The delay of a partition doubles with each failure, from
- * reopen_min_ms up to reopen_max_ms.
+ * its log as at startup. A corrupted log is not reopened; in a cluster, broker/recovery repairs it.
  */
 #include <stdlib.h>
 
@@ -17,7 +13,7 @@
 static bool can_reopen(const struct brk_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    if (part->state != BRK_PART_OFFLINE || part->close.requested || part->health.repairing ||
+    if (part->state != BRK_PART_OFFLINE || part->health.repairing ||
         (part->health.damaged && !part->health.poisoned)) {
         return false;
     }
@@ -48,11 +44,12 @@ static bool can_reopen(const struct brk_partition *part)
 static bool reopen_begin(struct brk_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    bool started = can_reopen(part) && !part->append.active && part->reads == 0;
+    bool started = can_reopen(part) && !part->append.active &&
+                   (part->log == NULL || atomic_load(&part->log->refs) == 1);
     if (started) {
         brk_partition_set_state(part, BRK_PART_OPENING, NULL);
-        part->close.store = part->store;
-        part->store = NULL;
+        part->close.log = part->log;
+        part->log = NULL;
     }
     pthread_mutex_unlock(&part->mu);
     return started;
@@ -62,10 +59,10 @@ static void close_handles(struct brk_partition *part)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     struct sti_err err;
-    if (part->close.store != NULL) {
+    if (part->close.log != NULL) {
         /* Storage may still send events during the close. An error is expected, and ignored. */
-        (void)sti_storage_of(&part->storage)->close(part->close.store, &err);
-        part->close.store = NULL;
+        (void)brk_log_close(part->close.log, false, &err);
+        part->close.log = NULL;
     }
     pthread_mutex_lock(&part->mu);
     struct sti_replication_partition *repl = part->repl;
@@ -89,19 +86,12 @@ static void reopen_run(struct sti_task *task)
     }
 }
 
-struct round {
-    bool epochs_bumped; /* the startup epoch bump has not failed */
-    bool again;         /* a partition needs another round */
-};
-
-/* Start the reopen, failure report or repair that is due for a partition. */
-static void check_partition(struct brk_partition *part, void *arg)
+bool brk_reopen_if_due(struct brk_partition *part, bool epochs_bumped)
 {
-    struct round *round = arg;
     pthread_mutex_lock(&part->mu);
     bool reopen = can_reopen(part);
     /* While the startup epoch bump still fails, reopening a readable log does not help. */
-    bool useful = round->epochs_bumped || part->store == NULL;
+    bool useful = epochs_bumped || part->log == NULL;
     bool due = reopen && useful && !part->health.reopen_posted &&
                sti_now_us(part->broker->host) >= part->health.retry_us;
     struct brk_reopen *job = due ? calloc(1, sizeof *job) : NULL;
@@ -117,21 +107,7 @@ static void check_partition(struct brk_partition *part, void *arg)
     if (report) {
         brk_failure_report(part);
     }
-    bool repair = brk_repair_post(part);
-    round->again = round->again || reopen || part->health.reopen_posted || report || repair;
+    bool again = reopen || part->health.reopen_posted || report;
     pthread_mutex_unlock(&part->mu);
-}
-
-uint64_t brk_reopen_run(void *ctx)
-{
-    struct broker *broker = ctx;
-    struct round round = {.epochs_bumped = !brk_epoch_bump_retry(broker)};
-    brk_table_visit(broker, check_partition, &round);
-    uint64_t delay_us = (uint64_t)broker->partitions->conf->reopen_min_ms * 1000u;
-    return round.again ? sti_now_us(broker->host) + delay_us : BRK_NEVER;
-}
-
-void brk_reopen_stop(struct broker *broker)
-{
-    brk_ticker_stop(&broker->partitions->reopening);
+    return again;
 }

@@ -92,7 +92,8 @@ static void report_done(struct broker *broker, struct list *rows, int status,
         sti_log(broker->host, STI_LOG_WARN, "replica_not_reported", err->msg,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
                 STI_F_STR("code", sti_status_name(status)));
-        brk_reopen_schedule(broker); /* the ticker retries the report */
+        broker->partitions->callbacks->schedule_recovery(
+            broker); /* the ticker retries the report */
     }
     report_free(report);
 }
@@ -157,12 +158,12 @@ bool brk_failure_is_unreported(const struct brk_partition *part)
 void brk_failure_report(struct brk_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    if (part->health.report_posted || part->close.requested || !part->broker->clustered) {
+    if (part->health.report_posted || brk_is_closing(part) || !part->broker->clustered) {
         return;
     }
     struct report *report = calloc(1, sizeof *report);
     if (report == NULL) {
-        brk_reopen_schedule(part->broker);
+        part->broker->partitions->callbacks->schedule_recovery(part->broker);
         return;
     }
     part->health.report_posted = true;

@@ -35,17 +35,18 @@ static bool parse(const char *text, struct brk_compacted *out)
     return numbers[0] == 0;
 }
 
-void brk_compacted_load(struct brk_partition *part, struct sti_storage_partition *store)
+void brk_compacted_load(struct brk_log *log)
 {
+    struct brk_partition *part = log->part;
     struct brk_compacted found;
     void *data = NULL;
     size_t len = 0;
     char text[TEXT_MAX] = "";
-    const struct sti_storage *vt = brk_storage_of(part, store);
+    const struct sti_storage *vt = log->vt;
     if (brk_partition_snapshot(part).compacted.known || (vt->iface.caps & STI_STORAGE_BLOBS) == 0) {
         return;
     }
-    int rc = vt->blob_get(store, file, &data, &len, NULL);
+    int rc = vt->blob_get(log->store, file, &data, &len, NULL);
     if (rc == STI_OK && len < sizeof text) {
         memcpy(text, data, len);
     }
@@ -83,7 +84,7 @@ int brk_compacted_save(struct brk_partition *part, const struct brk_compacted *p
                  progress->end, progress->changed_end, progress->horizon_ms, progress->purged_end);
     int rc = STI_OK;
     if (brk_has_blobs(part)) {
-        rc = sti_storage_of(&part->storage)->blob_put(part->store, file, text, (size_t)len, err);
+        rc = part->log->vt->blob_put(part->log->store, file, text, (size_t)len, err);
     }
     if (rc == STI_OK) {
         pthread_mutex_lock(&part->mu);
@@ -96,7 +97,7 @@ int brk_compacted_save(struct brk_partition *part, const struct brk_compacted *p
 int brk_compacted_truncate(struct brk_partition *part, int64_t offset, struct sti_err *err)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
-    brk_compacted_load(part, part->store);
+    brk_compacted_load(part->log);
     pthread_mutex_lock(&part->mu);
     part->compaction.progress.truncations++; /* this cancels a running compaction */
     struct brk_compacted progress = part->compaction.progress;
@@ -121,7 +122,7 @@ void brk_compacted_note_copies(struct brk_partition *part, const struct brk_batc
     if (end == 0) {
         return;
     }
-    brk_compacted_load(part, part->store);
+    brk_compacted_load(part->log);
     struct brk_compacted progress = brk_partition_snapshot(part).compacted;
     if (progress.known && progress.changed_end < end) {
         progress.changed_end = end;

@@ -80,7 +80,7 @@ bool brk_epochs_diverge(const struct brk_partition *part, int64_t offset, int32_
 
 struct search {
     struct brk_partition *part;
-    struct sti_storage_partition *store; /* the caller keeps it open */
+    struct brk_log *log; /* the caller keeps it open */
     struct sti_batch_header found;
     struct brk_epochs *epochs;
 };
@@ -95,8 +95,7 @@ static int search_visit(void *arg, const struct sti_batch_header *header)
  * part of the last epoch that was found. */
 static int search_read(struct search *s, int64_t offset, struct sti_err *err)
 {
-    int rc = brk_storage_of(s->part, s->store)
-                 ->headers(s->store, offset, offset + 1, search_visit, s, err);
+    int rc = s->log->vt->headers(s->log->store, offset, offset + 1, search_visit, s, err);
     if (rc == STI_E_DATA_LOSS) {
         int32_t epoch = s->epochs == NULL ? -1 : s->epochs->rows[s->epochs->count - 1].epoch;
         s->found = (struct sti_batch_header){.base_offset = offset, .leader_epoch = epoch};
@@ -181,13 +180,11 @@ static int search_add_remote(struct search *s, struct sti_err *err)
     return rc;
 }
 
-int brk_epochs_load(struct brk_partition *part, struct sti_storage_partition *store,
-                    struct sti_err *err)
+int brk_epochs_load(struct brk_partition *part, struct brk_log *log, struct sti_err *err)
 {
     int rc = STI_E_OFFSET_OUT_OF_RANGE;
     for (int i = 0; i < TRIES && rc == STI_E_OFFSET_OUT_OF_RANGE; i++) {
-        struct search s = {.part = part, .store = store};
-        struct sti_storage_state state = {.struct_size = sizeof state};
+        struct search s = {.part = part, .log = log};
         pthread_mutex_lock(&part->mu);
         uint32_t generation = part->offsets.generation;
         int32_t last_epoch = part->epochs.last;
@@ -196,7 +193,7 @@ int brk_epochs_load(struct brk_partition *part, struct sti_storage_partition *st
         if (known) {
             return STI_OK;
         }
-        brk_storage_of(part, store)->state(store, &state);
+        struct sti_storage_state state = brk_log_state(log);
         if (state.log_start == state.written_end) { /* the epoch may be that of a remote record */
             state.last_epoch = last_epoch;
         }
@@ -224,15 +221,15 @@ int brk_epochs_load(struct brk_partition *part, struct sti_storage_partition *st
                : rc;
 }
 
-int brk_epochs_find_end(struct brk_partition *part, struct sti_storage_partition *store,
-                        int32_t epoch, int64_t *end, int32_t *found, struct sti_err *err)
+int brk_epochs_find_end(struct brk_partition *part, struct brk_log *log, int32_t epoch,
+                        int64_t *end, int32_t *found, struct sti_err *err)
 {
     int rc = STI_OK;
     *end = *found = -1;
     pthread_mutex_lock(&part->mu);
     while (rc == STI_OK && epoch >= 0 && !brk_epochs_known(part, epoch)) {
         pthread_mutex_unlock(&part->mu);
-        rc = brk_epochs_load(part, store, err);
+        rc = brk_epochs_load(part, log, err);
         pthread_mutex_lock(&part->mu);
     }
     if (rc == STI_OK && epoch >= 0 && epoch <= part->role->leader_epoch) {
@@ -246,7 +243,7 @@ int brk_epochs_find_end(struct brk_partition *part, struct sti_storage_partition
     return rc;
 }
 
-void brk_epochs_save(struct brk_partition *part, struct sti_storage_partition *store)
+void brk_epochs_save(struct brk_partition *part, struct brk_log *log)
 {
     struct sti_err err;
     char *text = NULL;
@@ -254,7 +251,7 @@ void brk_epochs_save(struct brk_partition *part, struct sti_storage_partition *s
     pthread_mutex_lock(&part->mu);
     bool unsaved = part->epochs.unsaved;
     pthread_mutex_unlock(&part->mu);
-    if (!unsaved || !brk_has_blobs(part) || brk_epochs_load(part, store, &err) != STI_OK) {
+    if (!unsaved || !brk_has_blobs(part) || brk_epochs_load(part, log, &err) != STI_OK) {
         return;
     }
     pthread_mutex_lock(&part->mu);
@@ -268,8 +265,7 @@ void brk_epochs_save(struct brk_partition *part, struct sti_storage_partition *s
     }
     pthread_mutex_unlock(&part->mu);
     if (len <= 0 ||
-        brk_storage_of(part, store)->blob_put(store, STI_FILE_EPOCHS, text, (size_t)len, &err) !=
-            STI_OK) {
+        log->vt->blob_put(log->store, STI_FILE_EPOCHS, text, (size_t)len, &err) != STI_OK) {
         pthread_mutex_lock(&part->mu);
         part->epochs.unsaved = true;
         pthread_mutex_unlock(&part->mu);

@@ -13,6 +13,87 @@
 #define BRK_BLOB_PRODUCERS_1 "producers-1.snapshot"
 #define BRK_BLOB_REMOTE      "remote-state"
 
+/* One open log. Its partition holds a reference, so the strand uses part->log without one. Other code
+ * takes a reference, and must also keep the partition alive. The first five fields are constant. */
+struct brk_log {
+    struct brk_partition *part;
+    struct sti_binding storage;
+    const struct sti_storage *vt;        /* of `storage` */
+    struct sti_storage_partition *store; /* the first argument of the functions of `vt` */
+    struct brk_disk *disk;
+    _Atomic uint32_t refs;
+    _Atomic bool is_copy;    /* the other copy of a move, whose events are ignored */
+    struct sti_task *unused; /* see brk_log_retire */
+    int64_t lowest_end;      /* see brk_log_take_lowest_end. @locks part->mu */
+};
+
+/* Why appends wait. */
+enum brk_hold {
+    BRK_HOLD_TASK, /* one task of the strand, such as a role change, a truncation or the close */
+    BRK_HOLD_DESCRIBE, /* a client lists the producers; the number of these is limited */
+    BRK_HOLD_MOVE,     /* a move waits for its target, so waiting appends do not show a hung disk */
+    BRK_HOLD_SWITCH,   /* a move stores which copy counts; only the move may end this hold */
+    BRK_HOLD_REASONS
+};
+
+/* The holds of a partition. No append starts while there is one. @locks part->mu */
+struct brk_holds {
+    uint32_t total, counts[BRK_HOLD_REASONS];
+    struct sti_task *waiting; /* tasks that wait for the end of the active append */
+};
+
+/* A change of a log other than an append or a trim. The reason selects the steps: see change.c. */
+struct brk_log_change {
+    enum { BRK_TRUNCATE, BRK_RESET, BRK_REPLACE } kind;
+    enum {
+        BRK_CHANGE_LEADER,      /* the log differs from the leader's, or ends before its start */
+        BRK_CHANGE_REMOTE,      /* the log does not continue the remote log */
+        BRK_CHANGE_STALE,       /* the log is older than the leader's removal of tombstones */
+        BRK_CHANGE_REPAIR,      /* the log is corrupted */
+        BRK_CHANGE_COMPACTION,  /* the cleaner has rewritten segments */
+        BRK_CHANGE_LOWER_START, /* an empty log starts inside the first batch from the leader */
+        BRK_CHANGE_RAISE_START  /* that batch was not appended after all */
+    } reason;
+    int64_t offset;    /* the new end of the log, or the start of the replaced range */
+    int64_t valid_end; /* LEADER, REMOTE: records from here on exist nowhere else */
+    struct sti_storage_partition *staged; /* REPLACE: the new segments; given, also on failure */
+};
+
+struct brk_job;
+struct brk_partition_snapshot;
+typedef void brk_job_step(struct brk_job *job);
+
+/* Background work on one log, as a chain of steps. Each step ends with one call that schedules the
+ * next one, and must not use the job afterwards. `end` runs instead of the next step if that is NULL,
+ * if the job has failed, or if the partition is closing (STI_E_CANCELLED). */
+struct brk_job {
+    brk_job_step *end; /* calls brk_job_finish, or schedules itself again */
+    /* Optional. Runs before each step; an error fails the job. It may write `err`. */
+    int (*check)(struct brk_job *job, const struct brk_partition_snapshot *snapshot);
+    struct sti_timer timer; /* steps run on timer.strand, or else on the executor */
+    uint64_t due_us;        /* for a rate limit: only exclusive steps run before this time */
+    bool skips_deleted;     /* a read outside the log returns no batches instead of failing */
+    struct sti_storage_partition *staged; /* from storage's `stage`, or NULL; closed before `end` */
+    /* job.c sets the fields from here on. */
+    struct brk_partition *part; /* holds a reference */
+    struct brk_log *log;        /* holds a reference, so a close or a reopen waits for the job */
+    int status;                 /* of the first failure */
+    struct sti_err err;
+    brk_job_step *step;
+    struct sti_storage_read read;
+    struct sti_slice slice; /* whole batches if read.slice_count is 1; pinned until the next read */
+    struct sti_storage_append append;
+    struct sti_storage_sync sync;
+};
+
+/* A checksum of the batch headers of a range. */
+struct brk_digest {
+    uint32_t crc;
+    uint32_t left;   /* the number of batches that may still be added */
+    int64_t end, to; /* the end of the added batches, and the limit for that end */
+    uint64_t bytes;
+};
+
 struct brk_epochs {
     uint32_t count;
     bool has_remote;               /* it was loaded while the partition had a remote log */
@@ -60,11 +141,102 @@ struct brk_locations {
     uint64_t version, saved; /* counts the changes; the last one that is durable */
 };
 
-/* The context of the events of an open log. */
-struct brk_log {
-    struct brk_partition *part;
-    _Atomic bool counts; /* it is the log of the partition, not the other copy of a move */
-};
+/* ---- log.c ----------------------------------------------------------------------------------- */
+
+/* Return the log with a reference, or NULL if it is not open. @locks takes part->mu */
+struct brk_log *brk_log_get(struct brk_partition *part);
+/* Drop a reference. The close may continue then, and the broker may be freed. @locks none */
+void brk_log_put(struct brk_log *log);
+/* Drop a reference to a log that is no longer part->log.
+ * @return true if it was the last one; otherwise the last brk_log_put posts `task` to the strand */
+bool brk_log_retire(struct brk_log *log, struct sti_task *task);
+/* Close and free a log that nobody uses. With `discard`, it need not be synced. Blocks.
+ * @return as storage's `close` */
+int brk_log_close(struct brk_log *log, bool discard, struct sti_err *err);
+/* Return the lowest log end after a truncation or reset since the last call, or INT64_MAX. */
+int64_t brk_log_take_lowest_end(struct brk_log *log);
+/* Return the size of the log of a partition in bytes; 0 if it is not open. @locks none */
+uint64_t brk_log_bytes(struct brk_partition *part);
+/* Read the header of the batch that contains `offset`. @return as storage's `headers` */
+int brk_read_header(struct brk_log *log, int64_t offset, struct sti_batch_header *out,
+                    struct sti_err *err);
+/* Let storage find the corruption in the segment of `offset`. The partition goes offline. Blocks. */
+void brk_corruption_report(struct brk_log *log, int64_t offset);
+/* Run a task on the strand while no append is active. No append starts until brk_log_release. Tasks
+ * run in order. `task` is NULL if the caller holds the log already. @locks part->mu held */
+void brk_log_hold(struct brk_partition *part, struct sti_task *task, enum brk_hold reason);
+/* The same without the lock. Returns false if the partition is closing; the task then does not run. */
+bool brk_log_try_hold(struct brk_partition *part, struct sti_task *task, enum brk_hold reason);
+/* Change the reason of a hold. Returns false if there is none for `from`. @locks takes part->mu */
+bool brk_log_convert_hold(struct brk_partition *part, enum brk_hold from, enum brk_hold to);
+/* End a hold, so that appends can start again. @locks takes part->mu */
+void brk_log_release(struct brk_partition *part, enum brk_hold reason);
+/* Post the tasks that have waited for the end of the active append. @locks part->mu held */
+void brk_holds_post(struct brk_partition *part);
+
+/* Take another reference. For part->log, the caller is the strand or holds part->mu. */
+static inline struct brk_log *brk_log_ref(struct brk_log *log)
+{
+    atomic_fetch_add_explicit(&log->refs, 1, memory_order_relaxed);
+    return log;
+}
+
+/* Return the offsets and the size as storage has them. They can be ahead of the published ones. */
+static inline struct sti_storage_state brk_log_state(const struct brk_log *log)
+{
+    struct sti_storage_state state = {.struct_size = sizeof state};
+    log->vt->state(log->store, &state);
+    return state;
+}
+
+/* True if there is a hold with this reason. @locks takes part->mu */
+static inline bool brk_log_is_held_for(struct brk_partition *part, enum brk_hold reason)
+{
+    return brk_log_convert_hold(part, reason, reason);
+}
+
+static inline bool brk_is_held(const struct brk_holds *holds)
+{
+    return holds->total > 0;
+}
+
+static inline uint32_t brk_hold_count(const struct brk_holds *holds, enum brk_hold reason)
+{
+    return holds->counts[reason];
+}
+
+/* ---- change.c -------------------------------------------------------------------------------- */
+
+/* Truncate, reset or replace a part of the open log, and update everything that is derived from it.
+ * @return STI_OK; an error of brk_committed_change (the log is unchanged), or of storage
+ * @thread strand, with the log held */
+int brk_log_change(struct brk_partition *part, const struct brk_log_change *change,
+                   struct sti_err *err);
+/* End the check of a follower's log (compaction.unchecked). The log is deleted if it ends before
+ * the leader's `purged_end`. After a failure, the log stays unchecked.
+ * @thread strand, with the log held */
+void brk_replica_check_purged(struct brk_partition *part, int64_t purged_end);
+
+/* ---- job.c: any thread, without part->mu ----------------------------------------------------- */
+
+/* Prepare a job whose other fields are set or zero. Takes over the reference to `log`. */
+void brk_job_init(struct brk_job *job, struct brk_log *log);
+/* Free `memory`, which may contain the job or be NULL, and drop the references of the job. */
+void brk_job_finish(struct brk_job *job, void *memory);
+/* Keep the first failure. `err` may be NULL, empty or &job->err. Returns true if there is none. */
+bool brk_job_ok(struct brk_job *job, int status, const struct sti_err *err);
+/* Schedule a step. brk_job_continue first passes `status` and job->err to brk_job_ok. */
+void brk_job_next(struct brk_job *job, brk_job_step *step, uint64_t delay_us);
+void brk_job_continue(struct brk_job *job, int status, brk_job_step *step);
+/* Run a step on the strand of the partition. The log is held until it returns. */
+void brk_job_exclusive(struct brk_job *job, brk_job_step *step);
+/* Read batches of one segment into job->slice, and continue. An empty range gives no batches. */
+void brk_job_read(struct brk_job *job, int64_t from, int64_t to, uint64_t max_bytes,
+                  brk_job_step *step);
+/* Append to `log` or sync it, and continue. NULL stands for job->staged. */
+void brk_job_append(struct brk_job *job, struct brk_log *log, const struct sti_storage_append *op,
+                    brk_job_step *step);
+void brk_job_sync(struct brk_job *job, struct brk_log *log, brk_job_step *step);
 
 /* ---- log_locations.c ------------------------------------------------------------------------- */
 
@@ -107,11 +279,10 @@ int brk_location_find(const struct brk_partition *part, const struct sti_storage
 
 /* True if brk_epochs_end can answer for this epoch without brk_epochs_load. @locks part->mu held */
 bool brk_epochs_known(const struct brk_partition *part, int32_t epoch);
-/* Load the start offsets of all leader epochs. Blocks on the disk; the caller keeps `store` open.
+/* Load the start offsets of all leader epochs. Blocks on the disk; the caller keeps `log` open.
  * @return STI_OK, STI_E_NO_MEMORY, STI_E_UNAVAILABLE, or an error of storage's `headers`
  * @locks none */
-int brk_epochs_load(struct brk_partition *part, struct sti_storage_partition *store,
-                    struct sti_err *err);
+int brk_epochs_load(struct brk_partition *part, struct brk_log *log, struct sti_err *err);
 /* True if this log diverges from a log that was read up to `offset` in `last_epoch`. Always false
  * if last_epoch is -1, or if the offset is not above the log start.
  * @param end, epoch  out: the result of brk_epochs_end for last_epoch
@@ -119,22 +290,22 @@ int brk_epochs_load(struct brk_partition *part, struct sti_storage_partition *st
 bool brk_epochs_diverge(const struct brk_partition *part, int64_t offset, int32_t last_epoch,
                         int64_t *end, int32_t *epoch);
 /* Find the end of an epoch for a consumer: see STI_OFFSET_EPOCH_END. Blocks on the disk; the caller
- * keeps `store` open. @return as brk_epochs_load @locks none */
-int brk_epochs_find_end(struct brk_partition *part, struct sti_storage_partition *store,
-                        int32_t epoch, int64_t *end, int32_t *found, struct sti_err *err);
+ * keeps `log` open. @return as brk_epochs_load @locks none */
+int brk_epochs_find_end(struct brk_partition *part, struct brk_log *log, int32_t epoch,
+                        int64_t *end, int32_t *found, struct sti_err *err);
 /* Set the epoch of the last batch, and drop the cached table of epochs. @locks part->mu held */
 void brk_epochs_changed(struct brk_partition *part, int32_t last_epoch);
 /* Return the end offset of the largest epoch that is not above `epoch`, and store that epoch in
  * *found, like Kafka's OffsetForLeaderEpoch. If there is none, return the log start and store -1.
  * @locks part->mu held, and brk_epochs_known is true */
 int64_t brk_epochs_end(const struct brk_partition *part, int32_t epoch, int32_t *found);
-/* Write the epoch checkpoint if it is out of date. Blocks; the caller keeps `store` open. */
-void brk_epochs_save(struct brk_partition *part, struct sti_storage_partition *store);
+/* Write the epoch checkpoint if it is out of date. Blocks; the caller keeps `log` open. */
+void brk_epochs_save(struct brk_partition *part, struct brk_log *log);
 
 /* ---- cleaner_checkpoint.c -------------------------------------------------------------------- */
 
-/* Load the cleaner checkpoint, unless it is loaded. Blocks; the caller keeps `store` open. */
-void brk_compacted_load(struct brk_partition *part, struct sti_storage_partition *store);
+/* Load the cleaner checkpoint, unless it is loaded. Blocks; the caller keeps `log` open. */
+void brk_compacted_load(struct brk_log *log);
 /* Return the offset below which batches may have no records, or -1 if brk_compacted_load must run
  * first. @locks part->mu held */
 int64_t brk_compacted_empty_end(const struct brk_partition *part);
@@ -165,19 +336,13 @@ void brk_watermarks_stop(struct broker *broker);
 /* The ticker function that writes the watermark checkpoint. */
 uint64_t brk_watermarks_run(void *ctx);
 
-/* ---- reset.c: on the strand ------------------------------------------------------------------ */
+/* ---- digest.c: these block on the disk ------------------------------------------------------- */
 
-/* Read the offsets from storage after a truncation or reset, and start a new generation. The log
- * must be held, also for brk_log_reset. */
-void brk_offsets_reload(struct brk_partition *part);
-/* True if a record is known to be committed. After a restart the watermark can be below what was
- * compacted. */
-bool brk_is_committed(struct brk_partition *part, int64_t offset);
-/* Replace the log with an empty one at `start`, and log the reason. brk_offsets_reload must follow.
- * @return STI_OK, or an error of brk_committed_change or of storage's `reset` */
-int brk_log_reset(struct brk_partition *part, int64_t start, const char *reason,
-                  struct sti_err *err);
-/* Log the records that a truncation at `offset` removes, unless a failover explains them. */
-void brk_discarded_report(struct brk_partition *part, int64_t offset);
+/* Add the batches from `offset` on to a digest. @return as storage's `headers` */
+int brk_digest_compute(struct brk_log *log, int64_t offset, struct brk_digest *digest);
+/* Return the first offset that can be compared. Records below it were deleted or compacted. */
+int64_t brk_digest_start(struct brk_log *log);
+/* Implements digest of struct sti_replication_ops. */
+int brk_replica_digest(void *ctx, int32_t leader_epoch, struct sti_replica_part *op);
 
 #endif /* STREAMIT_BROKER_PARTITION_LOG_LOG_H */

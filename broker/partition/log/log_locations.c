@@ -40,7 +40,7 @@ struct row {
 
 static struct brk_locations *locations_of(const struct broker *broker)
 {
-    return &broker->partitions->moves.locations;
+    return &broker->partitions->locations;
 }
 
 static int compare_keys(const void *a, const void *b)
@@ -89,14 +89,6 @@ static void row_drop(struct brk_locations *locations, struct row *row)
     row->version = ++locations->version;
 }
 
-static void save_soon(struct broker *broker)
-{
-    struct brk_moves *moves = &broker->partitions->moves;
-    if (atomic_load(&moves->started)) {
-        brk_ticker_schedule(&moves->ticker, sti_now_us(broker->host) + SAVE_DELAY_US);
-    }
-}
-
 /* ---- the rows -------------------------------------------------------------------------------- */
 
 void brk_locations_init(struct brk_locations *locations)
@@ -142,7 +134,7 @@ int brk_location_set(const struct brk_partition *part, const struct sti_binding 
     }
     pthread_mutex_unlock(&locations->mu);
     if (changes) {
-        save_soon(part->broker);
+        part->broker->partitions->callbacks->schedule_moves(part->broker, SAVE_DELAY_US);
     }
     return row != NULL || !needed ? STI_OK : sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
 }
@@ -308,7 +300,7 @@ int brk_location_remove_all(const struct brk_partition *part, struct sti_err *er
     }
     pthread_mutex_unlock(&locations->mu);
     if (drops) {
-        save_soon(part->broker);
+        part->broker->partitions->callbacks->schedule_moves(part->broker, SAVE_DELAY_US);
     }
     *err = search.err;
     return err->code;

@@ -117,12 +117,11 @@ void brk_producers_opened(struct brk_partition *part, const struct sti_storage_s
 void brk_producers_compacted(struct brk_partition *part, int64_t end)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
-    struct sti_storage_state state = {.struct_size = sizeof state};
     if (part->producers.saved_end < 0 || part->producers.saved_end > end) {
         return;
     }
     /* Compaction may have changed the batch that validates the newest snapshot. */
-    sti_storage_of(&part->storage)->state(part->store, &state);
+    struct sti_storage_state state = brk_log_state(part->log);
     part->producers.saved_end = -1;
     part->producers.behind = state.bytes;
 }
@@ -140,7 +139,7 @@ int brk_committed_change(struct brk_partition *part, int64_t offset, struct sti_
                                part->topic, part->index);
         }
         for (int i = 0; i < 2 && rc == STI_OK && brk_has_blobs(part); i++) {
-            rc = sti_storage_of(&part->storage)->blob_put(part->store, files[i], "", 0, err);
+            rc = part->log->vt->blob_put(part->log->store, files[i], "", 0, err);
         }
     }
     return rc == STI_OK ? brk_compacted_truncate(part, offset, err) : rc;
@@ -200,7 +199,7 @@ static int replay_header(void *arg, const struct sti_batch_header *header)
  * @return false if it may have changed a transaction that is open in the snapshot */
 static bool follow_compaction(struct brk_partition *part, struct txnindex *index, int64_t end)
 {
-    brk_compacted_load(part, part->store);
+    brk_compacted_load(part->log);
     struct brk_compacted compacted = brk_partition_snapshot(part).compacted;
     txnindex_trim(index, compacted.end);
     return compacted.known && (index->open.count == 0 || end >= compacted.end);
@@ -217,7 +216,7 @@ static void load_snapshot(struct load *load, int file, int64_t *end)
     struct txnindex index = {.account = NULL};
     void *data = NULL;
     size_t len = 0, used = 0;
-    int rc = sti_storage_of(&part->storage)->blob_get(part->store, files[file], &data, &len, NULL);
+    int rc = part->log->vt->blob_get(part->log->store, files[file], &data, &len, NULL);
     if (rc == STI_OK) {
         rc = txnindex_load(&index, &load->index_limits, data, len, &used);
     }
@@ -227,7 +226,7 @@ static void load_snapshot(struct load *load, int file, int64_t *end)
     }
     free(data);
     if (rc == STI_OK && to.offset > *end && to.offset <= part->append.next_offset &&
-        brk_read_header(part, part->store, to.offset - 1, &last, NULL) == STI_OK &&
+        brk_read_header(part->log, to.offset - 1, &last, NULL) == STI_OK &&
         sti_batch_last_offset(&last) == to.offset - 1 && last.leader_epoch == to.leader_epoch &&
         last.crc == to.crc && (used == 0 || follow_compaction(part, &index, to.offset))) {
         producers_move(load->producers, &found);
@@ -263,8 +262,8 @@ static int load_state(struct brk_partition *part, struct sti_err *err)
             brk_base_producers(part, producers, &load.limits, load.now_s, &load.producers_end, err);
     }
     if (rc == STI_OK) {
-        rc = sti_storage_of(&part->storage)
-                 ->headers(part->store, end, part->append.next_offset, replay_header, &load, err);
+        rc = part->log->vt->headers(part->log->store, end, part->append.next_offset, replay_header,
+                                    &load, err);
     }
     if (rc != STI_OK) {
         producers_clear(producers);
@@ -297,12 +296,11 @@ int brk_producers_hold(struct brk_partition *part, struct sti_task *task, struct
 {
     pthread_mutex_lock(&part->mu);
     uint32_t max = part->append.queue.head == NULL ? DESCRIPTIONS_MAX : 1;
-    int rc = part->close.requested                    ? STI_E_UNAVAILABLE
-             : part->transactions.descriptions >= max ? STI_E_THROTTLED
-                                                      : STI_OK;
+    int rc = brk_is_closing(part)                                     ? STI_E_UNAVAILABLE
+             : brk_hold_count(&part->holds, BRK_HOLD_DESCRIBE) >= max ? STI_E_THROTTLED
+                                                                      : STI_OK;
     if (rc == STI_OK) {
-        part->transactions.descriptions++;
-        brk_log_hold(part, task);
+        brk_log_hold(part, task, BRK_HOLD_DESCRIBE);
     }
     pthread_mutex_unlock(&part->mu);
     return rc == STI_OK ? rc
@@ -310,14 +308,6 @@ int brk_producers_hold(struct brk_partition *part, struct sti_task *task, struct
                                       rc == STI_E_THROTTLED
                                           ? "has too many requests for its producers; try again"
                                           : "is not open");
-}
-
-void brk_producers_release(struct brk_partition *part)
-{
-    brk_log_release(part); /* first, so that no other description overtakes the next append */
-    pthread_mutex_lock(&part->mu);
-    part->transactions.descriptions--;
-    pthread_mutex_unlock(&part->mu);
 }
 
 struct description {
@@ -345,9 +335,9 @@ int brk_producers_describe(struct brk_partition *part, struct sti_transaction_ca
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     struct description to = {.part = part, .call = call};
-    int rc = part->store != NULL ? brk_producers_load(part, err)
-                                 : sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is not open",
-                                               part->topic, part->index);
+    int rc = part->log != NULL ? brk_producers_load(part, err)
+                               : sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is not open",
+                                             part->topic, part->index);
     if (rc != STI_OK) {
         return rc;
     }
@@ -372,7 +362,7 @@ int brk_producers_describe(struct brk_partition *part, struct sti_transaction_ca
 struct snapshot_job {
     struct fair_task turn;
     struct brk_partition *part;
-    struct sti_storage_partition *store;
+    struct brk_log *log;
     const char *file;
     uint8_t *data;
     size_t len;
@@ -382,7 +372,7 @@ static void write_snapshot(const struct snapshot_job *s)
 {
     struct brk_partition *part = s->part;
     struct sti_err err;
-    int rc = brk_storage_of(part, s->store)->blob_put(s->store, s->file, s->data, s->len, &err);
+    int rc = s->log->vt->blob_put(s->log->store, s->file, s->data, s->len, &err);
     if (rc != STI_OK) { /* the next load reads more of the log instead */
         sti_log(part->broker->host, STI_LOG_WARN, "producer_snapshot_failed", err.msg,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
@@ -394,29 +384,29 @@ static void snapshot_run(struct sti_task *task)
 {
     struct snapshot_job *s = STI_CONTAINER_OF(task, struct snapshot_job, turn.task);
     struct brk_partition *part = s->part;
+    struct brk_log *log = s->log;
     write_snapshot(s);
     atomic_fetch_sub(&part->broker->partitions->snapshot_bytes, s->len);
     fair_queue_leave(&part->broker->queues.syncs, s->turn.owner);
     free(s);
     atomic_store(&part->producers.saving, false);
-    brk_partition_read_end(part); /* the broker may be freed after this */
+    brk_log_put(log); /* the broker may be freed after this */
     brk_partition_unref(part);
 }
 
 /* Encode a snapshot for the current log end, and choose its file. Returns false on failure. */
-static bool make_snapshot(struct brk_partition *part, struct sti_storage_partition *store,
-                          struct snapshot_job *out)
+static bool make_snapshot(struct brk_partition *part, struct brk_log *log, struct snapshot_job *out)
 {
     struct producers_end end = {.offset = part->append.next_offset};
     struct sti_batch_header last;
     int64_t synced = atomic_load(&part->offsets.synced_end),
             high = atomic_load(&part->offsets.high_watermark);
-    if (brk_read_header(part, store, end.offset - 1, &last, NULL) != STI_OK) {
+    if (brk_read_header(log, end.offset - 1, &last, NULL) != STI_OK) {
         return false;
     }
     end.leader_epoch = last.leader_epoch;
     end.crc = last.crc;
-    *out = (struct snapshot_job){.part = part, .store = store};
+    *out = (struct snapshot_job){.part = part, .log = log};
     out->data = producers_save(&part->producers.known, &end, &out->len);
     out->data = txnindex_save(&part->transactions.index, out->data, &out->len);
     if (out->data == NULL) {
@@ -454,7 +444,7 @@ void brk_producers_save(struct brk_partition *part)
         return;
     }
     struct snapshot_job *s = malloc(sizeof *s);
-    if (s == NULL || !part->producers.complete || !make_snapshot(part, part->store, &snapshot)) {
+    if (s == NULL || !part->producers.complete || !make_snapshot(part, part->log, &snapshot)) {
         free(s);
         part->producers.behind = 0; /* do not retry at every append */
         return;
@@ -464,18 +454,18 @@ void brk_producers_save(struct brk_partition *part)
     atomic_store(&part->producers.saving, true);
     atomic_fetch_add(&part->broker->partitions->snapshot_bytes, s->len);
     brk_partition_ref(part);
-    (void)brk_partition_read_begin(part);
+    (void)brk_log_ref(s->log);
     fair_queue_enter(&part->broker->queues.syncs, &s->turn);
 }
 
-void brk_producers_close(struct brk_partition *part)
+void brk_producers_close(struct brk_partition *part, struct brk_log *log)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     struct snapshot_job snapshot;
-    if (part->close.store != NULL && !part->close.remove && part->producers.complete &&
+    if (log != NULL && part->producers.complete &&
         (part->producers.known.count > 0 || brk_has_transactions(part->broker)) &&
         part->producers.behind >= SAVE_AT_CLOSE && brk_has_blobs(part) &&
-        make_snapshot(part, part->close.store, &snapshot)) {
+        make_snapshot(part, log, &snapshot)) {
         write_snapshot(&snapshot);
     }
     brk_producers_invalidate(part);
@@ -496,7 +486,7 @@ static int answer_duplicate(struct brk_partition *part, struct brk_batch *batch,
     entry->last_offset = first + batch->header.last_offset_delta;
     /* An original in the current append has the same epoch and time as the duplicate. */
     if (first < part->append.next_offset &&
-        brk_read_header(part, part->store, first, &found, NULL) == STI_OK) {
+        brk_read_header(part->log, first, &found, NULL) == STI_OK) {
         entry->leader_epoch = found.leader_epoch;
         entry->max_timestamp = found.max_timestamp;
         batch->header.attributes = found.attributes;

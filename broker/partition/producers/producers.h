@@ -210,11 +210,10 @@ bool brk_may_continue_unknown(struct broker *broker, const struct brk_batch *bat
 
 /* ---- idempotence.c --------------------------------------------------------------------------- */
 
-/* Hold the log for a task that calls brk_producers_describe, and then brk_producers_release. Readers
+/* Hold the log for a task that calls brk_producers_describe, and ends BRK_HOLD_DESCRIBE. Readers
  * may ask for that, so they must not keep appends waiting.
  * @return STI_OK; STI_E_THROTTLED, STI_E_UNAVAILABLE: the task does not run */
 int brk_producers_hold(struct brk_partition *part, struct sti_task *task, struct sti_err *err);
-void brk_producers_release(struct brk_partition *part);
 /* Visit the remembered producers and the open transactions. May block to load them.
  * @return STI_OK, STI_E_UNAVAILABLE, or an error of the load @thread strand, with the log held */
 int brk_producers_describe(struct brk_partition *part, struct sti_transaction_call *call,
@@ -251,8 +250,8 @@ int brk_committed_change(struct brk_partition *part, int64_t offset, struct sti_
 bool brk_producers_snapshot_is_due(const struct brk_partition *part);
 /* Write a snapshot in the background. May block to load the state first. */
 void brk_producers_save(struct brk_partition *part);
-/* Write a snapshot if enough has changed, and free the state. Call it before storage is closed. */
-void brk_producers_close(struct brk_partition *part);
+/* Free the state. If enough has changed and `log` is not NULL, write a snapshot to it first. */
+void brk_producers_close(struct brk_partition *part, struct brk_log *log);
 /* Remove the producers that were idle for too long. */
 void brk_producers_expire(struct brk_partition *part);
 

@@ -16,10 +16,6 @@
 /* A segment takes a small share of its disk. On a low disk it is also closed soon. */
 enum { DISK_SEGMENTS = 128, SEGMENT_BYTES_MIN = 1 << 20, SHORT_SEGMENT_MS = 30000 };
 
-#define RENEWED                                                                                    \
-    "this replica lacks records that the object store has: it starts with an empty log at the "    \
-    "remote end"
-
 void brk_remote_update(struct brk_partition *part, const struct cat_topic *topic)
 {
     uint32_t settings_crc = topic->remotes != NULL ? cat_settings_crc(topic) : 0;
@@ -72,7 +68,7 @@ static bool wants_base(const struct brk_partition *part)
 {
     const Streamit__Internal__RemoteState *base = brk_base(part);
     const struct cat_remote *row = &part->remote->row;
-    return brk_has_remote(part) && part->store != NULL && !part->health.poisoned &&
+    return brk_has_remote(part) && brk_can_change(part) &&
            (base == NULL || base->nonce != row->nonce) &&
            (atomic_load(&part->offsets.written_end) >= row->end || cannot_catch_up(part));
 }
@@ -99,9 +95,9 @@ bool brk_remote_view(struct brk_partition *part, bool detach, struct brk_remote_
     /* The strand may not have applied the newest settings yet. */
     const struct topic_config *values =
         part->config.next != NULL ? part->config.next : &part->config.values;
-    bool tiered = remote->enabled && !part->close.requested;
+    bool tiered = remote->enabled && !brk_is_closing(part);
     remote->attached = remote->attached && (tiered || !detach);
-    *out = (struct brk_remote_view){.online = part->state == BRK_PART_ONLINE,
+    *out = (struct brk_remote_view){.online = brk_can_append(part),
                                     .leads = part->leads && !part->health.records_lost,
                                     .stopped = remote->stopped,
                                     .manifest_missing = remote->manifest_missing,
@@ -181,44 +177,42 @@ bool brk_storage_settings(struct brk_partition *part, struct sti_storage_setting
  * No checksum covers the epoch of a batch. A log is known to continue the remote one if it has later
  * records from the epoch of the commit, or has taken that manifest as its base. Another epoch is
  * then corruption, which must not cost the records that are not uploaded. */
-static int64_t leader_restart_offset(struct brk_partition *part,
-                                     struct sti_storage_partition *store)
+static int64_t leader_restart_offset(struct brk_partition *part, struct brk_log *log)
 {
-    const struct sti_storage *vt = sti_storage_of(&part->storage);
-    struct sti_storage_state state = {.struct_size = sizeof state};
+    const struct sti_storage *vt = log->vt;
     pthread_mutex_lock(&part->mu);
     struct cat_remote row = brk_has_remote(part) ? part->remote->row : (struct cat_remote){0};
     const Streamit__Internal__RemoteState *base = brk_base(part);
     bool has_base = base != NULL && base->nonce == row.nonce;
     pthread_mutex_unlock(&part->mu);
     enum brk_match match =
-        row.version == 0 ? BRK_CONTINUES : brk_log_match(part, store, row.end, row.last_epoch);
-    vt->state(store, &state);
+        row.version == 0 ? BRK_CONTINUES : brk_log_match(log, row.end, row.last_epoch);
+    struct sti_storage_state state = brk_log_state(log);
     if (match == BRK_DIFFERS && state.written_end > row.end &&
         (has_base || state.last_epoch >= row.epoch)) {
         if (STI_IFACE_HAS(vt, inspect)) {
-            vt->inspect(store, row.end - 1);
+            vt->inspect(log->store, row.end - 1);
         }
         return -1;
     }
     return match == BRK_ENDS_EARLIER || match == BRK_DIFFERS ? row.end : -1;
 }
 
-int brk_remote_open(struct brk_partition *part, struct sti_storage_partition *store,
+int brk_remote_open(struct brk_partition *part, struct brk_log *log,
                     struct sti_storage_state *state, struct sti_err *err)
 {
-    const struct sti_storage *vt = sti_storage_of(&part->storage);
+    const struct sti_storage *vt = log->vt;
     int rc = STI_OK;
-    brk_base_load(part, store);
+    brk_base_load(part, log);
     bool leads = part->leads && (state->flags & STI_STORAGE_STATE_DAMAGED) == 0;
-    int64_t start = leads ? leader_restart_offset(part, store) : -1;
-    if (start >= 0 && (rc = vt->reset(store, start, err)) == STI_OK) {
-        sti_log(part->broker->host, STI_LOG_INFO, "log_renewed", RENEWED,
+    int64_t start = leads ? leader_restart_offset(part, log) : -1;
+    if (start >= 0 && (rc = vt->reset(log->store, start, err)) == STI_OK) {
+        sti_log(part->broker->host, STI_LOG_INFO, "log_renewed", BRK_RENEWED_AT_REMOTE_END,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
                 STI_F_INT("log_end", state->written_end), STI_F_INT("log_start", start));
-        vt->state(store, state);
+        *state = brk_log_state(log);
     }
-    brk_base_check(part, store, state);
+    brk_base_check(part, log, state);
     return rc;
 }
 
@@ -226,13 +220,13 @@ int brk_remote_open(struct brk_partition *part, struct sti_storage_partition *st
 static bool renew(struct brk_partition *part, int64_t end)
 {
     struct sti_err err;
-    brk_discarded_report(part, end);
-    int rc = brk_log_reset(part, end, RENEWED, &err);
+    const struct brk_log_change change = {
+        .kind = BRK_RESET, .reason = BRK_CHANGE_REMOTE, .offset = end, .valid_end = end};
+    int rc = brk_log_change(part, &change, &err);
     if (rc != STI_OK) {
         sti_log(part->broker->host, STI_LOG_ERROR, "log_not_renewed", err.msg,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
     }
-    brk_offsets_reload(part);
     return rc == STI_OK;
 }
 
@@ -242,11 +236,11 @@ void brk_remote_before_leading(struct brk_partition *part)
     int32_t self = part->broker->host->node->node_id, checked = part->role->leader_epoch;
     /* Another role may arrive while the lock is released. A reopen makes its own check. */
     while (brk_has_remote(part) && part->next_role->leader == self &&
-           part->next_role->leader_epoch != checked && part->store != NULL &&
+           part->next_role->leader_epoch != checked && part->log != NULL &&
            part->state != BRK_PART_OFFLINE) {
         checked = part->next_role->leader_epoch;
         pthread_mutex_unlock(&part->mu);
-        int64_t start = leader_restart_offset(part, part->store);
+        int64_t start = leader_restart_offset(part, part->log);
         bool failed = start >= 0 && !renew(part, start);
         pthread_mutex_lock(&part->mu);
         part->health.records_lost = part->health.records_lost || failed;
@@ -277,7 +271,7 @@ static bool must_renew(const struct brk_partition *part, enum brk_match match, i
 /* @return true if the state is the base now. @thread strand, with the log held */
 static bool base_take(struct brk_partition *part, const Streamit__Internal__RemoteState *state)
 {
-    enum brk_match match = brk_log_match(part, part->store, state->end, brk_state_epoch(state));
+    enum brk_match match = brk_log_match(part->log, state->end, brk_state_epoch(state));
     pthread_mutex_lock(&part->mu);
     bool renews = must_renew(part, match, state->end), was_missing = brk_base_is_missing(part);
     pthread_mutex_unlock(&part->mu);
@@ -307,11 +301,11 @@ static void offer_run(struct sti_task *task)
     struct brk_base_offer *offer = STI_CONTAINER_OF(task, struct brk_base_offer, task);
     struct brk_partition *part = offer->part;
     pthread_mutex_lock(&part->mu);
-    bool usable = part->store != NULL && !part->health.poisoned && brk_has_remote(part) &&
+    bool usable = brk_can_change(part) && brk_has_remote(part) &&
                   part->remote->generation == offer->state->generation;
     pthread_mutex_unlock(&part->mu);
     bool taken = usable && base_take(part, offer->state);
-    brk_log_release(part);
+    brk_log_release(part, BRK_HOLD_TASK);
     if (taken) {
         brk_retention_post(part);
     }
@@ -321,7 +315,7 @@ static void offer_run(struct sti_task *task)
 bool brk_base_offer(struct brk_base_offer *offer)
 {
     offer->task.run = offer_run;
-    return brk_log_try_hold(offer->part, &offer->task);
+    return brk_log_try_hold(offer->part, &offer->task, BRK_HOLD_TASK);
 }
 
 int64_t brk_remote_restart_offset(struct brk_partition *part, int64_t leader_start)

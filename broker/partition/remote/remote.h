@@ -96,6 +96,11 @@ static inline int32_t brk_state_epoch(const Streamit__Internal__RemoteState *sta
     return state->epochs[state->n_epochs - 1];
 }
 
+/* The message of the event log_renewed. */
+#define BRK_RENEWED_AT_REMOTE_END                                                                  \
+    "this replica lacks records that the object store has: it starts with an empty log at the "    \
+    "remote end"
+
 /* ---- remote_frame.c -------------------------------------------------------------------------- */
 
 /* Encode a message with a format version and a checksum (docs/internals/FORMAT.md).
@@ -131,8 +136,7 @@ void brk_goals_fail(struct brk_partition *part, uint32_t goals, const struct sti
 /* ---- remote_state.c -------------------------------------------------------------------------- */
 
 /* Compare the log with a remote log that ends at `end` in `last_epoch`. Blocks on the disk. */
-enum brk_match brk_log_match(struct brk_partition *part, struct sti_storage_partition *store,
-                             int64_t end, int32_t last_epoch);
+enum brk_match brk_log_match(struct brk_log *log, int64_t end, int32_t last_epoch);
 /* Return the base, or NULL. @locks part->mu held, also for the next two */
 const Streamit__Internal__RemoteState *brk_base(const struct brk_partition *part);
 /* True if there is no base, although only the object store has the first records. */
@@ -147,10 +151,10 @@ bool brk_base_set(struct brk_partition *part, const Streamit__Internal__RemoteSt
 /* Write the base to its blob if that has failed before. */
 void brk_base_save(struct brk_partition *part);
 /* Read the base from its blob, unless there is one. brk_base_check must follow. */
-void brk_base_load(struct brk_partition *part, struct sti_storage_partition *store);
+void brk_base_load(struct brk_partition *part, struct brk_log *log);
 /* Drop the base unless the log continues it. Call this after each change other than an append or a
  * trim. An empty log gets the epoch of the remote record before it in state->last_epoch. */
-void brk_base_check(struct brk_partition *part, struct sti_storage_partition *store,
+void brk_base_check(struct brk_partition *part, struct brk_log *log,
                     struct sti_storage_state *state);
 /* Load the producers of the base, if there is one, and raise *end to its offset.
  * @return STI_OK, STI_E_NO_MEMORY, STI_E_UNAVAILABLE (the base is missing) */
@@ -165,7 +169,7 @@ int brk_base_producers(struct brk_partition *part, struct producers *producers,
 bool brk_storage_settings(struct brk_partition *part, struct sti_storage_settings *out);
 /* Load the base of a log that was just opened, and reset the log of a leader if it must be.
  * @param state  is updated @return STI_OK, or an error of storage's `reset` */
-int brk_remote_open(struct brk_partition *part, struct sti_storage_partition *store,
+int brk_remote_open(struct brk_partition *part, struct brk_log *log,
                     struct sti_storage_state *state, struct sti_err *err);
 /* Reset the log if next_role makes this node the leader, and the log must be reset for that.
  * @locks part->mu held; it is released meanwhile. The log must be held */

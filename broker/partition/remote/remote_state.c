@@ -8,20 +8,17 @@
 #include "broker/catalog/catalog.h"
 #include "broker/partition/internal.h"
 
-enum brk_match brk_log_match(struct brk_partition *part, struct sti_storage_partition *store,
-                             int64_t end, int32_t last_epoch)
+enum brk_match brk_log_match(struct brk_log *log, int64_t end, int32_t last_epoch)
 {
-    const struct sti_storage *vt = brk_storage_of(part, store);
-    struct sti_storage_state state = {.struct_size = sizeof state};
     struct sti_batch_header header = {.leader_epoch = -1};
-    vt->state(store, &state);
+    struct sti_storage_state state = brk_log_state(log);
     if (state.log_start >= end) {
         return state.log_start == end ? BRK_CONTINUES : BRK_BEGINS_LATER;
     }
     if (state.written_end < end) {
         return BRK_ENDS_EARLIER;
     }
-    if (brk_read_header(part, store, end - 1, &header, NULL) != STI_OK || header.leader_epoch < 0) {
+    if (brk_read_header(log, end - 1, &header, NULL) != STI_OK || header.leader_epoch < 0) {
         return BRK_UNREADABLE;
     }
     return header.leader_epoch == last_epoch ? BRK_CONTINUES : BRK_DIFFERS;
@@ -65,15 +62,12 @@ static Streamit__Internal__RemoteState *state_unpack(const uint8_t *data, size_t
     return state;
 }
 
-static Streamit__Internal__RemoteState *blob_read(struct brk_partition *part,
-                                                  struct sti_storage_partition *store)
+static Streamit__Internal__RemoteState *blob_read(struct brk_partition *part, struct brk_log *log)
 {
     void *data = NULL;
     size_t len = 0;
-    bool found =
-        brk_has_blobs(part) &&
-        sti_storage_of(&part->storage)->blob_get(store, BRK_BLOB_REMOTE, &data, &len, NULL) ==
-            STI_OK;
+    bool found = brk_has_blobs(part) &&
+                 log->vt->blob_get(log->store, BRK_BLOB_REMOTE, &data, &len, NULL) == STI_OK;
     Streamit__Internal__RemoteState *state = found ? state_unpack(data, len) : NULL;
     free(data);
     return state;
@@ -102,9 +96,9 @@ bool brk_base_set(struct brk_partition *part, const Streamit__Internal__RemoteSt
     uint8_t *data = brk_frame_pack(&state->base, &len);
     Streamit__Internal__RemoteState *copy = data == NULL ? NULL : state_unpack(data, len);
     if (copy != NULL) { /* a full disk must not keep the replica from deleting records */
-        bool saved = brk_has_blobs(part) &&
-                     sti_storage_of(&part->storage)
-                             ->blob_put(part->store, BRK_BLOB_REMOTE, data, len, NULL) == STI_OK;
+        bool saved =
+            brk_has_blobs(part) &&
+            part->log->vt->blob_put(part->log->store, BRK_BLOB_REMOTE, data, len, NULL) == STI_OK;
         base_replace(part, copy, saved);
     }
     free(data);
@@ -131,18 +125,18 @@ void brk_base_save(struct brk_partition *part)
     }
 }
 
-void brk_base_load(struct brk_partition *part, struct sti_storage_partition *store)
+void brk_base_load(struct brk_partition *part, struct brk_log *log)
 {
     bool saved;
     if (brk_has_remote(part) && base_get(part, &saved) == NULL) {
-        base_replace(part, blob_read(part, store), true);
+        base_replace(part, blob_read(part, log), true);
     }
     pthread_mutex_lock(&part->mu);
     bool unused = part->remote != NULL && part->remote->enabled && !brk_has_remote(part);
     pthread_mutex_unlock(&part->mu);
-    Streamit__Internal__RemoteState *stored = unused ? blob_read(part, store) : NULL;
+    Streamit__Internal__RemoteState *stored = unused ? blob_read(part, log) : NULL;
     if (stored != NULL &&
-        brk_log_match(part, store, stored->end, brk_state_epoch(stored)) == BRK_CONTINUES) {
+        brk_log_match(log, stored->end, brk_state_epoch(stored)) == BRK_CONTINUES) {
         pthread_mutex_lock(&part->mu);
         if (stored->generation == part->remote->generation && !brk_has_remote(part)) {
             atomic_store(&part->offsets.remote_start, BRK_START_UNKNOWN);
@@ -152,13 +146,13 @@ void brk_base_load(struct brk_partition *part, struct sti_storage_partition *sto
     streamit__internal__remote_state__free_unpacked(stored, NULL);
 }
 
-void brk_base_check(struct brk_partition *part, struct sti_storage_partition *store,
+void brk_base_check(struct brk_partition *part, struct brk_log *log,
                     struct sti_storage_state *state)
 {
     bool saved;
     const Streamit__Internal__RemoteState *base = base_get(part, &saved);
     if (base != NULL) {
-        enum brk_match match = brk_log_match(part, store, base->end, brk_state_epoch(base));
+        enum brk_match match = brk_log_match(log, base->end, brk_state_epoch(base));
         if (match != BRK_CONTINUES && match != BRK_UNREADABLE) {
             base_replace(part, NULL, false);
             base = NULL;
@@ -181,7 +175,7 @@ int brk_base_producers(struct brk_partition *part, struct producers *producers,
     bool saved;
     const Streamit__Internal__RemoteState *base = base_get(part, &saved), *full = base;
     saved = saved || brk_start_is_unknown(part); /* then only the blob has the base */
-    Streamit__Internal__RemoteState *stored = saved ? blob_read(part, part->store) : NULL;
+    Streamit__Internal__RemoteState *stored = saved ? blob_read(part, part->log) : NULL;
     struct producers_end to;
     int rc = STI_OK;
     if (saved) {

@@ -82,10 +82,10 @@ int64_t brk_deletable_end(struct brk_partition *part)
 void brk_verification_post(struct brk_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    if (brk_has_transactions(part->broker) && !part->transactions.posted &&
-        !part->close.requested && part->state != BRK_PART_OPENING) {
+    if (brk_has_transactions(part->broker) && !part->transactions.posted && !brk_is_closing(part) &&
+        part->state != BRK_PART_OPENING) {
         part->transactions.posted = true;
-        brk_log_hold(part, &part->transactions.task);
+        brk_log_hold(part, &part->transactions.task, BRK_HOLD_TASK);
     }
 }
 
@@ -107,7 +107,7 @@ void brk_verification_schedule(struct brk_partition *part, uint64_t due_us)
     pthread_mutex_lock(&part->mu);
     bool armed = part->transactions.due_us != 0;
     /* If the timeout has just expired, the task runs anyway, and schedules its next run. */
-    if (!part->close.requested &&
+    if (!brk_is_closing(part) &&
         (!armed || (due_us < part->transactions.due_us && brk_timeout_cancel(timeouts, timeout)))) {
         if (!armed) {
             brk_partition_ref(part);
@@ -183,8 +183,8 @@ static int by_first_offset(const void *a, const void *b)
 }
 
 /* As brk_aborted_find, but transactions with a marker below `since` may be left out. */
-static int find_since(struct brk_partition *part, struct sti_storage_partition *store, int64_t from,
-                      int64_t to, int64_t since, struct buffer *out)
+static int find_since(struct brk_partition *part, struct brk_log *log, int64_t from, int64_t to,
+                      int64_t since, struct buffer *out)
 {
     size_t before = out->len;
     pthread_mutex_lock(&part->mu);
@@ -194,9 +194,8 @@ static int find_since(struct brk_partition *part, struct sti_storage_partition *
     if (rc == STI_OK && end >= 0) {
         struct scan scan = {.to = to};
         struct sti_err err;
-        rc = store == NULL
-                 ? STI_E_WOULD_BLOCK
-                 : brk_storage_of(part, store)->headers(store, from, end, scan_header, &scan, &err);
+        rc = log == NULL ? STI_E_WOULD_BLOCK
+                         : log->vt->headers(log->store, from, end, scan_header, &scan, &err);
         rc = rc == STI_E_END ? STI_OK : rc;
         if (rc == STI_OK && atomic_load(&part->transactions.version) % 2 != 0) {
             rc = STI_E_UNAVAILABLE;
@@ -214,15 +213,14 @@ static int find_since(struct brk_partition *part, struct sti_storage_partition *
     return rc;
 }
 
-int brk_aborted_find(struct brk_partition *part, struct sti_storage_partition *store, int64_t from,
-                     int64_t to, struct buffer *out)
+int brk_aborted_find(struct brk_partition *part, struct brk_log *log, int64_t from, int64_t to,
+                     struct buffer *out)
 {
-    return find_since(part, store, from, to, from, out);
+    return find_since(part, log, from, to, from, out);
 }
 
-int brk_transaction_outcome(struct brk_partition *part, struct sti_storage_partition *store,
-                            int64_t producer_id, int64_t offset, int64_t *since,
-                            enum sti_outcome *outcome)
+int brk_transaction_outcome(struct brk_partition *part, struct brk_log *log, int64_t producer_id,
+                            int64_t offset, int64_t *since, enum sti_outcome *outcome)
 {
     const struct sti_batch_header header = {
         .base_offset = offset, .attributes = STI_BATCH_TRANSACTIONAL, .producer_id = producer_id};
@@ -245,7 +243,7 @@ int brk_transaction_outcome(struct brk_partition *part, struct sti_storage_parti
     if (!known || pending) {
         return known ? STI_OK : STI_E_UNAVAILABLE;
     }
-    int rc = find_since(part, store, offset, offset + 1, since == NULL ? offset : *since, &found);
+    int rc = find_since(part, log, offset, offset + 1, since == NULL ? offset : *since, &found);
     if (rc == STI_OK) {
         *outcome = sti_batch_is_visible(&header, (const struct sti_aborted *)(void *)found.data,
                                         found.len / sizeof(struct sti_aborted))
@@ -257,7 +255,7 @@ int brk_transaction_outcome(struct brk_partition *part, struct sti_storage_parti
     if (*outcome == STI_OUTCOME_COMMIT &&
         offset < brk_partition_snapshot(part).compacted.changed_end) {
         struct sti_batch_header now = {.record_count = 0};
-        rc = store == NULL ? STI_E_WOULD_BLOCK : brk_read_header(part, store, offset, &now, NULL);
+        rc = log == NULL ? STI_E_WOULD_BLOCK : brk_read_header(log, offset, &now, NULL);
         *outcome = rc != STI_OK           ? STI_OUTCOME_NONE
                    : now.record_count > 0 ? STI_OUTCOME_COMMIT
                                           : STI_OUTCOME_ABORT;
@@ -270,27 +268,27 @@ int brk_transaction_outcome(struct brk_partition *part, struct sti_storage_parti
 int64_t brk_log_far_end(struct brk_partition *part, uint64_t bytes_max)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
-    struct sti_storage_partition *store = brk_partition_read_begin(part);
+    struct brk_log *log = brk_log_get(part);
     int64_t end = 0, start = atomic_load(&part->offsets.log_start), newest_ms;
-    if (store == NULL) {
+    if (log == NULL) {
         return 0;
     }
-    const struct sti_storage *vt = brk_storage_of(part, store);
+    const struct sti_storage *vt = log->vt;
     if (STI_IFACE_HAS(vt, replace)) {
-        vt->state(store, &state);
+        state = brk_log_state(log);
     }
     for (uint64_t left = state.bytes, bytes; left > bytes_max; left -= MIN(bytes, left)) {
-        if (vt->segment(store, MAX(start, end), &end, &bytes, &newest_ms) != STI_OK) {
+        if (vt->segment(log->store, MAX(start, end), &end, &bytes, &newest_ms) != STI_OK) {
             end = INT64_MAX; /* the active segment */
             break;
         }
     }
     if (end > 0) { /* a compaction may have replaced segments meanwhile */
         uint64_t before = state.bytes;
-        vt->state(store, &state);
+        state = brk_log_state(log);
         end = state.bytes < before ? 0 : end;
     }
-    brk_partition_read_end(part);
+    brk_log_put(log);
     return end;
 }
 

@@ -186,20 +186,19 @@ void brk_aborted_forget(struct brk_partition *part, int64_t offset);
  * `from` to before `to`, sorted for sti_batch_is_visible. The result is final below the LSO. It
  * fits batches that were read before only if transactions.version has not changed since. The
  * caller frees out->data, also after an error.
- * @param store  kept open by the caller; NULL if the thread must not block
+ * @param log  kept open by the caller; NULL if the thread must not block
  * @return STI_OK, STI_E_WOULD_BLOCK (headers must be read), STI_E_UNAVAILABLE (the state is not
  * loaded, or the headers are being replaced), STI_E_NO_MEMORY, or an error of storage's `headers`
  * @locks takes part->mu */
-int brk_aborted_find(struct brk_partition *part, struct sti_storage_partition *store, int64_t from,
-                     int64_t to, struct buffer *out);
+int brk_aborted_find(struct brk_partition *part, struct brk_log *log, int64_t from, int64_t to,
+                     struct buffer *out);
 /* Find the outcome of the transactional batch that begins at `offset`. It is STI_OUTCOME_NONE until
  * the marker is below the high watermark. A batch that compaction has emptied counts as aborted.
  * @param since  NULL, or an offset that the marker is not below; 0 at first. It is raised while the
  *               transaction is open, so that the headers of a long one need not be read
  * @return as brk_aborted_find */
-int brk_transaction_outcome(struct brk_partition *part, struct sti_storage_partition *store,
-                            int64_t producer_id, int64_t offset, int64_t *since,
-                            enum sti_outcome *outcome);
+int brk_transaction_outcome(struct brk_partition *part, struct brk_log *log, int64_t producer_id,
+                            int64_t offset, int64_t *since, enum sti_outcome *outcome);
 /* Return the end of the last segment that has, with all later ones, more than `bytes_max`. It is 0 if
  * the log is not that long, or if its storage cannot compact. @thread any */
 int64_t brk_log_far_end(struct brk_partition *part, uint64_t bytes_max);
@@ -236,5 +235,7 @@ void brk_verification_clear(struct brk_partition *part);
 /* Tell the coordinators of the open transactions that the running move ends in storage that is not
  * durable. @return true if all have stored that @thread strand, with the log held */
 bool brk_verification_report_volatile(struct brk_partition *part);
+/* Say whether a move to storage that is not durable is running. @locks takes part->mu */
+void brk_verification_set_volatile(struct brk_partition *part, bool moves);
 
 #endif /* STREAMIT_BROKER_PARTITION_TRANSACTIONS_TRANSACTIONS_H */

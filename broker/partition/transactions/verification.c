@@ -173,7 +173,7 @@ static void parked_release(struct brk_partition *part, struct txn_entry *entry,
         if (meant && q->status == STI_E_THROTTLED && batch->row != NULL) {
             batch->row->retry_after_ms = RETRY_US / 1000;
         }
-        if (meant || part->state != BRK_PART_ONLINE) {
+        if (meant || !brk_can_append(part)) {
             queue_push(&refused, batch);
         } else if (q->status == STI_OK || client_key_of(batch->request) != owner) {
             queue_push(&again, batch);
@@ -280,7 +280,7 @@ static int check_loss(struct brk_partition *part, int64_t producer_id, bool *los
     }
     /* An earlier leader that had the marker may have deleted the first batches. */
     int64_t offset = MAX(open->first, atomic_load(&part->offsets.log_start));
-    int rc = brk_read_header(part, part->store, offset, &first, &err);
+    int rc = brk_read_header(part->log, offset, &first, &err);
     *lost = first.leader_epoch < part->role->loss_epoch;
     return rc == STI_E_OFFSET_OUT_OF_RANGE ? STI_OK : rc;
 }
@@ -340,13 +340,13 @@ static void answer_run(struct sti_task *task)
         parked_release(part, entry, q);
         apply_answer(part, entry, q, lost);
     }
-    brk_log_release(part);
+    brk_log_release(part, BRK_HOLD_TASK);
     verification_free(q);
 }
 
 static void answered(struct brk_verification *q)
 {
-    if (!brk_log_try_hold(q->part, &q->task)) {
+    if (!brk_log_try_hold(q->part, &q->task, BRK_HOLD_TASK)) {
         verification_free(q); /* the close fails the parked batches */
     }
 }
@@ -355,11 +355,8 @@ static void answered(struct brk_verification *q)
  * @locks part->mu held */
 static bool is_volatile(struct brk_partition *part)
 {
-    const struct brk_disk *target =
-        part->move.target == NULL ? NULL : brk_disk_find(part->broker, part->move.target);
     return part->role->replica_count == 1 &&
-           (!brk_is_durable(&part->storage) ||
-            (target != NULL && !brk_is_durable(&target->storage)));
+           (!brk_is_durable(&part->storage) || part->transactions.becomes_volatile);
 }
 
 /* Ask for the first parked batch of the producer, or else about its transaction. An open transaction
@@ -483,8 +480,8 @@ void brk_verification_run(struct sti_task *task)
     part->transactions.posted = false;
     int64_t evicted_end = part->transactions.evicted_end;
     part->transactions.evicted_end = 0;
-    bool readable = part->store != NULL && !part->close.requested;
-    bool serves = readable && part->leads && part->state == BRK_PART_ONLINE;
+    bool readable = brk_can_read(part);
+    bool serves = part->leads && brk_can_append(part);
     pthread_mutex_unlock(&part->mu);
     if (readable && now >= part->transactions.retry_us &&
         brk_producers_load(part, &err) != STI_OK) {
@@ -497,7 +494,7 @@ void brk_verification_run(struct sti_task *task)
     } else if (serves) {
         brk_verification_schedule(part, part->transactions.retry_us);
     }
-    brk_log_release(part);
+    brk_log_release(part, BRK_HOLD_TASK);
 }
 
 bool brk_verification_report_volatile(struct brk_partition *part)
@@ -686,4 +683,11 @@ void brk_verification_park(struct brk_partition *part, struct brk_batch *batch)
     } else {
         ask(part, entry, false);
     }
+}
+
+void brk_verification_set_volatile(struct brk_partition *part, bool moves)
+{
+    pthread_mutex_lock(&part->mu);
+    part->transactions.becomes_volatile = moves;
+    pthread_mutex_unlock(&part->mu);
 }

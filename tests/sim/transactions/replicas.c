@@ -191,7 +191,7 @@ static bool check_replica(struct sim *sim, const struct sim_node *node, enum tx_
                    (int)of.index);
     sim_disk_storage->state(r.store, &r.state);
     read_batches(&r);
-    int rc = brk_aborted_find(part, r.store, r.state.log_start, r.state.written_end, &aborted);
+    int rc = brk_aborted_find(part, part->log, r.state.log_start, r.state.written_end, &aborted);
     bool unchanged = version == atomic_load(&part->transactions.version);
     brk_partition_unref(part);
     if (unchanged && rc != STI_OK) {

@@ -1,4 +1,4 @@
-/* replica_verify.c -- compares followers with their leaders, to find differences early.
+/* comparison.c -- compares followers with their leaders, to find differences early.
  *
  * Below the high watermark, all replicas must be equal. A follower computes a checksum over the
  * batch headers of a range, and asks the leader for its checksum of the same range. A header
@@ -13,7 +13,7 @@
  */
 #include <stdlib.h>
 
-#include "broker/partition/internal.h"
+#include "broker/recovery/recovery.h"
 
 enum {
     RANGE_BATCHES = 1024,
@@ -23,75 +23,6 @@ enum {
     RETRY_US = 1000000,
     TRIES_MAX = 10 /* failures after which a partition is skipped for this round */
 };
-
-struct digest {
-    uint32_t crc;
-    uint32_t left;   /* the number of batches that may still be added */
-    int64_t end, to; /* the end of the added batches, and the limit for that end */
-    uint64_t bytes;
-};
-
-static int digest_add(void *arg, const struct sti_batch_header *header)
-{
-    struct digest *digest = arg;
-    const struct {
-        int64_t first, last;
-        int32_t epoch;
-        uint32_t crc;
-    } row = {header->base_offset, sti_batch_last_offset(header), header->leader_epoch, header->crc};
-    if (digest->left == 0 || row.last >= digest->to) {
-        return 1;
-    }
-    digest->crc = sti_crc32c(digest->crc, &row, sizeof row);
-    digest->end = row.last + 1;
-    digest->bytes += header->total_len;
-    digest->left--;
-    return 0;
-}
-
-static int digest_compute(const struct brk_partition *part, struct sti_storage_partition *store,
-                          int64_t offset, struct digest *digest)
-{
-    struct sti_err err;
-    digest->end = offset;
-    int rc =
-        brk_storage_of(part, store)->headers(store, offset, digest->to, digest_add, digest, &err);
-    return rc == 1 ? STI_OK : rc;
-}
-
-/* Return the first offset that can be compared. Records below it were deleted, or were compacted
- * under an earlier cleanup.policy. */
-static int64_t first_offset(struct brk_partition *part, struct sti_storage_partition *store)
-{
-    brk_compacted_load(part, store);
-    struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
-    return MAX(snapshot.local_start, snapshot.compacted.changed_end);
-}
-
-int brk_replica_digest(void *ctx, int32_t leader_epoch, struct sti_replica_part *op)
-{
-    struct brk_partition *part = ctx;
-    struct digest digest = {.left = UINT32_MAX, .to = op->end_offset};
-    struct sti_err err;
-    struct sti_storage_partition *store = brk_partition_read_begin(part);
-    if (store == NULL) {
-        return STI_E_UNAVAILABLE;
-    }
-    pthread_mutex_lock(&part->mu);
-    int rc = brk_role_check_leader(part, leader_epoch, &err);
-    pthread_mutex_unlock(&part->mu);
-    op->log_start = first_offset(part, store);
-    if (rc == STI_OK && (op->offset < op->log_start ||
-                         op->end_offset > atomic_load(&part->offsets.high_watermark))) {
-        rc = STI_E_OFFSET_OUT_OF_RANGE;
-    }
-    if (rc == STI_OK) {
-        rc = digest_compute(part, store, op->offset, &digest);
-    }
-    op->digest = digest.crc;
-    brk_partition_read_end(part);
-    return rc;
-}
 
 static void health_report(struct broker *broker, uint64_t difference_count)
 {
@@ -168,9 +99,10 @@ static void range_check(struct broker *broker, struct brk_comparison *comparison
 
 static void range_done(struct sti_replica_part *op, int status, const struct sti_err *err)
 {
-    struct brk_partition *part = op->user;
+    struct brk_log *log = op->user;
+    struct brk_partition *part = log->part;
     struct broker *broker = part->broker;
-    struct brk_comparison *comparison = &broker->partitions->comparison;
+    struct brk_comparison *comparison = &broker->recovery->comparison;
     uint64_t now_us = sti_now_us(broker->host);
     uint64_t pause_us = (now_us - comparison->started_us) * PAUSE_FACTOR;
     (void)err;
@@ -178,7 +110,7 @@ static void range_done(struct sti_replica_part *op, int status, const struct sti
     pause_us = MAX(pause_us, PAUSE_MIN_US);
     brk_ticker_schedule(&comparison->ticker,
                         now_us + (comparison->tries > 0 ? RETRY_US : pause_us));
-    brk_partition_read_end(part); /* the broker may be freed after this */
+    brk_log_put(log); /* the broker may be freed after this */
     brk_partition_unref(part);
 }
 
@@ -187,23 +119,20 @@ static void range_done(struct sti_replica_part *op, int status, const struct sti
 static int range_begin(struct broker *broker, struct brk_comparison *comparison)
 {
     struct brk_partition *part = comparison->part;
-    struct sti_storage_partition *store = brk_partition_read_begin(part);
-    if (store == NULL) {
+    struct brk_log *log = brk_log_get(part);
+    if (log == NULL) {
         return STI_E_END;
     }
-    pthread_mutex_lock(&part->mu);
-    int32_t leader = part->role->leader, epoch = part->role->leader_epoch;
-    bool follows = part->state == BRK_PART_ONLINE && !part->leads && part->electable &&
-                   part->repl != NULL && !atomic_load(&part->config.keyed);
-    int64_t high = atomic_load(&part->offsets.high_watermark),
-            end = atomic_load(&part->offsets.written_end);
-    struct digest digest = {.left = RANGE_BATCHES, .to = MIN(high, end)};
-    pthread_mutex_unlock(&part->mu);
-    int64_t first = first_offset(part, store);
+    struct brk_partition_snapshot now = brk_partition_snapshot(part);
+    bool follows = now.state == BRK_PART_ONLINE && !now.leads && now.electable &&
+                   !atomic_load(&part->config.keyed);
+    struct brk_digest digest = {.left = RANGE_BATCHES,
+                                .to = MIN(now.high_watermark, now.written_end)};
+    int64_t first = brk_digest_start(log);
     comparison->offset = MAX(comparison->offset, first);
     int rc = STI_E_END;
-    if (follows && leader >= 0 && comparison->offset < digest.to &&
-        digest_compute(part, store, comparison->offset, &digest) == STI_OK &&
+    if (follows && now.leader >= 0 && comparison->offset < digest.to &&
+        brk_digest_compute(log, comparison->offset, &digest) == STI_OK &&
         digest.end > comparison->offset) {
         comparison->digest = digest.crc;
         comparison->request = (struct sti_replica_part){.struct_size = sizeof comparison->request,
@@ -211,23 +140,23 @@ static int range_begin(struct broker *broker, struct brk_comparison *comparison)
                                                         .offset = comparison->offset,
                                                         .end_offset = digest.end,
                                                         .done = range_done,
-                                                        .user = part};
+                                                        .user = log};
         brk_partition_ref(part);
-        rc = brk_replication(broker)->fetch_part(part->repl, leader, epoch, &comparison->request);
+        rc = brk_fetch_from_leader(log, &now, &comparison->request);
         if (rc == STI_OK) {
             sti_metric_add(broker->metrics.compared_bytes, digest.bytes);
             return rc;
         }
         brk_partition_unref(part);
     }
-    brk_partition_read_end(part);
+    brk_log_put(log);
     return rc;
 }
 
 uint64_t brk_comparison_run(void *ctx)
 {
     struct broker *broker = ctx;
-    struct brk_comparison *comparison = &broker->partitions->comparison;
+    struct brk_comparison *comparison = &broker->recovery->comparison;
     while (comparison->part != NULL || partition_next(broker, comparison)) {
         comparison->started_us = sti_now_us(broker->host);
         int rc = comparison->tries < TRIES_MAX ? range_begin(broker, comparison) : STI_E_END;
@@ -250,14 +179,9 @@ void brk_comparison_start(struct broker *broker)
 {
     uint64_t pause_us = (uint64_t)broker->partitions->conf->compare_interval_ms * 1000u;
     if (pause_us > 0 && broker->clustered && STI_IFACE_HAS(brk_replication(broker), fetch_part)) {
-        brk_ticker_schedule(&broker->partitions->comparison.ticker,
+        brk_ticker_schedule(&broker->recovery->comparison.ticker,
                             sti_now_us(broker->host) + MIN(pause_us, FIRST_DELAY_US));
     }
-}
-
-void brk_comparison_stop(struct broker *broker)
-{
-    brk_ticker_stop(&broker->partitions->comparison.ticker);
 }
 
 void brk_comparison_fini(struct brk_comparison *comparison)

@@ -8,7 +8,7 @@
 #include <stdlib.h>
 
 #include "broker/catalog/catalog.h"
-#include "broker/partition/internal.h"
+#include "broker/storage_moves/storage_moves.h"
 
 enum {
     RECHECK_US = 1000000,
@@ -23,41 +23,28 @@ struct round {
     bool logged;
 };
 
-static uint64_t log_bytes(struct brk_partition *part)
-{
-    struct sti_storage_state state = {.struct_size = sizeof state};
-    struct sti_storage_partition *store = brk_partition_read_begin(part);
-    if (store != NULL) {
-        brk_storage_of(part, store)->state(store, &state);
-        brk_partition_read_end(part);
-    }
-    return state.bytes;
-}
-
 /* Check that a running move gets on, and end a hold that lasts too long.
  * @return STI_OK, STI_E_TIMED_OUT, STI_E_THROTTLED */
 static int progress_check(struct brk_partition *part, struct sti_err *err)
 {
-    struct brk_move *move = &part->move;
-    uint64_t bytes = log_bytes(part), now_us = sti_now_us(part->broker->host);
-    uint64_t left = bytes - MIN(bytes, atomic_load(&move->copied));
-    pthread_mutex_lock(&part->mu);
-    enum brk_move_hold hold =
-        move->held_us + ((uint64_t)HOLD_US << move->releases) < now_us ? move->hold : BRK_MOVE_FREE;
-    pthread_mutex_unlock(&part->mu);
-    if (hold != BRK_MOVE_FREE) {
-        brk_move_release(part);
-        move->releases = (uint8_t)MIN(move->releases + (hold == BRK_MOVE_HELD), DOUBLINGS_MAX);
+    struct brk_moves *moves = part->broker->moves;
+    uint64_t bytes = brk_log_bytes(part), now_us = sti_now_us(part->broker->host);
+    uint64_t left = bytes - MIN(bytes, atomic_load(&moves->copied));
+    bool held = brk_log_is_held_for(part, BRK_HOLD_MOVE); /* first: held_us is set before a hold */
+    bool late = atomic_load(&moves->held_us) + ((uint64_t)HOLD_US << moves->releases) < now_us;
+    if (held && late && brk_move_release(part, BRK_HOLD_MOVE)) {
+        moves->releases = (uint8_t)MIN(moves->releases + 1, DOUBLINGS_MAX);
+        return sti_err_set(err, STI_E_TIMED_OUT, "that storage is too slow for the last step");
+    }
+    if (late && brk_log_is_held_for(part, BRK_HOLD_SWITCH)) {
         return sti_err_set(err, STI_E_TIMED_OUT,
-                           hold == BRK_MOVE_HELD
-                               ? "that storage is too slow for the last step"
-                               : "appends wait, because the end of the move is not stored yet");
+                           "appends wait, because the end of the move is not stored yet");
     }
-    if (move->progress_us == 0 || left < move->least_left) {
-        move->least_left = left;
-        move->progress_us = now_us;
+    if (moves->progress_us == 0 || left < moves->least_left) {
+        moves->least_left = left;
+        moves->progress_us = now_us;
     }
-    return now_us < move->progress_us + STALLED_US
+    return now_us < moves->progress_us + STALLED_US
                ? STI_OK
                : sti_err_set(
                      err, STI_E_THROTTLED,
@@ -72,7 +59,7 @@ static int target_check(struct brk_partition *part, const char *to, struct sti_e
     if (disk == NULL) {
         return sti_err_set(err, STI_E_NOT_FOUND, "this node has no such storage instance");
     }
-    uint64_t free_bytes = atomic_load(&disk->free_bytes), needed = log_bytes(part);
+    uint64_t free_bytes = atomic_load(&disk->free_bytes), needed = brk_log_bytes(part);
     if (disk->enforced) {
         needed += atomic_load(&disk->refuse_until) + atomic_load(&disk->gap_bytes);
     }
@@ -87,8 +74,9 @@ static int target_check(struct brk_partition *part, const char *to, struct sti_e
 static void report(struct round *round, struct brk_partition *part, const char *to,
                    struct sti_err *err)
 {
-    bool is_new = part->move.code != err->code;
-    part->move.code = err->code;
+    struct brk_move_result *result = brk_partition_extension(part, part->broker->moves->key);
+    bool is_new = result->code != err->code;
+    result->code = err->code;
     if (err->code == STI_OK) {
         return;
     }
@@ -109,39 +97,40 @@ static void consider(struct round *round, struct brk_partition *part)
     struct broker *broker = part->broker;
     struct sti_err failure = {.code = STI_OK}, err = failure;
     struct brk_location location;
-    char to[sizeof location.other];
+    struct brk_moves *moves = broker->moves;
+    const struct brk_move_result *result = brk_partition_extension(part, moves->key);
+    bool active = brk_is_moving(part); /* first, because the end of a move changes what follows */
+    const struct brk_partition_snapshot now = brk_partition_snapshot(part);
+    const struct topic_config values = brk_partition_config(part);
+    const char *to = values.storage;
     (void)brk_location_get(broker, part->topic_id, part->index, &location);
-    pthread_mutex_lock(&part->mu);
-    bool moves = brk_must_move(part), active = part->move.active;
-    bool waits = (moves || location.other[0] != '\0') && part->state != BRK_PART_CLOSED;
-    bool offline = part->state == BRK_PART_OFFLINE;
-    bool due = waits && !active && sti_now_us(broker->host) >= part->move.retry_us;
-    memcpy(to, part->config.values.storage, sizeof to);
-    if (waits && part->move.failures > 0 && part->move.failure != NULL) {
-        failure = *part->move.failure;
+    bool must_move = now.storage.name != NULL && strcmp(now.storage.name, to) != 0;
+    bool waits = (must_move || location.other[0] != '\0') && !now.closing;
+    pthread_mutex_lock(&moves->mu);
+    bool due = waits && !active && sti_now_us(broker->host) >= result->retry_us;
+    if (waits && result->failure != NULL) {
+        failure = *result->failure;
     }
-    pthread_mutex_unlock(&part->mu);
+    pthread_mutex_unlock(&moves->mu);
     round->waiting += waits;
-    if (!active) {
-        part->move.progress_us = part->move.releases = 0;
-    }
-    if (waits && offline) {
+    if (waits && now.state == BRK_PART_OFFLINE) {
         sti_err_set(&err, STI_E_UNAVAILABLE, "the replica is offline");
     } else if (active) {
         (void)progress_check(part, &err);
     } else if (waits && location.other[0] == '\0') { /* a removal needs no space */
         (void)target_check(part, to, &err);
     }
-    if (due && err.code == STI_OK && !atomic_load(&broker->partitions->moves.running)) {
-        (void)brk_move_begin(part);
+    if (due && err.code == STI_OK && atomic_load(&moves->current) == NULL) {
+        moves->progress_us = moves->releases = 0;
+        brk_move_begin(part);
     }
     report(round, part, to, err.code != STI_OK ? &err : &failure);
 }
 
-uint64_t brk_moves_run(void *ctx)
+static uint64_t moves_run(void *ctx)
 {
     struct broker *broker = ctx;
-    struct brk_moves *moves = &broker->partitions->moves;
+    struct brk_moves *moves = broker->moves;
     struct round round = {.waiting = 0};
     struct brk_topic **topics = NULL;
     struct sti_err err;
@@ -169,17 +158,32 @@ uint64_t brk_moves_run(void *ctx)
     return round.waiting > 0 || !saved ? sti_now_us(broker->host) + RECHECK_US : BRK_NEVER;
 }
 
+bool brk_moves_init(struct broker *broker, const void *conf)
+{
+    (void)conf;
+    broker->moves->key = brk_partitions_extend(broker, sizeof(struct brk_move_result));
+    pthread_mutex_init(&broker->moves->mu, NULL);
+    brk_ticker_init(&broker->moves->ticker, broker->host, moves_run, broker);
+    return true;
+}
+
+void brk_moves_fini(struct broker *broker)
+{
+    brk_ticker_fini(&broker->moves->ticker);
+    pthread_mutex_destroy(&broker->moves->mu);
+}
+
 void brk_moves_start(struct broker *broker)
 {
     brk_locations_prune(broker);
-    atomic_store(&broker->partitions->moves.started, true);
-    brk_moves_schedule(broker);
+    atomic_store(&broker->moves->started, true);
+    brk_moves_schedule(broker, 0);
 }
 
 void brk_moves_stop(struct broker *broker)
 {
     struct sti_err err;
-    brk_ticker_stop(&broker->partitions->moves.ticker);
+    brk_ticker_stop(&broker->moves->ticker);
     (void)brk_locations_save(broker, &err);
 }
 
@@ -208,15 +212,18 @@ struct use {
     bool found;
 };
 
+/* Look in the order in which a name passes through a move, so that it is not missed on its way. */
 static void note_use(struct brk_partition *part, void *arg)
 {
     struct use *use = arg;
-    pthread_mutex_lock(&part->mu);
-    const char *names[] = {part->config.values.storage, part->storage.name, part->move.target};
-    for (size_t i = 0; i < sizeof names / sizeof *names; i++) {
-        use->found = use->found || (names[i] != NULL && strcmp(names[i], use->name) == 0);
-    }
-    pthread_mutex_unlock(&part->mu);
+    struct brk_moves *moves = part->broker->moves;
+    const struct topic_config values = brk_partition_config(part);
+    use->found |= strcmp(values.storage, use->name) == 0;
+    pthread_mutex_lock(&moves->mu);
+    use->found |= moves->target != NULL && strcmp(moves->target, use->name) == 0;
+    pthread_mutex_unlock(&moves->mu);
+    const char *current = brk_partition_snapshot(part).storage.name;
+    use->found |= current != NULL && strcmp(current, use->name) == 0;
 }
 
 static int refuse_any(void *arg, const struct sti_partition_id *id)

@@ -1,0 +1,206 @@
+/* change.c -- the only code that truncates, resets or replaces a part of a live log.
+ *
+ *   1. Report the records that are discarded.
+ *   2. Lower the checkpoints that describe committed records.
+ *   3. Let storage change the log.
+ *   4. Publish the new offsets.
+ *
+ * The table `steps` names the exceptions.
+ */
+#include "broker/partition/internal.h"
+
+enum { FAILOVER_MS = 5000 }; /* the most time between the records that a failover removes */
+enum when { NEVER, IF_NEEDED, ALWAYS };
+
+static const struct steps {
+    bool reports;
+    enum when lowers;    /* needed if the change reaches committed records */
+    enum when publishes; /* needed unless the change has failed without an effect */
+    const char *renewed; /* the message after a reset */
+} steps[] = {
+    [BRK_CHANGE_LEADER] = {true, IF_NEEDED, IF_NEEDED,
+                           "the leader has deleted the records that this replica needs next: the "
+                           "replica starts with an empty log"},
+    /* After a failure, publishing drops the base that was taken for the new log. */
+    [BRK_CHANGE_REMOTE] = {true, IF_NEEDED, ALWAYS, BRK_RENEWED_AT_REMOTE_END},
+    /* The records are copied again, so none is lost. */
+    [BRK_CHANGE_STALE] = {false, ALWAYS, IF_NEEDED, NULL},
+    /* Likewise. The replica is offline, and its reopen publishes the offsets. */
+    [BRK_CHANGE_REPAIR] = {false, ALWAYS, NEVER, NULL},
+    /* The offsets stay, and the cleaner writes its own checkpoint. */
+    [BRK_CHANGE_COMPACTION] = {false, NEVER, NEVER, NULL},
+    /* The log is empty. Replication would fetch deleted records if it saw the lower start. */
+    [BRK_CHANGE_LOWER_START] = {false, NEVER, NEVER, NULL},
+    [BRK_CHANGE_RAISE_START] = {false, NEVER, IF_NEEDED, NULL},
+};
+
+/* Log the records from `offset` on, unless they are only the last moments of a failed leader, which
+ * nobody has seen. Any others may have been acknowledged. */
+static void report_discarded(struct brk_partition *part, int64_t offset)
+{
+    STI_ASSERT_ON_STRAND(&part->strand);
+    struct sti_batch_header first, last;
+    struct sti_err err;
+    int64_t start = atomic_load(&part->offsets.log_start);
+    int64_t end = atomic_load(&part->offsets.written_end);
+    offset = MAX(offset, start);
+    pthread_mutex_lock(&part->mu);
+    bool loss = part->role->loss_epoch > part->epochs.last;
+    bool committed = offset < part->offsets.former_high;
+    pthread_mutex_unlock(&part->mu);
+    if (offset >= end ||
+        (!loss && !committed && brk_read_header(part->log, offset, &first, &err) == STI_OK &&
+         brk_read_header(part->log, end - 1, &last, &err) == STI_OK &&
+         (double)last.max_timestamp - (double)first.max_timestamp <= FAILOVER_MS)) {
+        return;
+    }
+    sti_log(part->broker->host, STI_LOG_WARN | STI_LOG_EVERY, "records_discarded",
+            "a leader was elected that lacks these records, so this replica deletes them",
+            STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
+            STI_F_INT("offset", offset), STI_F_INT("end_offset", end));
+}
+
+/* Step 2. Compaction may have merged committed batches, so a truncation among them moves *offset down
+ * to the start of a batch. */
+static int lower_checkpoints(struct brk_partition *part, const struct brk_log_change *change,
+                             int64_t *offset, struct sti_err *err)
+{
+    enum when when = steps[change->reason].lowers;
+    struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
+    struct sti_batch_header header = {.base_offset = *offset};
+    int rc = STI_OK;
+    /* After a restart, the watermark can be below what was compacted. */
+    if (when == NEVER ||
+        (when == IF_NEEDED && *offset >= MAX(snapshot.high_watermark, snapshot.compacted.end))) {
+        return STI_OK;
+    }
+    if (change->kind == BRK_TRUNCATE && change->reason == BRK_CHANGE_LEADER) {
+        rc = brk_read_header(part->log, *offset, &header, err);
+        *offset = MIN(header.base_offset, *offset);
+    }
+    return rc == STI_OK || rc == STI_E_DATA_LOSS ? brk_committed_change(part, *offset, err) : rc;
+}
+
+/* Read the offsets from storage, and start a new generation. */
+static void publish_offsets(struct brk_partition *part)
+{
+    STI_ASSERT_ON_STRAND(&part->strand);
+    struct sti_storage_state state = brk_log_state(part->log);
+    brk_base_check(part, part->log, &state);
+    pthread_mutex_lock(&part->mu);
+    STI_ASSERT(brk_is_held(&part->holds) && !part->append.active);
+    part->offsets.generation++;
+    part->append.next_offset = state.written_end;
+    part->fetch.mark = 0;
+    part->log->lowest_end = MIN(part->log->lowest_end, state.written_end);
+    part->offsets.former_high = MIN(part->offsets.former_high, state.written_end);
+    atomic_store(&part->offsets.written_end, state.written_end);
+    atomic_store(&part->offsets.synced_end, state.synced_end);
+    if (!brk_has_remote(part)) { /* the log may no longer continue a stored base */
+        atomic_store(&part->offsets.remote_start, -1);
+    }
+    int64_t high = atomic_load(&part->offsets.high_watermark);
+    high = MAX(high, state.log_start);
+    atomic_store(&part->offsets.high_watermark, MIN(high, state.written_end));
+    atomic_store(&part->offsets.log_start, state.log_start);
+    brk_epochs_changed(part, state.last_epoch);
+    pthread_mutex_unlock(&part->mu);
+    brk_producers_invalidate(part);
+    brk_replication_notify(part);
+}
+
+int brk_log_change(struct brk_partition *part, const struct brk_log_change *change,
+                   struct sti_err *err)
+{
+    STI_ASSERT_ON_STRAND(&part->strand);
+    const struct steps *todo = &steps[change->reason];
+    struct brk_log *log = part->log;
+    int64_t offset = change->offset, end = atomic_load(&part->offsets.written_end);
+    if (todo->reports) {
+        report_discarded(part, change->valid_end);
+    }
+    int rc = lower_checkpoints(part, change, &offset, err);
+    if (rc == STI_OK && change->kind == BRK_TRUNCATE) {
+        rc = log->vt->truncate(log->store, offset, err);
+    } else if (rc == STI_OK && change->kind == BRK_RESET) {
+        rc = log->vt->reset(log->store, offset, err);
+    } else if (rc == STI_OK) {
+        atomic_fetch_add(&part->transactions.version, 1);
+        rc = log->vt->replace(log->store, change->staged, err);
+        atomic_fetch_add(&part->transactions.version, 1);
+    } else if (change->staged != NULL) {
+        (void)log->vt->close(change->staged, NULL);
+    }
+    if (rc == STI_OK && change->kind == BRK_RESET && todo->renewed != NULL) {
+        sti_log(part->broker->host, STI_LOG_INFO, "log_renewed", todo->renewed,
+                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
+                STI_F_INT("log_end", end), STI_F_INT("log_start", offset));
+    }
+    struct sti_storage_state state = brk_log_state(log);
+    if (todo->publishes == ALWAYS ||
+        (todo->publishes == IF_NEEDED && (rc == STI_OK || state.written_end != end))) {
+        publish_offsets(part);
+    } else if (change->reason == BRK_CHANGE_LOWER_START) { /* only the next append sees it */
+        pthread_mutex_lock(&part->mu);
+        part->append.next_offset = state.written_end;
+        pthread_mutex_unlock(&part->mu);
+        brk_producers_opened(part, &state);
+    }
+    return rc;
+}
+
+/* ---- a follower that is older than the removal of tombstones --------------------------------- */
+
+/* Delete the log, so that it is copied again. @thread strand, with the log held */
+static int stale_log_reset(struct brk_partition *part, int64_t purged_end, struct sti_err *err)
+{
+    const struct brk_log_change change = {
+        .kind = BRK_RESET, .reason = BRK_CHANGE_STALE, .offset = 0};
+    int rc = brk_log_change(part, &change, err);
+    if (rc == STI_OK) {
+        sti_log(part->broker->host, STI_LOG_WARN, "stale_log_renewed",
+                "this replica is older than the removal of tombstones and may have deleted keys: "
+                "it starts with an empty log, and copies the leader's",
+                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
+                STI_F_INT("log_end", part->compaction.opened_end),
+                STI_F_INT("purged_end", purged_end));
+    }
+    return rc;
+}
+
+void brk_replica_check_purged(struct brk_partition *part, int64_t purged_end)
+{
+    STI_ASSERT_ON_STRAND(&part->strand);
+    struct sti_err err;
+    pthread_mutex_lock(&part->mu);
+    bool usable = part->compaction.unchecked && brk_can_append(part);
+    bool behind =
+        purged_end > MAX(part->compaction.opened_end, part->compaction.progress.purged_end);
+    bool stale = behind && part->compaction.opened_end > 0;
+    if (usable && stale && part->electable) { /* the cluster must first stop relying on this log */
+        part->health.records_lost = true;
+        brk_failure_report(part);
+        usable = false;
+    }
+    pthread_mutex_unlock(&part->mu);
+    if (!usable) {
+        return;
+    }
+    int rc = stale    ? stale_log_reset(part, purged_end, &err)
+             : behind ? brk_compacted_truncate(part, INT64_MAX, &err)
+                      : STI_OK;
+    if (rc == STI_OK && behind) { /* the copy lacks the same tombstones as the leader's log */
+        struct brk_compacted progress = brk_partition_snapshot(part).compacted;
+        progress.purged_end = purged_end;
+        rc = brk_compacted_save(part, &progress, &err);
+    }
+    if (rc != STI_OK) {
+        sti_log(part->broker->host, STI_LOG_ERROR, "log_not_renewed", err.msg,
+                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
+        return;
+    }
+    pthread_mutex_lock(&part->mu);
+    part->compaction.unchecked = false;
+    pthread_mutex_unlock(&part->mu);
+    brk_replication_notify(part);
+}

@@ -1,0 +1,60 @@
+/* digest.c -- the checksum by which a follower compares a range of its log with the leader's. */
+#include "broker/partition/internal.h"
+
+static int digest_add(void *arg, const struct sti_batch_header *header)
+{
+    struct brk_digest *digest = arg;
+    const struct {
+        int64_t first, last;
+        int32_t epoch;
+        uint32_t crc;
+    } row = {header->base_offset, sti_batch_last_offset(header), header->leader_epoch, header->crc};
+    if (digest->left == 0 || row.last >= digest->to) {
+        return 1;
+    }
+    digest->crc = sti_crc32c(digest->crc, &row, sizeof row);
+    digest->end = row.last + 1;
+    digest->bytes += header->total_len;
+    digest->left--;
+    return 0;
+}
+
+int brk_digest_compute(struct brk_log *log, int64_t offset, struct brk_digest *digest)
+{
+    struct sti_err err;
+    digest->end = offset;
+    int rc = log->vt->headers(log->store, offset, digest->to, digest_add, digest, &err);
+    return rc == 1 ? STI_OK : rc;
+}
+
+int64_t brk_digest_start(struct brk_log *log)
+{
+    brk_compacted_load(log);
+    struct brk_partition_snapshot snapshot = brk_partition_snapshot(log->part);
+    return MAX(snapshot.local_start, snapshot.compacted.changed_end);
+}
+
+int brk_replica_digest(void *ctx, int32_t leader_epoch, struct sti_replica_part *op)
+{
+    struct brk_partition *part = ctx;
+    struct brk_digest digest = {.left = UINT32_MAX, .to = op->end_offset};
+    struct sti_err err;
+    struct brk_log *log = brk_log_get(part);
+    if (log == NULL) {
+        return STI_E_UNAVAILABLE;
+    }
+    pthread_mutex_lock(&part->mu);
+    int rc = brk_role_check_leader(part, leader_epoch, &err);
+    pthread_mutex_unlock(&part->mu);
+    op->log_start = brk_digest_start(log);
+    if (rc == STI_OK && (op->offset < op->log_start ||
+                         op->end_offset > atomic_load(&part->offsets.high_watermark))) {
+        rc = STI_E_OFFSET_OUT_OF_RANGE;
+    }
+    if (rc == STI_OK) {
+        rc = brk_digest_compute(log, op->offset, &digest);
+    }
+    op->digest = digest.crc;
+    brk_log_put(log);
+    return rc;
+}

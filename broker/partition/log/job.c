@@ -1,0 +1,178 @@
+/* job.c -- runs the steps of background work on a log: compaction, moves, repairs and replays. */
+#include <stdlib.h>
+
+#include "broker/partition/internal.h"
+
+void brk_job_init(struct brk_job *job, struct brk_log *log)
+{
+    job->log = log;
+    job->part = log->part;
+    brk_partition_ref(job->part);
+}
+
+static void release_slice(struct brk_job *job)
+{
+    if (job->read.slice_count > 0) {
+        sti_slice_release(&job->slice);
+    }
+}
+
+void brk_job_finish(struct brk_job *job, void *memory)
+{
+    struct brk_partition *part = job->part;
+    struct brk_log *log = job->log;
+    release_slice(job);
+    free(memory);
+    brk_log_put(log); /* the broker may be freed after this */
+    brk_partition_unref(part);
+}
+
+bool brk_job_ok(struct brk_job *job, int status, const struct sti_err *err)
+{
+    if (status != STI_OK && job->status == STI_OK) {
+        if (err == NULL || err->msg[0] == '\0') {
+            sti_err_set(&job->err, status, "%s", sti_status_text(status));
+        } else if (err != &job->err) {
+            job->err = *err;
+        }
+        job->status = job->err.code = status;
+    }
+    return job->status == STI_OK;
+}
+
+/* True if the next step may run. */
+static bool may_continue(struct brk_job *job)
+{
+    if (job->status != STI_OK || job->step == NULL) {
+        return false;
+    }
+    struct brk_partition_snapshot snapshot = brk_partition_snapshot(job->part);
+    sti_err_clear(&job->err);
+    int rc = snapshot.closing     ? STI_E_CANCELLED
+             : job->check != NULL ? job->check(job, &snapshot)
+                                  : STI_OK;
+    return brk_job_ok(job, rc, &job->err);
+}
+
+static void step_run(struct sti_task *task)
+{
+    struct brk_job *job = STI_CONTAINER_OF(task, struct brk_job, timer.task);
+    if (may_continue(job)) {
+        job->step(job);
+        return;
+    }
+    if (job->staged != NULL) {
+        (void)job->log->vt->close(job->staged, NULL);
+        job->staged = NULL;
+    }
+    job->end(job);
+}
+
+void brk_job_next(struct brk_job *job, brk_job_step *step, uint64_t delay_us)
+{
+    const struct sti_host *host = job->part->broker->host;
+    uint64_t now_us = sti_now_us(host), due_us = MAX(job->due_us, now_us + delay_us);
+    job->step = step;
+    job->timer.task.run = step_run;
+    if (due_us > now_us) {
+        host->timer_arm(host->ctx, &job->timer, due_us);
+    } else if (job->timer.strand != NULL) {
+        host->strand_post(host->ctx, job->timer.strand, &job->timer.task);
+    } else {
+        host->post(host->ctx, &job->timer.task);
+    }
+}
+
+void brk_job_continue(struct brk_job *job, int status, brk_job_step *step)
+{
+    (void)brk_job_ok(job, status, &job->err);
+    brk_job_next(job, step, 0);
+}
+
+static void exclusive_run(struct sti_task *task)
+{
+    struct brk_job *job = STI_CONTAINER_OF(task, struct brk_job, timer.task);
+    struct brk_partition *part = job->part; /* the strand keeps it alive if the job ends */
+    (void)brk_job_ok(job, job->log == part->log ? STI_OK : STI_E_CANCELLED, NULL); /* moved */
+    if (may_continue(job)) {
+        job->step(job);
+    } else {
+        brk_job_next(job, NULL, 0);
+    }
+    brk_log_release(part, BRK_HOLD_TASK);
+}
+
+void brk_job_exclusive(struct brk_job *job, brk_job_step *step)
+{
+    job->step = step;
+    job->timer.task.run = exclusive_run;
+    if (!brk_log_try_hold(job->part, &job->timer.task, BRK_HOLD_TASK)) {
+        brk_job_continue(job, STI_E_CANCELLED, NULL);
+    }
+}
+
+static void io_done(struct brk_job *job, int status, const struct sti_err *err)
+{
+    (void)brk_job_ok(job, status, err);
+    brk_job_next(job, job->step, 0);
+}
+
+static void read_done(struct sti_storage_read *op, int status, const struct sti_err *err)
+{
+    struct brk_job *job = STI_CONTAINER_OF(op, struct brk_job, read);
+    io_done(job, status == STI_E_OFFSET_OUT_OF_RANGE && job->skips_deleted ? STI_OK : status, err);
+}
+
+void brk_job_read(struct brk_job *job, int64_t from, int64_t to, uint64_t max_bytes,
+                  brk_job_step *step)
+{
+    int rc = STI_OK;
+    release_slice(job);
+    job->step = step;
+    job->read = (struct sti_storage_read){.struct_size = sizeof job->read,
+                                          .flags = STI_READ_MEMORY,
+                                          .offset = from,
+                                          .end_offset = to,
+                                          .max_bytes = max_bytes,
+                                          .slices = &job->slice,
+                                          .slice_max = 1,
+                                          .done = read_done};
+    if (from >= to || (rc = job->log->vt->read(job->log->store, &job->read)) != STI_OK) {
+        read_done(&job->read, rc, NULL);
+    }
+}
+
+static void append_done(struct sti_storage_append *op, int status, const struct sti_err *err)
+{
+    io_done(STI_CONTAINER_OF(op, struct brk_job, append), status, err);
+}
+
+void brk_job_append(struct brk_job *job, struct brk_log *log, const struct sti_storage_append *op,
+                    brk_job_step *step)
+{
+    job->step = step;
+    job->append = *op;
+    job->append.struct_size = sizeof job->append;
+    job->append.done = append_done;
+    int rc = log != NULL ? log->vt->append(log->store, &job->append)
+                         : job->log->vt->append(job->staged, &job->append);
+    if (rc != STI_OK) {
+        io_done(job, rc, NULL);
+    }
+}
+
+static void sync_done(struct sti_storage_sync *op, int status, const struct sti_err *err)
+{
+    io_done(STI_CONTAINER_OF(op, struct brk_job, sync), status, err);
+}
+
+void brk_job_sync(struct brk_job *job, struct brk_log *log, brk_job_step *step)
+{
+    job->step = step;
+    job->sync = (struct sti_storage_sync){.struct_size = sizeof job->sync, .done = sync_done};
+    int rc = log != NULL ? log->vt->sync(log->store, &job->sync)
+                         : job->log->vt->sync(job->staged, &job->sync);
+    if (rc != STI_OK) {
+        io_done(job, rc, NULL);
+    }
+}

@@ -1,0 +1,76 @@
+/* hung_disk.c -- finds partitions whose disk hangs although their node runs (decision 0067).
+ *
+ * An append has not ended, or a sync that acknowledgements wait for has not advanced.
+ * An append that waits for a thread does not count while other partitions make progress: its owner
+ * has a backlog. Nor does it count while its log is being synced further.
+ * A move that holds appends waits for its target, and move_queue.c limits that time.
+ * A sync does not count while its storage instance completes other syncs, or while the settings that
+ * ask for it wait in such a backlog. This file only counts hung partitions;
+ * cluster/watchdog.c gets the node fenced.
+ *
+ * Time is counted in checks, so a pause of the process is not taken for a hung disk.
+ */
+#include "broker/catalog/catalog.h"
+#include "broker/recovery/recovery.h"
+
+enum { HUNG_CHECKS = 2 * BRK_CHECKS_PER_SESSION };
+
+static bool is_hung(const struct brk_activity *now, struct brk_stall_counts *state,
+                    bool others_progress)
+{
+    bool backlog = others_progress && now->strand_waits;
+    bool appends = now->appends_wait && !backlog && !now->held_by_move;
+    /* The sync still counts after the requests that waited for it have timed out. */
+    bool awaited = now->acks_wait || state->sync > 0;
+    bool syncs = awaited && now->needs_sync && !(backlog && now->settings_wait) &&
+                 now->synced_end == state->synced_end;
+    if (now->disk_syncs != state->disk_syncs) {
+        state->sync = 0;
+    }
+    /* An append may wait for the sync of older data. */
+    if (now->progressed || now->synced_end > state->synced_end) {
+        state->append = 0;
+    }
+    state->disk_syncs = now->disk_syncs;
+    state->synced_end = now->synced_end;
+    state->append = brk_count_if(now->online && appends, state->append);
+    state->sync = brk_count_if(now->online && syncs, state->sync);
+    return MAX(state->append, state->sync) > HUNG_CHECKS;
+}
+
+static void check_partition(struct brk_partition *part, struct brk_progress_round *check)
+{
+    struct brk_stall_counts *state = brk_partition_extension(part, part->broker->recovery->key);
+    const struct brk_activity now = brk_partition_activity(part);
+    if (is_hung(&now, state, check->progressed)) {
+        check->found.hung++;
+        check->found.replicated |= now.replicated;
+    }
+    brk_handover_check(part, &now, state, check);
+}
+
+struct brk_progress_report brk_progress_check(struct broker *broker, bool may_hand_over)
+{
+    uint64_t unread = atomic_fetch_add(&broker->partitions->checks_without_read, 1);
+    struct brk_progress_round check = {.image = cat_get(broker->catalog),
+                                       .may_hand_over = may_hand_over,
+                                       .progressed =
+                                           atomic_exchange(&broker->partitions->progressed, false),
+                                       .checks_without_read = unread};
+    /* brk_table_visit would sort the topics, which takes too long for an urgent task. */
+    for (int i = 0; i < BRK_SHARDS; i++) {
+        struct brk_table_shard *shard = &broker->partitions->table[i];
+        pthread_rwlock_rdlock(&shard->lock);
+        for (struct brk_topic *topic = shard->topics; topic != NULL; topic = topic->next) {
+            for (int32_t p = 0; p < topic->partition_count; p++) {
+                if (topic->partitions[p] != NULL) {
+                    check_partition(topic->partitions[p], &check);
+                }
+            }
+        }
+        pthread_rwlock_unlock(&shard->lock);
+    }
+    brk_handovers_propose(broker, &check);
+    cat_unref(check.image);
+    return check.found;
+}

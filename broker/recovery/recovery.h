@@ -1,0 +1,93 @@
+/* recovery.h -- finds replicas that have failed, hang or differ, and brings them back. */
+#ifndef STREAMIT_BROKER_RECOVERY_RECOVERY_H
+#define STREAMIT_BROKER_RECOVERY_RECOVERY_H
+
+#include "broker/partition/partition.h"
+
+enum { BRK_CHECKS_PER_SESSION = 4 };
+
+/* The result of brk_progress_check. */
+struct brk_progress_report {
+    uint32_t hung;        /* partitions whose write or sync does not return */
+    bool replicated;      /* one of them has other replicas */
+    uint32_t handed_over; /* partitions that are being given to their followers */
+};
+
+/* One run of brk_progress_check. */
+struct brk_progress_round {
+    const struct cat_image *image;
+    bool may_hand_over, progressed;
+    uint64_t checks_without_read; /* since a follower has read any partition */
+    struct brk_progress_report found;
+    struct buffer handovers;
+};
+
+/* What brk_progress_check keeps for each partition. The counters count consecutive checks. */
+struct brk_stall_counts {
+    uint8_t append, sync; /* an append has not ended, or a sync has not advanced */
+    uint8_t alone;        /* this leader needs its followers, and none has fetched */
+    uint32_t disk_syncs;  /* at the last check, like synced_end */
+    int64_t synced_end;
+    uint64_t processes; /* a sum of the replicas' incarnations when the ISR became too small */
+};
+
+/* The comparison of followers with their leaders: comparison.c. It needs no lock, because the
+ * ticker does not run while a request to a leader is in flight. */
+struct brk_comparison {
+    struct brk_ticker ticker;
+    struct brk_topic **topics; /* the topics of this round, with references; or NULL */
+    int64_t topic_count, topic;
+    int32_t next;               /* the next partition of topics[topic] */
+    struct brk_partition *part; /* the current partition, with a reference; or NULL */
+    int64_t offset;             /* the start of the next range */
+    uint32_t digest;            /* the local checksum of the requested range */
+    uint32_t tries;             /* consecutive failed requests */
+    bool rechecking;            /* the range has differed once, and is being checked again */
+    uint64_t started_us, difference_count;
+    struct sti_replica_part request;
+};
+
+struct brk_recovery {
+    struct brk_ticker ticker;
+    struct brk_comparison comparison;
+    size_t key; /* of struct brk_stall_counts in a partition */
+};
+
+/* The lifecycle: see struct brk_module. */
+bool brk_recovery_init(struct broker *broker, const void *conf);
+void brk_comparison_start(struct broker *broker);
+void brk_recovery_stop(struct broker *broker);
+void brk_recovery_fini(struct broker *broker);
+/* Schedule a round of reopens, repairs and failure reports. Any thread, with any lock. */
+void brk_recovery_schedule(struct broker *broker);
+/* Find partitions whose disk hangs, and hand over those that this node leads without followers.
+ * Call this BRK_CHECKS_PER_SESSION times in a session timeout. Never blocks.
+ * Calls must not overlap.
+ * @param may_hand_over  false if the followers may be silent because their disks hang
+ * @locks none */
+struct brk_progress_report brk_progress_check(struct broker *broker, bool may_hand_over);
+/* True if the log is missing, or is corrupted and cannot be repaired in place. The whole replica
+ * must then be copied again. @locks takes part->mu */
+bool brk_partition_is_unusable(struct brk_partition *part);
+
+/* ---- for this folder ------------------------------------------------------------------------- */
+
+/* The functions of the two tickers. */
+uint64_t brk_recovery_run(void *ctx);
+uint64_t brk_comparison_run(void *ctx);
+/* Drop the references of an unfinished round, and destroy the ticker. */
+void brk_comparison_fini(struct brk_comparison *comparison);
+/* Start to repair a corrupted log, if that is possible now. Returns true if it still needs a repair. */
+bool brk_repair_if_due(struct brk_partition *part);
+/* Decide whether a leader hands over its partition, and propose all handovers of a round. */
+void brk_handover_check(struct brk_partition *part, const struct brk_activity *now,
+                        struct brk_stall_counts *state, struct brk_progress_round *check);
+void brk_handovers_propose(struct broker *broker, struct brk_progress_round *check);
+
+/* Count one more consecutive check, or begin again. */
+static inline uint8_t brk_count_if(bool condition, uint8_t count)
+{
+    return condition ? (uint8_t)MIN(count + 1, UINT8_MAX) : 0;
+}
+
+#endif /* STREAMIT_BROKER_RECOVERY_RECOVERY_H */

@@ -1,0 +1,283 @@
+/* repair.c -- repairs a corrupted log with records from the leader, while the node runs.
+ *
+ * A repair starts when the replica has left the ISR and another node leads (replica_failure.c). The
+ * cluster then does not depend on this log, so it may be changed. For each corrupted range:
+ *
+ *     stage the closed segments that contain it -> fetch their records -> replace the segments
+ *
+ * Only records below the local high watermark are fetched, so they equal the original ones.
+ * Readers, and recovery after a crash, see either the old segments or the new ones.
+ *
+ * Replacing is impossible if the active segment is corrupted, if the records were not committed, or
+ * if the leader has different batches. The log is then truncated at the corruption, provided that
+ * enough replicas are in sync, and the replica catches up by normal replication.
+ *
+ * recovery.c starts a repair, retries a failed one, and reopens the partition afterwards.
+ */
+#include <stdlib.h>
+#include <string.h>
+
+#include "broker/recovery/recovery.h"
+
+/* The most bytes in one request to the leader. */
+enum { FETCH_BYTES = 1 << 20 };
+
+struct repair {
+    struct brk_job job;
+    int64_t damage;   /* the first corrupted offset */
+    int64_t from, to; /* the offsets of the segments that contain the corruption */
+    int64_t next;     /* the end offset of the staged log */
+    uint64_t bytes;   /* bytes fetched for these segments */
+    struct sti_replica_part request;
+    struct sti_slice *slices; /* the response that is being appended; holds references */
+    uint32_t slice_count;
+    struct brk_replicated_set *set;
+    struct sti_append_batch **entries;
+    struct sti_storage_append append;
+};
+
+static struct repair *repair_of(struct brk_job *job)
+{
+    return STI_CONTAINER_OF(job, struct repair, job);
+}
+
+static bool can_repair(const struct broker *broker, const struct brk_partition_snapshot *now)
+{
+    const struct sti_storage *vt = sti_storage_of(&now->storage);
+    return broker->clustered && now->readable && broker->partitions->conf->reopen_min_ms > 0 &&
+           STI_IFACE_HAS(vt, damage) && STI_IFACE_HAS(vt, stage) &&
+           STI_IFACE_HAS(brk_replication(broker), fetch_part);
+}
+
+bool brk_partition_is_unusable(struct brk_partition *part)
+{
+    struct brk_partition_snapshot now = brk_partition_snapshot(part);
+    return now.offline_code == STI_E_DATA_LOSS && !can_repair(part->broker, &now);
+}
+
+/* True if another node leads and this offline replica cannot be elected. */
+static bool is_allowed(const struct brk_partition_snapshot *now)
+{
+    return now->state == BRK_PART_OFFLINE && !now->poisoned && !now->leads && !now->electable &&
+           now->leader >= 0;
+}
+
+/* Free the leader's last response. */
+static void response_free(struct repair *repair)
+{
+    for (uint32_t i = 0; i < repair->slice_count; i++) {
+        sti_slice_release(&repair->slices[i]);
+    }
+    free(repair->slices);
+    free(repair->set);
+    free(repair->entries);
+    repair->slices = NULL;
+    repair->slice_count = 0;
+    repair->set = NULL;
+    repair->entries = NULL;
+}
+
+static void repair_end(struct brk_job *job)
+{
+    struct brk_partition *part = job->part;
+    if (job->status != STI_OK && job->status != STI_E_CANCELLED) {
+        sti_log(part->broker->host, STI_LOG_WARN, "repair_failed",
+                "corrupted segments could not be repaired; the node tries again",
+                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
+                STI_F_STR("code", sti_status_name(job->status)), STI_F_STR("error", job->err.msg));
+    }
+    response_free(repair_of(job));
+    brk_repair_end(part, job->status == STI_OK);
+    brk_recovery_schedule(part->broker);
+    brk_job_finish(job, repair_of(job));
+}
+
+/* ---- changing the log: exclusive steps ------------------------------------------------------- */
+
+static void range_next(struct brk_job *job);
+
+static void replace_range(struct brk_job *job)
+{
+    const struct repair *repair = repair_of(job);
+    struct brk_partition *part = job->part;
+    struct brk_partition_snapshot now = brk_partition_snapshot(part);
+    const struct brk_log_change change = {.kind = BRK_REPLACE,
+                                          .reason = BRK_CHANGE_REPAIR,
+                                          .offset = repair->from,
+                                          .staged = job->staged};
+    int rc = STI_E_CANCELLED;
+    if (is_allowed(&now)) {
+        rc = brk_log_change(part, &change, &job->err);
+        job->staged = NULL;
+    }
+    if (rc == STI_OK) {
+        sti_metric_add(part->broker->metrics.repaired_bytes, repair->bytes);
+        sti_log(part->broker->host, STI_LOG_WARN, "segments_repaired",
+                "fetched corrupted segments again from the leader", STI_F_STR("topic", part->topic),
+                STI_F_INT("partition", part->index), STI_F_INT("from_offset", repair->from),
+                STI_F_INT("to_offset", repair->to), STI_F_UINT("bytes", repair->bytes));
+    }
+    brk_job_continue(job, rc, range_next);
+}
+
+/* Intact records are deleted too, so enough other replicas must be in sync. */
+static void truncate_at_damage(struct brk_job *job)
+{
+    const struct repair *repair = repair_of(job);
+    struct brk_partition *part = job->part;
+    struct brk_partition_snapshot now = brk_partition_snapshot(part);
+    const struct brk_log_change change = {
+        .kind = BRK_TRUNCATE, .reason = BRK_CHANGE_REPAIR, .offset = repair->damage};
+    if (job->staged != NULL) {
+        (void)job->log->vt->close(job->staged, NULL);
+        job->staged = NULL;
+    }
+    bool enough = is_allowed(&now) && (int64_t)now.isr_count >= now.min_insync;
+    int rc = enough ? brk_log_change(part, &change, &job->err) : STI_E_UNAVAILABLE;
+    if (rc == STI_OK) {
+        sti_log(part->broker->host, STI_LOG_WARN, "log_cut_at_damage",
+                "the log of this replica was truncated at the start of the corruption: copying the "
+                "rest from the leader",
+                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
+                STI_F_INT("from_offset", repair->damage), STI_F_INT("to_offset", now.written_end));
+    }
+    brk_job_continue(job, rc, range_next);
+}
+
+/* ---- fetching from the leader ---------------------------------------------------------------- */
+
+static void fetch_next(struct brk_job *job);
+
+/* Prepare the append of the fetched batches to the staged log.
+ * @return STI_OK; STI_E_PRECONDITION if the leader's batches do not fit the staged range */
+static int collect_batches(struct repair *repair)
+{
+    int64_t purged_end = brk_partition_snapshot(repair->job.part).compacted.purged_end;
+    uint32_t count = 0;
+    for (uint32_t i = 0; i < repair->set->count; i++) {
+        struct brk_batch *batch = &repair->set->rows[i].batch;
+        struct sti_append_batch *entry = &batch->entry;
+        if (entry->base_offset >= repair->to) {
+            break;
+        }
+        if (batch->header.total_len == STI_BATCH_HEADER_LEN && entry->last_offset >= repair->next) {
+            int64_t last = MIN(entry->last_offset, repair->to - 1);
+            brk_gap_shorten(batch, repair->next, last);
+        }
+        /* A leader from a backup can have a transactional batch whose marker is gone here. */
+        bool needs_marker =
+            (batch->header.attributes & (STI_BATCH_TRANSACTIONAL | STI_BATCH_CONTROL)) ==
+            STI_BATCH_TRANSACTIONAL;
+        if (entry->base_offset != repair->next || entry->last_offset >= repair->to ||
+            (needs_marker && entry->base_offset < purged_end)) {
+            return STI_E_PRECONDITION;
+        }
+        sti_batch_patch(entry->head, entry->base_offset, entry->len, entry->leader_epoch);
+        repair->next = entry->last_offset + 1;
+        repair->bytes += entry->len;
+        repair->entries[count++] = entry;
+    }
+    repair->append = (struct sti_storage_append){.batch_count = count, .batches = repair->entries};
+    return count > 0 ? STI_OK : STI_E_PRECONDITION;
+}
+
+/* Keep the slices of a response, and prepare their append.
+ * @return STI_OK, STI_E_NO_MEMORY, STI_E_CORRUPT_BATCH, STI_E_PRECONDITION */
+static int response_take(struct repair *repair, const struct sti_replica_part *op)
+{
+    repair->slices = calloc(op->slice_count + 1u, sizeof(*repair->slices));
+    if (repair->slices == NULL) {
+        return STI_E_NO_MEMORY;
+    }
+    for (uint32_t i = 0; i < op->slice_count; i++) {
+        repair->slices[i] = op->slices[i];
+        sti_slice_ref(&repair->slices[i]);
+    }
+    repair->slice_count = op->slice_count;
+    int rc = brk_replicated_set_parse(repair->slices, repair->slice_count, &repair->set);
+    if (rc == STI_OK) {
+        repair->entries = calloc(repair->set->count, sizeof(*repair->entries));
+        rc = repair->entries == NULL ? STI_E_NO_MEMORY : collect_batches(repair);
+    }
+    return rc;
+}
+
+static void fetch_done(struct sti_replica_part *op, int status, const struct sti_err *err)
+{
+    struct repair *repair = op->user;
+    struct brk_job *job = &repair->job;
+    int rc = status == STI_OK ? response_take(repair, op) : status;
+    if (rc == STI_E_OFFSET_OUT_OF_RANGE && op->log_start >= repair->to) {
+        brk_retention_follow(job->part, op->log_start); /* the leader has deleted these segments */
+        brk_job_continue(job, STI_E_CANCELLED, NULL);
+    } else if (rc == STI_E_PRECONDITION ||
+               (rc == STI_E_OFFSET_OUT_OF_RANGE && op->log_start > repair->next)) {
+        brk_job_exclusive(job, truncate_at_damage);
+    } else if (brk_job_ok(job, rc, err)) {
+        brk_job_append(job, NULL, &repair->append, fetch_next);
+    } else {
+        brk_job_next(job, NULL, 0);
+    }
+}
+
+static void fetch_next(struct brk_job *job)
+{
+    struct repair *repair = repair_of(job);
+    struct brk_partition_snapshot now = brk_partition_snapshot(job->part);
+    response_free(repair);
+    repair->request = (struct sti_replica_part){.struct_size = sizeof repair->request,
+                                                .offset = repair->next,
+                                                .end_offset = repair->to,
+                                                .max_bytes = FETCH_BYTES,
+                                                .done = fetch_done,
+                                                .user = repair};
+    if (repair->next == repair->to) {
+        brk_job_exclusive(job, replace_range);
+    } else if (!is_allowed(&now) ||
+               brk_fetch_from_leader(job->log, &now, &repair->request) != STI_OK) {
+        brk_job_continue(job, STI_E_CANCELLED, NULL);
+    }
+}
+
+/* Start to repair the first remaining corrupted range, or end the repair if there is none. */
+static void range_next(struct brk_job *job)
+{
+    struct repair *repair = repair_of(job);
+    struct brk_log *log = job->log;
+    if (log->vt->damage(log->store, &repair->damage, &repair->to) != STI_OK) {
+        brk_job_next(job, NULL, 0);
+        return;
+    }
+    repair->from = repair->damage;
+    repair->bytes = 0;
+    brk_compacted_load(log);
+    int rc = log->vt->stage(log->store, &repair->from, &repair->to, &job->staged, &job->err);
+    struct brk_partition_snapshot now = brk_partition_snapshot(job->part);
+    /* A data loss that was accepted after the last batch invalidates the watermark. */
+    bool committed = now.loss_epoch <= now.last_epoch && repair->to <= now.high_watermark;
+    repair->next = repair->from;
+    if (rc == STI_E_NOT_FOUND || (rc == STI_OK && !committed)) { /* NOT_FOUND: the active segment */
+        brk_job_exclusive(job, truncate_at_damage);
+    } else {
+        brk_job_continue(job, rc, fetch_next);
+    }
+}
+
+bool brk_repair_if_due(struct brk_partition *part)
+{
+    struct brk_partition_snapshot now = brk_partition_snapshot(part);
+    if (now.offline_code != STI_E_DATA_LOSS || now.replica_count == 1 ||
+        !can_repair(part->broker, &now)) {
+        return false;
+    }
+    struct repair *repair = is_allowed(&now) ? calloc(1, sizeof *repair) : NULL;
+    struct brk_log *log = repair == NULL ? NULL : brk_repair_begin(part);
+    if (log != NULL) {
+        repair->job.end = repair_end;
+        brk_job_init(&repair->job, log);
+        brk_job_next(&repair->job, range_next, 0);
+    } else {
+        free(repair);
+    }
+    return true;
+}

@@ -1,0 +1,68 @@
+/* storage_moves.h -- moving the replicas of this node to another storage instance (decision 0105).
+ *
+ * The setting `storage` of a topic names the instance that its replicas should be in: the *wanted*
+ * one. A replica stays in its *current* instance until move.c has copied it.
+ */
+#ifndef STREAMIT_BROKER_STORAGE_MOVES_STORAGE_MOVES_H
+#define STREAMIT_BROKER_STORAGE_MOVES_STORAGE_MOVES_H
+
+#include "broker/partition/partition.h"
+
+/* The moves of this node. One runs at a time. */
+struct brk_moves {
+    struct brk_ticker ticker;
+    size_t key; /* of struct brk_move_result in a partition */
+    _Atomic bool started;
+    struct brk_partition *_Atomic current; /* the partition that is moving, or NULL */
+    _Atomic uint64_t copied, held_us;      /* the size of its copy; when its last hold began */
+    pthread_mutex_t mu;                    /* a leaf; protects `target` and the results */
+    const char *target;                    /* the instance that it copies to, or NULL */
+    /* Only the ticker uses the fields from here on. */
+    uint64_t least_left, progress_us; /* the fewest bytes to copy so far, and since when */
+    uint8_t releases;                 /* holds of this move that the ticker has ended */
+    bool reported;                    /* the health condition has been set */
+};
+
+/* How the last move of a partition has ended. */
+struct brk_move_result {
+    struct sti_err *failure; /* NULL if it has not failed */
+    uint64_t retry_us;       /* no move starts before this time */
+    uint8_t failures;        /* consecutive failed moves */
+    int code;                /* the last reported obstacle. @thread the ticker */
+};
+
+/* The lifecycle: see struct brk_module. A running move ends at its next step after the stop. */
+bool brk_moves_init(struct broker *broker, const void *conf);
+void brk_moves_start(struct broker *broker);
+void brk_moves_stop(struct broker *broker);
+void brk_moves_fini(struct broker *broker);
+/* Implement schedule_moves and forget_move of struct brk_partitions_callbacks. */
+void brk_moves_schedule(struct broker *broker, uint64_t delay_us);
+void brk_move_forget(struct brk_partition *part);
+/* True if a replica on this node is in the storage instance `name`, has a copy there, or should
+ * move there. That includes logs that are not open yet, are being deleted, or are orphans. A
+ * command that is applied later can change the answer.
+ * @thread any that may wait for the disk @locks none */
+bool brk_storage_is_used(struct broker *broker, const char *name);
+
+/* True from the start of a move until the other copy is removed. Any thread. */
+static inline bool brk_is_moving(const struct brk_partition *part)
+{
+    return atomic_load(&part->broker->moves->current) == part;
+}
+
+/* Return the size of the copy that a move is making, or 0. Any thread. */
+static inline uint64_t brk_move_copied(const struct brk_partition *part)
+{
+    return brk_is_moving(part) ? atomic_load(&part->broker->moves->copied) : 0;
+}
+
+/* ---- for this folder ------------------------------------------------------------------------- */
+
+/* Start to remove the other copy of an online replica, and then to move it if it must. The end
+ * schedules the ticker. Does nothing if memory has run out. @thread the ticker */
+void brk_move_begin(struct brk_partition *part);
+/* End the hold of a move, if it has this reason. Returns true if so. Any thread. */
+bool brk_move_release(struct brk_partition *part, enum brk_hold reason);
+
+#endif /* STREAMIT_BROKER_STORAGE_MOVES_STORAGE_MOVES_H */
