@@ -185,7 +185,7 @@ static void on_role(struct brk_partition *part)
 }
 
 static const struct brk_partitions_callbacks partition_callbacks = {
-    .wake = brk_fetch_wake,
+    .news = brk_fetch_on_news,
     .settled = brk_topic_settled,
     .schedule_recovery = brk_recovery_schedule,
     .schedule_moves = brk_moves_schedule,

@@ -62,7 +62,7 @@ FILE_ORDER = {
     "broker/partition": ["partition", "table", "log/log", "log/job", "lifecycle/health", "log/log_locations", "clock",
                          "producers/producer_id", "producers/producer_state", "remote/remote_frame", "remote/remote_state",
                          "log/epochs", "log/cleaner_checkpoint", "log/watermark_checkpoint", "timestamp",
-                         "transactions/transaction_index", "transactions/last_stable", "producers/refused_sequences",
+                         "transactions/transaction_index", "transactions/last_stable", "readers", "producers/refused_sequences",
                          "producers/idempotence", "transactions/verification", "lifecycle/open_queue", "acks",
                          "lifecycle/replica_failure", "append", "log/change", "remote/remote retention", "role", "isr", "log/digest",
                          "follower_read_buffer", "replication_ops", "lifecycle/epoch_bump", "lifecycle/open", "lifecycle/reopen",
@@ -95,8 +95,22 @@ FILE_ORDER = {
 }
 
 # Members of a shared struct whose fields only one folder may use. Each row has the folder that is searched, the member, and the
-# folder of its fields. Other files may take the member's address, or compare a pointer with NULL.
+# folder or file of its fields; then any fields that are public. Other files may take the member's address, or compare a pointer with NULL.
 FIELD_OWNERS = [
+    ("broker", "part", "broker/partition", ("broker", "topic", "topic_id", "index")),
+    ("broker", "brk_cleaner_of(part)", "broker/compaction"),
+    ("broker/partition", "part->appending", "broker/partition/append"),
+    ("broker/partition", "part->readers", "broker/partition/readers"),
+    ("broker/partition", "part->retention", "broker/partition/retention"),
+    ("broker/partition", "part->holds", "broker/partition/log"),
+    ("broker/partition", "part->epochs", "broker/partition/log"),
+    ("broker/partition", "part->compaction", "broker/partition/log"),
+    ("broker/partition", "part->producers", "broker/partition/producers"),
+    ("broker/partition", "part->transactions", "broker/partition/transactions"),
+    ("broker/partition", "part->remote", "broker/partition/remote"),
+    ("broker/partition", "part->health", "broker/partition/lifecycle"),
+    ("broker/partition", "part->open", "broker/partition/lifecycle"),
+    ("broker/partition", "part->close", "broker/partition/lifecycle"),
     ("broker/groups", "shard->changes", "broker/groups/subscriptions"),
     ("broker/groups", "shard->lag", "broker/groups/lag"),
 ]
@@ -238,16 +252,16 @@ def check_file_order(root, folder, order):
     return errors
 
 
-def check_fields(root, scope, member, owner):
+def check_fields(root, scope, member, owner, public=()):
     """One line for each use of a field of the member outside of its folder."""
-    use = re.compile(rf"\b{re.escape(member)}(\.|->)\w+")
+    use = re.compile(rf"\b{re.escape(member)}(?:\.|->)(\w+)")
     errors = []
     for path in sorted(glob.glob(scope + "/**/*.[ch]", root_dir=root, recursive=True)):
-        if not path.startswith(owner + "/") and "/tests/" not in path:
+        if not path.startswith((owner + "/", owner + ".")) and "/tests/" not in path:
             with open(os.path.join(root, path), encoding="utf-8") as file:
                 text = file.read()
             for number, line in enumerate(strip_comments(text).splitlines() if member in text else [], 1):
-                errors += [f"{path}:{number}: only {owner} may use {match.group(0)}" for match in use.finditer(line)]
+                errors += [f"{path}:{number}: only {owner} may use {match.group(0)}" for match in use.finditer(line) if match[1] not in public]
     return errors
 
 

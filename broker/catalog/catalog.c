@@ -484,11 +484,11 @@ int cat_apply(const struct cat_image *image, uint64_t index, const void *command
 
 /* Write one part of a snapshot. Protobuf merges concatenated messages when it decodes them, so a
  * snapshot can be written in parts, with memory for one topic at a time. */
-static int part_write(const Streamit__Internal__Snapshot *part,
-                      const struct sti_metadata_sink *sink, struct sti_err *err)
+static int piece_write(const Streamit__Internal__Snapshot *piece,
+                       const struct sti_metadata_sink *sink, struct sti_err *err)
 {
     size_t len;
-    uint8_t *data = cat_pack(&part->base, &len);
+    uint8_t *data = cat_pack(&piece->base, &len);
     if (data == NULL) {
         return cat_no_memory(err);
     }
@@ -500,10 +500,10 @@ static int part_write(const Streamit__Internal__Snapshot *part,
 static int topic_write(const struct cat_topic *topic, const struct sti_metadata_sink *sink,
                        struct sti_err *err)
 {
-    Streamit__Internal__Snapshot part = STREAMIT__INTERNAL__SNAPSHOT__INIT;
+    Streamit__Internal__Snapshot piece = STREAMIT__INTERNAL__SNAPSHOT__INIT;
     Streamit__Internal__Topic m = STREAMIT__INTERNAL__TOPIC__INIT, *row = &m;
-    part.n_topics = 1;
-    part.topics = &row;
+    piece.n_topics = 1;
+    piece.topics = &row;
     m.name = (char *)(uintptr_t)topic->name;
     m.owner = (char *)(uintptr_t)topic->owner;
     m.topic_id = (ProtobufCBinaryData){.len = 16, .data = (uint8_t *)(uintptr_t)topic->id};
@@ -537,7 +537,7 @@ static int topic_write(const struct cat_topic *topic, const struct sti_metadata_
         m.partitions[i]->n_replicas = from->replica_count;
         m.partitions[i]->replicas = (int32_t *)(uintptr_t)from->replicas;
     }
-    int rc = ok ? part_write(&part, sink, err) : cat_no_memory(err);
+    int rc = ok ? piece_write(&piece, sink, err) : cat_no_memory(err);
     free(m.settings);
     free(m.partitions);
     free(m.remotes);
@@ -547,12 +547,12 @@ static int topic_write(const struct cat_topic *topic, const struct sti_metadata_
 static int node_write(const struct cat_node *node, const struct sti_metadata_sink *sink,
                       struct sti_err *err)
 {
-    Streamit__Internal__Snapshot part = STREAMIT__INTERNAL__SNAPSHOT__INIT;
+    Streamit__Internal__Snapshot piece = STREAMIT__INTERNAL__SNAPSHOT__INIT;
     Streamit__Internal__Node m, *row = &m;
     Streamit__Internal__Listener **listeners = cat_node_message(node, &m);
-    part.n_nodes = 1;
-    part.nodes = &row;
-    int rc = listeners != NULL ? part_write(&part, sink, err) : cat_no_memory(err);
+    piece.n_nodes = 1;
+    piece.nodes = &row;
+    int rc = listeners != NULL ? piece_write(&piece, sink, err) : cat_no_memory(err);
     free(listeners);
     return rc;
 }
@@ -585,7 +585,7 @@ int cat_snapshot(const struct cat_image *image, const struct sti_metadata_sink *
     head.n_defaults = image->defaults == NULL ? 0 : image->defaults->setting_count;
     head.defaults =
         cat_setting_rows(head.n_defaults == 0 ? NULL : image->defaults->settings, head.n_defaults);
-    int rc = head.defaults != NULL ? part_write(&head, sink, err) : cat_no_memory(err);
+    int rc = head.defaults != NULL ? piece_write(&head, sink, err) : cat_no_memory(err);
     free(head.defaults);
     for (uint32_t i = 0; rc == STI_OK && image->nodes != NULL && i < image->nodes->count; i++) {
         rc = node_write(image->nodes->rows[i], sink, err);

@@ -462,7 +462,7 @@ static void wake_requests(struct broker *broker)
         struct brk_partition *part;
         int32_t at = 0;
         while ((part = brk_partition_next(topics[i], &at)) != NULL) {
-            broker->partitions->callbacks->wake(part, BRK_WAKE_ALL);
+            brk_wake_fetches(part, BRK_WAKE_ALL);
             if (brk_is_leaving(broker)) {
                 brk_partition_abandon_acks(part);
             }

@@ -217,7 +217,7 @@ static uint64_t retry_delay_us(int status)
 static void run_end(struct brk_job *job)
 {
     struct run *run = run_of(job);
-    STI_ASSERT(atomic_load(&job->part->compaction.running));
+    STI_ASSERT(atomic_load(&brk_cleaner_of(job->part)->running));
     struct broker *broker = run->broker;
     struct brk_partition *part = job->part;
     uint64_t now = sti_now_us(broker->host);
@@ -225,9 +225,9 @@ static void run_end(struct brk_job *job)
         job->status = STI_E_CANCELLED;
     }
     report(run);
-    atomic_store(&part->compaction.retry_us, now + retry_delay_us(job->status));
+    atomic_store(&brk_cleaner_of(part)->retry_us, now + retry_delay_us(job->status));
     /* Clear `running` after retry_us is set: the ticker reads them in the opposite order. */
-    atomic_store(&part->compaction.running, false);
+    atomic_store(&brk_cleaner_of(part)->running, false);
     filter_fini(&run->filter);
     output_fini(&run->output);
     atomic_fetch_sub(&broker->compaction->heavy, run->heavy ? 1 : 0);
@@ -459,7 +459,7 @@ static void next_segment(struct brk_job *job)
 static int track_producer(struct run *run, const struct sti_batch_header *header)
 {
     const struct producers_limits limits = {
-        .max = atomic_load(&run->job.part->config.producers_max),
+        .max = atomic_load(&brk_live_config(run->job.part)->producers_max),
         .pool = &run->job.part->broker->partitions->producer_bytes};
     return producers_note(&run->filter.producers, &limits, header, header->base_offset, 0);
 }
@@ -492,7 +492,7 @@ static void build_map(struct brk_job *job)
     if (rc != STI_OK && rc != STI_E_END) {
         brk_job_continue(job, rc, NULL);
     } else if (last || rc == STI_E_END) {
-        run->offset = atomic_load(&job->part->offsets.log_start);
+        run->offset = brk_local_start(job->part);
         run->empty_from = -1;
         next_segment(job);
     } else {
@@ -552,7 +552,7 @@ static void query_horizon(struct brk_job *job)
 bool brk_compact_begin(const struct brk_compact_plan *plan)
 {
     struct brk_partition *part = plan->part;
-    atomic_store(&part->compaction.wanted, false);
+    atomic_store(&brk_cleaner_of(part)->wanted, false);
     struct broker *broker = part->broker;
     const struct brk_compaction_conf *conf = broker->compaction->conf;
     struct run *run = calloc(1, sizeof *run);
@@ -570,7 +570,7 @@ bool brk_compact_begin(const struct brk_compact_plan *plan)
     run->filter.now_ms = plan->now_ms;
     run->filter.delete_retention_ms = MIN(plan->delete_retention_ms, INT64_MAX - plan->now_ms);
     run->horizon.done = on_horizon;
-    run->offset = atomic_load(&part->offsets.log_start);
+    run->offset = brk_local_start(part);
     run->checkpoint = brk_partition_snapshot(part).compacted;
     int64_t first = MAX(run->offset, run->checkpoint.end);
     /* The base leaves a margin, because the first batch may begin before the log start offset. */

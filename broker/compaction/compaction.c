@@ -44,7 +44,7 @@ static void measure(struct brk_partition *part, struct brk_log *log, int64_t sta
 {
     const struct sti_storage *vt = log->vt;
     int64_t end, newest_ms;
-    int64_t start = atomic_load(&part->offsets.log_start);
+    int64_t start = brk_local_start(part);
     uint64_t bytes;
     struct sti_storage_state state = brk_log_state(log);
     int64_t limit = MIN(stable, state.synced_end);
@@ -76,7 +76,7 @@ static bool is_due(struct brk_partition *part, struct brk_log *log,
         usage->dirty == 0 ? 0 : usage->dirty * RATIO_ONE / (usage->clean + usage->dirty);
     int64_t first_ms = now_ms;
     if (usage->dirty > 0 && (ratio >= (uint64_t)values->min_cleanable_dirty_ratio ||
-                             atomic_load(&part->compaction.wanted))) {
+                             atomic_load(&brk_cleaner_of(part)->wanted))) {
         return true;
     }
     if (usage->dirty > 0 && values->max_compaction_lag_ms < now_ms) {
@@ -130,7 +130,7 @@ static void plan_release(struct brk_compact_plan *plan)
 static void consider(struct candidate *candidate, struct brk_partition *part,
                      const struct topic_config *values)
 {
-    uint64_t owner = strand_owner(&part->strand);
+    uint64_t owner = brk_partition_owner(part);
     struct brk_compact_plan plan = {.part = part,
                                     .log = brk_log_get(part),
                                     .now_ms = candidate->now_ms,
@@ -144,9 +144,9 @@ static void consider(struct candidate *candidate, struct brk_partition *part,
     }
     struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
     bool possible = snapshot.state == BRK_PART_ONLINE && !brk_is_moving(part) &&
-                    !atomic_load(&part->compaction.running) &&
-                    atomic_load(&part->compaction.loads) == 0;
-    uint64_t ready_us = atomic_load(&part->compaction.retry_us);
+                    !atomic_load(&brk_cleaner_of(part)->running) &&
+                    atomic_load(&brk_cleaner_of(part)->replays) == 0;
+    uint64_t ready_us = atomic_load(&brk_cleaner_of(part)->retry_us);
     possible = possible && ready_us <= now_us && STI_IFACE_HAS(plan.log->vt, replace);
     int64_t stable = possible ? brk_stable_offset_load(part) : -1;
     if (stable >= 0) {
@@ -206,14 +206,14 @@ static bool start(struct brk_compaction *all, struct candidate *candidate)
     slot->owner = all->last_owner = candidate->owner;
     slot->dirty = candidate->dirty;
     atomic_store(&slot->taken, true);
-    atomic_store(&part->compaction.running, true);
+    atomic_store(&brk_cleaner_of(part)->running, true);
     atomic_fetch_add(&all->running, 1);
     if (brk_compact_begin(&candidate->plan)) {
         return true;
     }
     atomic_store(&slot->taken, false);
     atomic_fetch_sub(&all->running, 1);
-    atomic_store(&part->compaction.running, false);
+    atomic_store(&brk_cleaner_of(part)->running, false);
     return false;
 }
 
@@ -254,6 +254,7 @@ static uint64_t tick(void *ctx)
 bool brk_compaction_init(struct broker *broker, const void *conf)
 {
     broker->compaction->conf = conf;
+    broker->compaction->key = brk_partitions_extend(broker, sizeof(struct brk_cleaner));
     pthread_mutex_init(&broker->compaction->large_mu, NULL);
     brk_ticker_init(&broker->compaction->ticker, broker->host, tick, broker);
     brk_ticker_init(&broker->compaction->stale, broker->host, brk_stale_run, broker);
@@ -280,6 +281,19 @@ void brk_compaction_stop(struct broker *broker)
     brk_ticker_stop(&broker->compaction->stale);
 }
 
+void brk_compaction_set_wanted(struct brk_partition *part, bool wanted)
+{
+    atomic_store(&brk_cleaner_of(part)->wanted, wanted);
+    if (wanted && !atomic_load(&brk_cleaner_of(part)->running)) {
+        brk_ticker_schedule(&part->broker->compaction->ticker, sti_now_us(part->broker->host));
+    }
+}
+
+void brk_compaction_on_replay(struct brk_partition *part, bool begins)
+{
+    atomic_fetch_add(&brk_cleaner_of(part)->replays, begins ? 1 : -1);
+}
+
 /* ---- produced batches ---------------------------------------------------------------------- */
 
 /* A rewritten batch can be far larger than the original. Its timestamps become relative to the
@@ -299,7 +313,7 @@ int brk_compaction_check_batch(const struct brk_partition *part,
                            part->topic, part->index, (unsigned long long)count,
                            (unsigned long long)keys);
     }
-    uint64_t message_max = (uint64_t)atomic_load(&part->config.max_message_bytes);
+    uint64_t message_max = (uint64_t)atomic_load(&brk_live_config(part)->max_message_bytes);
     uint64_t max = MAX(message_max * REWRITTEN_TIMES, REWRITTEN_MIN);
     uint64_t replicable = brk_replicable_bytes_max(part->broker);
     uint64_t len = header->total_len;

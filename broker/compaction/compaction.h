@@ -37,6 +37,7 @@ struct brk_cleaner_slot {
 
 struct brk_compaction {
     const struct brk_compaction_conf *conf;
+    size_t key; /* of struct brk_cleaner in a partition */
     struct brk_ticker ticker;
     struct brk_ticker stale;  /* stale_replica.c */
     _Atomic uint32_t running; /* at least the number of taken slots */
@@ -64,6 +65,24 @@ void brk_compaction_stop(struct broker *broker);
 int brk_compaction_check_batch(const struct brk_partition *part,
                                const struct sti_batch_header *header, uint64_t inflated,
                                struct sti_err *err);
+
+/* Say whether a coordinator finds its log too long. Any dirty segment is due then. Any thread. */
+void brk_compaction_set_wanted(struct brk_partition *part, bool wanted);
+/* Note that a replay by a coordinator begins or ends. No run begins during one. Any thread. */
+void brk_compaction_on_replay(struct brk_partition *part, bool begins);
+
+/* What this folder keeps for each partition. */
+struct brk_cleaner {
+    _Atomic uint64_t retry_us; /* no run begins before this time */
+    _Atomic int32_t replays;
+    _Atomic bool running, wanted;
+    _Atomic bool checking; /* stale_replica.c asks the leader */
+};
+
+static inline struct brk_cleaner *brk_cleaner_of(struct brk_partition *part)
+{
+    return brk_partition_extension(part, part->broker->compaction->key);
+}
 
 /* ---- tombstone_horizon.c -------------------------------------------------------------------- */
 
@@ -94,7 +113,7 @@ void brk_stale_on_role(struct brk_partition *part);
 
 /* The input of one compaction run. */
 struct brk_compact_plan {
-    struct brk_partition *part; /* holds a reference; `compaction.running` is set */
+    struct brk_partition *part; /* holds a reference; its cleaner is `running` */
     struct brk_log *log;        /* from brk_log_get */
     int64_t end;                /* compact up to this segment boundary */
     int64_t now_ms, delete_retention_ms;

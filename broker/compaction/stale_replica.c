@@ -29,7 +29,8 @@ enum {
 struct check {
     struct list_node node;
     struct sti_task task;
-    struct brk_partition *part; /* holds a reference */
+    struct brk_partition *part;  /* holds a reference */
+    struct brk_cleaner *cleaner; /* of `part`, for an answer that comes after the stop */
     int32_t leader;
     int64_t purged_end;
 };
@@ -42,7 +43,7 @@ struct query {
 
 static void check_free(struct check *check)
 {
-    atomic_store(&check->part->compaction.checking, false);
+    atomic_store(&check->cleaner->checking, false);
     brk_partition_unref(check->part);
     free(check);
 }
@@ -107,12 +108,13 @@ static bool check_begin(struct brk_partition *part, struct list *checks)
 {
     struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
     bool needed = needs_check(&snapshot);
-    bool begins = needed && !atomic_load(&part->compaction.checking);
+    bool begins = needed && !atomic_load(&brk_cleaner_of(part)->checking);
     struct check *check = begins ? calloc(1, sizeof *check) : NULL;
     if (check != NULL) {
-        atomic_store(&part->compaction.checking, true);
+        atomic_store(&brk_cleaner_of(part)->checking, true);
         brk_partition_ref(part);
         check->part = part;
+        check->cleaner = brk_cleaner_of(part);
         check->task.run = check_run;
         check->leader = snapshot.leader;
         list_push_back(checks, &check->node);

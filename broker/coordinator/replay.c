@@ -7,6 +7,7 @@
  * One run of the cleaner removes the old records of a key, and a later run removes its tombstone. A
  * replay across both would restore the key, so no run begins during a replay.
  */
+#include "broker/compaction/compaction.h"
 #include "broker/coordinator/journal.h"
 
 #include <stdlib.h>
@@ -43,7 +44,7 @@ static void replay_end(struct brk_job *job)
         job->status = sti_err_set(&job->err, STI_E_UNAVAILABLE, "%s-%d is not open",
                                   job->part->topic, job->part->index);
     }
-    atomic_fetch_sub(&load->part->compaction.loads, 1);
+    brk_compaction_on_replay(load->part, false);
     brk_job_finish(job, NULL);
     load->part = NULL;
     load->active = false;
@@ -98,7 +99,7 @@ static void replay_step(struct brk_job *job)
             load->offset = sti_batch_last_offset(&header) + 1;
         }
     }
-    int64_t start = atomic_load(&job->part->offsets.log_start);
+    int64_t start = brk_local_start(job->part);
     load->offset = MAX(load->offset, start);
     if (brk_job_ok(job, rc, err) && load->offset < load->end) {
         brk_job_read(job, load->offset, load->end, READ_BYTES, replay_step);
@@ -120,7 +121,7 @@ bool brk_journal_load_start(struct coordinator_replay *load, struct brk_partitio
     }
     load->job = (struct brk_job){.end = replay_end, .timer.strand = load->strand};
     brk_job_init(&load->job, log);
-    atomic_fetch_add(&part->compaction.loads, 1);
+    brk_compaction_on_replay(part, true);
     load->part = part;
     load->active = true;
     load->started_us = sti_now_us(part->broker->host);

@@ -96,14 +96,11 @@ void brk_backlog_watch(struct brk_backlog *backlog, struct brk_partition *part)
     backlog->unwatched = 0;
     int64_t compacted = brk_partition_snapshot(part).compacted.end;
     bool wanted = brk_log_far_end(part, max / 2) > compacted;
-    atomic_store(&part->compaction.wanted, wanted);
-    if (wanted && !atomic_load(&part->compaction.running)) {
-        brk_ticker_schedule(&backlog->broker->compaction->ticker, now);
-    }
+    brk_compaction_set_wanted(part, wanted);
     backlog->partition = part->index;
     bool was_long = backlog->is_long;
-    backlog->is_long =
-        wanted && atomic_load(&part->config.keyed) && brk_log_far_end(part, max) > compacted;
+    backlog->is_long = wanted && atomic_load(&brk_live_config(part)->compacts) &&
+                       brk_log_far_end(part, max) > compacted;
     if (backlog->is_long &&
         (!was_long || compacted != backlog->compacted || now >= backlog->excess_us)) {
         backlog->compacted = compacted;

@@ -42,7 +42,7 @@ static void sync_done(struct sti_storage_sync *op, int status, const struct sti_
     if (moved) { /* the event `synced` has not come yet */
         atomic_store(&part->offsets.synced_end, op->synced_end);
     }
-    int64_t written = atomic_load(&part->offsets.written_end);
+    int64_t written = brk_log_end(part);
     pthread_mutex_unlock(&part->mu);
     if (status != STI_OK) {
         brk_partition_fail_acks(part, STI_E_TIMED_OUT,
@@ -70,7 +70,7 @@ static void sync_run(struct sti_task *task)
  * next batch or retry starts it. @locks part->mu held */
 static void sync_start(struct brk_partition *part)
 {
-    bool needed = !part->acks.syncing && part->log != NULL && !atomic_load(&part->config.durable);
+    bool needed = !part->acks.syncing && part->log != NULL && !atomic_load(&part->live.durable);
     struct sync *sync = needed ? malloc(sizeof *sync) : NULL;
     if (sync != NULL) {
         /* An owner has separate turns on each disk, because one of them may be slow. */
@@ -91,11 +91,11 @@ static bool is_acknowledged(const struct brk_partition *part, const struct brk_b
     STI_ASSERT_LOCKED(&part->mu);
     int64_t end = batch->entry.last_offset + 1;
     int acks = batch->acks;
-    if (acks != STI_ACKS_NONE && atomic_load(&part->config.durable) &&
+    if (acks != STI_ACKS_NONE && atomic_load(&part->live.durable) &&
         atomic_load(&part->offsets.synced_end) < end) {
         return false; /* the watermark may have moved under an earlier flush policy */
     }
-    return acks != STI_ACKS_QUORUM || atomic_load(&part->offsets.high_watermark) >= end;
+    return acks != STI_ACKS_QUORUM || brk_high_watermark(part) >= end;
 }
 
 /* Check the minimum numbers of replicas that the producer requested.
@@ -123,10 +123,10 @@ static void fill_result(struct brk_partition *part, struct brk_batch *batch)
     if (batch->row == NULL) {
         return;
     }
-    bool quorum = atomic_load(&part->offsets.high_watermark) >= end;
+    bool quorum = brk_high_watermark(part) >= end;
     /* A topic can have flush.policy=commit before its replica has moved out of memory. */
     bool synced = atomic_load(&part->offsets.synced_end) >= end &&
-                  (!atomic_load(&part->config.durable) || brk_is_durable(&part->storage));
+                  (!atomic_load(&part->live.durable) || brk_is_durable(&part->storage));
     batch->row->leader_epoch = batch->entry.leader_epoch;
     batch->row->log_start = brk_log_start(part);
     bool append_time = (batch->header.attributes & STI_BATCH_LOG_APPEND_TIME) != 0;
@@ -149,7 +149,7 @@ static void stamp_synced(const struct brk_partition *part, struct brk_batch *bat
 {
     STI_ASSERT_LOCKED(&part->mu);
     if (batch->stamps.synced == 0 && batch->acks != STI_ACKS_NONE &&
-        atomic_load(&part->config.durable) &&
+        atomic_load(&part->live.durable) &&
         atomic_load(&part->offsets.synced_end) > batch->entry.last_offset) {
         batch->stamps.synced = brk_stamp(batch->started_us, cached_now_us(part, now));
     }
@@ -222,45 +222,28 @@ void brk_acks_resolve(struct brk_partition *part)
     }
 }
 
-/* Update readable_bytes for a new high watermark. Byte counts are known only at the log end, so a
- * count is saved at `mark` and takes effect when the watermark passes it. @locks part->mu held */
-static void count_readable(struct brk_partition *part, int64_t high)
-{
-    STI_ASSERT_LOCKED(&part->mu);
-    if (high >= part->fetch.mark) {
-        part->fetch.readable_bytes = part->fetch.mark_bytes;
-        part->fetch.mark = atomic_load(&part->offsets.written_end);
-        part->fetch.mark_bytes = part->counts.bytes;
-    }
-    if (high >= part->fetch.mark) {
-        part->fetch.readable_bytes = part->fetch.mark_bytes;
-    }
-}
-
 void brk_set_high_watermark(void *ctx, uint32_t generation, int64_t offset, int32_t replicas,
                             int32_t synced)
 {
     struct brk_partition *part = ctx;
-    int64_t end = atomic_load(&part->offsets.written_end);
+    int64_t end = brk_log_end(part);
     offset = MIN(offset, end); /* a follower's log may be shorter than the watermark */
-    if (offset <= atomic_load(&part->offsets.high_watermark) &&
-        atomic_load(&part->offsets.high_known)) {
+    if (offset <= brk_high_watermark(part) && atomic_load(&part->offsets.high_known)) {
         return;
     }
     pthread_mutex_lock(&part->mu);
     bool current = generation == part->offsets.generation;
-    bool moved = current && offset > atomic_load(&part->offsets.high_watermark);
+    bool moved = current && offset > brk_high_watermark(part);
     if (current) {
         atomic_store(&part->offsets.high_known, true);
     }
     if (moved) {
         atomic_store(&part->offsets.high_watermark, offset);
-        count_readable(part, offset);
         part->acks.replicas = replicas;
         part->acks.replicas_synced = synced;
     }
     bool waiting = part->acks.queue.head != NULL;
-    bool fetches = moved && !list_is_empty(&part->fetch.waiters);
+    bool fetches = moved && brk_readers_advance(part, offset);
     if (fetches && part->append.is_inline) {
         part->append.wake_pending = true; /* append_finish wakes the fetches */
         fetches = false;
@@ -304,8 +287,8 @@ void brk_partition_fail_poisoned(struct brk_partition *part)
  * leader has deleted, or before its log starts at the remote end. @locks part->mu held */
 static bool follower_may_fetch(const struct brk_partition *part)
 {
-    bool may_be_stale = part->compaction.unchecked && part->compaction.opened_end > 0;
-    return part->state != BRK_PART_OFFLINE && !may_be_stale && !brk_awaits_remote_end(part);
+    return part->state != BRK_PART_OFFLINE && !brk_compacted_may_be_stale(&part->compaction) &&
+           !brk_awaits_remote_end(part);
 }
 
 struct sti_replication_role brk_replication_role(struct brk_partition *part)
@@ -325,12 +308,12 @@ struct sti_replication_role brk_replication_role(struct brk_partition *part)
                                        .replica_count = role->replica_count,
                                        .isr_count = role->isr_count,
                                        .min_insync = part->role->min_insync,
-                                       .last_epoch = part->epochs.last,
+                                       .last_epoch = part->offsets.last_epoch,
                                        .log_start = brk_log_start(part),
-                                       .written_end = atomic_load(&part->offsets.written_end),
+                                       .written_end = brk_log_end(part),
                                        .synced_end = atomic_load(&part->offsets.synced_end),
-                                       .high_watermark = atomic_load(&part->offsets.high_watermark),
-                                       .durable_ends = atomic_load(&part->config.durable)};
+                                       .high_watermark = brk_high_watermark(part),
+                                       .durable_ends = atomic_load(&part->live.durable)};
     pthread_mutex_unlock(&part->mu);
     return out;
 }

@@ -107,7 +107,7 @@ static int assign_offsets(struct brk_partition *part, struct brk_batch *batch, i
                 "%s-%d: a batch at offset %lld in epoch %d does not continue the log, "
                 "which ends at %lld in epoch %d",
                 part->topic, part->index, (long long)entry->base_offset, entry->leader_epoch,
-                (long long)offset, part->epochs.last);
+                (long long)offset, part->offsets.last_epoch);
         }
     } else {
         int rc = (batch->header.attributes & STI_BATCH_TRANSACTIONAL) == 0
@@ -131,7 +131,7 @@ static void duplicates_wait(struct brk_partition *part, struct brk_batch *batche
     uint32_t count = brk_batches_count(batches);
     pthread_mutex_lock(&part->mu);
     brk_acks_add(part, batches);
-    bool poisoned = part->health.poisoned;
+    bool poisoned = part->poisoned;
     pthread_mutex_unlock(&part->mu);
     sti_metric_add(part->broker->metrics.acks_waiting, count);
     if (poisoned) {
@@ -156,23 +156,23 @@ static void skip_batch(struct brk_partition *part, struct brk_batch *batch, int 
     if (batch->entry.last_offset < part->append.next_offset) {
         duplicates_wait(part, batch);
     } else { /* the original is in the current append, which may still fail */
-        batch->next = part->append.duplicates;
-        part->append.duplicates = batch;
+        batch->next = part->appending.duplicates;
+        part->appending.duplicates = batch;
     }
 }
 
 /* Consumers read from the leader. On a follower, only compaction reads whole segments. */
 static uint32_t append_hints(const struct brk_partition *part)
 {
-    const struct brk_batch *first = part->append.batches;
-    bool unread = first != NULL && first->replicated && !atomic_load(&part->config.keyed);
+    const struct brk_batch *first = part->appending.batches;
+    bool unread = first != NULL && first->replicated && !atomic_load(&part->live.compacts);
     return unread ? STI_APPEND_NO_READERS : 0;
 }
 
 static void entries_free(struct brk_partition *part)
 {
-    if (part->append.op.batches != part->append.few) {
-        free((void *)(uintptr_t)part->append.op.batches);
+    if (part->appending.op.batches != part->appending.few) {
+        free((void *)(uintptr_t)part->appending.op.batches);
     }
 }
 
@@ -182,23 +182,23 @@ static void entries_free(struct brk_partition *part)
 static int append_assign_offsets(struct brk_partition *part, struct sti_err *err)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
-    struct sti_append_batch **entries = part->append.few;
+    struct sti_append_batch **entries = part->appending.few;
     int64_t offset = part->append.next_offset;
     int32_t epoch = part->role->leader_epoch;
-    struct brk_batch **at = &part->append.batches;
-    part->append.bytes = 0;
+    struct brk_batch **at = &part->appending.batches;
+    part->appending.bytes = 0;
     part->append.started_us = sti_now_us(part->broker->host);
-    part->append.op = (struct sti_storage_append){.struct_size = sizeof part->append.op,
-                                                  .batches = entries,
-                                                  .done = append_done,
-                                                  .flags = append_hints(part)};
-    if (part->append.count > BRK_APPEND_FEW) {
-        entries = malloc(part->append.count * sizeof(*entries));
+    part->appending.op = (struct sti_storage_append){.struct_size = sizeof part->appending.op,
+                                                     .batches = entries,
+                                                     .done = append_done,
+                                                     .flags = append_hints(part)};
+    if (part->appending.count > BRK_APPEND_FEW) {
+        entries = malloc(part->appending.count * sizeof(*entries));
         if (entries == NULL) {
             return sti_err_set(err, STI_E_NO_MEMORY, "%s-%d: out of memory", part->topic,
                                part->index);
         }
-        part->append.op.batches = entries;
+        part->appending.op.batches = entries;
     }
     while (*at != NULL) {
         struct brk_batch *batch = *at;
@@ -214,8 +214,8 @@ static int append_assign_offsets(struct brk_partition *part, struct sti_err *err
             continue;
         }
         offset = batch->entry.last_offset + 1;
-        part->append.bytes += batch->entry.len;
-        entries[part->append.op.batch_count++] = &batch->entry;
+        part->appending.bytes += batch->entry.len;
+        entries[part->appending.op.batch_count++] = &batch->entry;
         at = &batch->next;
     }
     return STI_OK;
@@ -227,7 +227,8 @@ static int append_assign_offsets(struct brk_partition *part, struct sti_err *err
 static bool may_use_reserve(const struct brk_partition *part)
 {
     uint32_t all = UINT32_MAX, any = 0;
-    for (const struct brk_batch *batch = part->append.batches; batch != NULL; batch = batch->next) {
+    for (const struct brk_batch *batch = part->appending.batches; batch != NULL;
+         batch = batch->next) {
         all &= batch->header.attributes;
         any |= batch->header.attributes;
     }
@@ -236,17 +237,17 @@ static bool may_use_reserve(const struct brk_partition *part)
         atomic_store(&part->disk->has_journal, true);
     }
     if (journal || (all & STI_BATCH_CONTROL) != 0) {
-        return brk_disk_has_reserve(part->disk, part->append.bytes);
+        return brk_disk_has_reserve(part->disk, part->appending.bytes);
     }
-    return (any & STI_BATCH_TRANSACTIONAL) != 0 && part->append.batches->replicated &&
+    return (any & STI_BATCH_TRANSACTIONAL) != 0 && part->appending.batches->replicated &&
            brk_disk_has_reserve(part->disk,
-                                part->append.bytes + atomic_load(&part->disk->refuse_below) / 2);
+                                part->appending.bytes + atomic_load(&part->disk->refuse_below) / 2);
 }
 
 /* Check that the disk has space for the active append. */
 static int check_disk(struct brk_partition *part, struct sti_err *err)
 {
-    int rc = brk_disk_check_append(part->disk, part->append.bytes, err);
+    int rc = brk_disk_check_append(part->disk, part->appending.bytes, err);
     if (rc == STI_E_DISK_FULL && may_use_reserve(part)) {
         sti_err_clear(err);
         return STI_OK;
@@ -263,10 +264,10 @@ static void append_start(struct brk_partition *part)
     if (brk_producers_snapshot_is_due(part)) {
         brk_producers_save(part);
     }
-    int rc = part->append.assigned ? STI_OK : append_assign_offsets(part, &err);
-    part->append.assigned = false;
-    part->append.op.flags &= ~STI_APPEND_NO_WAIT;
-    if (part->append.batches == NULL) {
+    int rc = part->appending.assigned ? STI_OK : append_assign_offsets(part, &err);
+    part->appending.assigned = false;
+    part->appending.op.flags &= ~STI_APPEND_NO_WAIT;
+    if (part->appending.batches == NULL) {
         append_finish(part, false);
         return;
     }
@@ -274,15 +275,15 @@ static void append_start(struct brk_partition *part)
         (void)sti_err_wrap(&err, rc, "%.80s-%d", part->topic, part->index);
     }
     if (rc == STI_OK) {
-        brk_compacted_note_copies(part, part->append.batches);
-        rc = part->log->vt->append(part->log->store, &part->append.op);
+        brk_compacted_note_copies(part, part->appending.batches);
+        rc = part->log->vt->append(part->log->store, &part->appending.op);
         if (rc != STI_OK) {
             sti_err_set(&err, rc, "%s-%d: the append failed: %s", part->topic, part->index,
                         sti_status_text(rc));
         }
     }
     if (rc != STI_OK) {
-        append_done(&part->append.op, rc, &err);
+        append_done(&part->appending.op, rc, &err);
     }
 }
 
@@ -300,7 +301,7 @@ static void append_succeeded(struct brk_partition *part, struct brk_batch *batch
         STI_ASSERT(batch->entry.base_offset == part->append.next_offset);
         part->append.next_offset = batch->entry.last_offset + 1;
         if (batch->header.record_count == 0) {
-            part->compaction.copied_end = part->append.next_offset;
+            brk_compacted_on_empty_batch(&part->compaction, part->append.next_offset);
         }
         epoch = batch->entry.leader_epoch;
         replicated = batch->replicated;
@@ -308,23 +309,23 @@ static void append_succeeded(struct brk_partition *part, struct brk_batch *batch
         records += (uint64_t)batch->header.record_count;
         count++;
     }
-    if (epoch != part->epochs.last) {
+    if (epoch != part->offsets.last_epoch) {
         brk_epochs_changed(part, epoch);
     }
-    part->producers.behind += part->append.bytes + (uint64_t)count * BRK_BATCH_COST;
+    brk_producers_on_append(&part->producers, part->appending.bytes, count);
     __atomic_store_n(&part->counts.records, part->counts.records + records, __ATOMIC_RELAXED);
-    __atomic_store_n(&part->counts.bytes, part->counts.bytes + part->append.bytes,
+    __atomic_store_n(&part->counts.bytes, part->counts.bytes + part->appending.bytes,
                      __ATOMIC_RELAXED);
     atomic_store(&part->offsets.written_end, part->append.next_offset);
     int64_t synced = atomic_load(&part->offsets.synced_end);
     uint32_t generation = part->offsets.generation;
     /* A sync may have failed before these batches were in the queue. */
-    bool poisoned = part->health.poisoned;
+    bool poisoned = part->poisoned;
     pthread_mutex_unlock(&part->mu);
     if (!replicated) {
         sti_metric_add(m->produce_batches, count);
         sti_metric_add(m->produce_records, records);
-        sti_metric_add(m->produce_bytes, part->append.bytes);
+        sti_metric_add(m->produce_bytes, part->appending.bytes);
     }
     sti_metric_add(m->acks_waiting, count);
     brk_partition_progress(part, generation, part->append.next_offset, synced);
@@ -340,7 +341,7 @@ static int refusal_reason(struct brk_partition *part, struct sti_err *err)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
     pthread_mutex_lock(&part->mu);
-    bool known = part->health.damaged && part->state == BRK_PART_OFFLINE;
+    bool known = part->damaged && part->state == BRK_PART_OFFLINE;
     if (known) {
         brk_partition_offline_reason(part, err);
     }
@@ -370,7 +371,7 @@ static void append_failed(struct brk_partition *part, struct brk_batch *batches,
     pthread_mutex_lock(&part->mu);
     for (struct brk_batch *batch = batches; batch != NULL; batch = batch->next) {
         if (batch->row != NULL) {
-            batch->row->bytes_needed = part->append.op.bytes_needed;
+            batch->row->bytes_needed = part->appending.op.bytes_needed;
         }
         batch->state = BRK_BATCH_DONE;
     }
@@ -417,24 +418,24 @@ static long thread_waits(void)
 /* The completion callback of storage. It runs on any thread, often inside the call of append. */
 static void append_done(struct sti_storage_append *op, int status, const struct sti_err *err)
 {
-    struct brk_partition *part = STI_CONTAINER_OF(op, struct brk_partition, append.op);
+    struct brk_partition *part = STI_CONTAINER_OF(op, struct brk_partition, appending.op);
     struct brk_metrics *m = &part->broker->metrics;
-    struct brk_batch *batches = part->append.batches, *duplicates = part->append.duplicates;
+    struct brk_batch *batches = part->appending.batches, *duplicates = part->appending.duplicates;
     uint64_t took_us = sti_now_us(part->broker->host) - part->append.started_us;
-    part->append.batches = part->append.duplicates = NULL;
+    part->appending.batches = part->appending.duplicates = NULL;
     sti_metric_add(m->appends, 1);
     if ((op->flags & STI_APPEND_NO_WAIT) != 0) {
         sti_metric_add(m->appends_inline, 1);
         /* A thread that has only lost its CPU says nothing about the disk. */
-        brk_disk_inline_done(part->disk,
-                             took_us > BRK_INLINE_SLOW_US && thread_waits() != part->append.waits);
+        brk_disk_inline_done(part->disk, took_us > BRK_INLINE_SLOW_US &&
+                                             thread_waits() != part->appending.waits);
     }
     struct sti_err reason;
     sti_err_clear(&reason);
     if (err != NULL) {
         reason = *err;
     }
-    if (brk_disk_append_done(part->disk, part->append.bytes, status, &reason)) {
+    if (brk_disk_append_done(part->disk, part->appending.bytes, status, &reason)) {
         (void)sti_err_wrap(&reason, status, "%.80s-%d", part->topic, part->index);
     }
     if (status == STI_OK) {
@@ -445,7 +446,7 @@ static void append_done(struct sti_storage_append *op, int status, const struct 
     } else {
         if (status == STI_E_DISK_FULL) {
             if (op->bytes_needed == 0) {
-                op->bytes_needed = part->append.bytes;
+                op->bytes_needed = part->appending.bytes;
             }
             brk_replica_report_disk_full(part);
         }
@@ -463,13 +464,13 @@ void brk_append_run(struct sti_task *task)
 {
     struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, append.task);
     pthread_mutex_lock(&part->mu);
-    bool start = part->append.deferred;
-    part->append.posted = part->append.deferred = false;
+    bool start = part->appending.deferred;
+    part->append.posted = part->appending.deferred = false;
     /* A reopen may have begun or failed. The end of a reopen posts this task again. */
     if (!part->append.active && !brk_is_held(&part->holds) && part->state != BRK_PART_OPENING &&
         part->log != NULL) {
-        part->append.batches = queue_take(part, &part->append.count);
-        part->append.active = start = part->append.batches != NULL;
+        part->appending.batches = queue_take(part, &part->appending.count);
+        part->append.active = start = part->appending.batches != NULL;
     }
     pthread_mutex_unlock(&part->mu);
     if (start) {
@@ -484,7 +485,7 @@ static void append_defer(struct brk_partition *part)
     /* If another thread has moved the watermark, its fetches must not wait for this append. */
     bool wake = part->append.wake_pending;
     part->append.is_inline = part->append.wake_pending = false;
-    part->append.deferred = part->append.posted = true;
+    part->appending.deferred = part->append.posted = true;
     brk_strand_post(part, &part->append.task);
     pthread_mutex_unlock(&part->mu);
     if (wake) {
@@ -499,7 +500,8 @@ void brk_inline_run(struct sti_task *task)
     const struct sti_storage *vt = part->log->vt;
     struct sti_err err;
     uint64_t bytes = 0;
-    for (const struct brk_batch *batch = part->append.batches; batch != NULL; batch = batch->next) {
+    for (const struct brk_batch *batch = part->appending.batches; batch != NULL;
+         batch = batch->next) {
         bytes += batch->entry.len;
     }
     if ((vt->iface.caps & STI_STORAGE_NO_WAIT) == 0 || !brk_disk_may_inline(part->disk, bytes) ||
@@ -507,18 +509,18 @@ void brk_inline_run(struct sti_task *task)
         append_defer(part);
         return;
     }
-    if (part->append.batches == NULL) {
+    if (part->appending.batches == NULL) {
         append_finish(part, false);
         return;
     }
-    part->append.op.flags |= STI_APPEND_NO_WAIT;
-    part->append.waits = thread_waits();
+    part->appending.op.flags |= STI_APPEND_NO_WAIT;
+    part->appending.waits = thread_waits();
     int rc = check_disk(part, &err);
     if (rc == STI_OK) {
-        rc = vt->append(part->log->store, &part->append.op);
+        rc = vt->append(part->log->store, &part->appending.op);
     }
     if (rc != STI_OK) {
-        part->append.assigned = true;
+        part->appending.assigned = true;
         append_defer(part); /* the strand tries again, and reports any error */
     }
 }
@@ -529,7 +531,7 @@ static bool can_inline(const struct brk_partition *part, const struct brk_batch 
     STI_ASSERT_LOCKED(&part->mu);
     return part->append.queue.head == batches && !part->append.posted && !part->append.active &&
            !brk_is_held(&part->holds) &&
-           !atomic_load_explicit(&part->config.durable, memory_order_relaxed);
+           !atomic_load_explicit(&part->live.durable, memory_order_relaxed);
 }
 
 /* Add batches to the queue, and start an append if possible.
@@ -554,7 +556,7 @@ static bool queue_add(struct brk_partition *part, struct brk_batch *batches,
     }
     bool run_inline = (mode & BRK_APPEND_INLINE) != 0 && can_inline(part, batches);
     if (run_inline) {
-        part->append.batches = queue_take(part, &part->append.count);
+        part->appending.batches = queue_take(part, &part->appending.count);
         part->append.active = part->append.is_inline = true;
     } else {
         brk_append_post(part);
@@ -587,18 +589,6 @@ static int check_role(const struct brk_partition *part, const struct brk_batch *
     return STI_OK;
 }
 
-/* A marker was refused because too few replicas are in sync. Ask its coordinator now: verification.c then
- * writes the marker, so that retention can free the disks of the followers. @locks part->mu held */
-static void marker_refused(struct brk_partition *part, int64_t producer_id)
-{
-    const struct txnindex_span *open = txnindex_open(&part->transactions.index, producer_id);
-    /* A smaller ISR that is only proposed may still be refused. */
-    if (open != NULL && (int64_t)part->role->isr_count < part->role->min_insync) {
-        part->transactions.evicted_end = MAX(part->transactions.evicted_end, open->first + 1);
-        brk_verification_post(part);
-    }
-}
-
 int brk_log_append(struct brk_partition *part, struct brk_batch *batches, enum brk_append_mode mode,
                    struct sti_err *err)
 {
@@ -610,14 +600,14 @@ int brk_log_append(struct brk_partition *part, struct brk_batch *batches, enum b
     if (rc != STI_OK) {
         if (rc == STI_E_NOT_ENOUGH_REPLICAS &&
             (batches->header.attributes & STI_BATCH_CONTROL) != 0) {
-            marker_refused(part, batches->header.producer_id);
+            brk_marker_refused(part, batches->header.producer_id);
         }
     } else if (brk_can_append(part) || part->state == BRK_PART_OPENING) {
         run_inline = queue_add(part, batches, mode);
     } else if (part->state == BRK_PART_CLOSED) {
         rc = brk_partition_closed_error(part, err);
     } else {
-        rc = part->health.offline_code;
+        rc = part->offline_code;
         brk_partition_offline_reason(part, err);
     }
     pthread_mutex_unlock(&part->mu);

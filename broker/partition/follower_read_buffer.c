@@ -58,7 +58,7 @@ static uint32_t find_batches(const struct brk_partition *part, const struct sti_
         bytes += entry->len;
         next = entry->last_offset + 1;
     }
-    bool enough = bytes >= read->max_bytes / 2 || next == atomic_load(&part->offsets.written_end);
+    bool enough = bytes >= read->max_bytes / 2 || next == brk_log_end(part);
     return enough && read->offset >= op->log_start ? count : 0;
 }
 

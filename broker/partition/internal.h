@@ -12,7 +12,7 @@ static inline void brk_strand_post(struct brk_partition *part, struct sti_task *
     host->strand_post(host->ctx, &part->strand, task);
 }
 
-/* Tell recovery/hung_disk.c that a task has ended, so strands that wait for a thread do not count as hung. */
+/* Tell hung_disk.c that a task has ended, so strands that wait for a thread do not count as hung. */
 static inline void brk_activity_task_ended(const struct brk_partition *part)
 {
     _Atomic bool *progressed = &part->broker->partitions->progressed;
@@ -21,7 +21,7 @@ static inline void brk_activity_task_ended(const struct brk_partition *part)
     }
 }
 
-/* Tell recovery/hung_disk.c that a task of this partition has ended work on the disk. @locks part->mu held */
+/* Tell hung_disk.c that a task of this partition has ended work on the disk. @locks part->mu held */
 static inline void brk_activity_progress(struct brk_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
@@ -38,12 +38,6 @@ static inline void brk_activity_synced(struct brk_partition *part)
     if (part->disk != NULL) {
         (void)atomic_fetch_add(&part->disk->syncs, 1);
     }
-}
-
-/* Wake the fetches that are parked at a partition. @locks none */
-static inline void brk_wake_fetches(struct brk_partition *part, enum brk_wake reason)
-{
-    part->broker->partitions->callbacks->wake(part, reason);
 }
 
 /* True if storage can keep small files beside the log. */
@@ -76,7 +70,7 @@ static inline bool brk_can_read(const struct brk_partition *part)
 /* True if the log may be trimmed, truncated or reset. That includes a corrupted one. */
 static inline bool brk_can_change(const struct brk_partition *part)
 {
-    return brk_can_read(part) && !part->health.poisoned;
+    return brk_can_read(part) && !part->poisoned;
 }
 
 /* True if the log takes batches. The role is a separate check. */
@@ -88,7 +82,7 @@ static inline bool brk_can_append(const struct brk_partition *part)
 /* True if the partition is offline because its log is corrupted. @locks part->mu held */
 static inline bool brk_is_damaged(const struct brk_partition *part)
 {
-    return part->state == BRK_PART_OFFLINE && part->health.offline_code == STI_E_DATA_LOSS;
+    return part->state == BRK_PART_OFFLINE && part->offline_code == STI_E_DATA_LOSS;
 }
 
 /* ---- partition.c, table.c -------------------------------------------------------------------- */
@@ -118,6 +112,13 @@ void brk_batches_fail(struct brk_partition *part, struct brk_batch *batches, int
 void brk_watermarks_schedule(struct broker *broker);
 /* Remove all topics from the table, and drop their references. */
 void brk_table_clear(struct broker *broker);
+/* Check that this node may serve clients as the leader.
+ * @param known_epoch  the leader epoch of the request, or -1
+ * @return STI_OK, STI_E_NOT_LEADER, STI_E_STALE_EPOCH, STI_E_UNKNOWN_EPOCH, STI_E_UNAVAILABLE (the
+ * controller is unreachable, and another node may be the leader)
+ * @locks part->mu held */
+int brk_role_check_serving(const struct brk_partition *part, int32_t known_epoch,
+                           struct sti_err *err);
 
 /* ---- timestamp.c ----------------------------------------------------------------------------- */
 

@@ -20,18 +20,15 @@ void brk_partition_ref(struct brk_partition *part)
 void brk_partition_unref(struct brk_partition *part)
 {
     if (atomic_fetch_sub_explicit(&part->refs, 1, memory_order_acq_rel) == 1) {
-        STI_ASSERT(part->log == NULL && list_is_empty(&part->fetch.waiters));
+        STI_ASSERT(part->log == NULL && !brk_readers_wait(&part->readers));
         free(part->role);
         free(part->next_role);
         pthread_mutex_destroy(&part->mu);
         free(part->topic);
-        free(part->epochs.table);
-        free(part->health.offline_reason);
+        brk_epochs_fini(&part->epochs);
+        brk_health_fini(&part->health);
         free(part->config.next);
-        if (part->remote != NULL) {
-            streamit__internal__remote_state__free_unpacked(part->remote->base, NULL);
-            free(part->remote);
-        }
+        brk_remote_free(part->remote);
         free(part);
     }
 }
@@ -105,7 +102,7 @@ int brk_role_check_serving(const struct brk_partition *part, int32_t known_epoch
     if (rc != STI_OK || !broker->clustered || part->role->replica_count == 1) {
         return rc;
     }
-    if (part->health.records_lost) {
+    if (part->records_lost) {
         rc = brk_records_lost_error(part, err);
     } else if (atomic_load_explicit(&broker->stalled, memory_order_relaxed)) {
         /* The role may be outdated, because a new one waits for the end of the active append. */
@@ -139,9 +136,9 @@ static void snapshot_fill(const struct brk_partition *part, struct brk_partition
     const struct brk_role *role = part->role;
     *out = (struct brk_partition_snapshot){
         .state = part->state,
-        .offline_code = part->state == BRK_PART_OFFLINE ? part->health.offline_code : STI_OK,
+        .offline_code = part->state == BRK_PART_OFFLINE ? part->offline_code : STI_OK,
         .readable = part->log != NULL,
-        .poisoned = part->health.poisoned,
+        .poisoned = part->poisoned,
         .closing = brk_is_closing(part),
         .leads = part->leads,
         .high_known = atomic_load(&part->offsets.high_known),
@@ -149,20 +146,19 @@ static void snapshot_fill(const struct brk_partition *part, struct brk_partition
         .leader_epoch = role->leader_epoch,
         .partition_epoch = role->partition_epoch,
         .min_insync = role->min_insync,
-        .last_epoch = part->epochs.last,
+        .last_epoch = part->offsets.last_epoch,
         .loss_epoch = role->loss_epoch,
         .isr_count = role->isr_count,
         .isr_count_min = part->isr_count_min,
         .replica_count = role->replica_count,
         .log_start = brk_log_start(part),
-        .local_start = atomic_load(&part->offsets.log_start),
-        .high_watermark = atomic_load(&part->offsets.high_watermark),
-        .written_end = atomic_load(&part->offsets.written_end),
-        .unreadable = part->health.unreadable,
-        .unchecked = part->compaction.unchecked,
+        .local_start = brk_local_start(part),
+        .high_watermark = brk_high_watermark(part),
+        .written_end = brk_log_end(part),
+        .unreadable = brk_unreadable_count(&part->health),
         .electable = part->electable,
-        .storage = part->storage,
-        .compacted = part->compaction.progress};
+        .storage = part->storage};
+    out->compacted = brk_compacted_get(&part->compaction, &out->unchecked);
     STI_ASSERT(role->replica_count <= CAT_REPLICATION_MAX);
     memcpy(out->replicas, role->replicas, role->replica_count * sizeof role->replicas[0]);
 }
@@ -198,8 +194,7 @@ struct brk_activity brk_partition_activity(struct brk_partition *part)
         .acks_wait = part->acks.queue.head != NULL,
         .settings_wait = part->config.posted,
         .strand_waits = strand_is_queued(&part->strand),
-        .needs_sync = atomic_load(&part->config.durable) &&
-                      synced_end < atomic_load(&part->offsets.written_end),
+        .needs_sync = atomic_load(&part->live.durable) && synced_end < brk_log_end(part),
         .needs_followers = part->leads && part->role->isr_count < (uint32_t)part->role->min_insync,
         .partition_epoch = part->role->partition_epoch,
         .disk_syncs = part->disk == NULL ? 0 : atomic_load(&part->disk->syncs),

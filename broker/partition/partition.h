@@ -16,6 +16,7 @@
 #include "broker/limits/limits.h"
 #include "broker/partition/lifecycle/lifecycle.h"
 #include "broker/partition/producers/producers.h"
+#include "broker/partition/readers.h"
 #include "broker/partition/transactions/transactions.h"
 #include "lib/base/buffer.h"
 #include "lib/base/strand.h"
@@ -57,19 +58,16 @@ struct brk_table_shard {
     struct brk_topic *slots[64]; /* the same topics, by a hash that clients cannot predict */
 };
 
-/* Why fetches that wait at a partition are woken. */
-enum brk_wake {
-    BRK_WAKE_RECORDS = 0, /* the high watermark or the log start has advanced */
-    BRK_WAKE_INLINE = 1,  /* likewise, and one fetch may be served on this thread */
-    BRK_WAKE_ALL = 2      /* the state of the partition has changed */
-};
-
 /* Callbacks into later folders. They run without a lock, unless they say otherwise. */
 struct brk_partitions_callbacks {
-    void (*wake)(struct brk_partition *part, enum brk_wake reason);
+    /* A linked reader has news; see brk_reader_poll. This may remove reader->node from its list. With
+ * `may_inline` it may return a task, which runs on this thread after the unlock. @locks part->mu held */
+    struct sti_task *(*news)(struct brk_reader *reader, enum brk_news news, int64_t grown,
+                             bool may_inline);
     /* An open or a close has ended. After a close, the callback drops the partition's reference to
      * its topic, and the broker may be freed as soon as the callback returns. */
-    void (*settled)(struct brk_partition *part, bool closed, int status, const struct sti_err *err);
+    void (*settled)(struct brk_topic *topic, struct brk_partition *part, bool closed, int status,
+                    const struct sti_err *err);
     /* A partition may need a reopen, a repair or a failure report. @locks any */
     void (*schedule_recovery)(struct broker *broker);
     /* A replica may have to move, or the locations must be saved. @locks any */
@@ -123,10 +121,9 @@ struct brk_partitions {
     struct resource_pool
         span_bytes;            /* the part of it for transactions, by the owner of the topic */
     struct fair_queue syncing; /* the syncs of transactions, by the owner of the topic: acks.c */
-    struct brk_proposal_queue reports; /* of failed replicas: replica_failure.c */
-    _Atomic uint64_t
-        checks_without_read; /* runs of recovery/hung_disk.c since a follower last read */
-    _Atomic bool progressed; /* some work on a disk has ended since recovery/hung_disk.c last ran */
+    struct brk_proposal_queue reports;    /* of failed replicas: replica_failure.c */
+    _Atomic uint64_t checks_without_read; /* runs of hung_disk.c since a follower last read */
+    _Atomic bool progressed;        /* some work on a disk has ended since hung_disk.c last ran */
     _Atomic bool has_transactions;  /* see brk_has_transactions */
     _Atomic uint32_t urgent_checks; /* urgent verifications in flight: see verification.c */
     _Atomic uint32_t offline;
@@ -163,33 +160,58 @@ struct brk_role {
     int32_t replicas[];
 };
 
-/* The local replica of a partition. `mu` protects every field that is not constant or atomic and
- * has no other note. "Strand writes" means that only the strand changes a field, with `mu` held, so
- * the strand may read it without the lock. Other folders use brk_partition_snapshot. */
+/* Copies of the settings of a topic that any thread may read. */
+struct brk_live_config {
+    _Atomic bool durable;  /* acknowledgements wait for a sync */
+    _Atomic bool compacts; /* the topic is compacted, so records need keys */
+    _Atomic int64_t max_message_bytes, timestamp_type, timestamp_before, timestamp_after;
+    _Atomic uint32_t producers_max, producer_idle_max_s;
+};
+
+/* The active append. It needs no lock. */
+struct brk_appending {
+    bool deferred; /* it was passed on to the strand. @locks part->mu */
+    bool assigned; /* the batches of a deferred append already have their offsets */
+    uint32_t count;
+    struct brk_batch *batches;
+    struct brk_batch *duplicates; /* retries of batches that are in this append */
+    struct sti_storage_append op;
+    struct sti_append_batch *few[BRK_APPEND_FEW]; /* op.batches of a small append */
+    uint64_t bytes;
+    long waits; /* of the thread, before an inline append: see thread_waits */
+};
+
+/* The local replica of a partition. Other folders read only its first four fields, which are constant.
+ *
+ * `mu` protects every field that is not constant or atomic and has no other note. "Strand writes" means
+ * that only the strand changes a field, with `mu` held, so the strand may read it without the lock. */
 struct brk_partition {
-    _Atomic uint32_t refs;
-    int32_t index;
     struct broker *broker;
-    struct brk_topic *parent; /* holds a reference from the open to the end of the close */
-    _Atomic uint32_t markers; /* from coordinators, not answered yet */
-    char *topic;              /* the name of the topic */
+    char *topic; /* the name of the topic */
     uint8_t topic_id[16];
-    /* Readers of committed records stop at the last stable offset. In __consumer_offsets they do
-     * not, because any user of a group could keep that offset from moving. */
-    bool isolated;
+    int32_t index;
+
+    _Atomic uint32_t refs;
+    struct brk_topic *parent; /* holds a reference from the open to the end of the close */
+    bool isolated;            /* see brk_is_isolated */
+    bool leaving;             /* see brk_table_hide. @locks table shard */
     pthread_mutex_t mu;
     struct sti_strand strand;
-    int state;           /* enum brk_part_state */
-    bool leaving;        /* the replica was reassigned and is being removed. @locks table shard */
-    _Atomic bool create; /* the log may not exist yet, and is created when it is opened */
+
+    /* The state: see the diagram in README.md. */
+    int state;         /* enum brk_part_state */
+    int offline_code;  /* why it was last offline */
+    bool damaged;      /* storage has found corruption since the log was opened */
+    bool poisoned;     /* a write or sync has failed, so no further sync will complete */
+    bool records_lost; /* the end of the log is missing, and that is not reported yet */
+    bool progressed, follower_read; /* since the last brk_partition_activity */
+
+    struct brk_log *log;           /* NULL unless the log can be read. Strand writes */
     struct sti_binding storage;    /* where the log was last found. Strand writes */
     struct brk_disk *_Atomic disk; /* free space; NULL if the storage instance is unknown */
-    struct brk_log *log;           /* NULL unless the log can be read. Strand writes */
     struct sti_replication_partition *repl; /* strand writes */
     struct brk_counts counts;
-    struct brk_remote *remote; /* NULL if the topic was never tiered: see remote.h */
 
-    /* role.c */
     struct brk_role *role;      /* strand writes */
     struct brk_role *next_role; /* waits for role_task, or is NULL */
     struct sti_task role_task;
@@ -198,15 +220,12 @@ struct brk_partition {
     uint32_t isr_count_min;     /* the size of the ISR, or of a smaller one that was proposed */
     _Atomic int32_t min_insync; /* a copy from `role` */
 
-    struct { /* The topic's configuration. The atomic fields are copies for any thread. */
-        struct topic_config values; /* written on the strand, with `mu` held */
+    struct brk_live_config live;
+    struct {
+        struct topic_config values; /* strand writes */
         struct topic_config *next;  /* the newest change, which `task` applies; or NULL */
         struct sti_task task;
         bool posted;
-        _Atomic bool durable; /* acknowledgements wait for a sync */
-        _Atomic bool keyed;   /* the topic is compacted, so records need keys */
-        _Atomic int64_t max_message_bytes, timestamp_type, timestamp_before, timestamp_after;
-        _Atomic uint32_t producers_max, producer_idle_max_s;
     } config;
 
     struct { /* Only a new generation or a reopen can lower these offsets. */
@@ -220,25 +239,17 @@ struct brk_partition {
         /* False on a new leader until all in-sync replicas have reported their log ends. Until then
          * consumers may have seen a higher watermark than this one. */
         _Atomic bool high_known;
+        int32_t last_epoch; /* the leader epoch of the last batch */
     } offsets;
 
     struct {                          /* append.c */
         struct brk_batch_queue queue; /* batches that wait for the strand */
         struct sti_task task, inline_task;
-        bool posted;       /* `task` is posted */
-        bool active;       /* an append is in progress */
-        bool is_inline;    /* the active append runs on the thread of its request */
-        bool deferred;     /* the active append was passed on to the strand */
-        bool wake_pending; /* wake the fetches when the inline append ends */
-        /* The fields from here on belong to the active append, and need no lock. */
-        bool assigned; /* the batches of a deferred append already have their offsets */
-        uint32_t count;
-        struct brk_batch *batches;
-        struct brk_batch *duplicates; /* retries of batches that are in the current append */
-        struct sti_storage_append op;
-        struct sti_append_batch *few[BRK_APPEND_FEW]; /* op.batches of a small append */
-        uint64_t started_us, bytes;
-        long waits;          /* of the thread, before an inline append: see thread_waits */
+        bool posted;         /* `task` is posted */
+        bool active;         /* an append is in progress */
+        bool is_inline;      /* it runs on the thread of its request */
+        bool wake_pending;   /* wake the fetches when the inline append ends */
+        uint64_t started_us; /* of the active append, which needs no lock for this and the next */
         int64_t next_offset; /* the offset of the next record */
     } append;
 
@@ -248,113 +259,23 @@ struct brk_partition {
         bool syncing;                      /* a sync for transactional batches is in progress */
     } acks;
 
-    struct {
-        struct list waiters;   /* rows of parked fetches and of watches: requests/watch.c */
-        struct list unchecked; /* more of them, which `turn` will check for new records */
-        struct fair_task turn;
-        bool checking;           /* `turn` is in use, and holds a reference */
-        uint16_t loads;          /* counts the ends of loads from the object store */
-        uint32_t changes;        /* counts BRK_WAKE_ALL, for rows that were not linked then */
-        uint64_t readable_bytes; /* the part of counts.bytes below the high watermark */
-        int64_t mark;            /* an earlier log end offset */
-        uint64_t mark_bytes;     /* the part of counts.bytes below `mark` */
-    } fetch;
-
-    struct {                      /* epochs.c */
-        struct brk_epochs *table; /* the start offset of each epoch; NULL if it is not loaded */
-        int32_t last;             /* the leader epoch of the last batch */
-        int32_t lost; /* the last epoch that lost readable records, or -1. @thread strand */
-        bool unsaved; /* the checkpoint file is out of date */
-    } epochs;
-
-    struct { /* idempotence.c. @thread strand */
-        struct producers known;
-        int64_t saved_end;   /* the end offset of the newest snapshot; -1 if none is known */
-        uint64_t behind;     /* log bytes after that snapshot, plus BRK_BATCH_COST for each batch */
-        uint8_t file;        /* the index of the file with that snapshot */
-        bool complete;       /* `known` matches the log */
-        _Atomic bool saving; /* a snapshot is being written */
-    } producers;
-
-    struct {                   /* last_stable.c, verification.c */
-        struct txnindex index; /* a part of the producer state */
-        bool known;            /* `index` matches the log */
-        bool damaged;          /* `index` could not be loaded, because of corruption */
-        /* Changes when `index` may lose an aborted transaction of batches that were read before. It is
-         * odd while compaction replaces segments. */
-        _Atomic uint32_t version;
-        bool becomes_volatile; /* see brk_verification_set_volatile */
-        struct list parked;    /* each brk_parked that has batches */
-        struct sti_task task;  /* loads the state, and asks coordinators */
-        bool posted;
-        struct brk_timeout timeout; /* posts `task`; holds a reference while due_us is not 0 */
-        uint64_t due_us;
-        int64_t evicted_end; /* `task` asks about the transactions that began below it */
-        struct list entries; /* for the active append, or with the log held */
-        void *entries_by_id; /* the same entries, in a tree of tsearch */
-        uint32_t entry_count;
-        uint64_t retry_us; /* `task` loads nothing before this time. @thread strand */
-    } transactions;
-
-    struct {
-        struct brk_compacted progress;
-        _Atomic uint64_t retry_us; /* after a failure, the cleaner does not run before this time */
-        _Atomic bool running;      /* the cleaner works on this partition */
-        _Atomic bool wanted;    /* a coordinator finds its log too long: any dirty segment is due */
-        _Atomic uint32_t loads; /* replays by coordinators; no run begins during one */
-        /* The log was opened at `opened_end`, and may be older than the leader's removal of
-         * tombstones: see compaction/stale_replica.c. Strand writes. */
-        bool unchecked;
-        int64_t opened_end;    /* 0 if the log was empty */
-        _Atomic bool checking; /* the check is in progress */
-        int64_t copied_end;    /* batches that a leader has compacted may lie below this offset */
-    } compaction;
-
+    /* Only the named file or subfolder uses the fields of these: see FIELD_OWNERS in check_layers.py. */
     struct { /* retention.c */
         struct sti_task task;
         bool posted;
     } retention;
-
-    struct {
-        struct sti_err *offline_reason; /* allocated when the partition first goes offline */
-        struct brk_offline *listed;     /* the entry in offline_list, or NULL */
-        int offline_code;               /* the code of the reason, even if that allocation fails */
-        int32_t reported_epoch; /* the partition epoch in which a failure was last reported */
-        uint64_t full_us;       /* when a full disk was last reported; 0: never */
-        uint8_t full_reports;   /* such reports in quick succession */
-        uint64_t retry_us;      /* no reopen or repair starts before this time */
-        int64_t unreadable;     /* if the log was opened with a corrupted end: the offsets from its
-                                 * first corruption to that end; else 0 */
-        uint8_t retries;        /* consecutive failed reopens and repairs */
-        bool damaged;           /* storage has found corruption since the log was opened */
-        bool poisoned;          /* a write or sync has failed, so no further sync will complete */
-        bool unsaved;           /* the log was poisoned, and has not been online since */
-        bool records_lost;      /* the end of the log is missing, and that is not reported yet */
-        bool disk_full;         /* the leader's disk is full, and that is not reported yet */
-        bool report_posted;     /* replica_failure.c is sending a report */
-        bool reopen_posted;     /* reopen.c or open.c is bringing the partition online */
-        bool repairing;         /* repair.c is repairing the log */
-    } health;
-
-    bool progressed, follower_read; /* since the last brk_partition_activity */
-
-    struct { /* open_queue.c. @locks open_queue.mu */
-        struct list_node node;
-        struct sti_task task;
-        int queue_state; /* enum brk_open_state */
-        bool promoted;   /* it is urgent, but no client has requested it */
-        bool at_startup; /* the partition counts in the progress reports of the startup */
-    } open;
-
-    struct {
-        struct brk_log *log; /* the log while it is being closed. Strand writes */
-        struct sti_task task, fail_task;
-        bool remove; /* delete the log after the close */
-        bool moved;  /* the log is deleted because the replica was reassigned */
-    } close;
-
-    struct brk_holds holds;
-    uint64_t extensions[]; /* see brk_partitions_extend */
+    struct brk_appending appending;                 /* append.c */
+    struct brk_readers readers;                     /* readers.c */
+    struct brk_holds holds;                         /* log/ */
+    struct brk_epoch_cache epochs;                  /* log/ */
+    struct brk_cleaner_checkpoint compaction;       /* log/ */
+    struct brk_partition_producers producers;       /* producers/ */
+    struct brk_partition_transactions transactions; /* transactions/ */
+    struct brk_remote *remote; /* remote/; NULL if the topic was never tiered */
+    struct brk_health health;  /* lifecycle/ */
+    struct brk_opening open;   /* lifecycle/ */
+    struct brk_closing close;  /* lifecycle/ */
+    uint64_t extensions[];     /* later folders: see brk_partitions_extend */
 };
 
 /* The role and the offsets of a partition at one moment. See the fields of struct brk_partition. */
@@ -476,6 +397,8 @@ int64_t brk_table_all(struct broker *broker, struct brk_topic ***out);
  * locked for reading, so it must not block. */
 void brk_table_visit(struct broker *broker, void (*visit)(struct brk_partition *part, void *arg),
                      void *arg);
+/* Hide a reassigned replica from brk_lookup while it is being removed. @locks admin_mu held */
+void brk_table_hide(struct brk_topic *topic, struct brk_partition *part);
 
 /* ---- the life of a partition ----------------------------------------------------------------- */
 
@@ -489,6 +412,57 @@ void brk_partition_unref(struct brk_partition *part);
 void brk_partition_update_role(struct brk_partition *part, struct brk_role *role);
 
 /* ---- reading the state ----------------------------------------------------------------------- */
+
+/* The published offsets of the local log. Any thread, like all inline functions of this section. */
+static inline int64_t brk_local_start(const struct brk_partition *part)
+{
+    return atomic_load(&part->offsets.log_start);
+}
+
+static inline int64_t brk_high_watermark(const struct brk_partition *part)
+{
+    return atomic_load(&part->offsets.high_watermark);
+}
+
+static inline int64_t brk_log_end(const struct brk_partition *part)
+{
+    return atomic_load(&part->offsets.written_end);
+}
+
+static inline const struct brk_live_config *brk_live_config(const struct brk_partition *part)
+{
+    return &part->live;
+}
+
+static inline struct brk_counts *brk_partition_counts(struct brk_partition *part)
+{
+    return &part->counts;
+}
+
+/* NULL if the storage instance is unknown. */
+static inline struct brk_disk *brk_partition_disk(const struct brk_partition *part)
+{
+    return part->disk;
+}
+
+/* See `owner` in struct brk_topic. */
+static inline uint64_t brk_partition_owner(const struct brk_partition *part)
+{
+    return strand_owner(&part->strand);
+}
+
+/* True if readers of committed records stop at the last stable offset. In __consumer_offsets they do
+ * not, because any user of a group could keep that offset from moving. */
+static inline bool brk_is_isolated(const struct brk_partition *part)
+{
+    return part->isolated;
+}
+
+/* True after brk_table_hide. @locks admin_mu held */
+static inline bool brk_partition_is_leaving(const struct brk_partition *part)
+{
+    return part->leaving;
+}
 
 /* True if the partition has committed a remote log. Any thread; it is constant under part->mu. */
 static inline bool brk_has_remote(const struct brk_partition *part)
@@ -505,13 +479,6 @@ static inline int64_t brk_log_start(const struct brk_partition *part)
 
 /* Return the role and the offsets, read in one critical section. @locks takes part->mu */
 struct brk_partition_snapshot brk_partition_snapshot(struct brk_partition *part);
-/* Check that this node may serve clients as the leader.
- * @param known_epoch  the leader epoch of the request, or -1
- * @return STI_OK, STI_E_NOT_LEADER, STI_E_STALE_EPOCH, STI_E_UNKNOWN_EPOCH, STI_E_UNAVAILABLE (the
- * controller is unreachable, and another node may be the leader)
- * @locks part->mu held */
-int brk_role_check_serving(const struct brk_partition *part, int32_t known_epoch,
-                           struct sti_err *err);
 /* brk_role_check_serving for a caller that does not hold part->mu.
  * @param out  receives a snapshot from the same critical section; may be NULL */
 int brk_partition_check_serving(struct brk_partition *part, int32_t known_epoch,
@@ -527,6 +494,9 @@ struct brk_activity brk_partition_activity(struct brk_partition *part);
  * keeps replication open. @return STI_E_UNAVAILABLE, or as `fetch_part` of the replication plugin */
 int brk_fetch_from_leader(struct brk_log *log, const struct brk_partition_snapshot *snapshot,
                           struct sti_replica_part *op);
+/* Update the log start offset from storage, after a read below it. Retention publishes a new start
+ * only after it has deleted the segments, so a consumer could fail again. @locks takes part->mu */
+void brk_log_start_refresh(struct brk_partition *part, struct brk_log *log);
 
 /* ---- changing the log ------------------------------------------------------------------------ */
 

@@ -41,7 +41,7 @@ static bool divergence_is_certain(const struct brk_partition *part,
                                   const struct sti_replica_read *op)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    bool damaged = part->health.damaged || brk_is_damaged(part);
+    bool damaged = part->damaged || brk_is_damaged(part);
     return part->next_role == NULL && (!damaged || op->diverging_epoch == op->last_epoch);
 }
 
@@ -58,19 +58,19 @@ static int read_prepare(struct brk_partition *part, struct sti_replica_read *op)
     if (atomic_load(&part->broker->partitions->checks_without_read) != 0) {
         atomic_store(&part->broker->partitions->checks_without_read, 0);
     }
-    op->high_watermark = atomic_load(&part->offsets.high_watermark);
+    op->high_watermark = brk_high_watermark(part);
     /* After a deletion, the start of a remote log is the higher one until the next trim. */
-    op->log_start = MAX(atomic_load(&part->offsets.log_start), brk_log_start(part));
+    op->log_start = MAX(brk_local_start(part), brk_log_start(part));
     op->diverging_offset = op->diverging_epoch = -1;
     /* A follower must not start a new log without a base. */
     bool waits = brk_start_is_unknown(part) && op->read->offset < op->log_start;
-    if (rc == STI_OK && (part->health.records_lost || waits)) {
+    if (rc == STI_OK && (part->records_lost || waits)) {
         rc = STI_E_UNAVAILABLE;
     } else if (rc == STI_OK && op->last_epoch >= 0 && !brk_epochs_known(part, op->last_epoch)) {
         rc = STI_E_WOULD_BLOCK;
     } else if (rc == STI_OK && op->last_epoch < 0) {
         /* An empty log has no epoch. After a loss of records it can begin above this log's end. */
-        op->diverging_offset = atomic_load(&part->offsets.written_end);
+        op->diverging_offset = brk_log_end(part);
         diverges = op->read->offset > op->diverging_offset;
     } else if (rc == STI_OK) {
         /* The logs also diverge if this log lacks the follower's last epoch. Only the follower
@@ -79,7 +79,7 @@ static int read_prepare(struct brk_partition *part, struct sti_replica_read *op)
                                       &op->diverging_epoch);
         if (brk_has_remote(part) && op->read->offset == brk_log_start(part)) {
             /* A log with other records before this offset would not continue the remote log. */
-            const struct cat_remote *row = &part->remote->row;
+            const struct cat_remote *row = brk_remote_row(part);
             op->diverging_offset = brk_epochs_end(part, op->last_epoch, &op->diverging_epoch);
             diverges = row->end == op->read->offset && row->last_epoch != op->last_epoch;
         }
@@ -171,8 +171,8 @@ static void replicated_done(struct brk_batch *batch, int status, const struct st
         return;
     }
     pthread_mutex_lock(&part->mu);
-    op->last_epoch = part->epochs.last;
-    op->end_offset = atomic_load(&part->offsets.written_end);
+    op->last_epoch = part->offsets.last_epoch;
+    op->end_offset = brk_log_end(part);
     pthread_mutex_unlock(&part->mu);
     struct sti_err reason = set->err;
     set_free(set);
@@ -253,8 +253,8 @@ int brk_replicated_set_parse(const struct sti_slice *from, uint32_t from_count,
  * has deleted records on the leader up to the middle of a batch. */
 static bool log_starts_within(const struct brk_partition *part, const struct brk_batch *first)
 {
-    int64_t end = atomic_load(&part->offsets.written_end);
-    return atomic_load(&part->offsets.log_start) == end && first->entry.base_offset < end &&
+    int64_t end = brk_log_end(part);
+    return brk_local_start(part) == end && first->entry.base_offset < end &&
            end <= first->entry.last_offset && first->header.total_len > STI_BATCH_HEADER_LEN;
 }
 
@@ -351,9 +351,9 @@ static int find_truncation_offset(struct brk_partition *part, const struct sti_r
     *end = MIN(*end, op->diverging_offset);
     *end = MAX(*end, op->log_start); /* deleted records cannot be compared, or lost */
     /* True if the cluster has accepted a data loss after the last batch of this log. */
-    bool loss = part->role->loss_epoch > part->epochs.last;
+    bool loss = part->role->loss_epoch > part->offsets.last_epoch;
     pthread_mutex_unlock(&part->mu);
-    int64_t high = atomic_load(&part->offsets.high_watermark);
+    int64_t high = brk_high_watermark(part);
     if (*end < high && !loss) {
         return sti_err_set(err, STI_E_DATA_LOSS,
                            "%s-%d: the leader's log differs from this one from offset %lld on, but "
@@ -368,8 +368,8 @@ static int find_truncation_offset(struct brk_partition *part, const struct sti_r
 static bool keeps_nothing(const struct brk_partition *part, const struct sti_replica_truncate *op,
                           int64_t end)
 {
-    int64_t start = atomic_load(&part->offsets.log_start);
-    bool loss = part->role->loss_epoch > part->epochs.last;
+    int64_t start = brk_local_start(part);
+    bool loss = part->role->loss_epoch > part->offsets.last_epoch;
     return (end > 0 && end == op->log_start) || (loss && start > 0 && end <= start) ||
            (brk_has_remote(part) && end < start);
 }
@@ -408,7 +408,7 @@ static void reset_run(struct sti_task *task)
     struct brk_partition *part = held->part;
     struct sti_err err;
     pthread_mutex_lock(&part->mu);
-    int64_t start = held->start, end = atomic_load(&part->offsets.written_end);
+    int64_t start = held->start, end = brk_log_end(part);
     bool needed = held->generation == part->offsets.generation && !part->leads && start > end &&
                   !brk_has_remote(part) && brk_can_change(part);
     pthread_mutex_unlock(&part->mu);
@@ -433,7 +433,7 @@ static void raise_start_run(struct sti_task *task)
 {
     struct held_task *held = STI_CONTAINER_OF(task, struct held_task, task);
     struct brk_partition *part = held->part;
-    int64_t end = atomic_load(&part->offsets.written_end);
+    int64_t end = brk_log_end(part);
     struct sti_err err;
     free(held);
     if (part->log != NULL && part->append.next_offset < end) {
@@ -495,10 +495,10 @@ static void set_log_start(void *ctx, uint32_t generation, int64_t offset)
     struct brk_partition *part = ctx;
     pthread_mutex_lock(&part->mu);
     bool current = generation == part->offsets.generation && !part->leads;
-    int64_t high = atomic_load(&part->offsets.high_watermark), start = MIN(offset, high);
-    bool behind = current && offset > atomic_load(&part->offsets.written_end);
+    int64_t high = brk_high_watermark(part), start = MIN(offset, high);
+    bool behind = current && offset > brk_log_end(part);
     bool tiered = brk_has_remote(part); /* each replica then trims by itself */
-    bool trims = current && !tiered && start > atomic_load(&part->offsets.log_start);
+    bool trims = current && !tiered && start > brk_local_start(part);
     if (current) {
         part->offsets.leader_start = MAX(part->offsets.leader_start, offset);
     }

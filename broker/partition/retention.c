@@ -76,7 +76,7 @@ static int move_start(struct brk_partition *part, struct brk_log *log, int64_t s
 static int64_t step_towards(struct brk_partition *part, struct brk_log *log,
                             const struct sti_storage_state *state, int64_t start)
 {
-    int64_t high = atomic_load(&part->offsets.high_watermark), newest_ms, end;
+    int64_t high = brk_high_watermark(part), newest_ms, end;
     uint64_t bytes;
     start = MIN(start, high);
     start = MIN(start, state->written_end); /* the log may be restarting below the watermark */
@@ -129,7 +129,7 @@ static int64_t tiered_start(struct brk_partition *part, struct brk_log *log,
         return end;
     }
     bool expired = oldest_is_expired(part, log, state, topic_config_local_ms(values), bytes, &end);
-    return expired && end <= MIN(limit, atomic_load(&part->offsets.high_watermark)) ? end : -1;
+    return expired && end <= MIN(limit, brk_high_watermark(part)) ? end : -1;
 }
 
 /* Apply retention to the records of a leader whose uploads are stopped. The log start is in the
@@ -141,9 +141,9 @@ static void expire_without_upload(struct brk_partition *part, struct brk_log *lo
     struct sti_err err;
     int64_t end;
     pthread_mutex_lock(&part->mu);
-    bool stopped = part->leads && part->remote->enabled && part->remote->stopped;
+    bool stopped = part->leads && brk_uploads_are_stopped(part);
     /* By time, the uploaded records must expire first. */
-    int64_t keep_ms = part->remote->row.bytes == 0 ? values->retention_ms : -1;
+    int64_t keep_ms = brk_remote_row(part)->bytes == 0 ? values->retention_ms : -1;
     pthread_mutex_unlock(&part->mu);
     if (stopped && oldest_is_expired(part, log, state, keep_ms, values->retention_bytes, &end) &&
         end <= brk_deletable_end(part)) {
@@ -163,9 +163,9 @@ static struct trim_limit trim_limit(struct brk_partition *part)
     struct trim_limit limit = {BY_TRANSACTIONS, -1};
     pthread_mutex_lock(&part->mu);
     const Streamit__Internal__RemoteState *base = brk_base(part);
-    if (brk_has_remote(part) || (part->leads && part->remote != NULL && part->remote->enabled)) {
+    if (brk_has_remote(part) || (part->leads && brk_is_tiered(part))) {
         limit.by = BY_UPLOAD;
-        limit.offset = base != NULL && base->end <= part->remote->row.end ? base->end : -1;
+        limit.offset = base != NULL && base->end <= brk_remote_row(part)->end ? base->end : -1;
     } else if (!part->leads) {
         limit = (struct trim_limit){BY_LEADER, part->offsets.leader_start};
     }
@@ -249,10 +249,7 @@ static void retention_run(struct sti_task *task)
     part->retention.posted = false;
     struct brk_log *log = brk_can_change(part) ? part->log : NULL;
     bool appending = part->append.active;
-    bool remote_changed = part->remote != NULL && part->remote->unannounced;
-    if (remote_changed) {
-        part->remote->unannounced = false;
-    }
+    bool remote_changed = brk_remote_take_change(part);
     pthread_mutex_unlock(&part->mu);
     if (remote_changed) {
         brk_replication_notify(part);
@@ -290,7 +287,7 @@ static bool start_is_replicated(struct brk_partition *part, int64_t start)
 }
 
 /* Return the log start offset after the next step of a deletion from `start` up to `before`. Appends
- * wait for a step, and recovery/hung_disk.c would take a long one for a hung disk. */
+ * wait for a step, and a long one would be taken for a hung disk. */
 static int64_t step_end(struct brk_partition *part, int64_t start, int64_t before)
 {
     const struct sti_storage *vt = part->log->vt;
@@ -327,7 +324,7 @@ static int check_range(struct brk_partition *part, int64_t *offset, struct sti_e
     STI_ASSERT_ON_STRAND(&part->strand);
     int64_t stable = brk_deletable_end(part),
             before = *offset == STI_OFFSET_LATEST ? stable : *offset;
-    int64_t high = atomic_load(&part->offsets.high_watermark);
+    int64_t high = brk_high_watermark(part);
     int rc = brk_role_check_leader(part, -1, err);
     if (rc == STI_OK && stable < 0) {
         rc = sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is loading its transactions; try again",
@@ -359,7 +356,7 @@ static int check_range(struct brk_partition *part, int64_t *offset, struct sti_e
  * @return STI_E_WOULD_BLOCK if another step must follow @thread strand */
 static int records_delete(struct brk_partition *part, int64_t *offset, struct sti_err *err)
 {
-    int64_t start = atomic_load(&part->offsets.log_start), before = *offset;
+    int64_t start = brk_local_start(part), before = *offset;
     int rc = STI_OK;
     if (before > start) {
         int64_t end = step_end(part, start, before);
@@ -373,7 +370,7 @@ static int records_delete(struct brk_partition *part, int64_t *offset, struct st
                     STI_F_INT("partition", part->index), STI_F_INT("log_start", before));
         }
     }
-    *offset = atomic_load(&part->offsets.log_start);
+    *offset = brk_local_start(part);
     if (rc == STI_OK && !start_is_replicated(part, *offset)) {
         rc = sti_err_set(err, STI_E_NOT_ENOUGH_REPLICAS,
                          "%s-%d: the leader has deleted the records, but other replicas have not, "
@@ -391,7 +388,7 @@ static void deletion_run(struct sti_task *task)
     sti_err_clear(&err);
     pthread_mutex_lock(&part->mu);
     int rc = check_open(part, &err); /* a reopen may have failed since the task was posted */
-    bool tiered = part->remote != NULL && part->remote->enabled;
+    bool tiered = brk_is_tiered(part);
     pthread_mutex_unlock(&part->mu);
     if (rc == STI_OK && deletion->uploads && !tiered) {
         rc = sti_err_set(&err, STI_E_PRECONDITION,
@@ -488,4 +485,14 @@ void brk_retention_follow(struct brk_partition *part, int64_t leader_start)
     part->offsets.leader_start = MAX(leader_start, part->offsets.leader_start);
     pthread_mutex_unlock(&part->mu);
     brk_retention_post(part);
+}
+
+void brk_log_start_refresh(struct brk_partition *part, struct brk_log *log)
+{
+    struct sti_storage_state state = brk_log_state(log);
+    pthread_mutex_lock(&part->mu);
+    if (state.log_start > brk_local_start(part)) {
+        atomic_store(&part->offsets.log_start, state.log_start);
+    }
+    pthread_mutex_unlock(&part->mu);
 }

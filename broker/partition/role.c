@@ -47,7 +47,7 @@ void brk_role_set(struct brk_partition *part, struct brk_role *role)
     part->isr_count_min = role->isr_count;
     atomic_store(&part->min_insync, role->min_insync); /* elections assume the same value */
     part->leads = role->leader == self;
-    part->compaction.unchecked = part->compaction.unchecked && !part->leads;
+    brk_compacted_on_role(&part->compaction, part->leads);
     part->electable = false;
     for (uint32_t i = 0; i < role->replica_count; i++) {
         part->electable =
@@ -110,7 +110,7 @@ void brk_role_run(struct sti_task *task)
         brk_verification_unpark(part);
     }
     if (new_epoch && part->remote != NULL) { /* their offsets may get other records */
-        memset(part->remote->goals, 0, sizeof part->remote->goals);
+        brk_goals_clear(part->remote);
     }
     if (new_epoch && part->role->replica_count > 1) {
         atomic_store(&part->offsets.high_known, false);

@@ -210,3 +210,11 @@ void brk_table_visit(struct broker *broker, void (*visit)(struct brk_partition *
     }
     free(topics);
 }
+
+void brk_table_hide(struct brk_topic *topic, struct brk_partition *part)
+{
+    struct brk_table_shard *shard = brk_shard_of(topic->broker, topic->name);
+    pthread_rwlock_wrlock(&shard->lock);
+    part->leaving = true;
+    pthread_rwlock_unlock(&shard->lock);
+}

@@ -51,7 +51,7 @@ static void warn_early_timestamp(struct brk_partition *part, const struct sti_re
 
 static bool uses_append_time(const struct brk_partition *part)
 {
-    return atomic_load_explicit(&part->config.timestamp_type, memory_order_relaxed) ==
+    return atomic_load_explicit(&part->live.timestamp_type, memory_order_relaxed) ==
            TOPIC_LOG_APPEND_TIME;
 }
 
@@ -59,8 +59,8 @@ int brk_timestamp_check(struct brk_batch *batch, int64_t oldest, struct sti_err 
 {
     struct brk_partition *part = batch->part;
     const struct sti_batch_header *header = &batch->header;
-    int64_t before = atomic_load_explicit(&part->config.timestamp_before, memory_order_relaxed);
-    int64_t after = atomic_load_explicit(&part->config.timestamp_after, memory_order_relaxed);
+    int64_t before = atomic_load_explicit(&part->live.timestamp_before, memory_order_relaxed);
+    int64_t after = atomic_load_explicit(&part->live.timestamp_after, memory_order_relaxed);
     batch->append_time = uses_append_time(part);
     if (batch->append_time) {
         return STI_OK;

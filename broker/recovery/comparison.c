@@ -125,7 +125,7 @@ static int range_begin(struct broker *broker, struct brk_comparison *comparison)
     }
     struct brk_partition_snapshot now = brk_partition_snapshot(part);
     bool follows = now.state == BRK_PART_ONLINE && !now.leads && now.electable &&
-                   !atomic_load(&part->config.keyed);
+                   !atomic_load(&brk_live_config(part)->compacts);
     struct brk_digest digest = {.left = RANGE_BATCHES,
                                 .to = MIN(now.high_watermark, now.written_end)};
     int64_t first = brk_digest_start(log);

@@ -35,9 +35,7 @@
  * Turns. One append or one tick can wake all fetches of a client. So if a fetch, or the other fetches
  * of its client, hold more than BRK_FETCH_ROWS_FREE partitions, it begins and continues in the turns
  * of that client. So does one that reads the same records again, after it has waited for min_bytes.
- * Reads that must wait for the disk have turns in another queue. The thread that moves a high
- * watermark also replicates other topics, so it checks only BRK_FETCH_CHECKS_MAX waiting rows. If
- * there are more, they move to the list `unchecked`, and come back in turns of that size.
+ * Reads that must wait for the disk have turns in another queue.
  *
  * Lifetime. `refs` counts the owner, the timeout, and each call of fetch_park in progress.
  */
@@ -94,7 +92,7 @@ static void fetch_count(struct brk_fetch *f)
         struct brk_partition *part = f->rows[i]->part;
         ok += f->rows[i]->row->status == STI_OK ? 1 : 0;
         if (part != NULL && f->rows[i]->row->slice_count > 0) {
-            (void)__atomic_fetch_add(&part->counts.fetched, f->rows[i]->row->bytes,
+            (void)__atomic_fetch_add(&brk_partition_counts(part)->fetched, f->rows[i]->row->bytes,
                                      __ATOMIC_RELAXED);
         }
     }
@@ -176,7 +174,7 @@ static bool fetch_opening(const struct brk_fetch *f)
 {
     bool opening = false;
     for (uint32_t i = 0; i < f->row_count; i++) {
-        opening = opening || f->rows[i]->opening || f->rows[i]->loading;
+        opening = opening || f->rows[i]->reader.opening || f->rows[i]->reader.loading;
     }
     return opening;
 }
@@ -200,7 +198,7 @@ static void fetch_turn_run(struct sti_task *task)
         fetch_begin_in_turn(f);
     }
     quota_timer_stop(&timer);
-    fetch_turn_leave(broker, &broker->queues.cpu, owner);
+    brk_fetch_turn_leave(broker, &broker->queues.cpu, owner);
 }
 
 /* Continue a claimed fetch on another thread. */
@@ -208,7 +206,7 @@ static void fetch_resume(struct brk_fetch *f)
 {
     struct broker *broker = f->broker;
     if (f->takes_turns) {
-        fetch_turn_enter(broker, &broker->queues.cpu, &f->turn, f->claim.owner, fetch_turn_run);
+        brk_fetch_turn_enter(broker, &broker->queues.cpu, &f->turn, f->claim.owner, fetch_turn_run);
     } else {
         f->turn.task.run = fetch_task_run;
         broker->host->post(broker->host->ctx, &f->turn.task);
@@ -261,76 +259,19 @@ static void fetch_park(struct brk_fetch *f, uint64_t bytes_needed)
     fetch_unref(f);
 }
 
-static void check_turn_run(struct sti_task *task);
-
-/* Ask for a turn for the unchecked rows, if there are any. The client of the first one pays.
- * @locks part->mu held */
-static void check_later(struct brk_partition *part)
+struct sti_task *brk_fetch_on_news(struct brk_reader *reader, enum brk_news news, int64_t grown,
+                                   bool may_inline)
 {
-    const struct brk_fetch_row *row =
-        LIST_OBJECT(list_first(&part->fetch.unchecked), struct brk_fetch_row, node);
-    if (row != NULL && !part->fetch.checking) {
-        part->fetch.checking = true;
-        brk_partition_ref(part);
-        fetch_turn_enter(part->broker, &part->broker->queues.cpu, &part->fetch.turn, row->owner,
-                         check_turn_run);
+    struct brk_fetch *f =
+        brk_row_notify(STI_CONTAINER_OF(reader, struct brk_fetch_row, reader), news, grown);
+    if (f != NULL && may_inline && f->copied == 0 && brk_fetch_work(f) <= INLINE_ROWS_MAX) {
+        f->turn.task.run = fetch_task_run;
+        return &f->turn.task;
     }
-}
-
-static void check_turn_run(struct sti_task *task)
-{
-    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, fetch.turn.task);
-    struct broker *broker = part->broker;
-    pthread_mutex_lock(&part->mu);
-    uint64_t owner = part->fetch.turn.owner;
-    for (int i = 0; i < BRK_FETCH_CHECKS_MAX && !list_is_empty(&part->fetch.unchecked); i++) {
-        struct brk_fetch_row *row =
-            STI_CONTAINER_OF(list_pop_front(&part->fetch.unchecked), struct brk_fetch_row, node);
-        list_push_back(&part->fetch.waiters, &row->node);
-        struct brk_fetch *f = brk_row_check(row);
-        if (f != NULL) {
-            fetch_resume(f);
-        }
+    if (f != NULL) {
+        fetch_resume(f);
     }
-    part->fetch.checking = false;
-    check_later(part);
-    pthread_mutex_unlock(&part->mu);
-    brk_partition_unref(part);
-    fetch_turn_leave(broker, &broker->queues.cpu, owner);
-}
-
-void brk_fetch_wake(struct brk_partition *part, enum brk_wake reason)
-{
-    struct brk_fetch *inline_fetch = NULL;
-    uint32_t checks_left = BRK_FETCH_CHECKS_MAX;
-    /* A claimed fetch stays in the list until its owner unlinks it. */
-    pthread_mutex_lock(&part->mu);
-    if (reason == BRK_WAKE_ALL) {
-        list_move_all(&part->fetch.waiters, &part->fetch.unchecked);
-        part->fetch.changes++;
-        checks_left = UINT32_MAX;
-    }
-    LIST_FOR_EACH_SAFE (row, &part->fetch.waiters, struct brk_fetch_row, node) {
-        if (checks_left-- == 0) {
-            list_move_all(&part->fetch.unchecked, &part->fetch.waiters);
-            check_later(part);
-            break;
-        }
-        struct brk_fetch *f = brk_row_check(row);
-        if (f == NULL) {
-            continue;
-        }
-        if (reason == BRK_WAKE_INLINE && inline_fetch == NULL && f->copied == 0 &&
-            brk_fetch_work(f) <= INLINE_ROWS_MAX) {
-            inline_fetch = f;
-        } else {
-            fetch_resume(f);
-        }
-    }
-    pthread_mutex_unlock(&part->mu);
-    if (inline_fetch != NULL) {
-        fetch_continue(inline_fetch);
-    }
+    return NULL;
 }
 
 void brk_fetch_cancel(void *self, struct sti_fetch *call)
@@ -363,8 +304,8 @@ static void fetch_fail_opening(struct brk_fetch *f)
     for (uint32_t i = 0; i < f->row_count; i++) {
         struct brk_fetch_row *row = f->rows[i];
         struct sti_err err;
-        bool is_late = row->loading && sti_now_us(f->broker->host) >= f->open_due_us;
-        if ((row->opening || is_late) && row->row->status == STI_OK) {
+        bool is_late = row->reader.loading && sti_now_us(f->broker->host) >= f->open_due_us;
+        if ((row->reader.opening || is_late) && row->row->status == STI_OK) {
             sti_err_set(&err, STI_E_UNAVAILABLE, "%s-%d is still being %s", row->part->topic,
                         row->part->index, is_late ? "read from the object store" : "opened");
             row_fail(row, STI_E_UNAVAILABLE, &err);
@@ -407,7 +348,7 @@ static void row_fail_out_of_range(struct brk_fetch_row *row, int64_t log_start, 
                 (long long)log_start, (long long)end);
     row_fail(row, STI_E_OFFSET_OUT_OF_RANGE, &err);
     row->row->log_start = log_start;
-    row->row->high_watermark = atomic_load(&row->part->offsets.high_known) ? end : -1;
+    row->row->high_watermark = brk_partition_snapshot(row->part).high_known ? end : -1;
 }
 
 enum row_step {
@@ -441,13 +382,27 @@ static bool row_await_stable(struct brk_fetch_row *row)
     return false;
 }
 
-/* Answer that the log differs from what the client has read, from `offset` on. */
-static enum row_step row_diverges(struct brk_fetch_row *row, int64_t offset, int32_t epoch)
+/* Report the offsets of the partition, and compare the position of the row with them. */
+static enum row_step row_locate(struct brk_fetch_row *row, const struct brk_range *range)
 {
-    row->row->diverging_offset = offset;
-    row->row->diverging_epoch = epoch;
-    row->fetch->respond_now = true;
-    return ROW_ANSWERED;
+    struct sti_fetch_row *out = row->row;
+    out->high_watermark = range->high_known ? range->high_watermark : -1;
+    out->last_stable = range->high_known ? range->stable : -1;
+    if (row->reader.committed && range->stable < 0 && !row_await_stable(row)) {
+        return ROW_ANSWERED;
+    }
+    out->log_start = range->start;
+    if (range->diverges) {
+        out->diverging_offset = range->diverging_offset;
+        out->diverging_epoch = range->diverging_epoch;
+        row->fetch->respond_now = true;
+        return ROW_ANSWERED;
+    }
+    if (out->offset < range->start || out->offset > range->written_end) {
+        row_fail_out_of_range(row, range->start, range->high_watermark);
+        return ROW_ANSWERED;
+    }
+    return row->from < row->reader.end ? ROW_READ : ROW_ANSWERED;
 }
 
 /* Fill the row with the state of its partition, and decide what to do with it.
@@ -457,71 +412,27 @@ static enum row_step row_prepare(struct brk_fetch_row *row, bool loaded)
     struct brk_partition *part = row->part;
     struct sti_fetch_row *out = row->row;
     struct sti_err err;
-    int32_t last_epoch = out->last_epoch, epoch = -1;
-    int64_t epoch_end = -1;
-    bool diverges = false;
-    pthread_mutex_lock(&part->mu);
-    int64_t empty_end = drops_empty(row) && part->log != NULL ? brk_compacted_empty_end(part) : 0;
-    int state = part->state;
-    row->committed = row->fetch->call->isolation == STI_READ_COMMITTED && part->isolated;
-    int64_t stable =
-        part->isolated ? brk_stable_offset(part) : atomic_load(&part->offsets.high_watermark);
-    int64_t start = brk_log_start(part), end = row_readable_end(row),
-            high = atomic_load(&part->offsets.high_watermark);
-    int64_t written = atomic_load(&part->offsets.written_end);
-    bool readable = part->log != NULL;
-    bool known = atomic_load(&part->offsets.high_known);
-    row->counted = part->fetch.readable_bytes;
-    row->changes = part->fetch.changes;
-    row->loads = part->fetch.loads;
-    row->version = atomic_load_explicit(&part->transactions.version, memory_order_relaxed);
-    row->opening = state == BRK_PART_OPENING; /* the offsets are not known yet */
-    out->current_leader_epoch = part->role->leader_epoch;
-    int rc = brk_role_check_serving(part, out->leader_epoch, &err);
-    if (rc == STI_E_NOT_LEADER) {
-        out->leader_hint = part->role->leader;
-    }
-    if (state == BRK_PART_CLOSED && (rc == STI_OK || !part->close.moved)) {
-        rc = brk_partition_closed_error(part, &err);
-    } else if (rc != STI_OK) {
-        row->opening = false;
-    } else if (!readable || row->opening) {
-        brk_partition_offline_reason(part, &err);
-    } else if ((last_epoch >= 0 && !brk_epochs_known(part, last_epoch)) ||
-               (empty_end < 0 && !loaded)) {
-        pthread_mutex_unlock(&part->mu);
+    struct brk_range range = {.committed = row->fetch->call->isolation == STI_READ_COMMITTED,
+                              .drops_empty = drops_empty(row)};
+    int rc = brk_readable_range(part, &row->reader, out, &range, &err);
+    if (rc == STI_OK && !row->reader.opening &&
+        (range.needs_epochs || (range.empty_end < 0 && !loaded))) {
         return ROW_LOAD;
-    } else {
-        diverges = brk_epochs_diverge(part, out->offset, last_epoch, &epoch_end, &epoch);
     }
-    pthread_mutex_unlock(&part->mu);
-    row->end = end;
-    row->compacted = empty_end < 0 || row->from < empty_end;
+    row->fetch->version = range.version;
+    row->fetch->compacted = range.empty_end < 0 || row->from < range.empty_end;
     out->bytes = 0; /* the row may be read for a second time */
     out->next_offset = out->offset;
     out->next_last_epoch = -1;
-    if (row->opening) {
+    if (row->reader.opening) {
         brk_open_queue_prioritize(part);
         return ROW_ANSWERED;
     }
-    if (rc != STI_OK || !readable) {
+    if (rc != STI_OK) {
         row_fail(row, err.code, &err);
         return ROW_ANSWERED;
     }
-    out->high_watermark = known ? high : -1;
-    out->last_stable = known ? stable : -1;
-    if (row->committed && stable < 0 && !row_await_stable(row)) {
-        return ROW_ANSWERED;
-    }
-    out->log_start = start;
-    if (diverges) {
-        return row_diverges(row, epoch_end, epoch);
-    }
-    if (out->offset < start || out->offset > written) {
-        row_fail_out_of_range(row, start, high);
-        return ROW_ANSWERED;
-    }
-    return row->from < end ? ROW_READ : ROW_ANSWERED;
+    return row_locate(row, &range);
 }
 
 /* Load the leader epochs and the cleaner checkpoint, if the row needs them. Returns false if the row
@@ -542,19 +453,6 @@ static bool row_load(struct brk_fetch_row *row)
         row_fail(row, rc, &err);
     }
     return rc == STI_OK;
-}
-
-/* Update the log start offset from storage. Retention publishes a new start only after it has
- * deleted the segments. Without this, a consumer that restarts at the reported offset could fail
- * again. The caller's read keeps `log` open. */
-static void refresh_log_start(struct brk_partition *part, struct brk_log *log)
-{
-    struct sti_storage_state state = brk_log_state(log);
-    pthread_mutex_lock(&part->mu);
-    if (state.log_start > atomic_load(&part->offsets.log_start)) {
-        atomic_store(&part->offsets.log_start, state.log_start);
-    }
-    pthread_mutex_unlock(&part->mu);
 }
 
 /* Remove the empty batches from the read that has just ended. Skipping them counts towards
@@ -579,14 +477,14 @@ static int drop_empty(struct brk_fetch *f, struct brk_fetch_row *row, struct sti
 static bool row_is_remote(const struct brk_fetch_row *row)
 {
     return brk_has_remote(row->part) && row->from >= brk_log_start(row->part) &&
-           row->from < atomic_load(&row->part->offsets.log_start);
+           row->from < brk_local_start(row->part);
 }
 
 /* Fail a row whose read has failed. `err` may be NULL. */
 static void row_fail_read(struct brk_fetch_row *row, int status, const struct sti_err *err)
 {
     struct sti_err own;
-    if (status == STI_E_DATA_LOSS && !row->remote &&
+    if (status == STI_E_DATA_LOSS && !row->fetch->is_remote &&
         (status = corruption_status(row->part, row->from, &own)) != STI_E_DATA_LOSS) {
         err = &own;
     }
@@ -600,36 +498,42 @@ static void row_fail_read(struct brk_fetch_row *row, int status, const struct st
     row_fail(row, status, err);
 }
 
-static void read_done(struct sti_storage_read *op, int status, const struct sti_err *err)
+/* Add the aborted transactions to a read that has ended, drop its log, and charge or filter its batches.
+ * @return the new status; `err` is set with STI_E_THROTTLED */
+static int read_complete(struct brk_fetch *f, struct brk_fetch_row *row, int status,
+                         struct sti_err *err)
 {
-    struct brk_fetch *f = STI_CONTAINER_OF(op, struct brk_fetch, read);
-    struct brk_fetch_row *row = f->rows[f->next_row];
-    struct sti_err own;
-    sti_err_clear(&own);
-    if (status == STI_OK && row->committed && op->bytes > 0) {
-        status = brk_fetch_list_aborted(row, f->may_scan ? f->log : NULL, &own);
+    const struct sti_storage_read *op = &f->read;
+    if (status == STI_OK && row->reader.committed && op->bytes > 0) {
+        status = brk_fetch_list_aborted(row, f->may_scan ? f->log : NULL, err);
         f->needs_scan = status == STI_E_WOULD_BLOCK;
         f->listed += status == STI_OK ? row->row->aborted.len : 0;
     }
     if (status == STI_E_OFFSET_OUT_OF_RANGE) {
-        refresh_log_start(row->part, f->log);
-        status = !row->remote && row_is_remote(row) ? STI_E_WOULD_BLOCK : status;
+        brk_log_start_refresh(row->part, f->log);
+        status = !f->is_remote && row_is_remote(row) ? STI_E_WOULD_BLOCK : status;
     }
     brk_log_put(f->log);
-    if (status == STI_OK && row->compacted && op->bytes > 0) {
-        status = drop_empty(f, row, &own);
+    if (status == STI_OK && f->compacted && op->bytes > 0) {
+        status = drop_empty(f, row, err);
     } else if (status == STI_OK && op->bytes > 0) {
-        status = brk_fetch_charge_stored(row, &own);
+        status = brk_fetch_charge_stored(row, err);
     }
-    f->is_full = status == STI_E_THROTTLED;
-    if (status == STI_OK && f->bytes > 0 && f->bytes + op->bytes > fetch_limit(f)) {
+    return status;
+}
+
+/* Put the batches of a successful read into the response, if they fit. */
+static void row_accept(struct brk_fetch *f, struct brk_fetch_row *row)
+{
+    const struct sti_storage_read *op = &f->read;
+    if (f->bytes > 0 && f->bytes + op->bytes > fetch_limit(f)) {
         /* The batch exceeds the limit, and only the first one may do that. */
         for (uint32_t i = 0; i < op->slice_count; i++) {
             sti_slice_release(&op->slices[i]);
         }
         f->respond_now = true;
         f->is_full = f->storage_copied > f->bytes + BRK_FETCH_EXCESS_MAX;
-    } else if (status == STI_OK) {
+    } else {
         /* There is more than fits, so waiting would not help. */
         f->respond_now = f->respond_now || (op->bytes > 0 && op->next_offset < op->end_offset);
         row->row->slice_count = op->slice_count;
@@ -637,6 +541,19 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
         row->row->next_offset = op->next_offset;
         row->row->next_last_epoch = op->last_epoch;
         f->bytes += op->bytes;
+    }
+}
+
+static void read_done(struct sti_storage_read *op, int status, const struct sti_err *err)
+{
+    struct brk_fetch *f = STI_CONTAINER_OF(op, struct brk_fetch, read);
+    struct brk_fetch_row *row = f->rows[f->next_row];
+    struct sti_err own;
+    sti_err_clear(&own);
+    status = read_complete(f, row, status, &own);
+    f->is_full = status == STI_E_THROTTLED;
+    if (status == STI_OK) {
+        row_accept(f, row);
     } else if (status == STI_E_OFFSET_OUT_OF_RANGE) {
         row_fail_out_of_range(row, brk_log_start(row->part), op->end_offset);
     } else if (f->is_full && f->bytes > 0) {
@@ -646,7 +563,7 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
     } else if (status != STI_E_WOULD_BLOCK && status != STI_E_THROTTLED) {
         row_fail_read(row, status, err);
     }
-    if (row->committed && row->row->slice_count == 0) {
+    if (row->reader.committed && row->row->slice_count == 0) {
         sti_fetch_release_aborted(row->row);
     }
     f->may_scan = false;
@@ -672,16 +589,17 @@ static bool is_overdrawn(const struct brk_fetch *f)
 static bool read_remote(struct brk_fetch *f, struct brk_fetch_row *row)
 {
     struct sti_err err;
-    f->remote = (struct brk_remote_read){.owner = f->claim.owner, .committed = row->committed};
+    f->remote =
+        (struct brk_remote_read){.owner = f->claim.owner, .committed = row->reader.committed};
     int rc = brk_remote_read(row->part, &f->read, &f->remote, &err);
-    row->loading = rc == STI_E_WOULD_BLOCK;
-    row->compacted = f->remote.has_empty && drops_empty(row);
-    if (row->loading) {
+    row->reader.loading = rc == STI_E_WOULD_BLOCK;
+    f->compacted = f->remote.has_empty && drops_empty(row);
+    if (row->reader.loading) {
         brk_log_put(f->log);
     } else {
         read_done(&f->read, rc, rc == STI_OK ? NULL : &err);
     }
-    return !row->loading;
+    return !row->reader.loading;
 }
 
 /* Start the read of row next_row.
@@ -691,7 +609,7 @@ static bool read_start(struct brk_fetch *f, uint32_t flags)
     struct brk_fetch_row *row = f->rows[f->next_row];
     struct sti_fetch_row *out = row->row;
     uint64_t limit = fetch_limit(f);
-    row->loading = false;
+    row->reader.loading = false;
     if (out->status != STI_OK) {
         return false;
     }
@@ -717,7 +635,7 @@ static bool read_start(struct brk_fetch *f, uint32_t flags)
         return false;
     }
     uint64_t left = f->bytes < limit ? limit - f->bytes : 0;
-    if (row->compacted) {
+    if (f->compacted) {
         left = brk_fetch_copy_room(f, left);
         flags |= STI_READ_MEMORY;
     }
@@ -732,16 +650,16 @@ static bool read_start(struct brk_fetch *f, uint32_t flags)
     }
     f->log = log;
     f->has_files = (log->vt->iface.caps & STI_STORAGE_FILES) != 0;
-    row->remote = row_is_remote(row);
+    f->is_remote = row_is_remote(row);
     f->read = (struct sti_storage_read){.struct_size = sizeof f->read,
                                         .flags = flags,
                                         .offset = row->from,
-                                        .end_offset = row->end,
+                                        .end_offset = row->reader.end,
                                         .max_bytes = MIN(out->max_bytes, left),
                                         .slices = out->slices,
                                         .slice_max = STI_FETCH_SLICES_MAX,
                                         .done = read_done};
-    if (row->remote) {
+    if (f->is_remote) {
         return read_remote(f, row);
     }
     int rc = log->vt->read(log->store, &f->read);
@@ -788,12 +706,13 @@ static void read_turn_run(struct sti_task *task)
     f->next_row = fetch_cancelled(f) ? f->row_count : f->next_row;
     read_rows(f);
     quota_timer_stop(&timer);
-    fetch_turn_leave(broker, &broker->queues.reads, owner);
+    brk_fetch_turn_leave(broker, &broker->queues.reads, owner);
 }
 
 void brk_fetch_post_read(struct brk_fetch *f)
 {
-    fetch_turn_enter(f->broker, &f->broker->queues.reads, &f->turn, f->claim.owner, read_turn_run);
+    brk_fetch_turn_enter(f->broker, &f->broker->queues.reads, &f->turn, f->claim.owner,
+                         read_turn_run);
 }
 
 /* Start to read from the first row. */
@@ -862,7 +781,7 @@ static void row_open(struct brk_fetch *f, struct brk_fetch_row *row)
     char name[STI_TOPIC_NAME_MAX + 1];
     struct sti_err err;
     row->fetch = f;
-    row->opening = row->loading = false;
+    row->reader.opening = row->reader.loading = false;
     row_clear(in);
     int rc = brk_authorize_row(broker, f->call->request, STI_OP_READ, NULL, &topic, in->topic_id,
                                name, &err);

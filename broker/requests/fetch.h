@@ -15,24 +15,12 @@ enum {
 enum fetch_state { FETCH_RUNNING = 0, FETCH_PARKED = 1 };
 
 struct brk_fetch_row {
-    struct list_node node;   /* in a list of part->fetch while it waits. @locks part->mu */
+    struct brk_reader reader;
     struct brk_fetch *fetch; /* with a watch: valid only while that fetch has the row */
     struct sti_watch *watch; /* or NULL */
     struct sti_fetch_row *row;
     struct brk_partition *part; /* holds a reference, or NULL */
-    bool opening;               /* the partition was being opened at the last read */
-    bool remote;                /* only the object store has the offset of the current read */
-    bool loading;               /* the last read has waited for the object store */
-    bool compacted;             /* the current read may return batches without records */
-    bool committed;             /* the last read was with STI_READ_COMMITTED. @locks part->mu */
-    uint16_t loads;             /* part->fetch.loads at the last read. @locks part->mu */
-    uint32_t changes;           /* part->fetch.changes at the last read. @locks part->mu */
-    uint32_t version;           /* part->transactions.version before the current read */
-    int64_t end;                /* row_readable_end at the last read */
-    uint64_t owner;             /* the client that pays for checks. @locks part->mu */
     int64_t from;               /* the offset to read at; above row->offset after empty batches */
-    int64_t seen;               /* the offset up to which a parked row has read. @locks part->mu */
-    uint64_t counted;           /* readable_bytes at the last check. @locks part->mu */
 };
 
 struct brk_fetch {
@@ -61,19 +49,13 @@ struct brk_fetch {
     struct sti_storage_read read;  /* the read of row next_row */
     struct brk_log *log;           /* the log of that row; a reference until the read ends */
     bool has_files;                /* its storage has STI_STORAGE_FILES */
+    uint32_t version;              /* brk_transactions_version before the current read */
+    bool is_remote;                /* only the object store has the offset of the current read */
+    bool compacted;                /* the current read may return batches without records */
     struct brk_remote_read remote; /* more results of that read, if the row is remote */
     struct brk_fetch_row **rows;
     struct brk_fetch_row own[]; /* the rows of a fetch without a watch; `rows` follows them */
 };
-
-/* Return the offset at which reading stops. Reads and waits have no other upper bound. It is -1
- * while the last stable offset is needed and not known.
- * @locks part->mu held */
-static inline int64_t row_readable_end(const struct brk_fetch_row *row)
-{
-    return row->committed ? brk_stable_offset(row->part)
-                          : atomic_load(&row->part->offsets.high_watermark);
-}
 
 /* True if the fetch of a row leaves out batches without records. */
 static inline bool drops_empty(const struct brk_fetch_row *row)
@@ -86,23 +68,6 @@ static inline bool fetch_claim(struct brk_fetch *f)
 {
     int expected = FETCH_PARKED;
     return atomic_compare_exchange_strong(&f->state, &expected, FETCH_RUNNING);
-}
-
-/* A turn ends after its fetch has responded, so the broker's stop must wait for it. */
-static inline void fetch_turn_enter(struct broker *broker, struct fair_queue *turns,
-                                    struct fair_task *turn, uint64_t owner,
-                                    void (*run)(struct sti_task *))
-{
-    turn->task.run = run;
-    turn->owner = owner;
-    sti_work_begin(broker->pending);
-    fair_queue_enter(turns, turn);
-}
-
-static inline void fetch_turn_leave(struct broker *broker, struct fair_queue *turns, uint64_t owner)
-{
-    fair_queue_leave(turns, owner);
-    sti_work_end(broker->pending);
 }
 
 /* ---- fetch_checks.c */
@@ -124,10 +89,10 @@ int brk_fetch_enter(struct broker *broker, const struct sti_fetch *call, uint64_
 void brk_row_link(struct brk_fetch_row *row, uint64_t owner);
 /* Remove a row from that list, if it is in it. */
 void brk_row_unlink(struct brk_fetch_row *row);
-/* Look for news at a linked row. This may unlink it.
+/* Record the news of a linked row. This may unlink it.
  * @return its fetch, if that must continue and the caller has claimed it; otherwise NULL
  * @locks part->mu held */
-struct brk_fetch *brk_row_check(struct brk_fetch_row *row);
+struct brk_fetch *brk_row_notify(struct brk_fetch_row *row, enum brk_news news, int64_t grown);
 /* Mark a fetch as parked, after its rows were linked. Another thread may own it from then on.
  * @return true if enough has happened since the rows were read */
 bool brk_rows_park(struct brk_fetch *f);

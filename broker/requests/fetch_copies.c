@@ -188,7 +188,7 @@ int brk_fetch_charge_stored(struct brk_fetch_row *row, struct sti_err *err)
         len += slice->data != NULL && may_be_copy ? slice->len : 0;
     }
     f->storage_copied += len;
-    if (row->remote) {
+    if (f->is_remote) {
         len = f->remote.held;
     } else if (len == 0 || f->storage_copied <= FREE_BYTES || !f->has_files) {
         return STI_OK;
@@ -209,12 +209,12 @@ int brk_fetch_list_aborted(struct brk_fetch_row *row, struct brk_log *log, struc
     struct sti_storage_read *read = &row->fetch->read;
     struct buffer found = {0};
     int rc;
-    if (row->remote) {
+    if (row->fetch->is_remote) {
         found = row->fetch->remote.aborted;
         rc = found.failed ? STI_E_NO_MEMORY : STI_OK;
     } else {
         rc = brk_aborted_find(row->part, log, read->offset, read->next_offset, &found);
-        rc = row->version != atomic_load(&row->part->transactions.version) ? STI_E_WOULD_BLOCK : rc;
+        rc = row->fetch->version != brk_transactions_version(row->part) ? STI_E_WOULD_BLOCK : rc;
     }
     if (rc == STI_OK && found.len > 0) {
         struct copy *copy = copy_new(row->fetch, found.len, found.len, &rc, err);

@@ -113,14 +113,7 @@ static bool turn_yield(struct brk_list_offsets *o)
 /* Set the row's status to the reason why the partition has no storage handle. */
 static void row_not_open(struct brk_partition *part, struct sti_list_offsets_row *row)
 {
-    pthread_mutex_lock(&part->mu);
-    brk_partition_offline_reason(part, &row->err);
-    row->status = part->health.offline_code;
-    pthread_mutex_unlock(&part->mu);
-    if (row->status == STI_OK) {
-        row->status = sti_err_set(&row->err, STI_E_UNAVAILABLE, "%s-%d is not open", part->topic,
-                                  part->index);
-    }
+    row->status = brk_partition_not_open_error(part, &row->err);
 }
 
 static bool has_flag(const struct sti_list_offsets_row *row, uint32_t flag)
@@ -481,9 +474,10 @@ static int64_t row_end(const struct brk_list_offsets *o, struct brk_partition *p
                        const struct sti_list_offsets_row *row)
 {
     return o->deletes ? brk_deletable_end(part)
-           : has_flag(row, STI_OFFSETS_COMMITTED) && part->isolated && needs_watermark(o, row)
+           : has_flag(row, STI_OFFSETS_COMMITTED) && brk_is_isolated(part) &&
+                   needs_watermark(o, row)
                ? brk_stable_offset_load(part)
-               : atomic_load(&part->offsets.high_watermark);
+               : brk_high_watermark(part);
 }
 
 /* Find the end of an epoch, or else the epoch of the batch at the row's offset. Both read headers. */

@@ -159,8 +159,8 @@ static int batch_check(struct brk_produce *p, struct brk_batch *batch, bool queu
 {
     const struct sti_produce_row *in = batch->row;
     struct brk_partition *part = batch->part;
-    uint64_t max =
-        (uint64_t)atomic_load_explicit(&part->config.max_message_bytes, memory_order_relaxed);
+    uint64_t max = (uint64_t)atomic_load_explicit(&brk_live_config(part)->max_message_bytes,
+                                                  memory_order_relaxed);
     uint64_t len = sti_slices_len(in->slices, in->slice_count);
     if (len > max) {
         sti_metric_add(part->broker->metrics.refused_message_bytes, 1);
@@ -179,7 +179,7 @@ static int batch_check(struct brk_produce *p, struct brk_batch *batch, bool queu
                            (unsigned long long)replicable);
     }
     uint32_t checks = STI_CHECK_CRC | STI_CHECK_PRODUCER | STI_CHECK_RECORDS;
-    if (atomic_load_explicit(&part->config.keyed, memory_order_relaxed)) {
+    if (atomic_load_explicit(&brk_live_config(part)->compacts, memory_order_relaxed)) {
         checks |= STI_CHECK_KEYS;
     }
     uint64_t inflated = p->inflated;
@@ -205,8 +205,9 @@ static int batch_check(struct brk_produce *p, struct brk_batch *batch, bool queu
         return rc;
     }
     int64_t oldest = INT64_MAX;
-    if (atomic_load_explicit(&part->config.timestamp_before, memory_order_relaxed) < INT64_MAX &&
-        atomic_load_explicit(&part->config.timestamp_type, memory_order_relaxed) ==
+    if (atomic_load_explicit(&brk_live_config(part)->timestamp_before, memory_order_relaxed) <
+            INT64_MAX &&
+        atomic_load_explicit(&brk_live_config(part)->timestamp_type, memory_order_relaxed) ==
             TOPIC_CREATE_TIME) {
         p->inflated += p->inflated - inflated; /* it is decompressed twice */
         rc = find_oldest(batch, &oldest, err);
@@ -242,8 +243,8 @@ static int batch_submit(struct brk_produce *p, struct brk_batch *batch, bool que
         rc = batch_check(p, batch, queued, err);
     }
     if (rc == STI_OK) {
-        rc = brk_disk_admit(batch->part->disk, batch->header.total_len, &batch->row->retry_after_ms,
-                            err);
+        rc = brk_disk_admit(brk_partition_disk(batch->part), batch->header.total_len,
+                            &batch->row->retry_after_ms, err);
         if (rc != STI_OK) {
             (void)sti_err_wrap(err, rc, "%.80s-%d", topic, in->partition);
         }

@@ -12,7 +12,6 @@ enum {
     BRK_INLINE_ROWS = 8,          /* the most rows of a produce request that is appended inline */
     BRK_PRODUCE_ROWS_FREE = 1024, /* the most rows of a produce request that takes no turns */
     BRK_FETCH_ROWS_FREE = 1024,   /* the partitions that a client's fetches hold without turns */
-    BRK_FETCH_CHECKS_MAX = 128,   /* the most waiting rows that are checked under one lock */
     BRK_AWAIT_SLOTS = 1024,       /* for the clients whose requests wait in await.c */
 };
 
@@ -46,8 +45,9 @@ bool brk_requests_init(struct broker *broker, const void *options);
 void brk_requests_start(struct broker *broker);
 void brk_requests_stop(struct broker *broker);
 void brk_requests_fini(struct broker *broker);
-/* Wake the fetches that are parked at a partition. This is a callback of broker/partition. */
-void brk_fetch_wake(struct brk_partition *part, enum brk_wake reason);
+/* Implements `news` of struct brk_partitions_callbacks. */
+struct sti_task *brk_fetch_on_news(struct brk_reader *reader, enum brk_news news, int64_t grown,
+                                   bool may_inline);
 
 /* ---- the broker interface: struct sti_broker documents these calls and their errors ---------- */
 

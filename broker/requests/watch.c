@@ -50,51 +50,12 @@ struct watch_row {
 _Static_assert(sizeof(struct watch_row) + 6 * sizeof(void *) <= STI_WATCH_ROW_COST,
                "the cost covers a row, its allocation, and arrays that are half empty");
 
-enum row_news {
-    NEWS_NONE,
-    NEWS_LOG_START, /* worth reporting, but no reason to stop waiting */
-    NEWS_RECORDS,
-    NEWS_STATE
-};
-
 static struct watch_row *watch_row_of(struct brk_fetch_row *row)
 {
     return STI_CONTAINER_OF(row, struct watch_row, base);
 }
 
 /* ---- rows at their partitions ---------------------------------------------------------------- */
-
-/* Compare a linked row with its partition.
- * @param grown  out: the bytes that have become readable since the last comparison
- * @locks part->mu held */
-static enum row_news row_news(struct brk_fetch_row *row, int64_t *grown)
-{
-    const struct brk_partition *part = row->part;
-    STI_ASSERT_LOCKED(&part->mu);
-    *grown = 0;
-    if (row->changes != part->fetch.changes) {
-        return NEWS_STATE;
-    }
-    if (row->opening || part->state == BRK_PART_CLOSED) {
-        return part->state != BRK_PART_OPENING ? NEWS_STATE : NEWS_NONE;
-    }
-    if (part->role->leader_epoch != row->row->current_leader_epoch) {
-        return NEWS_STATE;
-    }
-    if (row->loading) {
-        return row->loads != part->fetch.loads ? NEWS_STATE : NEWS_NONE;
-    }
-    if (row_readable_end(row) <= row->seen) {
-        bool trimmed = brk_log_start(part) != row->row->log_start;
-        return trimmed ? NEWS_LOG_START : NEWS_NONE;
-    }
-    if (row->committed && row->end < row->row->high_watermark) {
-        return NEWS_STATE; /* records that were held back are readable; their bytes are not known */
-    }
-    *grown = (int64_t)(part->fetch.readable_bytes - row->counted);
-    row->counted = part->fetch.readable_bytes;
-    return NEWS_RECORDS;
-}
 
 /* Move a row to the end of the news. @locks watch->mu held */
 static void news_append(struct sti_watch *watch, struct watch_row *row)
@@ -112,8 +73,8 @@ static bool is_due(const struct sti_watch *watch)
            (watch->grown > 0 && watch->grown >= atomic_load(&watch->fetch->bytes_needed));
 }
 
-/* Record the news of a row in its watch. @return as brk_row_check  @locks part->mu held */
-static struct brk_fetch *watch_notify(struct brk_fetch_row *row, enum row_news news, int64_t grown)
+/* Record the news of a row in its watch. @return as brk_row_notify  @locks part->mu held */
+static struct brk_fetch *watch_notify(struct brk_fetch_row *row, enum brk_news news, int64_t grown)
 {
     struct sti_watch *watch = row->watch;
     pthread_mutex_lock(&watch->mu);
@@ -121,10 +82,10 @@ static struct brk_fetch *watch_notify(struct brk_fetch_row *row, enum row_news n
     if (watch_row_of(row)->quiet) {
         news_append(watch, watch_row_of(row));
     }
-    watch->changed = watch->changed || news == NEWS_STATE;
-    watch->grown += news == NEWS_RECORDS ? MAX(grown, 1) : 0; /* the count of bytes can lag */
+    watch->changed = watch->changed || news == BRK_NEWS_STATE;
+    watch->grown += news == BRK_NEWS_RECORDS ? MAX(grown, 1) : 0; /* the count of bytes can lag */
     if (f == NULL) {
-        list_remove(&row->node);
+        list_remove(&row->reader.node);
     }
     bool claimed = f != NULL && is_due(watch) && fetch_claim(f);
     pthread_mutex_unlock(&watch->mu);
@@ -132,43 +93,30 @@ static struct brk_fetch *watch_notify(struct brk_fetch_row *row, enum row_news n
 }
 
 /* True if the news is enough for a row without a watch. */
-static bool ends_wait(struct brk_fetch_row *row, enum row_news news, int64_t grown)
+static bool ends_wait(struct brk_fetch_row *row, enum brk_news news, int64_t grown)
 {
-    return news == NEWS_STATE ||
-           (news == NEWS_RECORDS && atomic_fetch_sub(&row->fetch->bytes_needed, grown) <= grown);
+    return news == BRK_NEWS_STATE || (news == BRK_NEWS_RECORDS &&
+                                      atomic_fetch_sub(&row->fetch->bytes_needed, grown) <= grown);
 }
 
-struct brk_fetch *brk_row_check(struct brk_fetch_row *row)
+struct brk_fetch *brk_row_notify(struct brk_fetch_row *row, enum brk_news news, int64_t grown)
 {
-    int64_t grown;
-    enum row_news news = row_news(row, &grown);
     if (row->watch != NULL) {
-        return news == NEWS_NONE ? NULL : watch_notify(row, news, grown);
+        return watch_notify(row, news, grown);
     }
     return ends_wait(row, news, grown) && fetch_claim(row->fetch) ? row->fetch : NULL;
 }
 
 void brk_row_link(struct brk_fetch_row *row, uint64_t owner)
 {
-    struct brk_partition *part = row->part;
-    int64_t end = row->row->high_watermark < 0 ? -1 : row->end;
-    pthread_mutex_lock(&part->mu);
-    row->owner = owner;
-    row->seen = MAX(row->row->offset, end); /* everything below the end was read */
-    list_push_front(&part->fetch.waiters, &row->node);
-    if (row->watch != NULL) { /* its fetch is not parked, so this only records the news */
-        (void)brk_row_check(row);
-    }
-    pthread_mutex_unlock(&part->mu);
+    /* The fetch is not parked, so the check only records the news in the watch. */
+    brk_reader_link(row->part, &row->reader, row->row, owner, row->watch != NULL);
 }
 
 void brk_row_unlink(struct brk_fetch_row *row)
 {
-    struct brk_partition *part = row->part;
-    if (part != NULL) {
-        pthread_mutex_lock(&part->mu);
-        list_remove(&row->node);
-        pthread_mutex_unlock(&part->mu);
+    if (row->part != NULL) {
+        brk_reader_unlink(row->part, &row->reader);
     }
 }
 
@@ -187,12 +135,8 @@ bool brk_rows_park(struct brk_fetch *f)
     for (uint32_t i = 0; i < f->row_count; i++) {
         struct brk_fetch_row *row = f->rows[i];
         int64_t grown;
-        pthread_mutex_lock(&row->part->mu);
-        if (list_is_linked(&row->node)) { /* otherwise the fetch was already woken */
-            enum row_news news = row_news(row, &grown);
-            ready = ends_wait(row, news, grown) || ready;
-        }
-        pthread_mutex_unlock(&row->part->mu);
+        enum brk_news news = brk_reader_poll(row->part, &row->reader, &grown);
+        ready = ends_wait(row, news, grown) || ready;
     }
     return ready;
 }
@@ -219,10 +163,7 @@ static void row_stir(struct sti_watch *watch, struct watch_row *row)
 static bool is_served(struct brk_partition *part)
 {
     struct sti_err err;
-    pthread_mutex_lock(&part->mu);
-    int rc = brk_role_check_serving(part, -1, &err);
-    pthread_mutex_unlock(&part->mu);
-    return rc == STI_OK;
+    return brk_partition_check_serving(part, -1, NULL, &err) == STI_OK;
 }
 
 /* Find the quiet rows that would fail if they were read. */
@@ -292,7 +233,7 @@ void brk_watch_take(struct brk_fetch *f)
 static bool is_settled(const struct brk_fetch_row *row)
 {
     const struct sti_fetch_row *out = row->row;
-    return out->status == STI_OK && out->high_watermark >= 0 && out->offset == row->end &&
+    return out->status == STI_OK && out->high_watermark >= 0 && out->offset == row->reader.end &&
            out->diverging_offset < 0;
 }
 

@@ -476,7 +476,7 @@ static void copy_next(struct brk_job *job)
     uint64_t budget = read_budget(move);
     move->limit = brk_log_state(job->log).written_end;
     if (move->rounds == 0) {
-        move->limit = MIN(move->limit, atomic_load(&job->part->offsets.high_watermark));
+        move->limit = MIN(move->limit, brk_high_watermark(job->part));
     }
     if (budget == 0 || (move->held && move->next > move->limit)) {
         brk_job_next(job, copy_next, WAIT_US);

@@ -336,18 +336,18 @@ static int search(struct log *log)
     struct sti_err err;
     pthread_mutex_init(&part->mu, NULL);
     struct brk_log open = {.part = part, .vt = &vtable, .store = (void *)log};
-    part->epochs.last = log->epochs[log->count - 1];
+    part->offsets.last_epoch = log->epochs[log->count - 1];
     atomic_store(&part->offsets.log_start, log->start);
     atomic_store(&part->offsets.remote_start, -1);
     atomic_store(&part->offsets.written_end, log->count * 10);
     pthread_mutex_lock(&part->mu);
-    assert_true(brk_epochs_known(part, part->epochs.last));
-    assert_false(brk_epochs_known(part, part->epochs.last - 1));
+    assert_true(brk_epochs_known(part, part->offsets.last_epoch));
+    assert_false(brk_epochs_known(part, part->offsets.last_epoch - 1));
     pthread_mutex_unlock(&part->mu);
     log->reads = 0;
     assert_int_equal(brk_epochs_load(part, &open, &err), STI_OK);
     pthread_mutex_lock(&part->mu);
-    for (int32_t epoch = -1; epoch <= part->epochs.last + 1 && log->damaged < 0; epoch++) {
+    for (int32_t epoch = -1; epoch <= part->offsets.last_epoch + 1 && log->damaged < 0; epoch++) {
         while (at < log->count && log->epochs[at] <= epoch) {
             at++;
         }

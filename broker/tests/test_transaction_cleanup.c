@@ -451,10 +451,10 @@ static void test_no_compaction_begins_during_a_load(void **state)
     put(fix, "x");
     put(fix, "x");
     struct brk_partition *part = partition_of(fix, 0);
-    atomic_store(&part->compaction.loads, 1);
+    atomic_store(&brk_cleaner_of(part)->replays, 1);
     virtual_host_run(vh, 30 * SECOND_US);
     assert_string_equal(shape(fix), "rr");
-    atomic_store(&part->compaction.loads, 0);
+    atomic_store(&brk_cleaner_of(part)->replays, 0);
     brk_partition_unref(part);
     virtual_host_run(vh, 30 * SECOND_US);
     assert_string_equal(shape(fix), ".r");
@@ -475,7 +475,7 @@ static void test_a_long_log_throttles_its_large_writers(void **state)
     struct list_node entry = {0};
     uint32_t retry_ms = 0;
     backlog.topic = "t";
-    atomic_store(&part->compaction.loads, 1); /* no compaction begins */
+    atomic_store(&brk_cleaner_of(part)->replays, 1); /* no compaction begins */
     for (int minute = 0; minute < 2; minute++) {
         virtual_host_run(vh, minute == 0 ? 0 : 60 * SECOND_US);
         brk_backlog_watch(&backlog, part);
@@ -488,7 +488,7 @@ static void test_a_long_log_throttles_its_large_writers(void **state)
         assert_true(retry_ms > 0);
         assert_int_equal(brk_backlog_admit(&backlog, &bob, &retry_ms, NULL), STI_OK);
     }
-    atomic_store(&part->compaction.loads, 0);
+    atomic_store(&brk_cleaner_of(part)->replays, 0);
     virtual_host_run(vh, 30 * SECOND_US);
     assert_string_equal(shape(fix), "rrrrrr");
     brk_backlog_watch(&backlog, part);

@@ -545,7 +545,7 @@ static void a_leader_with_many_markers_takes_one_for_each_partition(void **state
     assert_int_equal(end(fix, &eve[0], false), STI_OK);
     assert_int_equal(end(fix, &eve[1], false), STI_OK);
     virtual_host_run(vh, MOMENT_US);
-    assert_int_equal(atomic_load(&stalled->markers), 1);
+    assert_int_equal(atomic_load(&stalled->transactions.markers), 1);
     brk_log_release(stalled, BRK_HOLD_TASK);
     virtual_host_run(vh, TXN_ROUND_US);
     for (int i = 0; i < 2; i++) {

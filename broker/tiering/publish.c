@@ -454,7 +454,8 @@ static void page_write(struct tier_publish *publish)
 static bool has_room(const struct tier_publish *publish)
 {
     uint32_t objects_max = (uint32_t)OBJECTS_MAX >> 2 * MIN(publish->attempt, 3);
-    uint64_t bytes_max = brk_disk_is_tight(publish->part->disk) ? TIGHT_BYTES_MAX : BYTES_MAX;
+    uint64_t bytes_max =
+        brk_disk_is_tight(brk_partition_disk(publish->part)) ? TIGHT_BYTES_MAX : BYTES_MAX;
     return publish->object_count < objects_max && publish->object_bytes < bytes_max;
 }
 
@@ -977,9 +978,9 @@ void tier_publish_start(struct tier_publish *publish)
     struct brk_partition *part = publish->part;
     tier_folder_of(part, publish->view.generation, publish->folder);
     streamit__internal__remote_state__init(&publish->state);
-    publish->limits =
-        (struct producers_limits){.max = atomic_load(&part->config.producers_max),
-                                  .idle_max_s = atomic_load(&part->config.producer_idle_max_s)};
+    publish->limits = (struct producers_limits){
+        .max = atomic_load(&brk_live_config(part)->producers_max),
+        .idle_max_s = atomic_load(&brk_live_config(part)->producer_idle_max_s)};
     atomic_fetch_add(publish->slot, 1);
     sti_work_begin(publish->io.tiering->work);
     /* Until this leader has committed, a manifest of the one before it may still arrive. */

@@ -159,8 +159,8 @@ static void waiting_update(const struct round *round, struct tier_log *log,
         term->waiting_us =
             round->now_us - (is_older ? oldest_age_us(round, log->part, uploaded_end(view)) : 0);
     }
-    term->has_looked = term->has_looked || term->waiting_us != 0 ||
-                       view->high_watermark >= atomic_load(&log->part->offsets.written_end);
+    term->has_looked =
+        term->has_looked || term->waiting_us != 0 || view->high_watermark >= brk_log_end(log->part);
 }
 
 /* Decide what a leader uploads now. @return the limit of the upload, or -1 if none is due */
@@ -418,7 +418,7 @@ static void log_free(struct brk_tiering *tiering, struct tier_log *log)
 static void trim_consider(const struct round *round, struct tier_log *log,
                           const struct brk_remote_view *view)
 {
-    bool tight = brk_disk_is_tight(log->part->disk);
+    bool tight = brk_disk_is_tight(brk_partition_disk(log->part));
     uint64_t every_us = tight                ? TIGHT_TRIM_US
                         : view->local_ms < 0 ? UINT64_MAX
                                              : (uint64_t)MIN(view->local_ms / 4, INT32_MAX) * 1000u;

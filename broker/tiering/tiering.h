@@ -48,7 +48,7 @@ void brk_tiering_on_removals(struct broker *broker);
 /* Read whole batches from the cache of the remote log, into one slice. This never blocks, and does
  * not run op->done. A download that it starts goes on without the caller. Any thread, without
  * part->mu.
- * @return STI_OK; STI_E_WOULD_BLOCK (read again when part->fetch.loads has changed);
+ * @return STI_OK; STI_E_WOULD_BLOCK (read again after brk_remote_loaded);
  * STI_E_OFFSET_OUT_OF_RANGE (below the log start); STI_E_DATA_LOSS (`err` has the range);
  * STI_E_UNAVAILABLE; STI_E_NO_MEMORY */
 int brk_remote_read(struct brk_partition *part, struct sti_storage_read *op,

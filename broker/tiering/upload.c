@@ -269,11 +269,10 @@ static int aborted_list(struct tier_publish *publish, struct brk_log *log, struc
 {
     struct brk_partition *part = publish->part;
     struct tier_upload *upload = &publish->upload;
-    uint32_t version = atomic_load(&part->transactions.version);
-    int rc = brk_aborted_find(part, log,
-                              MAX(upload->object.start, atomic_load(&part->offsets.log_start)),
+    uint32_t version = brk_transactions_version(part);
+    int rc = brk_aborted_find(part, log, MAX(upload->object.start, brk_local_start(part)),
                               upload->object.end, &upload->aborted);
-    if (rc == STI_OK && version != atomic_load(&part->transactions.version)) {
+    if (rc == STI_OK && version != brk_transactions_version(part)) {
         rc = STI_E_UNAVAILABLE;
     }
     return rc == STI_OK

@@ -236,6 +236,6 @@ void brk_topic_metrics_fini(struct brk_topic_series *series);
 void brk_topic_metrics_add(struct broker *broker, struct brk_topic *topic, const char *owner);
 void brk_topic_metrics_remove(struct broker *broker, struct brk_topic *topic);
 /* Remove a partition from the topic table, and add its counters to those of its topic. */
-void brk_topic_metrics_leave(struct brk_topic *topic, const struct brk_partition *part);
+void brk_topic_metrics_leave(struct brk_topic *topic, struct brk_partition *part);
 
 #endif /* STREAMIT_BROKER_TOPICS_ADMIN_H */

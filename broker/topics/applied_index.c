@@ -95,7 +95,7 @@ static bool is_unfinished(const struct brk_topic *topic, int32_t partition)
         return true; /* it is postponed */
     }
     return topic->partitions[partition] != NULL &&
-           atomic_load(&topic->partitions[partition]->create);
+           brk_partition_is_new(topic->partitions[partition]);
 }
 
 /* The number of partitions for which the note may need a row. */

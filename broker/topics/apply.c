@@ -77,11 +77,8 @@ static struct brk_partition *partition_new(struct brk_topic *topic, const struct
     brk_remote_update(part, from);
     bool stored = !topic->broker->topics->booted &&
                   brk_watermarks_find(topic->broker, topic->id, i, &checkpoint);
-    if (stored && create) {
-        part->offsets.former_high = checkpoint.high_watermark;
-    } else if (stored) {
-        atomic_store(&part->offsets.high_watermark, checkpoint.high_watermark);
-        part->epochs.last = checkpoint.last_epoch;
+    if (stored) {
+        brk_partition_restore(part, &checkpoint);
     }
     return part;
 }
@@ -144,7 +141,7 @@ static void topic_extend(struct brk_topic *topic, const struct cat_topic *from, 
         topic_grow(topic, from, from->partition_count);
     }
     for (int32_t i = old_count; i < topic->partition_count; i++) {
-        unfinished |= topic->partitions[i] != NULL && atomic_load(&topic->partitions[i]->create);
+        unfinished |= topic->partitions[i] != NULL && brk_partition_is_new(topic->partitions[i]);
     }
     if (unfinished) {
         brk_applied_index_track(topic);
@@ -198,7 +195,7 @@ static void topic_release(struct broker *broker, const char *name)
         !name_is_closing(broker->topics->undone, name)) {
         brk_local_of(topic)->held = false;
         for (int32_t i = 0; i < topic->partition_count; i++) {
-            if (topic->partitions[i] != NULL && !topic->partitions[i]->leaving) {
+            if (topic->partitions[i] != NULL && !brk_partition_is_leaving(topic->partitions[i])) {
                 brk_partition_open(topic->partitions[i], true);
             }
         }
@@ -237,7 +234,8 @@ static void topic_close(struct brk_topic *topic, bool remove)
 {
     for (int32_t i = 0; i < topic->partition_count; i++) {
         struct brk_partition *part = topic->partitions[i];
-        if (part != NULL && !part->leaving) { /* a leaving partition is already closing */
+        if (part != NULL &&
+            !brk_partition_is_leaving(part)) { /* a leaving partition is already closing */
             partition_prepare_close(topic, part);
             brk_partition_close(part, remove);
         }
@@ -268,10 +266,7 @@ static void partition_enter(struct brk_topic *topic, const struct cat_topic *fro
 static void partition_leave(struct brk_topic *topic, struct brk_partition *part,
                             const struct cat_partition *to)
 {
-    struct brk_table_shard *shard = brk_shard_of(topic->broker, topic->name);
-    pthread_rwlock_wrlock(&shard->lock);
-    part->leaving = true;
-    pthread_rwlock_unlock(&shard->lock);
+    brk_table_hide(topic, part);
     partition_prepare_close(topic, part);
     brk_partition_leave(part, brk_role_new(to));
 }
@@ -289,7 +284,7 @@ static void partition_replace(struct brk_topic *topic, struct brk_partition *par
 
 /* Finish the removal of a replica. If the partition is assigned to this node again by now, start a
  * new, empty replica. */
-static void partition_left(struct brk_topic *topic, const struct brk_partition *part)
+static void partition_left(struct brk_topic *topic, struct brk_partition *part)
 {
     struct broker *broker = topic->broker;
     const struct cat_topic *cat = cat_find_id(broker->catalog->image, topic->id);
@@ -369,7 +364,7 @@ static void partition_alter(struct brk_topic *topic, const struct cat_topic *aft
         if (local) {
             partition_enter(topic, after, i);
         }
-    } else if (part->leaving) {
+    } else if (brk_partition_is_leaving(part)) {
         return; /* partition_left checks the assignment again */
     } else if (!local) {
         partition_leave(topic, part, current);
@@ -546,7 +541,8 @@ static void replace_unusable(struct broker *broker)
         struct brk_topic *topic = brk_topic_get(broker, from->name);
         for (int32_t i = 0; i < topic->partition_count; i++) {
             struct brk_partition *part = topic->partitions[i];
-            if (part != NULL && !part->leaving && should_replace(part, &from->partitions[i])) {
+            if (part != NULL && !brk_partition_is_leaving(part) &&
+                should_replace(part, &from->partitions[i])) {
                 partition_replace(topic, part, &from->partitions[i]);
             }
         }
@@ -664,14 +660,13 @@ static void topic_removed(struct brk_topic *topic)
     }
 }
 
-void brk_topic_settled(struct brk_partition *part, bool closed, int status,
+void brk_topic_settled(struct brk_topic *topic, struct brk_partition *part, bool closed, int status,
                        const struct sti_err *err)
 {
     struct broker *broker = part->broker;
-    struct brk_topic *topic = part->parent;
     struct brk_change *waiting = NULL;
     pthread_mutex_lock(&broker->admin_mu);
-    bool left = closed && part->leaving && !topic->deleted;
+    bool left = closed && brk_partition_is_leaving(part) && !topic->deleted;
     if (left) {
         partition_left(topic, part);
     } else if (!closed && status == STI_E_DATA_LOSS && broker->clustered) {
@@ -705,7 +700,6 @@ void brk_topic_settled(struct brk_partition *part, bool closed, int status,
         brk_change_settled(topic, waiting, gone, &failure);
     }
     if (closed) {
-        part->parent = NULL;
         brk_topic_unref(topic);
     }
     sti_work_end(broker->pending);

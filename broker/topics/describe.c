@@ -97,9 +97,9 @@ static void partition_describe(struct brk_partition *part, const char *storage,
         brk_log_put(log);
         out->bytes = state.bytes;
         out->log_start = brk_log_start(part);
-        out->local_start = MAX(out->log_start, atomic_load(&part->offsets.log_start));
-        out->high_watermark = atomic_load(&part->offsets.high_watermark);
-        out->log_end = atomic_load(&part->offsets.written_end);
+        out->local_start = MAX(out->log_start, brk_local_start(part));
+        out->high_watermark = brk_high_watermark(part);
+        out->log_end = brk_log_end(part);
     }
     struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
     out->storage = snapshot.storage.name;

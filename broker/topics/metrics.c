@@ -35,7 +35,7 @@ static void counts_add(struct brk_counts *to, const struct brk_counts *from)
 
 static void partition_add(struct sums *to, struct brk_partition *part)
 {
-    counts_add(&to->counts, &part->counts);
+    counts_add(&to->counts, brk_partition_counts(part));
     to->partitions++;
     to->offline += brk_partition_snapshot(part).state == BRK_PART_OFFLINE ? 1 : 0;
     to->bytes += brk_log_bytes(part);
@@ -113,7 +113,7 @@ void brk_topic_metrics_remove(struct broker *broker, struct brk_topic *topic)
     }
     for (int32_t i = 0; !topic->own_series && i < topic->partition_count; i++) {
         if (topic->partitions[i] != NULL) {
-            counts_add(&series->gone, &topic->partitions[i]->counts);
+            counts_add(&series->gone, brk_partition_counts(topic->partitions[i]));
         }
     }
     for (size_t i = 0; topic->own_series; i++) {
@@ -125,11 +125,11 @@ void brk_topic_metrics_remove(struct broker *broker, struct brk_topic *topic)
     pthread_mutex_unlock(&series->mu);
 }
 
-void brk_topic_metrics_leave(struct brk_topic *topic, const struct brk_partition *part)
+void brk_topic_metrics_leave(struct brk_topic *topic, struct brk_partition *part)
 {
     struct brk_topic_series *series = &topic->broker->topics->series;
     pthread_mutex_lock(&series->mu);
-    counts_add(&topic->moved, &part->counts);
+    counts_add(&topic->moved, brk_partition_counts(part));
     brk_table_put(topic, part->index, NULL);
     pthread_mutex_unlock(&series->mu);
 }

@@ -97,7 +97,7 @@ extern const struct sti_metadata_fsm brk_fsm;
 bool brk_topics_init(struct broker *broker, const void *conf);
 void brk_topics_fini(struct broker *broker);
 /* Callback of struct brk_partitions_callbacks: a partition has finished opening or closing. */
-void brk_topic_settled(struct brk_partition *part, bool closed, int status,
+void brk_topic_settled(struct brk_topic *topic, struct brk_partition *part, bool closed, int status,
                        const struct sti_err *err);
 /* Schedule a search for replicas that must be copied again, and for files that were not removed. */
 void brk_topics_schedule_recheck(struct broker *broker);

@@ -53,28 +53,10 @@ static void appends_put(struct appends *appends)
     }
 }
 
-/* Count a marker for its partition and the node. @return false if the leader must refuse it */
-static bool marker_hold(struct brk_partition *part)
-{
-    _Atomic uint32_t *all = &part->broker->partitions->markers;
-    if (atomic_load(all) >= TXN_MARKERS_HELD && atomic_load(&part->markers) > 0) {
-        return false;
-    }
-    atomic_fetch_add(all, 1);
-    atomic_fetch_add(&part->markers, 1);
-    return true;
-}
-
-static void marker_release(struct brk_partition *part)
-{
-    atomic_fetch_sub(&part->broker->partitions->markers, 1);
-    atomic_fetch_sub(&part->markers, 1);
-}
-
 static void append_done(struct brk_marker *marker, int status)
 {
     struct append *row = STI_CONTAINER_OF(marker, struct append, marker);
-    marker_release(marker->batch.part);
+    brk_marker_release(marker->batch.part);
     row->of->written[row - row->of->rows] = status == STI_OK;
     appends_put(row->of);
 }
@@ -112,7 +94,7 @@ static bool append_all(struct broker *broker, const Streamit__Internal__MarkersR
             brk_lookup(broker, topic->name, topic->id, of->partition, &part, &err) != STI_OK) {
             continue;
         }
-        if (!marker_hold(part)) {
+        if (!brk_marker_admit(part, TXN_MARKERS_HELD)) {
             brk_partition_unref(part);
             continue;
         }
@@ -121,7 +103,7 @@ static bool append_all(struct broker *broker, const Streamit__Internal__MarkersR
         brk_marker_init(&row->marker, part, &decision);
         atomic_fetch_add(&appends->pending, 1);
         if (brk_log_append(part, &row->marker.batch, BRK_APPEND_NEW, &err) != STI_OK) {
-            marker_release(part);
+            brk_marker_release(part);
             brk_partition_unref(part);
             atomic_fetch_sub(&appends->pending, 1); /* this function still holds a count */
         }

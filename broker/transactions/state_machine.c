@@ -219,7 +219,8 @@ static int add(struct txn_shard *shard, struct txn_request *request, struct txn 
     if (total == txn->row_count) {
         return STI_OK;
     }
-    if (txn->state == STI_TRANSACTION_IDLE && brk_disk_reserve_is_low(shard->base.part->disk)) {
+    if (txn->state == STI_TRANSACTION_IDLE &&
+        brk_disk_reserve_is_low(brk_partition_disk(shard->base.part))) {
         return sti_err_set(&request->err, STI_E_UNAVAILABLE,
                            "no transaction can begin: the disk of its coordinator is full");
     }

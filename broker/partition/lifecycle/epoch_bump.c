@@ -10,7 +10,7 @@
  * partitions are opened when the command has ended. In a cluster the registration of the node
  * raises the epochs instead. open.c raises the epochs of single topics.
  *
- * If the command fails, the partitions serve reads but no appends, and reopen.c retries it. The
+ * If the command fails, the partitions serve reads but no appends, and recovery/ retries it. The
  * command may use the space that the metadata log reserves for a full disk.
  */
 #include <stdlib.h>

@@ -20,7 +20,7 @@ int brk_partition_closed_error(const struct brk_partition *part, struct sti_err 
 void brk_partition_set_offline_reason(struct brk_partition *part, const struct sti_err *reason)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    part->health.offline_code = reason->code;
+    part->offline_code = reason->code;
     if (part->health.offline_reason == NULL && reason->code != STI_OK) {
         /* If this allocation fails, only the code is kept. */
         part->health.offline_reason = malloc(sizeof *part->health.offline_reason);
@@ -36,9 +36,9 @@ void brk_partition_offline_reason(const struct brk_partition *part, struct sti_e
     sti_err_clear(out);
     if (part->health.offline_reason != NULL) {
         *out = *part->health.offline_reason;
-    } else if (part->health.offline_code != STI_OK) {
-        sti_err_set(out, part->health.offline_code, "%s-%d is offline: %s", part->topic,
-                    part->index, sti_status_text(part->health.offline_code));
+    } else if (part->offline_code != STI_OK) {
+        sti_err_set(out, part->offline_code, "%s-%d is offline: %s", part->topic, part->index,
+                    sti_status_text(part->offline_code));
     }
 }
 
@@ -59,7 +59,7 @@ void brk_damage_ended(struct brk_partition *part)
     struct sti_err reason;
     sti_err_set(&reason, STI_E_UNAVAILABLE, "%s-%d was repaired, and is opened again", part->topic,
                 part->index);
-    part->health.damaged = false;
+    part->damaged = false;
     part->health.retry_us = 0;
     brk_partition_set_offline_reason(part, &reason);
     part->broker->partitions->callbacks->schedule_recovery(part->broker);
@@ -85,4 +85,19 @@ void brk_repair_end(struct brk_partition *part, bool repaired)
         brk_damage_ended(part);
     }
     pthread_mutex_unlock(&part->mu);
+}
+
+int brk_partition_not_open_error(struct brk_partition *part, struct sti_err *err)
+{
+    pthread_mutex_lock(&part->mu);
+    brk_partition_offline_reason(part, err);
+    pthread_mutex_unlock(&part->mu);
+    return err->code != STI_OK
+               ? err->code
+               : sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is not open", part->topic, part->index);
+}
+
+bool brk_partition_is_new(const struct brk_partition *part)
+{
+    return atomic_load(&part->open.create);
 }

@@ -37,13 +37,13 @@ static void fail_run(struct sti_task *task)
 /* Copy the settings that any thread may read. */
 static void publish_config(struct brk_partition *part, const struct topic_config *values)
 {
-    atomic_store(&part->config.max_message_bytes, values->max_message_bytes);
-    atomic_store(&part->config.keyed, topic_config_compacts(values));
-    atomic_store(&part->config.timestamp_type, values->message_timestamp_type);
-    atomic_store(&part->config.timestamp_before, values->message_timestamp_before_max_ms);
-    atomic_store(&part->config.timestamp_after, values->message_timestamp_after_max_ms);
-    atomic_store(&part->config.producers_max, (uint32_t)values->producers_per_partition_max);
-    atomic_store(&part->config.producer_idle_max_s,
+    atomic_store(&part->live.max_message_bytes, values->max_message_bytes);
+    atomic_store(&part->live.compacts, topic_config_compacts(values));
+    atomic_store(&part->live.timestamp_type, values->message_timestamp_type);
+    atomic_store(&part->live.timestamp_before, values->message_timestamp_before_max_ms);
+    atomic_store(&part->live.timestamp_after, values->message_timestamp_after_max_ms);
+    atomic_store(&part->live.producers_max, (uint32_t)values->producers_per_partition_max);
+    atomic_store(&part->live.producer_idle_max_s,
                  (uint32_t)((values->producer_id_expiration_ms + 999) / 1000));
 }
 
@@ -67,16 +67,16 @@ struct brk_partition *brk_partition_new(struct brk_topic *parent, int32_t index,
     part->index = index;
     atomic_init(&part->offsets.remote_start, -1);
     brk_role_set(part, role);
-    part->epochs.lost = part->health.reported_epoch = -1;
+    part->health.lost_epoch = part->health.reported_epoch = -1;
     part->config.values = *values;
     publish_config(part, values);
-    atomic_init(&part->config.durable, values->flush_policy == STI_FLUSH_COMMIT);
-    part->create = create;
+    atomic_init(&part->live.durable, values->flush_policy == STI_FLUSH_COMMIT);
+    part->open.create = create;
     part->open.task.run = brk_open_run;
     part->append.task.run = brk_append_run;
     part->append.inline_task.run = brk_inline_run;
     part->role_task.run = brk_role_run;
-    part->transactions.task.run = brk_verification_run;
+    brk_verification_init(part);
     part->isolated = strcmp(part->topic, CAT_OFFSETS_TOPIC) != 0;
     part->config.task.run = brk_settings_run;
     part->close.fail_task.run = fail_run;
@@ -126,8 +126,7 @@ void brk_partition_leave(struct brk_partition *part, struct brk_role *role)
 bool brk_partition_suspend_if_empty(struct brk_partition *part, const struct sti_err *reason)
 {
     pthread_mutex_lock(&part->mu);
-    bool unused = atomic_load(&part->offsets.written_end) == 0 && !part->append.active &&
-                  part->append.queue.head == NULL;
+    bool unused = brk_log_end(part) == 0 && !part->append.active && part->append.queue.head == NULL;
     if (unused && part->state == BRK_PART_ONLINE) {
         brk_partition_set_state(part, BRK_PART_OFFLINE, reason);
     }
@@ -149,11 +148,21 @@ void brk_partition_update_config(struct brk_partition *part, const struct topic_
     publish_config(part, values);
     if (values->flush_policy == STI_FLUSH_COMMIT) {
         /* This also covers batches that are appended before the strand applies the change. */
-        atomic_store(&part->config.durable, true);
+        atomic_store(&part->live.durable, true);
     }
     if (!part->config.posted && !brk_is_closing(part)) {
         part->config.posted = true;
         brk_strand_post(part, &part->config.task);
     }
     pthread_mutex_unlock(&part->mu);
+}
+
+void brk_partition_restore(struct brk_partition *part, const struct brk_watermarks_entry *stored)
+{
+    if (part->open.create) {
+        part->offsets.former_high = stored->high_watermark;
+    } else {
+        atomic_store(&part->offsets.high_watermark, stored->high_watermark);
+        part->offsets.last_epoch = stored->last_epoch;
+    }
 }

@@ -51,6 +51,63 @@ struct brk_reopen {
     struct brk_proposal proposal;
 };
 
+/* part->health. @locks part->mu */
+struct brk_health {
+    struct sti_err *offline_reason; /* allocated when the partition first goes offline */
+    struct brk_offline *listed;     /* the entry in offline_list, or NULL */
+    int32_t reported_epoch;         /* the partition epoch in which a failure was last reported */
+    uint64_t full_us;               /* when a full disk was last reported; 0: never */
+    uint8_t full_reports;           /* such reports in quick succession */
+    uint64_t retry_us;              /* no reopen or repair starts before this time */
+    int64_t unreadable; /* if the log was opened with a corrupted end: the offsets from its
+                                 * first corruption to that end; else 0 */
+    uint8_t retries;    /* consecutive failed reopens and repairs */
+    bool unsaved;       /* the log was poisoned, and has not been online since */
+    bool disk_full;     /* the leader's disk is full, and that is not reported yet */
+    bool report_posted; /* replica_failure.c is sending a report */
+    bool reopen_posted; /* reopen.c or open.c is bringing the partition online */
+    bool repairing;     /* broker/recovery is repairing the log */
+    int32_t lost_epoch; /* the last one that lost readable records, or -1. @thread strand */
+};
+
+/* part->open. @locks open_queue.mu */
+struct brk_opening {
+    struct list_node node;
+    struct sti_task task;
+    int queue_state;     /* enum brk_open_state */
+    bool promoted;       /* it is urgent, but no client has requested it */
+    bool at_startup;     /* the partition counts in the progress reports of the startup */
+    _Atomic bool create; /* the log may not exist yet, and is created when it is opened */
+};
+
+/* part->close. @locks part->mu */
+struct brk_closing {
+    struct brk_log *log; /* the log while it is being closed. Strand writes */
+    struct sti_task task, fail_task;
+    bool remove; /* delete the log after the close */
+    bool moved;  /* the log is deleted because the replica was reassigned */
+};
+
+static inline bool brk_is_repairing(const struct brk_health *health)
+{
+    return health->repairing;
+}
+
+static inline bool brk_is_reassigned(const struct brk_closing *close)
+{
+    return close->moved;
+}
+
+static inline int64_t brk_unreadable_count(const struct brk_health *health)
+{
+    return health->unreadable;
+}
+
+static inline void brk_health_fini(struct brk_health *health)
+{
+    free(health->offline_reason);
+}
+
 /* ---- health.c -------------------------------------------------------------------------------- */
 
 /* Return the error for a request to a closed partition: STI_E_UNKNOWN_TOPIC (deleted),
@@ -70,6 +127,10 @@ void brk_damage_ended(struct brk_partition *part);
 struct brk_log *brk_repair_begin(struct brk_partition *part);
 /* Allow a reopen if the log is `repaired`, or else a later repair. @locks takes part->mu */
 void brk_repair_end(struct brk_partition *part, bool repaired);
+/* Return why there is no open log: the offline reason, or STI_E_UNAVAILABLE. @locks takes part->mu */
+int brk_partition_not_open_error(struct brk_partition *part, struct sti_err *err);
+/* True until the first open has created or found the log of a new replica. Any thread. */
+bool brk_partition_is_new(const struct brk_partition *part);
 
 /* ---- open_queue.c ---------------------------------------------------------------------------- */
 
@@ -132,10 +193,10 @@ void brk_partition_set_state(struct brk_partition *part, int state, const struct
 void brk_open_run(struct sti_task *task);
 void brk_settings_run(struct sti_task *task);
 void brk_close_run(struct sti_task *task);
-/* Open a partition whose handles reopen.c has closed. Takes over the job. @thread strand */
-void brk_open_again(struct brk_reopen *job);
-/* Free a job, and allow the next reopen of its partition. */
-void brk_reopen_free(struct brk_reopen *job);
+/* Open a partition whose handles reopen.c has closed. Takes over the attempt. @thread strand */
+void brk_open_again(struct brk_reopen *attempt);
+/* Free an attempt, and allow the next reopen of its partition. */
+void brk_reopen_free(struct brk_reopen *attempt);
 /* Fail the queued batches of a closing partition, and wake its fetches. Written batches fail only
  * if storage is `closed` or the topic is deleted; until then they may still be acknowledged.
  * @thread strand */
@@ -180,5 +241,7 @@ void brk_partition_abandon_acks(struct brk_partition *part);
 void brk_partition_close(struct brk_partition *part, bool remove);
 /* Close a partition and delete its log, because the replica was reassigned. `role` is given. */
 void brk_partition_leave(struct brk_partition *part, struct brk_role *role);
+/* Give a new partition what the watermark checkpoint has stored, before its open. */
+void brk_partition_restore(struct brk_partition *part, const struct brk_watermarks_entry *stored);
 
 #endif /* STREAMIT_BROKER_PARTITION_LIFECYCLE_LIFECYCLE_H */

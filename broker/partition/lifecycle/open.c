@@ -4,7 +4,7 @@
  * partition is offline: it refuses appends with the reason, and it is counted and listed in /ready.
  * The node keeps running. A corrupted log can still be read outside the corrupted range.
  *
- * part->create means that the log may not exist yet (topics/applied_index.c). It is then created,
+ * open.create means that the log may not exist yet (topics/applied_index.c). It is then created,
  * and files of an earlier topic with the same name are set aside. Without that flag, a missing log
  * on durable storage makes the partition offline with DATA_LOSS. Volatile storage starts empty.
  *
@@ -128,7 +128,7 @@ static void on_synced(void *ctx, int64_t synced_end)
         atomic_store(&part->offsets.synced_end, synced_end);
         moved = part->repl != NULL;
     }
-    int64_t written = atomic_load(&part->offsets.written_end);
+    int64_t written = brk_log_end(part);
     pthread_mutex_unlock(&part->mu);
     if (moved) {
         brk_partition_progress(part, generation, written, synced_end);
@@ -145,10 +145,10 @@ static void on_failed(void *ctx, const struct sti_err *err)
     sti_err_set(&reason, STI_E_POISONED, "%s-%d takes no appends until it is reopened: %.150s",
                 part->topic, part->index, err->msg);
     pthread_mutex_lock(&part->mu);
-    part->health.poisoned = part->health.unsaved = true;
+    part->poisoned = part->health.unsaved = true;
     if (part->state == BRK_PART_ONLINE) {
         brk_partition_set_state(part, BRK_PART_OFFLINE, &reason);
-    } else if (part->state == BRK_PART_OPENING && !part->health.damaged) {
+    } else if (part->state == BRK_PART_OPENING && !part->damaged) {
         brk_partition_set_offline_reason(part, &reason); /* open_finish reads it */
     }
     pthread_mutex_unlock(&part->mu);
@@ -171,8 +171,8 @@ static void on_damaged(void *ctx, const struct sti_err *err)
     sti_err_set(&reason, STI_E_DATA_LOSS, "%s-%d takes no appends: %.180s", part->topic,
                 part->index, err->msg);
     pthread_mutex_lock(&part->mu);
-    bool first = !part->health.damaged;
-    part->health.damaged = true;
+    bool first = !part->damaged;
+    part->damaged = true;
     if (first && part->state == BRK_PART_ONLINE) {
         brk_partition_set_state(part, BRK_PART_OFFLINE, &reason);
     } else if (first && part->state == BRK_PART_OPENING) {
@@ -356,7 +356,7 @@ static int open_storage(struct brk_partition *part, struct brk_log *log,
     (void)brk_storage_settings(part, &settings);
     log->storage = part->storage;
     log->disk = part->disk;
-    if (part->create && (rc = take_disk_space(part, err)) == STI_OK &&
+    if (part->open.create && (rc = take_disk_space(part, err)) == STI_OK &&
         (rc = log_open(log, &args, true, state, err)) != STI_E_ALREADY_EXISTS) {
         return rc;
     }
@@ -366,7 +366,7 @@ static int open_storage(struct brk_partition *part, struct brk_log *log,
     if (rc != STI_E_NOT_FOUND) {
         return rc;
     }
-    if (part->create) { /* the disk is full, or the existing log belongs to another topic */
+    if (part->open.create) { /* the disk is full, or the existing log belongs to another topic */
         *err = reason;
         return refusal;
     }
@@ -404,7 +404,7 @@ static void check_log_end(struct brk_partition *part, int rc, struct brk_log *lo
     pthread_mutex_lock(&part->mu);
     part->health.unreadable = unreadable;
     if (damaged && (log == NULL || unreadable > 0)) {
-        part->health.records_lost = true;
+        part->records_lost = true;
     }
     pthread_mutex_unlock(&part->mu);
 }
@@ -415,24 +415,20 @@ static void check_log_end(struct brk_partition *part, int rc, struct brk_log *lo
 static void load_offsets(struct brk_partition *part, struct brk_log *log,
                          const struct sti_storage_state *state)
 {
-    bool compacted = part->broker->clustered && atomic_load(&part->config.keyed);
-    bool empty = state->written_end == state->log_start;
+    bool compacted = part->broker->clustered && atomic_load(&part->live.compacts);
     if (compacted) {
         brk_compacted_load(log); /* followers ask for it */
     }
     pthread_mutex_lock(&part->mu);
-    part->compaction.unchecked = compacted && !part->leads && !(empty && part->electable);
-    part->compaction.copied_end = compacted ? state->written_end : 0;
-    part->compaction.opened_end = empty ? 0 : state->written_end;
+    brk_compacted_on_open(part, state, compacted);
     int32_t loss = part->role->loss_epoch;
     /* The old watermark is invalid if the log has passed an accepted data loss since then. */
-    bool loss_applied = state->last_epoch >= loss && part->epochs.last < loss;
-    int64_t high = loss_applied ? 0 : atomic_load(&part->offsets.high_watermark);
-    bool shorter =
-        state->written_end < high || state->written_end < atomic_load(&part->offsets.written_end);
-    part->health.records_lost = part->health.records_lost || (shorter && part->broker->clustered);
+    bool loss_applied = state->last_epoch >= loss && part->offsets.last_epoch < loss;
+    int64_t high = loss_applied ? 0 : brk_high_watermark(part);
+    bool shorter = state->written_end < high || state->written_end < brk_log_end(part);
+    part->records_lost = part->records_lost || (shorter && part->broker->clustered);
     if (high > state->written_end) {
-        part->epochs.lost = part->role->leader_epoch;
+        part->health.lost_epoch = part->role->leader_epoch;
         high = state->written_end;
     }
     part->log = log;
@@ -444,9 +440,9 @@ static void load_offsets(struct brk_partition *part, struct brk_log *log,
     }
     atomic_store(&part->offsets.high_watermark, MAX(high, state->log_start));
     atomic_store(&part->offsets.high_known, part->role->replica_count == 1);
-    part->fetch.mark = 0;
+    brk_readers_rewind(&part->readers);
     part->append.next_offset = state->written_end;
-    part->epochs.last = -1;
+    part->offsets.last_epoch = -1;
     brk_epochs_changed(part, state->last_epoch);
     pthread_mutex_unlock(&part->mu);
     brk_watermarks_schedule(part->broker);
@@ -458,16 +454,16 @@ static void load_offsets(struct brk_partition *part, struct brk_log *log,
  * @param unused  the current epoch was raised at this start, so no batch should have it */
 static bool metadata_is_outdated(struct brk_partition *part, bool unused)
 {
-    int64_t ahead = (int64_t)part->epochs.last - part->role->leader_epoch;
+    int64_t ahead = (int64_t)part->offsets.last_epoch - part->role->leader_epoch;
     bool outdated = !part->broker->clustered && ahead >= (unused ? 0 : 1) &&
-                    part->epochs.last < epoch_limit(part);
+                    part->offsets.last_epoch < epoch_limit(part);
     if (outdated) {
-        part->epochs.lost = part->epochs.last;
+        part->health.lost_epoch = part->offsets.last_epoch;
         sti_log(part->broker->host, STI_LOG_WARN, "epoch_outdated",
                 "the metadata is older than the log of a partition: its leader epoch is raised",
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
                 STI_F_INT("epoch", part->role->leader_epoch),
-                STI_F_INT("log_epoch", part->epochs.last));
+                STI_F_INT("log_epoch", part->offsets.last_epoch));
     }
     return outdated;
 }
@@ -477,7 +473,7 @@ static bool metadata_is_outdated(struct brk_partition *part, bool unused)
 static bool open_is_cancelled(struct brk_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    bool closed = part->state == BRK_PART_CLOSED && (!part->create || part->close.remove);
+    bool closed = part->state == BRK_PART_CLOSED && (!part->open.create || part->close.remove);
     pthread_mutex_unlock(&part->mu);
     return closed;
 }
@@ -517,7 +513,7 @@ static int open_all(struct brk_partition *part, struct sti_storage_state *state,
         load_offsets(part, log, state);
         later_rc = brk_replication_open(part, rc == STI_OK ? err : &later);
         rc = rc == STI_OK ? later_rc : rc;
-        part->create = false; /* from now on a missing log means data loss */
+        part->open.create = false; /* from now on a missing log means data loss */
     }
     if (rc == STI_OK) {
         bool durable = brk_is_durable(&part->storage);
@@ -543,19 +539,19 @@ static void open_finish(struct brk_partition *part, int state, const struct sti_
         brk_partition_set_state(part, state, reason);
         if (state != BRK_PART_ONLINE) {
             failed = brk_batches_take(&part->append.queue);
-        } else if (part->health.records_lost && part->leads && part->role->replica_count > 1) {
+        } else if (part->records_lost && part->leads && part->role->replica_count > 1) {
             /* New records would make this log look newer than a complete one. */
             failed = brk_batches_take(&part->append.queue);
             (void)brk_records_lost_error(part, &lost);
             reason = &lost;
         }
         brk_append_post(part);
-        poisoned = part->health.poisoned;
-        if (state == BRK_PART_ONLINE && (part->health.damaged || poisoned)) {
+        poisoned = part->poisoned;
+        if (state == BRK_PART_ONLINE && (part->damaged || poisoned)) {
             /* Storage failed during the open. The append reports that to the queued batches. */
             brk_partition_set_state(part, BRK_PART_OFFLINE, &found);
         }
-        if (part->health.records_lost) {
+        if (part->records_lost) {
             brk_failure_report(part);
         }
         if (part->leads) {
@@ -582,24 +578,24 @@ static void open_finish(struct brk_partition *part, int state, const struct sti_
     brk_retention_post(part);
 }
 
-void brk_reopen_free(struct brk_reopen *job)
+void brk_reopen_free(struct brk_reopen *attempt)
 {
-    struct brk_partition *part = job->part;
-    free(job);
+    struct brk_partition *part = attempt->part;
+    free(attempt);
     pthread_mutex_lock(&part->mu);
     part->health.reopen_posted = false;
     pthread_mutex_unlock(&part->mu);
     brk_partition_unref(part);
 }
 
-/* Finish a reopen or an epoch bump with the status `rc`, and free the job. */
-static void reopen_end(struct brk_reopen *job, int rc, const struct sti_err *err)
+/* Finish a reopen or an epoch bump with the status `rc`, and free the attempt. */
+static void reopen_end(struct brk_reopen *attempt, int rc, const struct sti_err *err)
 {
-    struct brk_partition *part = job->part;
+    struct brk_partition *part = attempt->part;
     struct broker *broker = part->broker;
     pthread_mutex_lock(&part->mu);
     if (rc == STI_OK) {
-        part->health.unsaved = part->health.poisoned;
+        part->health.unsaved = part->poisoned;
     }
     brk_retry_backoff(part, rc != STI_OK);
     pthread_mutex_unlock(&part->mu);
@@ -609,65 +605,65 @@ static void reopen_end(struct brk_reopen *job, int rc, const struct sti_err *err
         sti_metric_add(broker->metrics.reopened, 1);
         sti_log(broker->host, STI_LOG_INFO, "partition_reopened", "the partition is online again",
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
-                STI_F_INT("end", atomic_load(&part->offsets.written_end)));
+                STI_F_INT("end", brk_log_end(part)));
     } else if (rc == STI_E_DATA_LOSS && broker->clustered) {
         broker->partitions->callbacks->unusable(broker); /* the log may be missing */
     }
-    brk_reopen_free(job);
+    brk_reopen_free(attempt);
 }
 
 /* The result of bump_begin. @thread of the metadata plugin */
 static void bump_done(struct brk_proposal *proposal, int status, const struct sti_err *err)
 {
-    struct brk_reopen *job = STI_CONTAINER_OF(proposal, struct brk_reopen, proposal);
+    struct brk_reopen *attempt = STI_CONTAINER_OF(proposal, struct brk_reopen, proposal);
     struct sti_err reason = *err;
     if (status == STI_OK) {
-        pthread_mutex_lock(&job->part->mu);
-        job->part->health.records_lost = false; /* the loss is reported */
-        pthread_mutex_unlock(&job->part->mu);
+        pthread_mutex_lock(&attempt->part->mu);
+        attempt->part->records_lost = false; /* the loss is reported */
+        pthread_mutex_unlock(&attempt->part->mu);
     } else {
         (void)sti_err_wrap(&reason, status, "%s-%d: its leader epoch could not be raised",
-                           job->part->topic, job->part->index);
+                           attempt->part->topic, attempt->part->index);
     }
-    reopen_end(job, status, &reason);
+    reopen_end(attempt, status, &reason);
 }
 
 /* Propose a new leader epoch, because records were lost that consumers or followers may have read.
  * In a cluster, the controller may elect another leader. */
-static void bump_begin(struct brk_reopen *job)
+static void bump_begin(struct brk_reopen *attempt)
 {
-    struct brk_partition *part = job->part;
-    int32_t by = part->epochs.lost - part->role->leader_epoch + 1;
+    struct brk_partition *part = attempt->part;
+    int32_t by = part->health.lost_epoch - part->role->leader_epoch + 1;
     size_t len = 0;
     uint8_t *command = part->broker->clustered
                            ? brk_failure_encode(part, part->role->partition_epoch, true, &len)
                            : cat_encode_recovery_bump(part->topic_id, by, &len);
-    job->proposal.done = bump_done;
-    brk_propose(part->broker, &job->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
+    attempt->proposal.done = bump_done;
+    brk_propose(part->broker, &attempt->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
 }
 
-/* Raise the leader epoch above epochs.lost, and then finish the open.
+/* Raise the leader epoch above health.lost_epoch, and then finish the open.
  * @return STI_OK, STI_E_NO_MEMORY (the caller must finish the open) */
 static int open_bump_epoch(struct brk_partition *part, struct sti_err *err)
 {
-    struct brk_reopen *job = calloc(1, sizeof *job);
-    if (job == NULL) {
+    struct brk_reopen *attempt = calloc(1, sizeof *attempt);
+    if (attempt == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s-%d: out of memory", part->topic, part->index);
     }
-    job->part = part;
+    attempt->part = part;
     brk_partition_ref(part);
     pthread_mutex_lock(&part->mu);
     part->health.reopen_posted = true;
     pthread_mutex_unlock(&part->mu);
     part->broker->partitions->callbacks->schedule_recovery(
         part->broker); /* the ticker retries if the command fails */
-    bump_begin(job);
+    bump_begin(attempt);
     return STI_OK;
 }
 
-void brk_open_again(struct brk_reopen *job)
+void brk_open_again(struct brk_reopen *attempt)
 {
-    struct brk_partition *part = job->part;
+    struct brk_partition *part = attempt->part;
     struct sti_storage_state state = {.struct_size = sizeof state};
     struct sti_err err;
     sti_err_clear(&err);
@@ -676,12 +672,12 @@ void brk_open_again(struct brk_reopen *job)
         (void)metadata_is_outdated(part, false);
     }
     log_open_result(part, rc, &state, &err);
-    bool lost = part->broker->clustered ? part->health.records_lost && part->leads
-                                        : part->epochs.lost >= part->role->leader_epoch;
+    bool lost = part->broker->clustered ? part->records_lost && part->leads
+                                        : part->health.lost_epoch >= part->role->leader_epoch;
     if (rc == STI_OK && lost) {
-        bump_begin(job);
+        bump_begin(attempt);
     } else {
-        reopen_end(job, rc, &err);
+        reopen_end(attempt, rc, &err);
     }
 }
 
@@ -712,7 +708,7 @@ void brk_open_run(struct sti_task *task)
         brk_offline_report(broker); /* first, so that /ready always lists the partition */
     }
     brk_open_queue_finish(part, rc != STI_OK && rc != STI_E_CANCELLED, state.truncated_bytes);
-    broker->partitions->callbacks->settled(part, false, rc, &err);
+    broker->partitions->callbacks->settled(part->parent, part, false, rc, &err);
 }
 
 /* ---- closing ------------------------------------------------------------------------------- */
@@ -803,7 +799,8 @@ void brk_close_run(struct sti_task *task)
         log_close_result(part, rc, &err);
     }
     /* The broker may be freed after this call. */
-    part->broker->partitions->callbacks->settled(part, true, rc, &err);
+    part->broker->partitions->callbacks->settled(part->parent, part, true, rc, &err);
+    part->parent = NULL;
     host->strand_fini(host->ctx, &part->strand);
     brk_partition_unref(part); /* the strand's reference */
 }
@@ -831,7 +828,7 @@ void brk_settings_run(struct sti_task *task)
     bool durable = part->config.values.flush_policy == STI_FLUSH_COMMIT;
     if (log == NULL) {
         /* Nothing can be written, so nothing waits for a sync. */
-        atomic_store(&part->config.durable, durable);
+        atomic_store(&part->live.durable, durable);
         return;
     }
     (void)brk_storage_settings(part, &settings);
@@ -847,7 +844,7 @@ void brk_settings_run(struct sti_task *task)
     /* Keep `durable` set if a newer change has requested it in the meantime. */
     durable = durable ||
               (part->config.next != NULL && part->config.next->flush_policy == STI_FLUSH_COMMIT);
-    atomic_store(&part->config.durable, durable);
+    atomic_store(&part->live.durable, durable);
     pthread_mutex_unlock(&part->mu);
     brk_replication_notify(part); /* batches may no longer need to wait for a sync */
 }

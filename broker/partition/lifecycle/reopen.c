@@ -14,12 +14,12 @@ static bool can_reopen(const struct brk_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
     if (part->state != BRK_PART_OFFLINE || part->health.repairing ||
-        (part->health.damaged && !part->health.poisoned)) {
+        (part->damaged && !part->poisoned)) {
         return false;
     }
-    switch (part->health.offline_code) {
+    switch (part->offline_code) {
     case STI_E_DATA_LOSS:
-        return part->health.poisoned;
+        return part->poisoned;
     case STI_E_POISONED:
     case STI_E_IO:
     case STI_E_RESOURCE_EXHAUSTED:
@@ -67,7 +67,7 @@ static void close_handles(struct brk_partition *part)
     pthread_mutex_lock(&part->mu);
     struct sti_replication_partition *repl = part->repl;
     part->repl = NULL;
-    part->health.poisoned = part->health.damaged = false;
+    part->poisoned = part->damaged = false;
     atomic_store(&part->offsets.synced_end, 0);
     pthread_mutex_unlock(&part->mu);
     if (repl != NULL) {
@@ -77,12 +77,12 @@ static void close_handles(struct brk_partition *part)
 
 static void reopen_run(struct sti_task *task)
 {
-    struct brk_reopen *job = STI_CONTAINER_OF(task, struct brk_reopen, task);
-    if (reopen_begin(job->part)) {
-        close_handles(job->part);
-        brk_open_again(job);
+    struct brk_reopen *attempt = STI_CONTAINER_OF(task, struct brk_reopen, task);
+    if (reopen_begin(attempt->part)) {
+        close_handles(attempt->part);
+        brk_open_again(attempt);
     } else {
-        brk_reopen_free(job);
+        brk_reopen_free(attempt);
     }
 }
 
@@ -94,14 +94,14 @@ bool brk_reopen_if_due(struct brk_partition *part, bool epochs_bumped)
     bool useful = epochs_bumped || part->log == NULL;
     bool due = reopen && useful && !part->health.reopen_posted &&
                sti_now_us(part->broker->host) >= part->health.retry_us;
-    struct brk_reopen *job = due ? calloc(1, sizeof *job) : NULL;
-    if (job != NULL) {
-        job->task.run = reopen_run;
-        job->part = part;
+    struct brk_reopen *attempt = due ? calloc(1, sizeof *attempt) : NULL;
+    if (attempt != NULL) {
+        attempt->task.run = reopen_run;
+        attempt->part = part;
         part->health.reopen_posted = true;
         brk_partition_ref(part);
         /* Post under the lock, so that a later close runs after this task. */
-        brk_strand_post(part, &job->task);
+        brk_strand_post(part, &attempt->task);
     }
     bool report = part->broker->clustered && brk_failure_is_unreported(part);
     if (report) {

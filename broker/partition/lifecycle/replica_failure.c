@@ -75,7 +75,7 @@ static void report_done(struct broker *broker, struct list *rows, int status,
     bool newer = part->next_role != NULL || part->role->partition_epoch != report->epoch;
     if (status == STI_OK) {
         part->health.reported_epoch = report->epoch;
-        part->health.records_lost = part->health.records_lost && !report->lost;
+        part->records_lost = part->records_lost && !report->lost;
     } else if (newer) {
         brk_failure_report(part); /* check again with the new role */
     }
@@ -128,11 +128,11 @@ static void report_run(struct sti_task *task)
     bool faulty = part->state == BRK_PART_OFFLINE || (part->health.disk_full && part->leads);
     report->epoch = part->role->partition_epoch;
     /* A loss matters only if this replica can be elected. */
-    part->health.records_lost = part->health.records_lost && part->electable;
-    report->lost = part->health.records_lost;
+    part->records_lost = part->records_lost && part->electable;
+    report->lost = part->records_lost;
     report->intact = !report->lost && part->state == BRK_PART_ONLINE && part->role->isr_count > 1;
     part->health.disk_full = false;
-    bool send = part->health.records_lost ||
+    bool send = part->records_lost ||
                 (faulty && part->health.reported_epoch != report->epoch && part->electable);
     if (faulty && !send) { /* the failure is already reported, or does not matter */
         part->health.reported_epoch = report->epoch;
@@ -144,15 +144,14 @@ static void report_run(struct sti_task *task)
         report_free(report);
         return;
     }
-    (void)brk_proposals_add(&part->broker->partitions->reports, &report->node, !part->create);
+    (void)brk_proposals_add(&part->broker->partitions->reports, &report->node, !part->open.create);
 }
 
 bool brk_failure_is_unreported(const struct brk_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    return part->health.records_lost ||
-           (part->state == BRK_PART_OFFLINE &&
-            part->health.reported_epoch != part->role->partition_epoch);
+    return part->records_lost || (part->state == BRK_PART_OFFLINE &&
+                                  part->health.reported_epoch != part->role->partition_epoch);
 }
 
 void brk_failure_report(struct brk_partition *part)

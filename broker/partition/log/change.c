@@ -41,11 +41,11 @@ static void report_discarded(struct brk_partition *part, int64_t offset)
     STI_ASSERT_ON_STRAND(&part->strand);
     struct sti_batch_header first, last;
     struct sti_err err;
-    int64_t start = atomic_load(&part->offsets.log_start);
-    int64_t end = atomic_load(&part->offsets.written_end);
+    int64_t start = brk_local_start(part);
+    int64_t end = brk_log_end(part);
     offset = MAX(offset, start);
     pthread_mutex_lock(&part->mu);
-    bool loss = part->role->loss_epoch > part->epochs.last;
+    bool loss = part->role->loss_epoch > part->offsets.last_epoch;
     bool committed = offset < part->offsets.former_high;
     pthread_mutex_unlock(&part->mu);
     if (offset >= end ||
@@ -91,7 +91,7 @@ static void publish_offsets(struct brk_partition *part)
     STI_ASSERT(brk_is_held(&part->holds) && !part->append.active);
     part->offsets.generation++;
     part->append.next_offset = state.written_end;
-    part->fetch.mark = 0;
+    brk_readers_rewind(&part->readers);
     part->log->lowest_end = MIN(part->log->lowest_end, state.written_end);
     part->offsets.former_high = MIN(part->offsets.former_high, state.written_end);
     atomic_store(&part->offsets.written_end, state.written_end);
@@ -99,7 +99,7 @@ static void publish_offsets(struct brk_partition *part)
     if (!brk_has_remote(part)) { /* the log may no longer continue a stored base */
         atomic_store(&part->offsets.remote_start, -1);
     }
-    int64_t high = atomic_load(&part->offsets.high_watermark);
+    int64_t high = brk_high_watermark(part);
     high = MAX(high, state.log_start);
     atomic_store(&part->offsets.high_watermark, MIN(high, state.written_end));
     atomic_store(&part->offsets.log_start, state.log_start);
@@ -115,7 +115,7 @@ int brk_log_change(struct brk_partition *part, const struct brk_log_change *chan
     STI_ASSERT_ON_STRAND(&part->strand);
     const struct steps *todo = &steps[change->reason];
     struct brk_log *log = part->log;
-    int64_t offset = change->offset, end = atomic_load(&part->offsets.written_end);
+    int64_t offset = change->offset, end = brk_log_end(part);
     if (todo->reports) {
         report_discarded(part, change->valid_end);
     }
@@ -125,9 +125,9 @@ int brk_log_change(struct brk_partition *part, const struct brk_log_change *chan
     } else if (rc == STI_OK && change->kind == BRK_RESET) {
         rc = log->vt->reset(log->store, offset, err);
     } else if (rc == STI_OK) {
-        atomic_fetch_add(&part->transactions.version, 1);
+        brk_transactions_on_replace(part);
         rc = log->vt->replace(log->store, change->staged, err);
-        atomic_fetch_add(&part->transactions.version, 1);
+        brk_transactions_on_replace(part);
     } else if (change->staged != NULL) {
         (void)log->vt->close(change->staged, NULL);
     }
@@ -178,7 +178,7 @@ void brk_replica_check_purged(struct brk_partition *part, int64_t purged_end)
         purged_end > MAX(part->compaction.opened_end, part->compaction.progress.purged_end);
     bool stale = behind && part->compaction.opened_end > 0;
     if (usable && stale && part->electable) { /* the cluster must first stop relying on this log */
-        part->health.records_lost = true;
+        part->records_lost = true;
         brk_failure_report(part);
         usable = false;
     }

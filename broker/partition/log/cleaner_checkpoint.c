@@ -129,3 +129,12 @@ void brk_compacted_note_copies(struct brk_partition *part, const struct brk_batc
         (void)brk_compacted_save(part, &progress, NULL); /* replication must go on without it */
     }
 }
+
+void brk_compacted_on_open(struct brk_partition *part, const struct sti_storage_state *state,
+                           bool compacted)
+{
+    bool empty = state->written_end == state->log_start;
+    part->compaction.unchecked = compacted && !part->leads && !(empty && part->electable);
+    part->compaction.copied_end = compacted ? state->written_end : 0;
+    part->compaction.opened_end = empty ? 0 : state->written_end;
+}

@@ -47,8 +47,7 @@ int brk_replica_digest(void *ctx, int32_t leader_epoch, struct sti_replica_part 
     int rc = brk_role_check_leader(part, leader_epoch, &err);
     pthread_mutex_unlock(&part->mu);
     op->log_start = brk_digest_start(log);
-    if (rc == STI_OK && (op->offset < op->log_start ||
-                         op->end_offset > atomic_load(&part->offsets.high_watermark))) {
+    if (rc == STI_OK && (op->offset < op->log_start || op->end_offset > brk_high_watermark(part))) {
         rc = STI_E_OFFSET_OUT_OF_RANGE;
     }
     if (rc == STI_OK) {

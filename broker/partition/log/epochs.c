@@ -27,8 +27,8 @@ enum {
 void brk_epochs_changed(struct brk_partition *part, int32_t last_epoch)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    part->epochs.unsaved = part->epochs.unsaved || part->epochs.last >= 0;
-    part->epochs.last = last_epoch;
+    part->epochs.unsaved = part->epochs.unsaved || part->offsets.last_epoch >= 0;
+    part->offsets.last_epoch = last_epoch;
     free(part->epochs.table);
     part->epochs.table = NULL;
 }
@@ -42,7 +42,7 @@ static bool has_table(const struct brk_partition *part)
 bool brk_epochs_known(const struct brk_partition *part, int32_t epoch)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    return epoch >= part->epochs.last || has_table(part);
+    return epoch >= part->offsets.last_epoch || has_table(part);
 }
 
 int64_t brk_epochs_end(const struct brk_partition *part, int32_t epoch, int32_t *found)
@@ -51,9 +51,9 @@ int64_t brk_epochs_end(const struct brk_partition *part, int32_t epoch, int32_t 
     int64_t log_start = brk_log_start(part);
     const struct brk_epochs *epochs = part->epochs.table;
     uint32_t i = 0;
-    if (epoch >= part->epochs.last) {
-        *found = part->epochs.last;
-        return atomic_load(&part->offsets.written_end);
+    if (epoch >= part->offsets.last_epoch) {
+        *found = part->offsets.last_epoch;
+        return brk_log_end(part);
     }
     while (epochs->rows[i].epoch <= epoch) { /* the last row is above `epoch` */
         i++;
@@ -187,7 +187,7 @@ int brk_epochs_load(struct brk_partition *part, struct brk_log *log, struct sti_
         struct search s = {.part = part, .log = log};
         pthread_mutex_lock(&part->mu);
         uint32_t generation = part->offsets.generation;
-        int32_t last_epoch = part->epochs.last;
+        int32_t last_epoch = part->offsets.last_epoch;
         bool known = has_table(part);
         pthread_mutex_unlock(&part->mu);
         if (known) {
@@ -203,7 +203,8 @@ int brk_epochs_load(struct brk_partition *part, struct brk_log *log, struct sti_
             rc = search_add_remote(&s, err);
         }
         if (rc == STI_OK && s.epochs != NULL && !has_table(part)) {
-            if (generation == part->offsets.generation && state.last_epoch == part->epochs.last) {
+            if (generation == part->offsets.generation &&
+                state.last_epoch == part->offsets.last_epoch) {
                 s.epochs->has_remote = brk_has_remote(part);
                 free(part->epochs.table);
                 part->epochs.table = s.epochs;

@@ -2,12 +2,14 @@
 #ifndef STREAMIT_BROKER_PARTITION_LOG_LOG_H
 #define STREAMIT_BROKER_PARTITION_LOG_LOG_H
 
+#include <stdlib.h>
+
 #include "broker/catalog/topic_config.h"
 #include "broker/partition/batch.h"
 #include "lib/base/list.h"
 #include "streamit/log_files.h"
 
-/* The blobs beside a log, in addition to STI_FILE_EPOCHS. move.c must copy each of them. */
+/* The blobs beside a log, in addition to STI_FILE_EPOCHS. A storage move must copy each. */
 #define BRK_BLOB_COMPACTED   "compaction-point"
 #define BRK_BLOB_PRODUCERS_0 "producers-0.snapshot"
 #define BRK_BLOB_PRODUCERS_1 "producers-1.snapshot"
@@ -139,6 +141,22 @@ struct brk_locations {
     struct list rows;
     void *tree;              /* the same rows, in a tree of tsearch */
     uint64_t version, saved; /* counts the changes; the last one that is durable */
+};
+
+/* part->epochs. @locks part->mu */
+struct brk_epoch_cache {
+    struct brk_epochs *table; /* the start offset of each epoch; NULL if it is not loaded */
+    bool unsaved;             /* the checkpoint file is out of date */
+};
+
+/* part->compaction. @locks part->mu */
+struct brk_cleaner_checkpoint {
+    struct brk_compacted progress;
+    /* The log was opened at `opened_end`, and may be older than the leader's removal of
+         * tombstones: see compaction/stale_replica.c. Strand writes. */
+    bool unchecked;
+    int64_t opened_end; /* 0 if the log was empty */
+    int64_t copied_end; /* batches that a leader has compacted may lie below this offset */
 };
 
 /* ---- log.c ----------------------------------------------------------------------------------- */
@@ -302,6 +320,11 @@ int64_t brk_epochs_end(const struct brk_partition *part, int32_t epoch, int32_t 
 /* Write the epoch checkpoint if it is out of date. Blocks; the caller keeps `log` open. */
 void brk_epochs_save(struct brk_partition *part, struct brk_log *log);
 
+static inline void brk_epochs_fini(struct brk_epoch_cache *epochs)
+{
+    free(epochs->table);
+}
+
 /* ---- cleaner_checkpoint.c -------------------------------------------------------------------- */
 
 /* Load the cleaner checkpoint, unless it is loaded. Blocks; the caller keeps `log` open. */
@@ -321,6 +344,33 @@ int brk_compacted_truncate(struct brk_partition *part, int64_t offset, struct st
 /* Call this before an append. If the leader has emptied some of the batches, the checkpoint records
  * that, so that fetches leave them out after a restart too. May block. @thread strand */
 void brk_compacted_note_copies(struct brk_partition *part, const struct brk_batch *batches);
+/* Note the end of a log that was just opened. @locks part->mu held, also for the next three
+ * @param compacted  other replicas may compact their logs */
+void brk_compacted_on_open(struct brk_partition *part, const struct sti_storage_state *state,
+                           bool compacted);
+
+static inline void brk_compacted_on_empty_batch(struct brk_cleaner_checkpoint *state, int64_t end)
+{
+    state->copied_end = end;
+}
+
+static inline void brk_compacted_on_role(struct brk_cleaner_checkpoint *state, bool leads)
+{
+    state->unchecked = state->unchecked && !leads;
+}
+
+static inline bool brk_compacted_may_be_stale(const struct brk_cleaner_checkpoint *state)
+{
+    return state->unchecked && state->opened_end > 0;
+}
+
+/* For the snapshot of a partition. */
+static inline struct brk_compacted brk_compacted_get(const struct brk_cleaner_checkpoint *state,
+                                                     bool *unchecked)
+{
+    *unchecked = state->unchecked;
+    return state->progress;
+}
 
 /* ---- watermark_checkpoint.c ------------------------------------------------------------------ */
 

@@ -384,8 +384,8 @@ static int search_instances(const struct brk_partition *part, const struct sti_s
     part->broker->host->each(part->broker->host->ctx, STI_STORAGE_ID, look_in_other, &search);
     int rc = brk_storage_bind(part->broker, part->config.values.storage, out, err);
     /* An instance that has failed may have the log. But a broken disk must not block new logs. */
-    if (search.count == 0 &&
-        (search.err.code == STI_OK || (search.err.code == STI_E_IO && part->create))) {
+    if (search.count == 0 && (search.err.code == STI_OK ||
+                              (search.err.code == STI_E_IO && brk_partition_is_new(part)))) {
         return rc;
     }
     if (rc == STI_OK && brk_is_durable(out)) {

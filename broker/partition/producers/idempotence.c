@@ -41,8 +41,8 @@ static const char *const files[] = {BRK_BLOB_PRODUCERS_0, BRK_BLOB_PRODUCERS_1};
 
 static struct producers_limits limits_of(const struct brk_partition *part)
 {
-    return (struct producers_limits){.max = atomic_load(&part->config.producers_max),
-                                     .idle_max_s = atomic_load(&part->config.producer_idle_max_s),
+    return (struct producers_limits){.max = atomic_load(&part->live.producers_max),
+                                     .idle_max_s = atomic_load(&part->live.producer_idle_max_s),
                                      .pool = &part->broker->partitions->producer_bytes};
 }
 
@@ -54,21 +54,7 @@ static struct txnindex_limits txnindex_limits_of(const struct brk_partition *par
                                     .shares = &parts->span_bytes,
                                     .owner = strand_owner(&part->strand),
                                     .now_us = sti_now_us(part->broker->host),
-                                    .high_watermark = atomic_load(&part->offsets.high_watermark)};
-}
-
-/* Show readers these transactions, which are given. NULL: they are not known. */
-static void transactions_publish(struct brk_partition *part, const struct txnindex *index,
-                                 bool damaged)
-{
-    pthread_mutex_lock(&part->mu);
-    struct txnindex old = part->transactions.index;
-    part->transactions.index = index != NULL ? *index : (struct txnindex){.account = NULL};
-    part->transactions.known = index != NULL;
-    part->transactions.damaged = damaged;
-    atomic_fetch_add(&part->transactions.version, 2);
-    pthread_mutex_unlock(&part->mu);
-    txnindex_clear(&old);
+                                    .high_watermark = brk_high_watermark(part)};
 }
 
 static uint32_t now_s(const struct brk_partition *part)
@@ -96,7 +82,7 @@ void brk_producers_invalidate(struct brk_partition *part)
     uint32_t before = part->producers.known.count;
     producers_clear(&part->producers.known);
     part->producers.complete = false;
-    transactions_publish(part, NULL, false);
+    brk_transactions_publish(part, NULL, false);
     update_metrics(part, before);
 }
 
@@ -108,7 +94,7 @@ void brk_producers_opened(struct brk_partition *part, const struct sti_storage_s
                                !brk_start_is_unknown(part) &&
                                (!brk_has_remote(part) || state->log_start <= brk_log_start(part));
     if (part->producers.complete) {
-        transactions_publish(part, &(struct txnindex){.account = NULL}, false);
+        brk_transactions_publish(part, &(struct txnindex){.account = NULL}, false);
     }
     part->producers.saved_end = -1;
     part->producers.behind = state->bytes; /* an upper bound, until a snapshot is loaded */
@@ -152,7 +138,7 @@ void brk_producers_expire(struct brk_partition *part)
     const struct producers_limits limits = limits_of(part);
     bool forgot = part->producers.known.forgot != 0;
     producers_expire(&part->producers.known, &limits, now_s(part));
-    brk_aborted_forget(part, atomic_load(&part->offsets.log_start));
+    brk_aborted_forget(part, brk_local_start(part));
     if (forgot && part->producers.known.forgot == 0) { /* the last snapshot still has the marks */
         part->producers.behind += SAVE_AFTER + (uint64_t)before * PRODUCER_COST;
     }
@@ -248,7 +234,7 @@ static int load_state(struct brk_partition *part, struct sti_err *err)
                         .limits = limits_of(part),
                         .index_limits = txnindex_limits_of(part),
                         .now_s = now_s(part)};
-    int64_t end = atomic_load(&part->offsets.log_start);
+    int64_t end = brk_local_start(part);
     uint32_t before = producers->count;
     producers_clear(producers);
     part->producers.saved_end = -1;
@@ -275,7 +261,7 @@ static int load_state(struct brk_partition *part, struct sti_err *err)
     part->producers.complete = rc == STI_OK;
     part->producers.behind = load.cost;
     update_metrics(part, before);
-    transactions_publish(part, rc == STI_OK ? &load.index : NULL, rc == STI_E_DATA_LOSS);
+    brk_transactions_publish(part, rc == STI_OK ? &load.index : NULL, rc == STI_E_DATA_LOSS);
     if (rc == STI_E_DATA_LOSS && brk_has_transactions(part->broker)) {
         brk_wake_fetches(part, BRK_WAKE_ALL);
     } else if (rc == STI_OK && part->leads && brk_has_transactions(part->broker)) {
@@ -318,7 +304,8 @@ struct description {
 static void describe_producer(void *arg, const struct producer_view *producer)
 {
     const struct description *to = arg;
-    const struct txnindex_span *open = txnindex_open(&to->part->transactions.index, producer->id);
+    const struct txnindex_span *open =
+        txnindex_open(brk_transaction_index(&to->part->transactions), producer->id);
     int64_t idle_ms = (int64_t)(now_s(to->part) - producer->used_s) * 1000;
     const struct sti_producer_info info = {
         .struct_size = sizeof info,
@@ -342,8 +329,9 @@ int brk_producers_describe(struct brk_partition *part, struct sti_transaction_ca
         return rc;
     }
     producers_visit(&part->producers.known, describe_producer, &to);
-    for (uint32_t i = 0; i < part->transactions.index.open.count; i++) {
-        const struct txnindex_span *open = &part->transactions.index.open.rows[i];
+    for (uint32_t i = 0; i < brk_transaction_index(&part->transactions)->open.count; i++) {
+        const struct txnindex_span *open =
+            &brk_transaction_index(&part->transactions)->open.rows[i];
         /* The batches of committed offsets have no sequence, so they leave no producer state. */
         if (!producers_has(&part->producers.known, open->producer_id)) {
             describe_producer(&to, &(struct producer_view){.id = open->producer_id,
@@ -359,7 +347,7 @@ int brk_producers_describe(struct brk_partition *part, struct sti_transaction_ca
 /* A snapshot that is written while appends continue. One request can make it due in thousands of
  * partitions, on every replica. So the owners of the topics take turns. A snapshot is larger than
  * its state, so UNWRITTEN_MAX limits the waiting snapshots of the node. */
-struct snapshot_job {
+struct snapshot_write {
     struct fair_task turn;
     struct brk_partition *part;
     struct brk_log *log;
@@ -368,7 +356,7 @@ struct snapshot_job {
     size_t len;
 };
 
-static void write_snapshot(const struct snapshot_job *s)
+static void write_snapshot(const struct snapshot_write *s)
 {
     struct brk_partition *part = s->part;
     struct sti_err err;
@@ -382,7 +370,7 @@ static void write_snapshot(const struct snapshot_job *s)
 
 static void snapshot_run(struct sti_task *task)
 {
-    struct snapshot_job *s = STI_CONTAINER_OF(task, struct snapshot_job, turn.task);
+    struct snapshot_write *s = STI_CONTAINER_OF(task, struct snapshot_write, turn.task);
     struct brk_partition *part = s->part;
     struct brk_log *log = s->log;
     write_snapshot(s);
@@ -395,20 +383,20 @@ static void snapshot_run(struct sti_task *task)
 }
 
 /* Encode a snapshot for the current log end, and choose its file. Returns false on failure. */
-static bool make_snapshot(struct brk_partition *part, struct brk_log *log, struct snapshot_job *out)
+static bool make_snapshot(struct brk_partition *part, struct brk_log *log,
+                          struct snapshot_write *out)
 {
     struct producers_end end = {.offset = part->append.next_offset};
     struct sti_batch_header last;
-    int64_t synced = atomic_load(&part->offsets.synced_end),
-            high = atomic_load(&part->offsets.high_watermark);
+    int64_t synced = atomic_load(&part->offsets.synced_end), high = brk_high_watermark(part);
     if (brk_read_header(log, end.offset - 1, &last, NULL) != STI_OK) {
         return false;
     }
     end.leader_epoch = last.leader_epoch;
     end.crc = last.crc;
-    *out = (struct snapshot_job){.part = part, .log = log};
+    *out = (struct snapshot_write){.part = part, .log = log};
     out->data = producers_save(&part->producers.known, &end, &out->len);
-    out->data = txnindex_save(&part->transactions.index, out->data, &out->len);
+    out->data = txnindex_save(brk_transaction_index(&part->transactions), out->data, &out->len);
     if (out->data == NULL) {
         return false;
     }
@@ -431,7 +419,7 @@ bool brk_producers_snapshot_is_due(const struct brk_partition *part)
 void brk_producers_save(struct brk_partition *part)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
-    struct snapshot_job snapshot;
+    struct snapshot_write snapshot;
     struct sti_err err;
     if (!brk_has_blobs(part)) {
         part->producers.behind = 0;
@@ -443,7 +431,7 @@ void brk_producers_save(struct brk_partition *part)
         atomic_load(&part->broker->partitions->snapshot_bytes) >= UNWRITTEN_MAX) {
         return;
     }
-    struct snapshot_job *s = malloc(sizeof *s);
+    struct snapshot_write *s = malloc(sizeof *s);
     if (s == NULL || !part->producers.complete || !make_snapshot(part, part->log, &snapshot)) {
         free(s);
         part->producers.behind = 0; /* do not retry at every append */
@@ -461,7 +449,7 @@ void brk_producers_save(struct brk_partition *part)
 void brk_producers_close(struct brk_partition *part, struct brk_log *log)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
-    struct snapshot_job snapshot;
+    struct snapshot_write snapshot;
     if (log != NULL && part->producers.complete &&
         (part->producers.known.count > 0 || brk_has_transactions(part->broker)) &&
         part->producers.behind >= SAVE_AT_CLOSE && brk_has_blobs(part) &&
@@ -564,12 +552,12 @@ static int reserve_producer(struct brk_partition *part, struct brk_batch *batch,
 /* True if a transactional batch has a sequence number that was used before the open transaction.
  * `rc` and `first` are the results of producers_check. In the old protocol such a batch need not be a
  * retry: librdkafka uses the numbers of batches again that it has abandoned in an abort. */
-static bool reuses_sequence(const struct brk_partition *part, const struct sti_batch_header *header,
+static bool reuses_sequence(struct brk_partition *part, const struct sti_batch_header *header,
                             int rc, int64_t first)
 {
     if (rc == STI_E_IDEMPOTENT_REPLAY) {
         const struct txnindex_span *open =
-            txnindex_open(&part->transactions.index, header->producer_id);
+            txnindex_open(brk_transaction_index(&part->transactions), header->producer_id);
         return open == NULL || first < open->first;
     }
     return rc == STI_E_OUT_OF_ORDER_SEQUENCE &&
@@ -632,12 +620,13 @@ static int note_transactional(struct brk_partition *part, const struct brk_batch
 {
     const struct txnindex_limits limits = txnindex_limits_of(part);
     pthread_mutex_lock(&part->mu);
-    bool room = txnindex_reserve(&part->transactions.index, &limits);
+    bool room = txnindex_reserve(brk_transaction_index(&part->transactions), &limits);
     pthread_mutex_unlock(&part->mu);
     int rc = room ? note_producer(part, batch) : STI_E_NO_MEMORY;
     if (rc == STI_OK) {
         pthread_mutex_lock(&part->mu);
-        txnindex_note(&part->transactions.index, &limits, &batch->header, batch->entry.base_offset);
+        txnindex_note(brk_transaction_index(&part->transactions), &limits, &batch->header,
+                      batch->entry.base_offset);
         pthread_mutex_unlock(&part->mu);
     }
     return rc;

@@ -200,6 +200,23 @@ uint8_t *producers_save(const struct producers *producers, const struct producer
 int producers_load(struct producers *producers, const struct producers_limits *limits,
                    const uint8_t *data, size_t len, uint32_t now_s, struct producers_end *end);
 
+/* part->producers. @thread strand */
+struct brk_partition_producers {
+    struct producers known;
+    int64_t saved_end;   /* the end offset of the newest snapshot; -1 if none is known */
+    uint64_t behind;     /* log bytes after that snapshot, plus BRK_BATCH_COST for each batch */
+    uint8_t file;        /* the index of the file with that snapshot */
+    bool complete;       /* `known` matches the log */
+    _Atomic bool saving; /* a snapshot is being written */
+};
+
+/* Count appended batches towards the next snapshot. */
+static inline void brk_producers_on_append(struct brk_partition_producers *state, uint64_t bytes,
+                                           uint32_t batch_count)
+{
+    state->behind += bytes + (uint64_t)batch_count * BRK_BATCH_COST;
+}
+
 /* ---- refused_sequences.c --------------------------------------------------------------------- */
 
 /* Remember the sequence of a row that has failed, if it has STI_PRODUCE_ANY_SEQUENCE. */

@@ -38,7 +38,7 @@ void brk_remote_update(struct brk_partition *part, const struct cat_topic *topic
     bool attach = changed && topic->remotes != NULL && !remote->attached;
     if (changed) {
         if (remote->generation != topic->remote_generation) {
-            memset(remote->goals, 0, sizeof remote->goals);
+            brk_goals_clear(remote);
         }
         remote->enabled = topic->remotes != NULL;
         remote->attached |= attach;
@@ -60,8 +60,7 @@ static bool cannot_catch_up(const struct brk_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
     return brk_awaits_remote_end(part) || brk_base_is_missing(part) || brk_is_damaged(part) ||
-           atomic_load(&part->offsets.written_end) < part->offsets.leader_start ||
-           brk_disk_is_tight(part->disk);
+           brk_log_end(part) < part->offsets.leader_start || brk_disk_is_tight(part->disk);
 }
 
 static bool wants_base(const struct brk_partition *part)
@@ -70,7 +69,7 @@ static bool wants_base(const struct brk_partition *part)
     const struct cat_remote *row = &part->remote->row;
     return brk_has_remote(part) && brk_can_change(part) &&
            (base == NULL || base->nonce != row->nonce) &&
-           (atomic_load(&part->offsets.written_end) >= row->end || cannot_catch_up(part));
+           (brk_log_end(part) >= row->end || cannot_catch_up(part));
 }
 
 /* True if a restore would find other settings than the topic has now. */
@@ -98,7 +97,7 @@ bool brk_remote_view(struct brk_partition *part, bool detach, struct brk_remote_
     bool tiered = remote->enabled && !brk_is_closing(part);
     remote->attached = remote->attached && (tiered || !detach);
     *out = (struct brk_remote_view){.online = brk_can_append(part),
-                                    .leads = part->leads && !part->health.records_lost,
+                                    .leads = part->leads && !part->records_lost,
                                     .stopped = remote->stopped,
                                     .manifest_missing = remote->manifest_missing,
                                     .outdated = is_outdated(part),
@@ -107,8 +106,8 @@ bool brk_remote_view(struct brk_partition *part, bool detach, struct brk_remote_
                                     .log_generation = part->offsets.generation,
                                     .leader_epoch = part->role->leader_epoch,
                                     .row = remote->row,
-                                    .local_start = atomic_load(&part->offsets.log_start),
-                                    .high_watermark = atomic_load(&part->offsets.high_watermark),
+                                    .local_start = brk_local_start(part),
+                                    .high_watermark = brk_high_watermark(part),
                                     .upload_ms = upload_ms(values),
                                     .local_ms = topic_config_local_ms(values),
                                     .retention_ms = values->retention_ms,
@@ -134,14 +133,6 @@ void brk_remote_set_manifest_missing(struct brk_partition *part, uint64_t nonce,
         part->remote->manifest_missing = missing;
     }
     pthread_mutex_unlock(&part->mu);
-}
-
-void brk_remote_loaded(struct brk_partition *part)
-{
-    pthread_mutex_lock(&part->mu);
-    part->fetch.loads++;
-    pthread_mutex_unlock(&part->mu);
-    brk_wake_fetches(part, BRK_WAKE_RECORDS);
 }
 
 bool brk_storage_settings(struct brk_partition *part, struct sti_storage_settings *out)
@@ -243,7 +234,7 @@ void brk_remote_before_leading(struct brk_partition *part)
         int64_t start = leader_restart_offset(part, part->log);
         bool failed = start >= 0 && !renew(part, start);
         pthread_mutex_lock(&part->mu);
-        part->health.records_lost = part->health.records_lost || failed;
+        part->records_lost = part->records_lost || failed;
     }
 }
 
@@ -253,17 +244,16 @@ void brk_remote_before_leading(struct brk_partition *part)
 static bool must_renew(const struct brk_partition *part, enum brk_match match, int64_t end)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    if (part->leads || part->health.repairing) {
+    if (part->leads || brk_is_repairing(&part->health)) {
         return false;
     }
     if (match == BRK_DIFFERS) { /* without an accepted loss, acknowledged records never differ */
-        return atomic_load(&part->offsets.high_watermark) <= end ||
-               part->role->loss_epoch > part->epochs.last;
+        return brk_high_watermark(part) <= end || part->role->loss_epoch > part->offsets.last_epoch;
     }
     /* A repair cannot fetch what the leader has deleted. */
     bool is_beyond_repair = match == BRK_UNREADABLE && brk_is_damaged(part) && !part->electable &&
                             part->role->leader >= 0 &&
-                            part->offsets.leader_start > atomic_load(&part->offsets.log_start);
+                            part->offsets.leader_start > brk_local_start(part);
     return (match == BRK_ENDS_EARLIER || is_beyond_repair) && end >= part->offsets.leader_start &&
            cannot_catch_up(part);
 }
@@ -289,8 +279,7 @@ static bool base_take(struct brk_partition *part, const Streamit__Internal__Remo
         brk_damage_ended(part);
     }
     if (was_missing) {
-        part->transactions.retry_us = 0;
-        brk_verification_post(part);
+        brk_verification_retry(part);
     }
     pthread_mutex_unlock(&part->mu);
     return true;
@@ -326,7 +315,7 @@ int64_t brk_remote_restart_offset(struct brk_partition *part, int64_t leader_sta
     int64_t start = end < 0 ? leader_start
                     : base != NULL && base->end >= leader_start && base->end <= end
                         ? base->end
-                        : MIN(atomic_load(&part->offsets.log_start), end);
+                        : MIN(brk_local_start(part), end);
     pthread_mutex_unlock(&part->mu);
     return start;
 }

@@ -101,6 +101,46 @@ static inline int32_t brk_state_epoch(const Streamit__Internal__RemoteState *sta
     "this replica lacks records that the object store has: it starts with an empty log at the "    \
     "remote end"
 
+static inline void brk_remote_free(struct brk_remote *remote)
+{
+    if (remote != NULL) {
+        streamit__internal__remote_state__free_unpacked(remote->base, NULL);
+        free(remote);
+    }
+}
+
+/* True if the topic is tiered now. @locks part->mu held, also for the next four */
+static inline bool brk_is_tiered(const struct brk_partition *part)
+{
+    return part->remote != NULL && part->remote->enabled;
+}
+
+static inline bool brk_uploads_are_stopped(const struct brk_partition *part)
+{
+    return brk_is_tiered(part) && part->remote->stopped;
+}
+
+/* The committed remote log of a partition that is or was tiered. */
+static inline const struct cat_remote *brk_remote_row(const struct brk_partition *part)
+{
+    return &part->remote->row;
+}
+
+/* True once after each change, which replication and fetches must then learn. */
+static inline bool brk_remote_take_change(struct brk_partition *part)
+{
+    bool remote_changed = part->remote != NULL && part->remote->unannounced;
+    if (remote_changed) {
+        part->remote->unannounced = false;
+    }
+    return remote_changed;
+}
+
+static inline void brk_goals_clear(struct brk_remote *remote)
+{
+    memset(remote->goals, 0, sizeof remote->goals);
+}
+
 /* ---- remote_frame.c -------------------------------------------------------------------------- */
 
 /* Encode a message with a format version and a checksum (docs/internals/FORMAT.md).
@@ -127,8 +167,6 @@ bool brk_base_offer(struct brk_base_offer *offer);
 void brk_remote_absent(struct brk_partition *part, uint32_t generation);
 /* Note whether the manifest `nonce` is missing. The leader then looks for a newer one. */
 void brk_remote_set_manifest_missing(struct brk_partition *part, uint64_t nonce, bool missing);
-/* Wake the fetches that wait for a load from the object store. */
-void brk_remote_loaded(struct brk_partition *part);
 /* Drop the goals in the set `goals`, and tell their clients why, until `until_us`. */
 void brk_goals_fail(struct brk_partition *part, uint32_t goals, const struct sti_err *reason,
                     uint64_t until_us);

@@ -37,7 +37,7 @@ const Streamit__Internal__RemoteState *brk_base(const struct brk_partition *part
 
 bool brk_base_is_missing(const struct brk_partition *part)
 {
-    int64_t start = atomic_load(&part->offsets.log_start);
+    int64_t start = brk_local_start(part);
     /* No base fits a leader whose log begins above the remote end. It must upload without one. */
     return brk_has_remote(part) && brk_base(part) == NULL && start > brk_log_start(part) &&
            !(part->leads && start > part->remote->row.end);
@@ -200,7 +200,7 @@ int brk_base_producers(struct brk_partition *part, struct producers *producers,
 
 bool brk_awaits_remote_end(const struct brk_partition *part)
 {
-    int64_t end = atomic_load(&part->offsets.written_end);
-    return brk_has_remote(part) && brk_base(part) == NULL &&
-           end == atomic_load(&part->offsets.log_start) && end < part->remote->row.end;
+    int64_t end = brk_log_end(part);
+    return brk_has_remote(part) && brk_base(part) == NULL && end == brk_local_start(part) &&
+           end < part->remote->row.end;
 }

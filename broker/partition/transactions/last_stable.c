@@ -8,7 +8,7 @@
 int64_t brk_stable_offset(const struct brk_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    int64_t high = atomic_load(&part->offsets.high_watermark);
+    int64_t high = brk_high_watermark(part);
     if (!brk_has_transactions(part->broker)) {
         return high;
     }
@@ -16,7 +16,7 @@ int64_t brk_stable_offset(const struct brk_partition *part)
         return -1;
     }
     int64_t stable = txnindex_stable(&part->transactions.index, high);
-    int64_t start = atomic_load(&part->offsets.log_start);
+    int64_t start = brk_local_start(part);
     return MAX(stable, MIN(start, high));
 }
 
@@ -63,12 +63,12 @@ int64_t brk_deletable_end(struct brk_partition *part)
 {
     pthread_mutex_lock(&part->mu);
     const struct txnindex_spans *open = &part->transactions.index.open;
-    int64_t high = atomic_load(&part->offsets.high_watermark), end = brk_stable_offset(part);
+    int64_t high = brk_high_watermark(part), end = brk_stable_offset(part);
     if (part->transactions.damaged || brk_is_damaged(part)) {
         end = high; /* no transaction ends in this log */
     } else if (end < 0) {
         brk_verification_post(part);
-    } else if (part->remote == NULL || !part->remote->enabled) { /* uploads need stable records */
+    } else if (!brk_is_tiered(part)) { /* uploads need stable records */
         /* A marker shows that the outcome is decided. Followers with a full disk can store it only
          * after a deletion, so the deletion must not wait for them. */
         end = open->count == 0 ? high : MAX(end, MIN(open->rows[0].first, high));
@@ -227,7 +227,7 @@ int brk_transaction_outcome(struct brk_partition *part, struct brk_log *log, int
     struct buffer found = {0};
     *outcome = STI_OUTCOME_NONE;
     pthread_mutex_lock(&part->mu);
-    int64_t high = atomic_load(&part->offsets.high_watermark);
+    int64_t high = brk_high_watermark(part);
     bool known = brk_stable_offset(part) >= 0;
     const struct txnindex_span *open = txnindex_open(&part->transactions.index, producer_id);
     bool is_open = open != NULL && open->first <= offset;
@@ -269,7 +269,7 @@ int64_t brk_log_far_end(struct brk_partition *part, uint64_t bytes_max)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
     struct brk_log *log = brk_log_get(part);
-    int64_t end = 0, start = atomic_load(&part->offsets.log_start), newest_ms;
+    int64_t end = 0, start = brk_local_start(part), newest_ms;
     if (log == NULL) {
         return 0;
     }
@@ -329,4 +329,27 @@ void brk_transactions_evict(struct brk_partition *part, int64_t before, uint64_t
         }
     }
     free(old.data);
+}
+
+void brk_transactions_publish(struct brk_partition *part, const struct txnindex *index,
+                              bool damaged)
+{
+    pthread_mutex_lock(&part->mu);
+    struct txnindex old = part->transactions.index;
+    part->transactions.index = index != NULL ? *index : (struct txnindex){.account = NULL};
+    part->transactions.known = index != NULL;
+    part->transactions.damaged = damaged;
+    atomic_fetch_add(&part->transactions.version, 2);
+    pthread_mutex_unlock(&part->mu);
+    txnindex_clear(&old);
+}
+
+uint32_t brk_transactions_version(const struct brk_partition *part)
+{
+    return atomic_load(&part->transactions.version);
+}
+
+void brk_transactions_on_replace(struct brk_partition *part)
+{
+    atomic_fetch_add(&part->transactions.version, 1);
 }

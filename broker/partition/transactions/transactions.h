@@ -166,6 +166,34 @@ int txnindex_load(struct txnindex *index, const struct txnindex_limits *limits, 
 
 /* ---- last_stable.c --------------------------------------------------------------------------- */
 
+/* part->transactions. @locks part->mu, unless a field says otherwise */
+struct brk_partition_transactions {
+    struct txnindex index; /* a part of the producer state */
+    bool known;            /* `index` matches the log */
+    bool damaged;          /* `index` could not be loaded, because of corruption */
+    /* Changes when `index` may lose an aborted transaction of batches that were read before. It is
+         * odd while compaction replaces segments. */
+    _Atomic uint32_t version;
+    bool becomes_volatile; /* see brk_verification_set_volatile */
+    struct list parked;    /* each brk_parked that has batches */
+    struct sti_task task;  /* loads the state, and asks coordinators */
+    bool posted;
+    struct brk_timeout timeout; /* posts `task`; holds a reference while due_us is not 0 */
+    uint64_t due_us;
+    int64_t evicted_end; /* `task` asks about the transactions that began below it */
+    struct list entries; /* for the active append, or with the log held */
+    void *entries_by_id; /* the same entries, in a tree of tsearch */
+    uint32_t entry_count;
+    uint64_t retry_us;        /* `task` loads nothing before this time. @thread strand */
+    _Atomic uint32_t markers; /* from coordinators, not answered yet */
+};
+
+/* For the active append and tasks that hold the log. They take part->mu only to change it. */
+static inline struct txnindex *brk_transaction_index(struct brk_partition_transactions *state)
+{
+    return &state->index;
+}
+
 /* Return the last stable offset, or -1 if the producer state is not loaded. @locks part->mu held */
 int64_t brk_stable_offset(const struct brk_partition *part);
 /* Likewise, but -1 also starts the load, on a follower too. When that has ended on a leader,
@@ -207,10 +235,17 @@ int64_t brk_log_far_end(struct brk_partition *part, uint64_t bytes_max);
  * Markers can be slow, so the leader also asks for the outcome, and ends aborted transactions itself.
  * @thread any @locks takes part->mu */
 void brk_transactions_evict(struct brk_partition *part, int64_t before, uint64_t bytes_max);
-/* Post brk_verification_run, unless there are no transactions. @locks part->mu held */
+/* Post the task that loads and verifies them, unless there are no transactions. @locks part->mu held */
 void brk_verification_post(struct brk_partition *part);
 /* Post it at `due_us` or earlier. @locks takes part->mu */
 void brk_verification_schedule(struct brk_partition *part, uint64_t due_us);
+/* Show readers these transactions, which are given. NULL: they are not known. @locks takes part->mu */
+void brk_transactions_publish(struct brk_partition *part, const struct txnindex *index,
+                              bool damaged);
+/* Return a number that changes when the aborted transactions of batches that were read may change. */
+uint32_t brk_transactions_version(const struct brk_partition *part);
+/* Call this before segments are replaced, and again afterwards. */
+void brk_transactions_on_replace(struct brk_partition *part);
 
 /* ---- verification.c -------------------------------------------------------------------------- */
 
@@ -226,8 +261,6 @@ void brk_marker_init(struct brk_marker *marker, struct brk_partition *part,
 int brk_verification_check(struct brk_partition *part, struct brk_batch *batch,
                            struct sti_err *err);
 void brk_verification_park(struct brk_partition *part, struct brk_batch *batch);
-/* The strand task that loads the producer state, and asks about open transactions. */
-void brk_verification_run(struct sti_task *task);
 /* Return all parked batches to the front of the append queue. @locks part->mu held */
 void brk_verification_unpark(struct brk_partition *part);
 /* Forget all joins, and cancel their verifications. @thread strand, with the log held */
@@ -237,5 +270,16 @@ void brk_verification_clear(struct brk_partition *part);
 bool brk_verification_report_volatile(struct brk_partition *part);
 /* Say whether a move to storage that is not durable is running. @locks takes part->mu */
 void brk_verification_set_volatile(struct brk_partition *part, bool moves);
+/* A marker was refused because too few replicas are in sync. Ask its coordinator now, and then write
+ * the marker, so that retention can free the disks of the followers. @locks part->mu held */
+void brk_marker_refused(struct brk_partition *part, int64_t producer_id);
+/* Load the transactions again without waiting for the retry. @thread strand @locks part->mu held */
+void brk_verification_retry(struct brk_partition *part);
+/* Prepare the transactions of a new partition. */
+void brk_verification_init(struct brk_partition *part);
+/* Count a marker from a coordinator. Returns false if the node has `max`, and the partition has one. */
+bool brk_marker_admit(struct brk_partition *part, uint32_t max);
+/* Undo brk_marker_admit when the marker is answered. Any thread may call both. */
+void brk_marker_release(struct brk_partition *part);
 
 #endif /* STREAMIT_BROKER_PARTITION_TRANSACTIONS_TRANSACTIONS_H */

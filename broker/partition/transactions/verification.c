@@ -279,7 +279,7 @@ static int check_loss(struct brk_partition *part, int64_t producer_id, bool *los
         return STI_OK;
     }
     /* An earlier leader that had the marker may have deleted the first batches. */
-    int64_t offset = MAX(open->first, atomic_load(&part->offsets.log_start));
+    int64_t offset = MAX(open->first, brk_local_start(part));
     int rc = brk_read_header(part->log, offset, &first, &err);
     *lost = first.leader_epoch < part->role->loss_epoch;
     return rc == STI_E_OFFSET_OUT_OF_RANGE ? STI_OK : rc;
@@ -470,7 +470,8 @@ static void ask_due(struct brk_partition *part, int64_t evicted_end)
     }
 }
 
-void brk_verification_run(struct sti_task *task)
+/* Load the producer state, and ask about open transactions. @thread strand, with the log held */
+static void verification_run(struct sti_task *task)
 {
     struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, transactions.task);
     uint64_t now = sti_now_us(part->broker->host);
@@ -489,7 +490,7 @@ void brk_verification_run(struct sti_task *task)
         sti_log(part->broker->host, STI_LOG_WARN, "last_stable_unknown", err.msg,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
     }
-    if (serves && part->producers.complete) {
+    if (serves && part->transactions.known) {
         ask_due(part, evicted_end);
     } else if (serves) {
         brk_verification_schedule(part, part->transactions.retry_us);
@@ -504,7 +505,7 @@ bool brk_verification_report_volatile(struct brk_partition *part)
     }
     const struct txnindex_spans *open = &part->transactions.index.open;
     uint64_t now = sti_now_us(part->broker->host);
-    bool all = part->producers.complete;
+    bool all = part->transactions.known;
     for (uint32_t i = 0; i < open->count; i++) {
         all = all && entry_find(part, open->rows[i].producer_id) != NULL;
     }
@@ -575,8 +576,8 @@ static int check_marker(struct brk_partition *part, const struct brk_marker *mar
         return sti_err_set(err, STI_E_UNAVAILABLE, "the marker may belong to another transaction");
     }
     /* A client can add thousands of empty partitions, and each would get its first files. */
-    if (brk_disk_reserve_is_low(part->disk) &&
-        part->append.next_offset == atomic_load(&part->offsets.log_start) && !is_open) {
+    if (brk_disk_reserve_is_low(part->disk) && part->append.next_offset == brk_local_start(part) &&
+        !is_open) {
         return sti_err_set(err, STI_E_DISK_FULL,
                            "the disk is full, and its reserve is not used for empty partitions");
     }
@@ -690,4 +691,42 @@ void brk_verification_set_volatile(struct brk_partition *part, bool moves)
     pthread_mutex_lock(&part->mu);
     part->transactions.becomes_volatile = moves;
     pthread_mutex_unlock(&part->mu);
+}
+
+void brk_marker_refused(struct brk_partition *part, int64_t producer_id)
+{
+    const struct txnindex_span *open = txnindex_open(&part->transactions.index, producer_id);
+    /* A smaller ISR that is only proposed may still be refused. */
+    if (open != NULL && (int64_t)part->role->isr_count < part->role->min_insync) {
+        part->transactions.evicted_end = MAX(part->transactions.evicted_end, open->first + 1);
+        brk_verification_post(part);
+    }
+}
+
+void brk_verification_retry(struct brk_partition *part)
+{
+    part->transactions.retry_us = 0;
+    brk_verification_post(part);
+}
+
+void brk_verification_init(struct brk_partition *part)
+{
+    part->transactions.task.run = verification_run;
+}
+
+bool brk_marker_admit(struct brk_partition *part, uint32_t max)
+{
+    _Atomic uint32_t *all = &part->broker->partitions->markers;
+    if (atomic_load(all) >= max && atomic_load(&part->transactions.markers) > 0) {
+        return false;
+    }
+    atomic_fetch_add(all, 1);
+    atomic_fetch_add(&part->transactions.markers, 1);
+    return true;
+}
+
+void brk_marker_release(struct brk_partition *part)
+{
+    atomic_fetch_sub(&part->broker->partitions->markers, 1);
+    atomic_fetch_sub(&part->transactions.markers, 1);
 }
