@@ -1,4 +1,4 @@
-"""docs/PERFORMANCE.md and its chart, from the measured values of figures.py."""
+"""docs/PERFORMANCE.md and its charts, from the measured values of figures.py and applications.py."""
 
 import html
 import os
@@ -24,6 +24,7 @@ LINES = (
     ("Start", "ms", "start", "ready_ms", False),
     ("Idle memory", "MB", "start", "resident_mb", True),
 )
+APPLICATIONS = "applications"  # the entry of applications.py in the results
 # The background is transparent. These colors have a contrast of at least 3.5 on white, and on GitHub's dark background.
 TEXT, OURS, THEIRS = "#737d87", "#2f81f7", "#737d87"
 PANEL_WIDTH, LABEL_WIDTH, BAR_WIDTH, LINE_HEIGHT = 420, 150, 200, 21
@@ -70,13 +71,25 @@ is acknowledged. The README and the full results compare round by round, so thei
 - **To all:** a load lasts a few seconds at most, and there is no real network. On a virtual machine, the host can stop the CPUs for
   milliseconds, and tail latencies then differ several times between rounds. Trust factors, not percents.
 
-## Repeat it
+{applications}## Repeat it
 
     make bench BENCH_ARGS='--rows figures'
 
 This takes about seven minutes and rewrites this page. [All results](../bench/RESULTS.md) have the spread of the rounds, the disturbed
 rounds, bare programs, and the figures of other features. [The method](../bench/README.md) has the details.
 To measure your own cluster, see `streamit bench --help`.
+"""
+APPLICATIONS_TEXT = """## Many partitions
+
+Applications have keys, many partitions and small batches. Here four producers send 5,000 records/s of 200 B with random keys and `acks=all`,
+and a group of four consumers reads them. Latency runs from the scheduled send until a consumer has the record.
+
+![Latency and CPU of StreamIt and Kafka with 1 to 10,000 partitions](partitions.svg)
+
+The client is franz-go for both systems. It shares the cores with the servers, and its own work grows with the number of partitions.
+Kafka gets 15 s of load to compile its code, which may not be enough. A missing bar was not measured.
+`bench/applications.py build --write` repeats this. Measured on {when:.10}, at commit {commit}.
+
 """
 
 
@@ -100,27 +113,42 @@ def panel(title, unit, values, texts, names):
     out = [f'<text y="14" font-weight="bold">{html.escape(title)}, {unit} <tspan font-weight="normal">({better} is better)</tspan></text>']
     for i, (player, value) in enumerate(values.items()):
         y, width = 26 + i * LINE_HEIGHT, max(1, value / max(values.values()) * BAR_WIDTH)
-        color = OURS if player in ("native", "wire") else THEIRS
+        color = OURS if names[player].startswith("StreamIt") else THEIRS
         out += [f'<text x="{LABEL_WIDTH - 8}" y="{y + 12}" text-anchor="end">{names[player]}</text>',
                 f'<rect x="{LABEL_WIDTH}" y="{y}" width="{width:.1f}" height="15" fill="{color}"/>',
                 f'<text x="{LABEL_WIDTH + width + 6:.1f}" y="{y + 12}">{texts[player]}</text>']
     return out
 
 
-def chart(results):
-    panels = [(title, unit, medians(results, group, metric), cells(results, group, metric),
-               {**PLAYERS, **(WITHOUT_CLIENT if group == "start" else {})})
-              for title, unit, group, metric, shown in LINES if shown]
+def svg(title, panels, note):
+    """Two panels in each line."""
     out, top = [], 4
     for pair in zip(panels[::2], panels[1::2]):
         for column, one in enumerate(pair):
             out += [f'<g transform="translate({column * PANEL_WIDTH} {top})">', *panel(*one), "</g>"]
         top += 44 + LINE_HEIGHT * max(len(one[2]) for one in pair)
-    out.append(f'<text y="{top}">* The machine disturbed every round of this figure.</text>')
+    out.append(f'<text y="{top}">{note}</text>')
     top += 8
     head = (f'<svg xmlns="http://www.w3.org/2000/svg" width="{2 * PANEL_WIDTH}" height="{top}" viewBox="0 0 {2 * PANEL_WIDTH} {top}" '
             f'font-family="sans-serif" font-size="13" fill="{TEXT}">')
-    return "\n".join([head, "<title>StreamIt beside Kafka, NATS and Redis</title>", *out, "</svg>"]) + "\n"
+    return "\n".join([head, f"<title>{title}</title>", *out, "</svg>"]) + "\n"
+
+
+def chart(results):
+    panels = [(title, unit, medians(results, group, metric), cells(results, group, metric),
+               {**PLAYERS, **(WITHOUT_CLIENT if group == "start" else {})})
+              for title, unit, group, metric, shown in LINES if shown]
+    return svg("StreamIt beside Kafka, NATS and Redis", panels, "* The machine disturbed every round of this figure.")
+
+
+def applications_chart(rows):
+    panels = []
+    for nodes, where in ((1, "One node"), (3, "Three nodes")):
+        for title, unit, metric in (("p50", "ms", "p50"), ("CPU", "cores", "cores")):
+            values = {f"{name}, {count:,}": table.median(rounds, metric) for count in (1, 100, 1000, 10000) for name in ("StreamIt", "Kafka")
+                      if (rounds := rows.get(f"{nodes}x{count}", {}).get(name.lower()))}
+            panels.append((f"{where}: {title}", unit, values, {bar: table.number(values[bar]) for bar in values}, {bar: bar for bar in values}))
+    return svg("StreamIt beside Kafka with many partitions", panels, "Each label has the number of partitions.")
 
 
 def text(results):
@@ -133,10 +161,14 @@ def text(results):
     def all_of(name, length=None):
         return " and ".join(sorted({one[name][:length] for one in facts}))
     where = f"Measured on {all_of('when', 10)}, at commit {all_of('commit')}. The machine: {all_of('machine')}." if facts else "Not measured yet."
-    return PAGE.format(table=table.markdown(lines, ["", *PLAYERS.values()]), facts=where, kafka=measure.kafka_java.VERSION)
+    return PAGE.format(table=table.markdown(lines, ["", *PLAYERS.values()]), facts=where, kafka=measure.kafka_java.VERSION,
+                       applications=APPLICATIONS_TEXT.format(**results[APPLICATIONS]["facts"]) if APPLICATIONS in results else "")
 
 
 def write(results):
-    for name, content in (("PERFORMANCE.md", text(results)), ("performance.svg", chart(results))):
+    files = {"PERFORMANCE.md": text(results), "performance.svg": chart(results)}
+    if APPLICATIONS in results:
+        files["partitions.svg"] = applications_chart(results[APPLICATIONS]["rows"])
+    for name, content in files.items():
         with open(os.path.join(measure.ROOT, "docs", name), "w", encoding="utf-8") as file:
             file.write(content)

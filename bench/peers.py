@@ -167,6 +167,7 @@ class Servers:
 class StreamIt(Servers):
     name = "StreamIt"
     LOG_FOLDERS, TOPIC_CONFIG = "*/storage_mmap", {}
+    SYNC_CONFIG = {"flush.policy": "commit"}
 
     def __init__(self, folder, count, sets=()):
         os.makedirs(folder, exist_ok=True)
@@ -193,6 +194,7 @@ class Kafka(Servers):
 
     name = "Kafka"
     LOG_FOLDERS, TOPIC_CONFIG = "kafka*", {"max.message.bytes": 2 * measure.MIB, "file.delete.delay.ms": 0}
+    SYNC_CONFIG = {"flush.messages": 1}
 
     def __init__(self, folder, count):
         self.folder, self.processes = folder, {}

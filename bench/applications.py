@@ -1,0 +1,232 @@
+#!/usr/bin/python3
+"""Many partitions under a load in the shape of applications: bench/applications.py BUILD [--rows ROW,...] [--beside BUILD] [--write]
+
+loads/application.go is the client of all systems. A row is NODESxPARTITIONS[-commit][@RATE], such as 3x100-commit or 3x1000@10000.
+StreamIt starts with an empty folder for each row. Kafka runs afterwards, and keeps running between rows so that its code stays compiled.
+A round is one second of a continuous load. After the rounds, perf counts system calls for one more second; that needs root.
+"""
+
+import argparse
+import collections
+import contextlib
+import json
+import os
+import re
+import resource
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+
+if __name__ == "__main__" and len(sys.argv) > 1 and not sys.argv[1].startswith("-"):
+    os.environ["STREAMIT_BUILD"] = sys.argv.pop(1)  # what is imported below looks for the programs there
+
+import measure  # noqa: E402
+import page  # noqa: E402
+import peers  # noqa: E402
+import run  # noqa: E402
+import table  # noqa: E402
+from measure import Failure, Skipped, harness  # noqa: E402
+
+import packages  # noqa: E402  (in the path since measure was imported)
+
+CLIENT = "github.com/twmb/franz-go@v1.22.4"
+RATE, SIZE = 5000, 200
+ROWS = "1x1,1x100,1x1000,1x10000,1x100-commit,3x1,3x100,3x1000,3x10000,3x100-commit,3x1000@10000"
+WARM_UP_S, KAFKA_WARM_UP_S = 1, 15
+SETTINGS = (f"A row is NODESxPARTITIONS. franz-go sends {RATE:,} records/s (or the rate after @) of {SIZE} B with random keys, from four producers "
+            "with acks=all and a linger of 1 ms, to a group of four consumers. Every node has a replica of each partition. "
+            "`commit` is flush.policy=commit, and flush.messages=1 for Kafka. Latency runs from the scheduled send to the consumer.")
+SYSTEMS = {"streamit": "StreamIt", "other": "the other build", "kafka": "Kafka"}
+METRICS = {"p50": "p50, ms", "p99": "p99, ms", "cores": "servers, cores", "client_cores": "client, cores", "calls": "system calls / record",
+           "opens": "opens / record", "reads": "file reads / record", "create_s": "creation and first records, s"}
+EVENTS = {"raw_syscalls:sys_enter": "calls", "syscalls:sys_enter_openat": "opens",
+          **{f"syscalls:sys_enter_{name}": "reads" for name in ("pread64", "preadv", "preadv2", "sendfile64")}}
+ROW_RATIOS = (("1x1000", "1x100"), ("3x1000", "3x100"), ("1x100-commit", "1x100"), ("3x100-commit", "3x100"))
+BEGIN, END = "<!-- written by bench/applications.py -->", "<!-- end of applications.py -->"
+Row = collections.namedtuple("Row", "name nodes partitions commit rate")
+
+
+def row_list(text):
+    matches = [re.fullmatch(r"([13])x([1-9]\d*)(-commit)?(?:@([1-9]\d*))?", name) for name in text.split(",")]
+    if not all(matches):
+        raise argparse.ArgumentTypeError("a row is NODESxPARTITIONS[-commit][@RATE], with 1 or 3 nodes")
+    return [Row(m[0], int(m[1]), int(m[2]), bool(m[3]), int(m[4] or RATE)) for m in matches]
+
+
+def build_client():
+    source = os.path.join(measure.HERE, "loads", "application.go")
+    folder = packages.install("application", ["go", "mod", "init", "application"], ["cp", source, "."], ["go", "get", CLIENT], ["go", "mod", "tidy"])
+    shutil.copy(source, folder)
+    subprocess.run(["go", "build", "-buildvcs=false"], cwd=folder, env={**os.environ, "CGO_ENABLED": "0"}, check=True)
+    return os.path.join(folder, "application")
+
+
+# ---- measuring
+
+
+def next_line(client):
+    line = client.stdout.readline()
+    if not line:
+        raise Failure(f"the client ended: {client.stderr.read().decode().strip()}")
+    return json.loads(line)
+
+
+def latencies(client):
+    """Since the last call."""
+    os.write(client.stdin.fileno(), b"\n")
+    return next_line(client)
+
+
+def one_round(servers, client):
+    latencies(client)
+    before, client_before, begin = servers.cpu_s(), measure.cpu_s(client.pid), time.monotonic()
+    time.sleep(1)
+    used, client_used, seconds = servers.cpu_s() - before, measure.cpu_s(client.pid) - client_before, time.monotonic() - begin
+    return {**latencies(client), "cores": used / seconds, "client_cores": client_used / seconds}
+
+
+def perf(servers, *args):
+    """Run perf on all nodes for a second."""
+    return measure.run(["perf", *args, "-p", ",".join(map(str, servers.pids().values())), "--", "sleep", "1"]).decode()
+
+
+def system_calls(servers, rate):
+    """Of all nodes, for each record that was scheduled. Empty if perf cannot count them."""
+    counts = collections.Counter()
+    try:
+        for count, event in re.findall(r"^(\d+),,([\w:]+)", perf(servers, "stat", "-x,", "--log-fd", "1", "-e", ",".join(EVENTS)), re.M):
+            counts[EVENTS[event]] += int(count) / rate
+    except (Failure, FileNotFoundError) as why:
+        print(f"bench: system calls are not counted: {why}", file=sys.stderr)
+    return counts
+
+
+def measure_row(servers, row, options, warm_up_s=WARM_UP_S, profile=None):
+    """The values of each round. The first also has what is measured once."""
+    begin = time.monotonic()
+    topic = row.name.replace("@", "-")
+    servers.create(topic, row.partitions, servers.SYNC_CONFIG if row.commit else None)
+    created_s = time.monotonic() - begin
+    args = [options.client, servers.bootstrap, topic, str(row.partitions), str(row.rate), str(SIZE)]
+    client = harness.spawn(args, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+    try:
+        first_s = next_line(client)["first_s"]
+        time.sleep(warm_up_s)
+        rounds = [one_round(servers, client) for _ in range(options.rounds)]
+        rounds[0].update(system_calls(servers, row.rate), create_s=created_s + first_s)
+        if profile:
+            perf(servers, "record", "-g", "-o", f"{profile}.{row.name}")
+        measure.finish(client, args)
+    finally:
+        measure.end(client)
+    return rounds
+
+
+def measure_all(folder, options):
+    """Returns {row: {system: rounds}}, and the errors of the rows that failed. The other rows go on."""
+    results, errors = {row.name: {} for row in options.rows}, []
+
+    @contextlib.contextmanager
+    def attempt(what):
+        print(time.strftime("%T"), what, file=sys.stderr, flush=True)
+        try:
+            yield
+        except (Failure, Skipped, AssertionError, OSError) as error:
+            errors.append(f"bench: {what}: {error}")
+
+    compared = [row for row in options.rows if row.nodes * row.partitions <= options.replicas_max]
+    for row in options.rows:
+        for system, build in (("streamit", harness.BUILD), ("other", row in compared and options.beside)):
+            if build:
+                harness.DAEMON = os.path.abspath(os.path.join(build, "bin", "streamitd"))
+                with attempt(f"{row.name}, {SYSTEMS[system]}"), \
+                        contextlib.closing(peers.StreamIt(tempfile.mkdtemp(dir=folder), row.nodes, options.set)) as servers:
+                    results[row.name][system] = measure_row(servers, row, options, profile=system == "streamit" and options.profile)
+    for nodes in () if options.no_kafka else sorted({row.nodes for row in compared}):
+        with attempt(f"start of Kafka, {nodes} node(s)"), contextlib.closing(peers.Kafka(tempfile.mkdtemp(dir=folder), nodes)) as servers:
+            # The topics stay, because a deletion would disturb the next row. So the smallest goes first.
+            for i, row in enumerate(sorted((row for row in compared if row.nodes == nodes), key=lambda row: row.partitions)):
+                with attempt(f"{row.name}, Kafka"):
+                    results[row.name]["kafka"] = measure_row(servers, row, options, 2 * WARM_UP_S if i else KAFKA_WARM_UP_S)
+    return results, errors
+
+
+# ---- the report
+
+
+def medians(rounds):
+    return {metric: table.median(rounds, metric) for metric in METRICS if metric in rounds[0]}
+
+
+def ratios(rounds, beside):
+    divisors = medians(beside)
+    return {metric: value / divisors[metric] for metric, value in medians(rounds).items() if divisors.get(metric)}
+
+
+def report(results):
+    """The lines and the head of the table."""
+    lines = []
+    for name, systems in results.items():
+        for system, rounds in systems.items():
+            lines.append((name, SYSTEMS[system], medians(rounds)))
+            if system != "streamit" and "streamit" in systems:
+                lines.append((name, f"StreamIt / {SYSTEMS[system]}", ratios(systems["streamit"], rounds)))
+    lines += [(f"{a} / {b}", SYSTEMS[system], ratios(rounds, results[b][system]))
+              for a, b in ROW_RATIOS for system, rounds in results.get(a, {}).items() if system in results.get(b, {})]
+    return ([[name, system, *(table.number(values[metric]) if metric in values else "" for metric in METRICS)] for name, system, values in lines],
+            ["row", "system", *METRICS.values()])
+
+
+def write(results, facts):
+    """Replace what was measured in results.json, and write the documents. The other build is not stored."""
+    rows = json.loads(harness.read(run.RESULTS)).get(page.APPLICATIONS, {}).get("rows", {})
+    for name, systems in results.items():
+        rows.setdefault(name, {}).update({system: rounds for system, rounds in systems.items() if system != "other"})
+    run.write({page.APPLICATIONS: {"facts": facts, "rows": rows}})
+    measure.write_section("\n\n".join([BEGIN, "## Applications with many partitions", SETTINGS, table.markdown(*report(rows)),
+                                       "; ".join(f"{name}: {value}" for name, value in facts.items()), END]) + "\n")
+
+
+def arguments():
+    parser = argparse.ArgumentParser(prog="bench/applications.py BUILD", description=SETTINGS)
+    parser.add_argument("--rows", type=row_list, default=ROWS, metavar="ROW,...", help=f"default: {ROWS}")
+    parser.add_argument("--rounds", type=int, default=3, help="seconds that are timed in each row (default: 3)")
+    parser.add_argument("--beside", metavar="BUILD", help="compare with another build of StreamIt")
+    parser.add_argument("--no-kafka", action="store_true", help="skip Apache Kafka")
+    parser.add_argument("--replicas-max", type=int, default=10000, metavar="N",
+                        help="Kafka and the other build skip rows with more replicas, which take minutes (default: 10000)")
+    parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="an option for StreamIt's nodes")
+    parser.add_argument("--dir", help="make the data folder here: which disk is measured")
+    parser.add_argument("--profile", metavar="FILE", help="record one more second of BUILD's nodes with perf, in FILE.ROW")
+    parser.add_argument("--write", action="store_true", help="merge into bench/results.json; write bench/RESULTS.md and docs/PERFORMANCE.md")
+    options = parser.parse_args()
+    if options.rounds < 1:
+        parser.error("--rounds: at least 1")
+    if shutil.which("go") is None:
+        parser.error("the client needs Go")
+    return options
+
+
+def main():
+    options = arguments()
+    options.client = build_client()
+    for stop in (signal.SIGTERM, signal.SIGHUP):
+        signal.signal(stop, lambda which, _: sys.exit(128 + which))
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    with tempfile.TemporaryDirectory(prefix="streamit-bench-", dir=options.dir) as folder:
+        facts = dict(measure.machine(folder))
+        try:
+            results, errors = measure_all(folder, options)
+        finally:
+            harness._kill_all()
+    print(SETTINGS, table.plain(*report(results)), sep="\n\n")
+    if options.write:
+        write(results, facts)
+    sys.exit("\n".join(errors) or 0)
+
+
+if __name__ == "__main__":
+    main()

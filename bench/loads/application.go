@@ -1,0 +1,166 @@
+// A load in the shape of an application, with franz-go: application SERVERS TOPIC PARTITIONS RATE SIZE
+//
+// It writes a first record to each partition, and starts a group of consumers. Then it prints a line, and producers send RATE records
+// per second with random keys, in an open loop. For each line of standard input, it prints the latencies since the line before. A latency
+// runs from the time at which a record was scheduled until a consumer has it. At the end of the input, it checks that every record arrived.
+package main
+
+import (
+	"bufio"
+	"context"
+	"encoding/binary"
+	"fmt"
+	"log"
+	"math/rand"
+	"os"
+	"runtime/debug"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+const producers, consumers = 4, 4
+
+var (
+	servers, topic         = strings.Split(os.Args[1], ","), os.Args[2]
+	partitions, rate, size = number(3), number(4), number(5)
+	ctx                    = context.Background()
+	origin                 = time.Now()
+
+	lock      sync.Mutex          // guards the next three
+	positions = map[int32]int64{} // the next offset of each partition that was read
+	latencies []time.Duration
+	received  int
+)
+
+func check(err error) {
+	if err != nil {
+		log.Fatal(err)
+	}
+}
+
+func number(argument int) int {
+	value, err := strconv.Atoi(os.Args[argument])
+	check(err)
+	return value
+}
+
+func until(what string, condition func() bool) {
+	for begin := time.Now(); time.Since(begin) < time.Minute; time.Sleep(10 * time.Millisecond) {
+		lock.Lock()
+		done := condition()
+		lock.Unlock()
+		if done {
+			return
+		}
+	}
+	log.Fatal("timed out waiting until ", what)
+}
+
+func connect(options ...kgo.Opt) *kgo.Client {
+	client, err := kgo.NewClient(append(options, kgo.SeedBrokers(servers...), kgo.DefaultProduceTopic(topic),
+		kgo.ProducerLinger(time.Millisecond), kgo.ProducerBatchCompression(kgo.NoCompression()),
+		kgo.MetadataMinAge(100*time.Millisecond), kgo.DisableClientMetrics())...)
+	check(err)
+	return client
+}
+
+// The first records have no key.
+func writeFirstRecords() {
+	client := connect(kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	defer client.Close()
+	records := make([]*kgo.Record, partitions)
+	for i := range records {
+		records[i] = &kgo.Record{Partition: int32(i), Value: make([]byte, size)}
+	}
+	check(client.ProduceSync(ctx, records...).FirstErr())
+}
+
+func consume(client *kgo.Client) {
+	for {
+		fetches := client.PollFetches(ctx)
+		now := time.Since(origin)
+		lock.Lock()
+		fetches.EachRecord(func(record *kgo.Record) {
+			if record.Offset < positions[record.Partition] {
+				return // read again after a rebalance
+			}
+			positions[record.Partition] = record.Offset + 1
+			if record.Key != nil {
+				latencies = append(latencies, now-time.Duration(binary.BigEndian.Uint64(record.Value)))
+				received++
+			}
+		})
+		lock.Unlock()
+	}
+}
+
+func startGroup() {
+	var generations [consumers]atomic.Int32
+	for i := range generations {
+		go consume(connect(kgo.ConsumerGroup(topic), kgo.ConsumeTopics(topic), kgo.Balancers(kgo.RangeBalancer()),
+			kgo.HeartbeatInterval(500*time.Millisecond), kgo.FetchMaxWait(500*time.Millisecond),
+			kgo.OnPartitionsAssigned(func(_ context.Context, client *kgo.Client, _ map[string][]int32) {
+				_, generation := client.GroupMetadata()
+				generations[i].Store(generation)
+			})))
+	}
+	until("the group is stable and has read the first records", func() bool {
+		for i := range generations {
+			if generations[i].Load() != generations[0].Load() {
+				return false
+			}
+		}
+		return len(positions) == partitions
+	})
+}
+
+// Returns the number of records that were sent.
+func produce(stop *atomic.Bool) (sent int) {
+	var clients [producers]*kgo.Client
+	for i := range clients {
+		clients[i] = connect()
+	}
+	for begin := time.Since(origin); !stop.Load(); sent++ {
+		due := begin + time.Duration(sent)*time.Second/time.Duration(rate)
+		time.Sleep(due - time.Since(origin))
+		bytes := make([]byte, 8+size)
+		rand.Read(bytes)
+		binary.BigEndian.PutUint64(bytes[8:], uint64(due))
+		clients[sent%producers].Produce(ctx, kgo.KeySliceRecord(bytes[:8], bytes[8:]), func(_ *kgo.Record, err error) { check(err) })
+	}
+	return sent
+}
+
+func report() {
+	until("a record arrives", func() bool { return len(latencies) > 0 })
+	lock.Lock()
+	taken := latencies
+	latencies = nil
+	lock.Unlock()
+	slices.Sort(taken)
+	ms := func(percent int) float64 { return taken[len(taken)*percent/100].Seconds() * 1000 }
+	fmt.Printf(`{"records":%d,"p50":%.3f,"p99":%.3f}`+"\n", len(taken), ms(50), ms(99))
+}
+
+func main() {
+	debug.SetGCPercent(800) // the client shares the cores with the servers
+	writeFirstRecords()
+	first := time.Since(origin)
+	startGroup()
+	fmt.Printf(`{"first_s":%.3f}`+"\n", first.Seconds())
+	var stop atomic.Bool
+	go func() {
+		for input := bufio.NewScanner(os.Stdin); input.Scan(); {
+			report()
+		}
+		stop.Store(true)
+	}()
+	sent := produce(&stop)
+	until("every record has arrived", func() bool { return received == sent })
+}
