@@ -415,6 +415,30 @@ static long thread_waits(void)
     return getrusage(RUSAGE_THREAD, &usage) == 0 ? usage.ru_nvcsw : 0;
 }
 
+/* Until this time, the thread calls thread_waits before each inline append. That is a system call,
+ * so a thread begins with it only after a slow append. */
+static _Thread_local uint64_t counts_waits_until_us;
+
+/* Return the value of appending.waits for an inline append that begins; -1 if it is not counted. */
+static long inline_waits(const struct brk_partition *part)
+{
+    return part->append.started_us < counts_waits_until_us ? thread_waits() : -1;
+}
+
+/* Report to the disk whether an inline append has waited for it. A thread that has only lost its
+ * CPU says nothing about the disk. */
+static void inline_done(struct brk_partition *part, uint64_t took_us)
+{
+    bool slow = took_us > BRK_INLINE_SLOW_US;
+    bool waited = slow && part->appending.waits >= 0 && thread_waits() != part->appending.waits;
+    if (slow) { /* after a pause, the first appends are counted too */
+        counts_waits_until_us =
+            part->append.started_us + took_us + (uint64_t)BRK_INLINE_PAUSE_US * (waited ? 2 : 1);
+    }
+    sti_metric_add(part->broker->metrics.appends_inline, 1);
+    brk_disk_inline_done(part->disk, waited);
+}
+
 /* The completion callback of storage. It runs on any thread, often inside the call of append. */
 static void append_done(struct sti_storage_append *op, int status, const struct sti_err *err)
 {
@@ -425,10 +449,7 @@ static void append_done(struct sti_storage_append *op, int status, const struct 
     part->appending.batches = part->appending.duplicates = NULL;
     sti_metric_add(m->appends, 1);
     if ((op->flags & STI_APPEND_NO_WAIT) != 0) {
-        sti_metric_add(m->appends_inline, 1);
-        /* A thread that has only lost its CPU says nothing about the disk. */
-        brk_disk_inline_done(part->disk, took_us > BRK_INLINE_SLOW_US &&
-                                             thread_waits() != part->appending.waits);
+        inline_done(part, took_us);
     }
     struct sti_err reason;
     sti_err_clear(&reason);
@@ -514,7 +535,7 @@ void brk_inline_run(struct sti_task *task)
         return;
     }
     part->appending.op.flags |= STI_APPEND_NO_WAIT;
-    part->appending.waits = thread_waits();
+    part->appending.waits = inline_waits(part);
     int rc = check_disk(part, &err);
     if (rc == STI_OK) {
         rc = vt->append(part->log->store, &part->appending.op);

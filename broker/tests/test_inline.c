@@ -3,9 +3,21 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include <sys/resource.h>
+#include <sys/syscall.h>
 #include <time.h>
+#include <unistd.h>
 
 #include "fixture.h"
+
+static _Thread_local unsigned getrusage_calls;
+
+/* Replaces the function of the C library, to count the broker's calls. */
+int getrusage(__rusage_who_t who, struct rusage *usage)
+{
+    getrusage_calls++;
+    return (int)syscall(SYS_getrusage, who, usage);
+}
 
 static struct fixture *begin(void **state, uint64_t caps_off)
 {
@@ -94,6 +106,7 @@ static void test_answered_by_the_caller(void **state)
         ends_at(&p, i);
     }
     assert_int_equal(inlined(fix), 9);
+    assert_int_equal(getrusage_calls, 0);
     assert_int_equal(fs_check_dense(fix->fs, "t", 0), 10);
 }
 
@@ -177,31 +190,44 @@ static void test_storage_without_the_promise(void **state)
     assert_int_equal(fs_get(fix->fs, &fix->fs->appends_no_wait), 0);
 }
 
-/* A disk that was slow once is kept away from such threads for a while. */
-static void test_slow_disk(void **state)
+/* An inline append that waits for the disk. */
+static void append_slowly(struct fixture *fix, int64_t offset)
 {
-    struct fixture *fix = with_topic(state, NULL, NULL);
     struct produce_call p;
     FAKE_SET(fix->fs, append_slow_us, 2 * BRK_INLINE_SLOW_US);
     fix_clock_resume();
     start(fix, &p, 10);
     fix_clock_stop();
     assert_int_equal(flag_get(&p.done), 1);
-    ends_at(&p, 1);
-    assert_int_equal(inlined(fix), 1);
+    ends_at(&p, offset);
     FAKE_SET(fix->fs, append_slow_us, 0);
+}
+
+/* After one slow append the thread counts its waits. After the next, the disk gets a pause. */
+static void test_slow_disk(void **state)
+{
+    struct fixture *fix = with_topic(state, NULL, NULL);
     struct brk_disk *disk = brk_disk_find(fix->self, "storage_mmap");
+    struct produce_call p;
+    int64_t end = 1;
+    while (getrusage_calls == 0 && end < 10) { /* twice, unless the machine stalls in between */
+        assert_int_equal(atomic_load(&disk->slow_until_us), 0);
+        append_slowly(fix, end++);
+    }
+    assert_true(end > 2);
+    assert_int_equal(getrusage_calls, 2);
     assert_true(atomic_load(&disk->slow_until_us) > 0);
+    uint64_t before = inlined(fix);
     atomic_store(&disk->slow_until_us, UINT64_MAX); /* however slow this test is */
     start(fix, &p, 10);
-    ends_at(&p, 2);
-    assert_int_equal(inlined(fix), 1);
+    ends_at(&p, end++);
+    assert_int_equal(inlined(fix), before);
     wait_idle(fix);
-    atomic_store(&disk->slow_until_us, 1); /* the while is over */
+    atomic_store(&disk->slow_until_us, 1); /* the pause is over */
     start(fix, &p, 10);
     assert_int_equal(flag_get(&p.done), 1);
-    ends_at(&p, 3);
-    assert_int_equal(inlined(fix), 2);
+    ends_at(&p, end);
+    assert_int_equal(inlined(fix), before + 1);
 }
 
 /* Something else runs on the strand: the append comes behind it. */

@@ -29,7 +29,7 @@ SIM_WRAP(int, fstatvfs64, int fd, struct statvfs *out)
     return 0;
 }
 
-/* The broker counts the context switches of its thread around each inline append. */
+/* The broker counts the context switches of its thread after a slow inline append. */
 SIM_WRAP(int, getrusage, int who, struct rusage *out)
 {
     (void)who;
