@@ -139,11 +139,12 @@ def measure_all(folder, options):
 
     compared = [row for row in options.rows if row.nodes * row.partitions <= options.replicas_max]
     for row in options.rows:
+        sets = [f"broker.partitions_per_topic_max={max(row.partitions, 1000)}", *options.set]
         for system, build in (("streamit", harness.BUILD), ("other", row in compared and options.beside)):
             if build:
                 harness.DAEMON = os.path.abspath(os.path.join(build, "bin", "streamitd"))
                 with attempt(f"{row.name}, {SYSTEMS[system]}"), \
-                        contextlib.closing(peers.StreamIt(tempfile.mkdtemp(dir=folder), row.nodes, options.set)) as servers:
+                        contextlib.closing(peers.StreamIt(tempfile.mkdtemp(dir=folder), row.nodes, sets)) as servers:
                     results[row.name][system] = measure_row(servers, row, options, profile=system == "streamit" and options.profile)
     for nodes in () if options.no_kafka else sorted({row.nodes for row in compared}):
         with attempt(f"start of Kafka, {nodes} node(s)"), contextlib.closing(peers.Kafka(tempfile.mkdtemp(dir=folder), nodes)) as servers:
