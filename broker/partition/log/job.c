@@ -14,6 +14,7 @@ static void release_slice(struct brk_job *job)
 {
     if (job->read.slice_count > 0) {
         sti_slice_release(&job->slice);
+        job->read.slice_count = 0;
     }
 }
 
@@ -144,7 +145,9 @@ void brk_job_read(struct brk_job *job, int64_t from, int64_t to, uint64_t max_by
 
 static void append_done(struct sti_storage_append *op, int status, const struct sti_err *err)
 {
-    io_done(STI_CONTAINER_OF(op, struct brk_job, append), status, err);
+    struct brk_job *job = STI_CONTAINER_OF(op, struct brk_job, append);
+    release_slice(job); /* a paused move must not keep the space of a deleted segment */
+    io_done(job, status, err);
 }
 
 void brk_job_append(struct brk_job *job, struct brk_log *log, const struct sti_storage_append *op,

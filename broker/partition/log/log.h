@@ -83,7 +83,8 @@ struct brk_job {
     struct sti_err err;
     brk_job_step *step;
     struct sti_storage_read read;
-    struct sti_slice slice; /* whole batches if read.slice_count is 1; pinned until the next read */
+    /* Whole batches if read.slice_count is 1. The next read, or the end of an append, releases it. */
+    struct sti_slice slice;
     struct sti_storage_append append;
     struct sti_storage_sync sync;
 };
@@ -107,8 +108,8 @@ struct brk_compacted {
     int64_t end;         /* the log is fully compacted below this offset */
     int64_t changed_end; /* below this offset the log may differ from other replicas */
     int64_t horizon_ms;  /* when the next tombstone may be removed; 0: there is none */
-    int64_t
-        purged_end; /* tombstones below this offset may be gone, with the records of their keys */
+    /* Tombstones below this offset may be gone, with the records of their keys. */
+    int64_t purged_end;
     uint32_t truncations; /* counts truncations and repairs below the high watermark */
     bool known;           /* the checkpoint has been loaded */
 };
@@ -153,7 +154,7 @@ struct brk_epoch_cache {
 struct brk_cleaner_checkpoint {
     struct brk_compacted progress;
     /* The log was opened at `opened_end`, and may be older than the leader's removal of
-         * tombstones: see compaction/stale_replica.c. Strand writes. */
+     * tombstones: see compaction/stale_replica.c. Strand writes. */
     bool unchecked;
     int64_t opened_end; /* 0 if the log was empty */
     int64_t copied_end; /* batches that a leader has compacted may lie below this offset */
