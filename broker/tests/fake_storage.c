@@ -607,8 +607,10 @@ static int fake_truncate(struct sti_storage_partition *part, int64_t offset, str
     pthread_mutex_lock(&part->fs->mu);
     part->fs->violations += part->appending ? 1u : 0u;
     bool cut = offset >= part->log->end || fs_log_cut(part->log, offset);
+    int rc = cut ? part->fs->truncate_status : STI_E_INVALID_ARGUMENT;
     pthread_mutex_unlock(&part->fs->mu);
-    return cut ? STI_OK : sti_err_set(err, STI_E_INVALID_ARGUMENT, "inside a batch");
+    return rc == STI_OK ? rc
+                        : sti_err_set(err, rc, "%s", cut ? "the fake fails" : "inside a batch");
 }
 
 static int fake_trim(struct sti_storage_partition *part, int64_t start, struct sti_err *err)

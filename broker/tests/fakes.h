@@ -64,6 +64,7 @@ struct fake_storage {
     int append_refuse;        /* returned by append itself */
     bool would_block_appends; /* appends with NO_WAIT are refused */
     int read_status, blob_status;
+    int truncate_status; /* returned after the log was truncated */
     const char *unreadable_blob;
     const char *open_topic; /* open_status is for this topic only; NULL: for all */
     int open_status, close_status, remove_status, configure_status, trim_status;

@@ -313,6 +313,26 @@ static void test_nothing_is_raised(void **state)
     assert_int_equal(fix_produce(fix, "t", 0, 1), 0);
 }
 
+/* Its log is intact, so it can lead again if its successor loses its disk. */
+static void test_a_leader_with_a_full_disk_stays_eligible(void **state)
+{
+    struct fixture *fix = *state;
+    struct produce_call p;
+    uint8_t id[16];
+    cl_create(fix, "t", cl_self, 1);
+    cl_move(fix, cl_self_second, 2);
+    cl_in_sync(fix, cl_self_second, 2);
+    assert_int_equal(fix_alter(fix, "t", -1, "min.insync.replicas", "2"), STI_OK);
+    fix_settle(fix, "t", 0);
+    FAKE_SET(fix->fs, append_status, STI_E_DISK_FULL);
+    start(fix, &p);
+    produce_fini(&p);
+    cl_wait_leader(fix, SECOND);
+    struct cat_partition now = cl_agreed(fix, id);
+    assert_int_equal(now.isr, 1u << 1); /* bit i stands for cl_self_second[i] */
+    assert_int_equal(now.eligible, 1u << 0);
+}
+
 static int setup(void **state)
 {
     struct fixture *fix = fix_new();
@@ -420,6 +440,7 @@ int main(void)
         TEST(moved_while_down),
         TEST(moved_by_old_metadata),
         TEST(nothing_is_raised),
+        TEST(a_leader_with_a_full_disk_stays_eligible),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -548,6 +548,21 @@ static void test_no_truncation_without_the_cleaner_checkpoint(void **state)
     assert_int_equal(truncate_to(&follower, 10, 1), STI_OK);
 }
 
+static void test_a_failed_truncation_publishes_its_effect(void **state)
+{
+    struct fixture *fix = *state;
+    struct fr_partition follower = follow_after_a_loss(fix);
+    FAKE_SET(fix->fs, truncate_status, STI_E_IO);
+    assert_int_equal(truncate_to(&follower, 30, 1), STI_E_IO); /* the end stays */
+    assert_int_equal(part_of(fix, 0).role.generation, follower.role.generation);
+    assert_int_equal(truncate_to(&follower, 10, 1), STI_E_IO);
+    assert_int_equal(part_of(fix, 0).role.generation, follower.role.generation + 1);
+    assert_int_equal(part_of(fix, 0).role.written_end, 10);
+    assert_int_equal(fix_partition(fix, "t", 0).high_watermark, 10);
+    elect(fix, 0);
+    assert_int_equal(fix_produce(fix, "t", 0, 1), 10);
+}
+
 /* A truncation waits for the append under way, and the next one for it. */
 static void test_truncation_beside_appends(void **state)
 {
@@ -930,6 +945,7 @@ int main(void)
         TEST(an_epoch_of_its_own),
         TEST(acknowledged_records_stay),
         TEST(no_truncation_without_the_cleaner_checkpoint),
+        TEST(a_failed_truncation_publishes_its_effect),
         TEST(truncation_beside_appends),
         TEST(late_events),
         TEST(log_start),

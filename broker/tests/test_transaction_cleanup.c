@@ -226,8 +226,8 @@ static void assert_deletion_without_followers(struct fixture *fix, bool commit)
     part->role->min_insync = 2;
     atomic_store(&part->min_insync, 2);
     assert_int_equal(ask(fix, true, STI_OFFSET_LATEST), 0);
-    assert_true(brk_log_try_hold(
-        part, &hold, BRK_HOLD_TASK)); /* until the coordinator has stored its decision */
+    /* Hold the log until the coordinator has stored its decision. */
+    assert_true(brk_log_try_hold(part, &hold, BRK_HOLD_TASK));
     assert_int_equal(end(fix, &p, commit), STI_OK);
     FAKE_SET(fix->fr, hold, true);
     brk_log_release(part, BRK_HOLD_TASK);
