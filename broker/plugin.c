@@ -48,8 +48,8 @@ struct brk_module {
     void (*stop)(struct broker *broker);  /* undoes `start` */
     bool (*wait)(struct broker *broker, uint32_t deadline_ms); /* for the stop; false: timeout */
     void (*fini)(struct broker *broker);
-    void (*on_role)(
-        struct brk_partition *part); /* see `role_changed` in brk_partitions_callbacks */
+    /* See `role_changed` in brk_partitions_callbacks. */
+    void (*on_role)(struct brk_partition *part);
     struct brk_peer_method {
         const char *name;
         void (*serve)(struct broker *broker, struct sti_peer_incoming *incoming);

@@ -535,8 +535,8 @@ static void on_horizon(struct brk_horizon *horizon)
     struct run *run = STI_CONTAINER_OF(horizon, struct run, horizon);
     run->filter.safe_end = atomic_load(&horizon->end);
     run->filter.markers_end = MIN(run->filter.safe_end, run->checkpoint.end);
-    if (cat_is_journal(
-            run->job.part->topic)) { /* a replay may overlap this run: see coordinator/replay.c */
+    /* A replay may overlap this run: see coordinator/replay.c. */
+    if (cat_is_journal(run->job.part->topic)) {
         run->filter.safe_end = run->filter.markers_end;
     }
     run->purged_end = MIN(run->filter.safe_end, run->filter.end);

@@ -53,7 +53,7 @@ struct coordinator_ops {
     /* Initialize the zeroed rest of a shard, and release it. @thread any */
     void (*init)(struct coordinator_shard *shard);
     void (*fini)(struct coordinator_shard *shard);
-    /* Apply a record of the log. @return as coordinator_replay.replay */
+    /* Apply a record of the log. @return as coordinator_replay.apply */
     int (*replay)(struct coordinator_shard *shard, const struct sti_batch_header *header,
                   const struct sti_record *record, struct sti_err *err);
     /* Handle the end of a replay. @return true to serve; otherwise the next tick loads again */

@@ -46,12 +46,12 @@ int32_t brk_journal_next_node(const struct brk_journal_topic *journal);
 struct coordinator_replay {
     struct sti_strand *strand;
     /* Apply a record, also one of a marker. After STI_E_UNSUPPORTED or STI_E_CORRUPT_BATCH it is
-     * logged and skipped; other errors end the load. */
-    int (*replay)(struct coordinator_replay *load, const struct sti_batch_header *header,
-                  const struct sti_record *record, struct sti_err *err);
-    /* Runs once for each start, possibly inside it. STI_E_CANCELLED: brk_journal_load_cancel. */
-    void (*done)(struct coordinator_replay *load, int status, const struct sti_err *err);
-    struct brk_partition *part; /* holds a reference from the start until `done`; else NULL */
+     * logged and skipped; other errors end the replay. */
+    int (*apply)(struct coordinator_replay *replay, const struct sti_batch_header *header,
+                 const struct sti_record *record, struct sti_err *err);
+    /* Runs once for each start, possibly inside it. STI_E_CANCELLED: coordinator_replay_cancel. */
+    void (*done)(struct coordinator_replay *replay, int status, const struct sti_err *err);
+    struct brk_partition *part; /* set from the start until `done`; else NULL */
     bool active;                /* started, and neither done nor cancelled */
     bool waits;                 /* the start waits until the high watermark is at `awaited` */
     int64_t awaited, offset, end;
@@ -64,10 +64,10 @@ struct coordinator_replay {
 struct brk_partition *brk_journal_led(const struct brk_journal_topic *journal, int32_t index,
                                       int32_t *epoch);
 /* Start to replay the log. No write of the coordinator may be in progress.
- * @return false if that must wait: for the high watermark, or for the end of a cancelled load */
-bool brk_journal_load_start(struct coordinator_replay *load, struct brk_partition *part);
+ * @return false if that must wait: for the high watermark, or for the end of a cancelled replay */
+bool coordinator_replay_start(struct coordinator_replay *replay, struct brk_partition *part);
 /* Replay no more records, or give up a start that waits. Call it when the leadership ends. */
-void brk_journal_load_cancel(struct coordinator_replay *load);
+void coordinator_replay_cancel(struct coordinator_replay *replay);
 
 /* ---- writer.c: on the strand of the coordinator ---------------------------------------------- */
 

@@ -37,25 +37,25 @@ struct brk_partition *brk_journal_led(const struct brk_journal_topic *journal, i
 
 static void replay_end(struct brk_job *job)
 {
-    struct coordinator_replay *load = STI_CONTAINER_OF(job, struct coordinator_replay, job);
-    if (!load->active) {
+    struct coordinator_replay *replay = STI_CONTAINER_OF(job, struct coordinator_replay, job);
+    if (!replay->active) {
         job->status = STI_E_CANCELLED;
     } else if (job->status == STI_E_CANCELLED) {
         job->status = sti_err_set(&job->err, STI_E_UNAVAILABLE, "%s-%d is not open",
                                   job->part->topic, job->part->index);
     }
-    brk_compaction_on_replay(load->part, false);
+    brk_compaction_on_replay(replay->part, false);
     brk_job_finish(job, NULL);
-    load->part = NULL;
-    load->active = false;
-    load->done(load, job->status, &job->err);
+    replay->part = NULL;
+    replay->active = false;
+    replay->done(replay, job->status, &job->err);
 }
 
 /* Apply the records of one batch. Unknown and malformed records are logged and skipped. */
-static int replay_batch(struct coordinator_replay *load, const uint8_t *data, size_t len,
+static int replay_batch(struct coordinator_replay *replay, const uint8_t *data, size_t len,
                         struct sti_err *err)
 {
-    const struct brk_partition *part = load->part;
+    const struct brk_partition *part = replay->part;
     struct sti_slice slice = sti_slice_borrow(data, len);
     struct sti_batch_iter iter = {.pos = NULL};
     struct sti_batch_header header;
@@ -65,10 +65,10 @@ static int replay_batch(struct coordinator_replay *load, const uint8_t *data, si
         rc = sti_batch_iter_init(&iter, data, len, STI_BATCH_INFLATED_MAX, err);
     }
     while (rc == STI_OK && (rc = sti_batch_iter_next(&iter, &record, err)) == STI_OK) {
-        load->records++;
-        rc = load->replay(load, &header, &record, err);
+        replay->records++;
+        rc = replay->apply(replay, &header, &record, err);
         if (rc == STI_E_UNSUPPORTED || rc == STI_E_CORRUPT_BATCH) {
-            load->skipped++;
+            replay->skipped++;
             sti_log(part->broker->host, STI_LOG_WARN, "internal_record_skipped", err->msg,
                     STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
                     STI_F_INT("offset", record.offset));
@@ -82,11 +82,11 @@ static int replay_batch(struct coordinator_replay *load, const uint8_t *data, si
 /* Apply the batches of the last read, if any. Then read on, or end at the end of the log. */
 static void replay_step(struct brk_job *job)
 {
-    struct coordinator_replay *load = STI_CONTAINER_OF(job, struct coordinator_replay, job);
+    struct coordinator_replay *replay = STI_CONTAINER_OF(job, struct coordinator_replay, job);
     struct sti_err *err = &job->err;
     const uint8_t *data = job->slice.data;
     size_t len = job->read.slice_count > 0 ? (size_t)job->slice.len : 0, at = 0;
-    int rc = load->active ? STI_OK : STI_E_CANCELLED;
+    int rc = replay->active ? STI_OK : STI_E_CANCELLED;
     while (rc == STI_OK && at < len) {
         struct sti_batch_header header;
         rc = sti_batch_header_decode(data + at, len - at, &header, err);
@@ -94,45 +94,46 @@ static void replay_step(struct brk_job *job)
             rc = sti_err_set(err, STI_E_DATA_LOSS, "a batch ends early");
         }
         if (rc == STI_OK) {
-            rc = replay_batch(load, data + at, (size_t)header.total_len, err);
+            rc = replay_batch(replay, data + at, (size_t)header.total_len, err);
             at += (size_t)header.total_len;
-            load->offset = sti_batch_last_offset(&header) + 1;
+            replay->offset = sti_batch_last_offset(&header) + 1;
         }
     }
     int64_t start = brk_local_start(job->part);
-    load->offset = MAX(load->offset, start);
-    if (brk_job_ok(job, rc, err) && load->offset < load->end) {
-        brk_job_read(job, load->offset, load->end, READ_BYTES, replay_step);
+    replay->offset = MAX(replay->offset, start);
+    if (brk_job_ok(job, rc, err) && replay->offset < replay->end) {
+        brk_job_read(job, replay->offset, replay->end, READ_BYTES, replay_step);
     } else {
         replay_end(job);
     }
 }
 
-bool brk_journal_load_start(struct coordinator_replay *load, struct brk_partition *part)
+bool coordinator_replay_start(struct coordinator_replay *replay, struct brk_partition *part)
 {
-    STI_ASSERT_ON_STRAND(load->strand);
+    STI_ASSERT_ON_STRAND(replay->strand);
     struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
-    load->awaited = load->waits ? MIN(load->awaited, snapshot.written_end) : snapshot.written_end;
-    load->waits =
-        !snapshot.high_known || snapshot.high_watermark < load->awaited || load->part != NULL;
-    struct brk_log *log = load->waits ? NULL : brk_log_get(part);
+    replay->awaited =
+        replay->waits ? MIN(replay->awaited, snapshot.written_end) : snapshot.written_end;
+    replay->waits =
+        !snapshot.high_known || snapshot.high_watermark < replay->awaited || replay->part != NULL;
+    struct brk_log *log = replay->waits ? NULL : brk_log_get(part);
     if (log == NULL) {
         return false;
     }
-    load->job = (struct brk_job){.end = replay_end, .timer.strand = load->strand};
-    brk_job_init(&load->job, log);
+    replay->job = (struct brk_job){.end = replay_end, .timer.strand = replay->strand};
+    brk_job_init(&replay->job, log);
     brk_compaction_on_replay(part, true);
-    load->part = part;
-    load->active = true;
-    load->started_us = sti_now_us(part->broker->host);
-    load->records = load->skipped = 0;
-    load->offset = 0;
-    load->end = snapshot.high_watermark;
-    replay_step(&load->job);
+    replay->part = part;
+    replay->active = true;
+    replay->started_us = sti_now_us(part->broker->host);
+    replay->records = replay->skipped = 0;
+    replay->offset = 0;
+    replay->end = snapshot.high_watermark;
+    replay_step(&replay->job);
     return true;
 }
 
-void brk_journal_load_cancel(struct coordinator_replay *load)
+void coordinator_replay_cancel(struct coordinator_replay *replay)
 {
-    load->active = load->waits = false;
+    replay->active = replay->waits = false;
 }

@@ -112,7 +112,7 @@ static void unload(struct coordinator_shard *shard)
     int32_t leader;
     shard->state = COORDINATOR_UNLOADED;
     shard->generation++;
-    brk_journal_load_cancel(&shard->replay);
+    coordinator_replay_cancel(&shard->replay);
     (void)coordinator_check_serving(shard, &leader, &err);
     shard->coordinator->ops->unload(shard, leader, &err);
     brk_partition_unref(shard->part);
@@ -165,7 +165,7 @@ static void follow_role(struct coordinator_shard *shard)
     if (shard->state == COORDINATOR_LOADING && !shard->replay.active &&
         (now < shard->load_us || is_writing(shard) ||
          (ops->may_load != NULL && !ops->may_load(shard)) ||
-         !brk_journal_load_start(&shard->replay, shard->part))) {
+         !coordinator_replay_start(&shard->replay, shard->part))) {
         coordinator_schedule(shard, MAX(now + BRK_JOURNAL_WAIT_US, shard->load_us));
     }
 }
@@ -332,7 +332,7 @@ struct coordinator_shard *coordinator_shard_get(struct coordinator *coordinator,
     shard->timer = (struct sti_timer){.task.run = timer_run, .strand = &shard->strand};
     shard->timer_us = BRK_NEVER;
     shard->replay = (struct coordinator_replay){
-        .strand = &shard->strand, .replay = replay_record, .done = replay_done};
+        .strand = &shard->strand, .apply = replay_record, .done = replay_done};
     shard->calls.call_ended = call_ended;
     shard->calls.ran = calls_ran;
     brk_journal_queue_init(&shard->calls, coordinator->broker, &shard->strand, &coordinator->mu);

@@ -10,7 +10,7 @@
 
 enum { CHECKPOINT_DELAY_MS = 5000 }; /* from a change to the next watermark checkpoint */
 
-/* ---- references and reads -------------------------------------------------------------------- */
+/* ---- references ------------------------------------------------------------------------------ */
 
 void brk_partition_ref(struct brk_partition *part)
 {

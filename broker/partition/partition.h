@@ -1,6 +1,6 @@
 /* partition.h -- the partitions of this node and the table of topics, for use by later folders.
  *
- * A partition owns a strand, a storage handle and a replication handle. Everything that changes its
+ * A partition owns a strand, a log and a replication handle. Everything that changes its
  * log runs on the strand. Topics and partitions are reference counted: code that uses one without
  * the table lock must hold a reference.
  */
@@ -61,7 +61,7 @@ struct brk_table_shard {
 /* Callbacks into later folders. They run without a lock, unless they say otherwise. */
 struct brk_partitions_callbacks {
     /* A linked reader has news; see brk_reader_poll. This may remove reader->node from its list. With
- * `may_inline` it may return a task, which runs on this thread after the unlock. @locks part->mu held */
+     * `may_inline` it may return a task, which runs on this thread after the unlock. @locks part->mu held */
     struct sti_task *(*news)(struct brk_reader *reader, enum brk_news news, int64_t grown,
                              bool may_inline);
     /* An open or a close has ended. After a close, the callback drops the partition's reference to
@@ -299,8 +299,8 @@ struct brk_partition_snapshot {
 
 /* What a partition waits for at one moment, for the checks of broker/recovery. */
 struct brk_activity {
-    bool progressed,
-        follower_read; /* since the last call: work on the disk has ended; a follower has read */
+    bool progressed;    /* work on the disk has ended since the last call */
+    bool follower_read; /* a follower has read since then */
     bool online, replicated;
     bool appends_wait, held_by_move, acks_wait, settings_wait;
     bool strand_waits;    /* for a thread */

@@ -44,7 +44,7 @@ struct brk_fetch {
     uint64_t storage_copied;       /* bytes that storage may have copied */
     uint64_t listed;               /* bytes of the lists of aborted transactions */
     bool is_full;                  /* no further row is read, for lack of memory or of room */
-    bool needs_scan, may_scan;     /* the current row: see brk_fetch_post_scan */
+    bool needs_scan, may_scan;     /* the current row: a scan for aborted transactions */
     uint64_t quota_left;           /* the client's remaining quota when reading began */
     struct sti_storage_read read;  /* the read of row next_row */
     struct brk_log *log;           /* the log of that row; a reference until the read ends */

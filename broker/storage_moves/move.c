@@ -211,8 +211,7 @@ static void on_unused(struct sti_task *task)
 /* Copy a blob, unless the copy has the same one. */
 static int blob_copy(const struct move *move, const char *name, struct sti_err *err)
 {
-    const struct sti_storage *from = sti_storage_of(&move->job.log->storage),
-                             *to = sti_storage_of(&move->to);
+    const struct sti_storage *from = move->job.log->vt, *to = move->copy->vt;
     void *data = NULL, *old = NULL;
     size_t len = 0, old_len = 0;
     int rc = from->blob_get(move->job.log->store, name, &data, &len, err);
@@ -450,9 +449,8 @@ static uint64_t rate_of(struct broker *broker)
 /* Return how many bytes the next read may return; 0 if it must wait. Step 4 never waits. */
 static uint64_t read_budget(struct move *move)
 {
-    if (move->held &&
-        !brk_log_is_held_for(move->job.part, BRK_HOLD_MOVE)) { /* ended by the ticker */
-        hold_end(move);
+    if (move->held && !brk_log_is_held_for(move->job.part, BRK_HOLD_MOVE)) {
+        hold_end(move); /* the ticker has ended it */
     }
     if (move->held) {
         return STEP_BYTES;

@@ -816,7 +816,7 @@ static void only_one_load_at_a_time_exceeds_the_limit(void **state)
     atomic_store(&groups->overdrawing, &other);
     struct grp_shard *shard = shard_of_g(fix);
     shard->base.replay.records = 0;
-    assert_int_equal(shard->base.replay.replay(&shard->base.replay, NULL, NULL, NULL),
+    assert_int_equal(shard->base.replay.apply(&shard->base.replay, NULL, NULL, NULL),
                      STI_E_THROTTLED);
     shard->base.leader_epoch--; /* the next tick loads again */
     virtual_host_run(vh, 2 * TICK_US);

@@ -104,10 +104,10 @@ MUTANTS = [
     # A commit is acknowledged when all in-sync replicas have it.
     (17, JOURNAL, ".acks = STI_ACKS_QUORUM,", ".acks = MUTANT(17) ? STI_ACKS_LEADER : STI_ACKS_QUORUM,"),
     # The next coordinator of a group reads the log to its end.
-    (18, LOAD, "load->end = snapshot.high_watermark;", "load->end = snapshot.high_watermark - (MUTANT(18) && snapshot.high_watermark > 0);"),
+    (18, LOAD, "replay->end = snapshot.high_watermark;", "replay->end = snapshot.high_watermark - (MUTANT(18) && snapshot.high_watermark > 0);"),
     # And it waits until it knows what is safe of that log.
-    (19, LOAD, "!snapshot.high_known || snapshot.high_watermark < load->awaited ||",
-     "(!MUTANT(19) && (!snapshot.high_known || snapshot.high_watermark < load->awaited)) ||"),
+    (19, LOAD, "!snapshot.high_known || snapshot.high_watermark < replay->awaited ||",
+     "(!MUTANT(19) && (!snapshot.high_known || snapshot.high_watermark < replay->awaited)) ||"),
     # Where a group begins is decided once.
     (20, GROUPS, "topic->ready = is_started(topic, &all) || topic->ready;", "topic->ready = (is_started(topic, &all) && !MUTANT(20)) || topic->ready;"),
     # A dead voter is removed before its replacement gets a vote.

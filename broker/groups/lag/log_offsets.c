@@ -40,23 +40,17 @@ struct lookup {
     struct sti_list_offsets_row *searches, **search_rows;
 };
 
-static int on_header(void *arg, const struct sti_batch_header *header)
-{
-    *(struct sti_batch_header *)arg = *header;
-    return 1;
-}
-
 /* Read the header of the batch that holds an offset. @return false if it cannot be read */
 static bool header_at(struct brk_partition *part, int64_t offset, struct sti_batch_header *header)
 {
     struct brk_log *log = brk_log_get(part);
-    struct sti_err err;
-    bool found = false;
-    if (log != NULL) {
-        found = log->vt->headers(log->store, offset, offset + 1, on_header, header, &err) == 1;
-        brk_log_put(log);
+    if (log == NULL) {
+        return false;
     }
-    return found;
+    header->total_len = 0;
+    int rc = brk_read_header(log, offset, header, NULL);
+    brk_log_put(log);
+    return rc == STI_OK && header->total_len > 0;
 }
 
 /* The first batches from an offset on, up to the first one that every reader gets. */

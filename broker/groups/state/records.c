@@ -528,7 +528,7 @@ static int read_offset(struct grp_table *table, const char *name, struct cursor 
     return STI_OK;
 }
 
-/* Release what the last record of a member has assigned to it. grp_release_all would visit all
+/* Release what the last record of a member has assigned to it. A search by member would visit all
  * partitions of the group for each record. */
 static void release_loaded(struct grp_group *group, struct grp_member *member)
 {

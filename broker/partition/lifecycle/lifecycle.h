@@ -162,8 +162,8 @@ bool brk_failure_is_unreported(const struct brk_partition *part);
 /* Post a task that reports a failure of this replica, if necessary. @locks part->mu held */
 void brk_failure_report(struct brk_partition *part);
 /* Encode the command that reports a failure. Returns NULL if memory has run out.
- * @param lost  true: records are missing (doubtful); false: appends are refused (faulty) */
-uint8_t *brk_failure_encode(const struct brk_partition *part, int32_t epoch, bool lost,
+ * @param state  enum cat_replica_state */
+uint8_t *brk_failure_encode(const struct brk_partition *part, int32_t epoch, int state,
                             size_t *len);
 extern const struct brk_proposal_kind brk_failure_proposals;
 

@@ -183,8 +183,8 @@ static void on_damaged(void *ctx, const struct sti_err *err)
             STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
             STI_F_STR("code", sti_status_name(STI_E_DATA_LOSS)));
     brk_offline_report(part->broker);
-    part->broker->partitions->callbacks->schedule_recovery(
-        part->broker); /* in a cluster this starts a repair */
+    /* In a cluster this starts a repair. */
+    part->broker->partitions->callbacks->schedule_recovery(part->broker);
     if (brk_has_remote(part)) {
         brk_retention_post(part); /* the object store may have the range */
     }
@@ -635,9 +635,10 @@ static void bump_begin(struct brk_reopen *attempt)
     struct brk_partition *part = attempt->part;
     int32_t by = part->health.lost_epoch - part->role->leader_epoch + 1;
     size_t len = 0;
-    uint8_t *command = part->broker->clustered
-                           ? brk_failure_encode(part, part->role->partition_epoch, true, &len)
-                           : cat_encode_recovery_bump(part->topic_id, by, &len);
+    uint8_t *command =
+        part->broker->clustered
+            ? brk_failure_encode(part, part->role->partition_epoch, CAT_DOUBTFUL, &len)
+            : cat_encode_recovery_bump(part->topic_id, by, &len);
     attempt->proposal.done = bump_done;
     brk_propose(part->broker, &attempt->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
 }
@@ -655,8 +656,8 @@ static int open_bump_epoch(struct brk_partition *part, struct sti_err *err)
     pthread_mutex_lock(&part->mu);
     part->health.reopen_posted = true;
     pthread_mutex_unlock(&part->mu);
-    part->broker->partitions->callbacks->schedule_recovery(
-        part->broker); /* the ticker retries if the command fails */
+    /* The ticker retries if the command fails. */
+    part->broker->partitions->callbacks->schedule_recovery(part->broker);
     bump_begin(attempt);
     return STI_OK;
 }

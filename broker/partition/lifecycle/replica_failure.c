@@ -4,7 +4,8 @@
  * or its disk is full while it leads. After a report the cluster elects another leader. If there is
  * none, this replica stays leader and serves what it can read. If all disks are full, leadership
  * comes back to it. So it reports a full disk again only after a pause that grows: retention and
- * uploads, which free space, need a leader that stays.
+ * uploads, which free space, need a leader that stays. If another replica is in sync, a full disk is
+ * reported as "behind": the log is intact, so the replica stays eligible.
  *
  * A replica is doubtful if its log is missing, or if complete records at its end are missing or
  * corrupted. It serves neither clients nor followers until it has reported that, and it leads again
@@ -13,7 +14,7 @@
  * The replication plugin sees an offline follower as a replica without a leader. Otherwise the
  * follower would report its log end offset, and rejoin the ISR of an idle partition.
  *
- * Once the replica cannot be elected, a corrupted log is repaired (repair.c), and a missing log is
+ * Once the replica cannot be elected, a corrupted log is repaired (recovery/), and a missing log is
  * created and replicated again (topics/apply.c).
  *
  * Each report is a command. One new topic on a full disk causes thousands, which must not delay or
@@ -32,12 +33,10 @@ struct report {
     struct list_node node;      /* in the queue `reports` */
     struct brk_partition *part; /* holds a reference */
     int32_t epoch;              /* the partition epoch of the report */
-    bool lost;
-    bool intact; /* only its disk is full, and another in-sync replica can lead */
+    enum cat_replica_state state;
 };
 
-static uint8_t *state_encode(const struct brk_partition *part, int32_t epoch,
-                             enum cat_replica_state state, size_t *len)
+uint8_t *brk_failure_encode(const struct brk_partition *part, int32_t epoch, int state, size_t *len)
 {
     struct broker *broker = part->broker;
     int32_t self = broker->host->node->node_id;
@@ -48,14 +47,9 @@ static uint8_t *state_encode(const struct brk_partition *part, int32_t epoch,
                                       .partition_epoch = epoch,
                                       .node = self,
                                       .incarnation = node == NULL ? 0 : node->incarnation,
-                                      .state = state};
+                                      .state = (enum cat_replica_state)state};
     cat_unref(image);
     return cat_encode_report(&report, len);
-}
-
-uint8_t *brk_failure_encode(const struct brk_partition *part, int32_t epoch, bool lost, size_t *len)
-{
-    return state_encode(part, epoch, lost ? CAT_DOUBTFUL : CAT_FAULTY, len);
 }
 
 static void report_free(struct report *report)
@@ -75,7 +69,7 @@ static void report_done(struct broker *broker, struct list *rows, int status,
     bool newer = part->next_role != NULL || part->role->partition_epoch != report->epoch;
     if (status == STI_OK) {
         part->health.reported_epoch = report->epoch;
-        part->records_lost = part->records_lost && !report->lost;
+        part->records_lost = part->records_lost && report->state != CAT_DOUBTFUL;
     } else if (newer) {
         brk_failure_report(part); /* check again with the new role */
     }
@@ -83,7 +77,7 @@ static void report_done(struct broker *broker, struct list *rows, int status,
     if (status == STI_OK) {
         sti_log(
             broker->host, STI_LOG_WARN, "replica_reported",
-            report->lost
+            report->state == CAT_DOUBTFUL
                 ? "records are missing at the end of this replica: it becomes leader only if no "
                   "other replica can"
                 : "this replica takes no appends: it becomes leader only if no other replica can",
@@ -92,8 +86,8 @@ static void report_done(struct broker *broker, struct list *rows, int status,
         sti_log(broker->host, STI_LOG_WARN, "replica_not_reported", err->msg,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
                 STI_F_STR("code", sti_status_name(status)));
-        broker->partitions->callbacks->schedule_recovery(
-            broker); /* the ticker retries the report */
+        /* The ticker retries the report. */
+        broker->partitions->callbacks->schedule_recovery(broker);
     }
     report_free(report);
 }
@@ -108,10 +102,7 @@ static uint8_t *report_encode(struct list *rows, uint32_t count, size_t *len)
         report_free(report);
         return NULL;
     }
-    if (report->intact) { /* it stays eligible if the ISR becomes too small */
-        return state_encode(report->part, report->epoch, CAT_BEHIND, len);
-    }
-    return brk_failure_encode(report->part, report->epoch, report->lost, len);
+    return brk_failure_encode(report->part, report->epoch, (int)report->state, len);
 }
 
 const struct brk_proposal_kind brk_failure_proposals = {.rows_max = 1,
@@ -129,8 +120,8 @@ static void report_run(struct sti_task *task)
     report->epoch = part->role->partition_epoch;
     /* A loss matters only if this replica can be elected. */
     part->records_lost = part->records_lost && part->electable;
-    report->lost = part->records_lost;
-    report->intact = !report->lost && part->state == BRK_PART_ONLINE && part->role->isr_count > 1;
+    bool only_full = part->state == BRK_PART_ONLINE && part->role->isr_count > 1;
+    report->state = part->records_lost ? CAT_DOUBTFUL : only_full ? CAT_BEHIND : CAT_FAULTY;
     part->health.disk_full = false;
     bool send = part->records_lost ||
                 (faulty && part->health.reported_epoch != report->epoch && part->electable);

@@ -294,8 +294,8 @@ int64_t brk_log_far_end(struct brk_partition *part, uint64_t bytes_max)
 
 static void evicted(struct brk_verification *verification)
 {
-    free(
-        verification); /* after a failure the transaction is still open, and the caller asks again */
+    /* After a failure the transaction is still open, and the caller asks again. */
+    free(verification);
 }
 
 void brk_transactions_evict(struct brk_partition *part, int64_t before, uint64_t bytes_max)
