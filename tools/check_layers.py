@@ -146,6 +146,8 @@ C_STANDARD = {
 INCLUDE = re.compile(r'^\s*#\s*include\s*([<"])([^>"]+)[>"]')
 # The definition of a function that is not static. Its return type may stand on the line above.
 DEFINITION = re.compile(r"^(?!static)\w[\w *]*[ *\n](\w+)\([^;{]*\)\n\{", re.M)
+# FIELD_OWNERS says `part` for every pointer to a partition.
+PARTITION_POINTER = re.compile(r"struct brk_partition \*(?:const |_Atomic )?(\w+)")
 # Where compile commands let a quoted include start, besides the including file's own folder.
 SEARCH = ["", "sdk/include", "tests/lib", "client/include", "client"]
 
@@ -260,6 +262,8 @@ def check_fields(root, scope, member, owner, public=()):
         if not path.startswith((owner + "/", owner + ".")) and "/tests/" not in path:
             with open(os.path.join(root, path), encoding="utf-8") as file:
                 text = file.read()
+            for alias in set(PARTITION_POINTER.findall(text)) - {"part"}:
+                text = re.sub(rf"\b{alias}->", "part->", text)
             for number, line in enumerate(strip_comments(text).splitlines() if member in text else [], 1):
                 errors += [f"{path}:{number}: only {owner} may use {match.group(0)}" for match in use.finditer(line) if match[1] not in public]
     return errors
@@ -304,6 +308,7 @@ def self_test():
         "broker/topics/internal.h": "",
         "broker/requests/private.c": '#include "broker/topics/internal.h"\n',
         "broker/requests/field.c": "int refs = part->log->refs;\n",
+        "broker/requests/alias.c": "struct brk_partition *old;\nint refs = old->log->refs;\n",
         "broker/common/whole.c": '#include "broker/b.h"\n',
     }
     good = {"conformance/host.c": '#include "kernel/k.h"\n',
