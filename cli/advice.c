@@ -79,7 +79,7 @@ const struct advice advice[] = {
     {"data_in_memory", true, "All records are lost when the machine restarts.",
      "Set node.data_dir to a folder on a disk."},
     {"open_files", true,
-     "A connection needs one file and an open segment two. Without files the node refuses clients.",
+     "Each connection and active partition needs a file. Without files the node refuses clients.",
      "Raise the limit: LimitNOFILE in the systemd unit, --ulimit nofile of a container, or "
      "`ulimit -n`."},
     {"address_space", true, "Segments are mapped into memory. Without room, reads and writes fail.",
@@ -209,7 +209,13 @@ const struct advice advice[] = {
      "Give the node at least 1 GB."},
     {"swapped", false, "Requests wait until this memory was read from the disk again.",
      "Turn swap off, set vm.swappiness=1, or give the machine more memory."},
-    {"memory_maps", false, "Each open segment needs one.", "sysctl -w vm.max_map_count=262144"},
+    {"open_segments", false,
+     "Appends and reads must open these files again, which costs CPU and time.",
+     "Raise the limit that is named. For the open files of the process, set LimitNOFILE in the "
+     "systemd unit, --ulimit nofile of a container, or `ulimit -n` to twice the number of "
+     "partitions and connections. Then restart the node."},
+    {"memory_maps", false, "A segment that is being read can need one.",
+     "sysctl -w vm.max_map_count=262144"},
     {"disk_small", false,
      "Retention deletes whole segments, of 128 MiB by default. The disk may be full before.",
      "Use a larger disk, or smaller segments (segment.bytes)."},

@@ -21,7 +21,7 @@
 
 /* The least that a node needs. */
 enum {
-    FILES = 4096,       /* an eighth is for segments, three quarters for connections */
+    FILES = 4096,       /* lib/limits/descriptors.h divides them */
     MAPS = 65530,       /* the default of Linux */
     MEMORY_MIB = 512,   /* requests in flight, partitions, connections, some page cache */
     SWAPPED_MIB = 16,   /* a smaller amount is only unused pages */

@@ -405,19 +405,17 @@ static struct net_conn *choose_victim_or_signal(const struct net_conn *conn, uin
 /* The connections of all listeners minus their limit; INT32_MIN if there is no limit. */
 static int64_t excess_of(const struct net_conf *conf)
 {
-    uint64_t all = 0;
-    if (conf->all_connections == NULL) {
+    const struct descriptors *all = &conf->descriptors;
+    if (all->connections == NULL) {
         return INT32_MIN;
     }
-    for (size_t i = 0; i < STI_METRIC_SHARDS; i++) {
-        all += __atomic_load_n(&conf->all_connections->cells[i].value, __ATOMIC_RELAXED);
-    }
-    return (int64_t)all - conf->all_connections_max;
+    int64_t available = descriptors_connections_max(all) - descriptors_borrowed(all);
+    return gauge_value(all->connections) - MIN(available, (int64_t)conf->all_connections_max);
 }
 
 static bool has_over_half(const struct net_conf *conf, uint64_t count)
 {
-    return conf->all_connections != NULL && count > conf->all_connections_max / 2;
+    return conf->descriptors.connections != NULL && count > conf->all_connections_max / 2;
 }
 
 /* True if this listener may exceed the limit of all listeners. One with over half then evicts. */
@@ -450,7 +448,7 @@ void net_accept_make_room(struct net_loop *loop)
 }
 
 /* The connections that may be open now, of which there are `count`.
- * @param unlisted  how many of these conf->all_connections does not include yet */
+ * @param unlisted  how many of these conf->descriptors.connections does not include yet */
 static uint64_t connections_max(const struct net_conf *conf, uint64_t count, uint64_t unlisted)
 {
     uint64_t max = conf->connections_max > 0 ? conf->connections_max : UINT64_MAX;
@@ -524,7 +522,7 @@ void net_accept_admit(struct net_task *task)
     struct net_loop *loop = conn->loop;
     struct net *net = conn->net;
     uint64_t count = atomic_fetch_add(&net->connections, 1) + 1;
-    sti_metric_add(net->conf.all_connections, 1);
+    sti_metric_add(net->conf.descriptors.connections, 1);
     (void)atomic_fetch_add(&loop->conn_count, 1);
     list_push_back(&loop->conns, &conn->loop_node);
     if (has_over_half(&net->conf, count)) {

@@ -320,7 +320,7 @@ void net_conn_close_now(struct net_conn *conn, const char *error)
     net_address_leave(conn);
     (void)atomic_fetch_sub(&conn->net->connections, 1);
     (void)atomic_fetch_sub(&conn->loop->conn_count, 1);
-    sti_metric_sub(conn->net->conf.all_connections, conn->dialed ? 0 : 1);
+    sti_metric_sub(conn->net->conf.descriptors.connections, conn->dialed ? 0 : 1);
     list_remove(&conn->idle_node);
     list_remove(&conn->flush_node);
     list_remove(&conn->gather.node);

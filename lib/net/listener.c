@@ -3,16 +3,14 @@
 
 #include <stdio.h>
 #include <sys/param.h>
-#include <sys/resource.h>
 
 #include "net.h"
 #include "streamit/broker.h"
 
 enum {
-    SHARE_BYTES_MIN = 4 << 20,   /* room for the start of a few long messages */
-    UNAUTHENTICATED_PART = 4,    /* of a share, for all requests without credentials */
-    CONNECTION_BYTES = 64 << 10, /* the most that a connection holds outside of the pools */
-    FILES_PERCENT = 75           /* of the file descriptors that the process may open */
+    SHARE_BYTES_MIN = 4 << 20,  /* room for the start of a few long messages */
+    UNAUTHENTICATED_PART = 4,   /* of a share, for all requests without credentials */
+    CONNECTION_BYTES = 64 << 10 /* the most that a connection holds outside of the pools */
 };
 
 void net_memory_init(struct net_memory *memory, const struct sti_host *host, int64_t bytes_max)
@@ -72,17 +70,14 @@ uint64_t net_node_bytes(const struct sti_host *host)
 
 void net_listener_limit(const struct sti_host *host, int64_t most, struct net_conf *conf)
 {
-    struct rlimit files;
     conf->connections_max = (uint32_t)most;
-    if (most == 0 || getrlimit(RLIMIT_NOFILE, &files) != 0) {
+    if (most == 0) {
         return;
     }
-    uint32_t fit = (uint32_t)(MIN(files.rlim_cur, UINT32_MAX) * FILES_PERCENT / 100);
+    descriptors_init(&conf->descriptors, host);
+    uint32_t fit = (uint32_t)descriptors_connections_max(&conf->descriptors);
     fit = (uint32_t)MIN(fit, net_node_bytes(host) / CONNECTION_BYTES);
     conf->all_connections_max = fit;
-    conf->all_connections =
-        host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_client_connections", NULL,
-                     "Open connections of all listeners that limit their number");
     if (most <= fit) {
         return;
     }
@@ -90,8 +85,8 @@ void net_listener_limit(const struct sti_host *host, int64_t most, struct net_co
     sti_log(host, STI_LOG_INFO, "connections_limited",
             "connections_max is too high for the limit of open files or for node.memory_bytes_max: "
             "using a lower limit",
-            STI_F_INT("connections_max", most), STI_F_UINT("open_files_max", files.rlim_cur),
-            STI_F_UINT("connections", fit));
+            STI_F_INT("connections_max", most),
+            STI_F_INT("open_files_max", conf->descriptors.limit), STI_F_UINT("connections", fit));
 }
 
 uint32_t net_listener_offers(const struct tls_conf *tls)

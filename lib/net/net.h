@@ -26,6 +26,7 @@
 #include <sys/uio.h>
 
 #include "lib/base/list.h"
+#include "lib/limits/descriptors.h"
 #include "streamit/plugin.h"
 
 struct net;
@@ -169,7 +170,7 @@ struct net_conf {
     const char *thread_name; /* at most 13 characters; the index of the loop is appended */
     uint32_t loops;          /* at least 1 */
     uint32_t connections_max, connections_per_address_max; /* see accept.c */
-    struct sti_metric *all_connections; /* NULL, or their number in all listeners of the process */
+    struct descriptors descriptors; /* all zero if there is no limit for all listeners */
     uint32_t all_connections_max;
     uint64_t memory_bytes_max;     /* the budget of all connections */
     uint64_t connection_bytes_max; /* the part of the budget that one connection may hold */

@@ -10,11 +10,14 @@
  * meanwhile to the front. Files with unsynced data are evicted last, because Linux may forget a
  * write error together with the inode.
  *
- * Readers can keep files open after eviction. These have a second limit of the same size; beyond
- * it, reads return copies. All maps count against max_maps.
+ * The limit follows the descriptors that connections leave (lib/limits/descriptors.h). While many
+ * files are open, the sweep checks it every LIMIT_CHECK_US. Eviction cannot close a file that is lent
+ * to slices, so these files have a limit of their own. Beyond it, or beyond max_maps, reads return
+ * copies.
  */
 #include <errno.h>
 #include <fcntl.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
@@ -31,7 +34,9 @@ enum {
     RESIDENT_PAGES = 1024,
     COLD_APPENDS = 3,     /* appends to a reopened file before space is reserved in it */
     VICTIM_SCAN_MAX = 32, /* files looked at to find one to close */
-    SWEEP_MAX = 32        /* files that one turn of the idle sweep closes */
+    SWEEP_MAX = 32,       /* files that are evicted at once */
+    FILES_MIN = 16,       /* may be open under any limit on descriptors */
+    LIMIT_CHECK_US = 100000
 };
 
 static _Thread_local uint64_t copied_bytes;
@@ -108,10 +113,41 @@ static void file_on_last_unref(struct sti_shared *shared)
 {
     struct smm_file *file = STI_CONTAINER_OF(shared, struct smm_file, shared);
     if (file->released) {
-        atomic_fetch_sub(&file->store->held_count, 1);
         sti_metric_sub(file->store->metrics.held_files, 1);
     }
     file->store->host->post(file->store->host->ctx, &file->task);
+}
+
+static void lender_ref(struct sti_slice_owner *owner)
+{
+    struct smm_file *file = smm_file_ref(STI_CONTAINER_OF(owner, struct smm_file, lender));
+    if (atomic_fetch_add(&file->slice_count, 1) == 0) {
+        atomic_fetch_add(&file->store->lent_count, 1);
+    }
+}
+
+static void lender_unref(struct sti_slice_owner *owner)
+{
+    struct smm_file *file = STI_CONTAINER_OF(owner, struct smm_file, lender);
+    if (atomic_fetch_sub(&file->slice_count, 1) == 1) {
+        atomic_fetch_sub(&file->store->lent_count, 1);
+    }
+    smm_file_unref(file);
+}
+
+struct sti_slice_owner *smm_file_lend(struct smm_file *file)
+{
+    lender_ref(&file->lender);
+    return &file->lender;
+}
+
+bool smm_file_may_lend(const struct smm_file *file)
+{
+    const struct smm_store *store = file->store;
+    int64_t fit =
+        descriptors_segments_min(&store->descriptors) / 2; /* each may have its index open */
+    int64_t most = MIN(MAX(fit, FILES_MIN), 2 * store->conf->max_open_files);
+    return file->slice_count > 0 || store->lent_count < most;
 }
 
 /* Lock a log file. Every open file holds a shared lock, so an exclusive lock proves that no other
@@ -136,8 +172,7 @@ bool smm_file_is_unshared(const struct smm_segment *seg, struct smm_file *file)
     return lock_log(file->log_fd, F_RDLCK);
 }
 
-struct smm_file *smm_file_new(struct sti_storage_partition *part, int log_fd, int index_fd,
-                              uint32_t size_max)
+struct smm_file *smm_file_new(struct sti_storage_partition *part, int log_fd, uint32_t size_max)
 {
     struct smm_file *file = lock_log(log_fd, F_RDLCK) ? calloc(1, sizeof *file) : NULL;
     if (file == NULL) {
@@ -148,7 +183,8 @@ struct smm_file *smm_file_new(struct sti_storage_partition *part, int log_fd, in
     atomic_init(&file->map, NULL);
     atomic_init(&file->used_us, sti_now_us(part->store->host));
     file->log_fd = log_fd;
-    file->index_fd = index_fd;
+    atomic_init(&file->index_fd, -1);
+    file->lender = (struct sti_slice_owner){.ref = lender_ref, .unref = lender_unref};
     file->map_len = size_max;
     file->store = part->store;
     sti_work_begin(part->store->work);
@@ -182,8 +218,8 @@ static void lru_remove(struct smm_file *file)
         file->part = NULL;
         STI_ASSERT(file->store->file_count > 0);
         file->store->file_count--;
+        sti_metric_sub(file->store->descriptors.segments, file->index_fd >= 0 ? 2 : 1);
         file->released = true; /* set before the segment's reference is dropped */
-        atomic_fetch_add(&file->store->held_count, 1);
         sti_metric_add(file->store->metrics.held_files, 1);
     }
 }
@@ -216,9 +252,8 @@ void smm_file_drop(struct sti_storage_partition *part, struct smm_segment *seg)
     smm_file_release(file);
 }
 
-/* Detach a file and move it to `evicted`, unless it is pinned or detached already. If it has
- * reserved space and write_mu is free, write_mu stays locked until release_evicted has freed that
- * space.
+/* Detach a file and move it to `evicted`, unless it is pinned or detached already. If write_mu is
+ * free, it stays locked until release_evicted has freed what the segment no longer needs.
  * @return true if the file was evicted
  * @locks files_mu held */
 static bool evict_one(struct smm_file *file, struct list *evicted)
@@ -237,7 +272,8 @@ static bool evict_one(struct smm_file *file, struct list *evicted)
         lru_remove(gone);
         list_push_front(evicted, &gone->node);
     }
-    if (writer && gone != NULL && seg->reserved_end > seg->write_size) {
+    if (writer && gone != NULL && atomic_load(&part->opened) &&
+        (seg->reserved_end > seg->write_size || seg == smm_segment_active(part))) {
         gone->unreserve_seg = seg; /* write_mu keeps both alive */
         gone->unreserve_part = part;
     } else if (writer) {
@@ -246,13 +282,15 @@ static bool evict_one(struct smm_file *file, struct list *evicted)
     return gone != NULL;
 }
 
-/* Free the reserved space of evicted files, and drop their references. @locks files_mu not held */
+/* Free the reserved space and index buffers of evicted files, and drop their references.
+ * @locks files_mu not held */
 static void release_evicted(struct list *evicted)
 {
     LIST_FOR_EACH_SAFE (file, evicted, struct smm_file, node) {
         list_remove(&file->node);
         if (file->unreserve_part != NULL) {
             smm_segment_unreserve(file->unreserve_seg, file->log_fd);
+            smm_index_shrink(file->unreserve_part);
             pthread_mutex_unlock(&file->unreserve_part->write_mu);
         }
         smm_file_unref(file);
@@ -296,16 +334,72 @@ static struct smm_file *pick_victim(struct smm_store *store, const struct smm_fi
     return victim;
 }
 
-/* Evict files other than `keep` until the limit is met. @locks files_mu held */
-static void evict_excess(struct smm_store *store, const struct smm_file *keep, struct list *evicted)
+/* True if the instance must close a file. Of several instances, those with more than an equal part
+ * close theirs first.
+ * @locks files_mu held */
+static bool has_excess(const struct smm_store *store)
+{
+    const struct sti_host *host = store->host;
+    const struct descriptors *all = &store->descriptors;
+    int64_t own = store->file_count, most = descriptors_segments_max(all);
+    int64_t used = all->segments != NULL ? gauge_value(all->segments) : own;
+    if (own > store->conf->max_open_files) {
+        return true;
+    }
+    if (own <= FILES_MIN || used <= most) {
+        return false;
+    }
+    int64_t instances =
+        STI_HAS(host, provider_count) ? host->provider_count(host->ctx, STI_STORAGE_ID) : 1;
+    return instances <= 1 || own * instances > most ||
+           used > most + descriptors_segments_min(all) / 2;
+}
+
+/* If `victim` is an active segment, tell `streamit doctor` which limit closes it.
+ * @locks files_mu held */
+static void report_crowded(struct smm_store *store, const struct smm_file *victim)
+{
+    char limit[128], detail[256];
+    pthread_mutex_lock(&victim->part->mu);
+    bool active = victim->part->opened && victim->seg == smm_segment_active(victim->part);
+    pthread_mutex_unlock(&victim->part->mu);
+    if (!active) {
+        return;
+    }
+    if (store->crowded_us == 0) {
+        if (store->file_count > store->conf->max_open_files) {
+            (void)snprintf(limit, sizeof limit, "plugins.%.64s.max_open_files",
+                           store->host->instance);
+        } else {
+            (void)snprintf(limit, sizeof limit, "the limit of %lld open files of the process",
+                           (long long)store->descriptors.limit);
+        }
+        (void)snprintf(detail, sizeof detail,
+                       "the files of active partitions are being closed, because %s is too low",
+                       limit);
+        store->host->health(store->host->ctx, "open_segments", STI_HEALTH_ADVICE, detail);
+    }
+    store->crowded_us = sti_now_us(store->host) + 1;
+}
+
+/* Evict up to SWEEP_MAX files other than `keep`, until the limits are met.
+ * @return the number of evicted files
+ * @locks files_mu held */
+static unsigned evict_excess(struct smm_store *store, const struct smm_file *keep,
+                             struct list *evicted)
 {
     STI_ASSERT_LOCKED(&store->files_mu);
-    while (store->file_count > (uint64_t)store->files_max) {
-        struct smm_file *victim = pick_victim(store, keep);
-        if (victim == NULL || !evict_one(victim, evicted)) {
-            break; /* the next open retries */
+    unsigned count = 0;
+    struct smm_file *victim;
+    while (count < SWEEP_MAX && has_excess(store) && (victim = pick_victim(store, keep)) != NULL) {
+        report_crowded(store, victim);
+        if (!evict_one(victim, evicted)) {
+            lru_touch(store, victim); /* the next open or sweep tries another one */
+            break;
         }
+        count++;
     }
+    return count;
 }
 
 void smm_file_charge(struct smm_store *store, int change)
@@ -313,7 +407,7 @@ void smm_file_charge(struct smm_store *store, int change)
     pthread_mutex_lock(&store->files_mu);
     store->file_count = (uint32_t)((int64_t)store->file_count + change);
     struct list evicted = {0};
-    evict_excess(store, NULL, &evicted);
+    (void)evict_excess(store, NULL, &evicted);
     pthread_mutex_unlock(&store->files_mu);
     sti_metric_add(store->metrics.open_files, (uint64_t)(int64_t)change);
     release_evicted(&evicted);
@@ -331,6 +425,9 @@ static unsigned sweep_some(struct smm_store *store, uint64_t now, uint64_t idle_
     for (; file != NULL && count < SWEEP_MAX; file = before) {
         before = lru_prev(store, &file->node);
         if (atomic_load(&file->used_us) + idle_us > now) {
+            if (file->queued_us + idle_us <= now) {
+                lru_touch(store, file); /* the next turn need not pass it again */
+            }
             continue;
         }
         if (atomic_load(&file->dirty)) {
@@ -342,6 +439,13 @@ static unsigned sweep_some(struct smm_store *store, uint64_t now, uint64_t idle_
     return count;
 }
 
+/* @locks files_mu held */
+static uint64_t sweep_due_us(const struct smm_store *store, uint64_t now)
+{
+    return store->file_count > FILES_MIN ? MIN(store->idle_check_us, now + LIMIT_CHECK_US)
+                                         : store->idle_check_us;
+}
+
 static void sweep_run(struct smm_job *job)
 {
     struct smm_store *store = job->store;
@@ -349,15 +453,43 @@ static void sweep_run(struct smm_job *job)
     uint64_t now = sti_now_us(store->host);
     struct list evicted = {0};
     pthread_mutex_lock(&store->files_mu);
-    unsigned count = sweep_some(store, now, idle_us, &evicted);
+    unsigned count = evict_excess(store, NULL, &evicted);
+    if (count == 0 && now >= store->idle_check_us) {
+        count = sweep_some(store, now, idle_us, &evicted);
+        store->idle_check_us = count == SWEEP_MAX ? now : now + idle_us / 2;
+    }
+    if (store->crowded_us != 0 && (now > store->crowded_us + idle_us || store->file_count == 0)) {
+        store->crowded_us = 0;
+        store->host->health(store->host->ctx, "open_segments", STI_HEALTH_OK, "");
+    }
     if (store->stopping || store->file_count == 0) {
         store->sweep = NULL;
         free(job);
     } else {
-        smm_job_arm(job, count == SWEEP_MAX ? now + 1000u : now + idle_us / 2);
+        store->sweep_us = count == SWEEP_MAX ? now + 1000u : sweep_due_us(store, now);
+        smm_job_arm(job, store->sweep_us);
     }
     pthread_mutex_unlock(&store->files_mu);
     release_evicted(&evicted);
+}
+
+/* Start the sweep after a file was added, or bring it forward. @locks files_mu held */
+static void sweep_schedule(struct smm_store *store)
+{
+    uint64_t now = sti_now_us(store->host);
+    if (store->stopping) {
+        return;
+    }
+    if (store->sweep == NULL) {
+        store->sweep = smm_job_new(store, NULL, sweep_run);
+        store->idle_check_us = now + (uint64_t)store->conf->idle_close_ms * 1000u;
+    } else if (sweep_due_us(store, now) >= store->sweep_us || !smm_job_cancel(store->sweep)) {
+        return;
+    }
+    if (store->sweep != NULL) {
+        store->sweep_us = sweep_due_us(store, now);
+        smm_job_arm(store->sweep, store->sweep_us);
+    }
 }
 
 /* The segment with that base offset and serial (0: any) if it has files, or NULL.
@@ -404,15 +536,10 @@ static struct smm_file *attach(struct sti_storage_partition *part, struct smm_se
     file->part = part;
     lru_touch(store, file);
     store->file_count++;
-    if (store->sweep == NULL && !store->stopping) {
-        store->sweep = smm_job_new(store, NULL, sweep_run);
-        if (store->sweep != NULL) {
-            smm_job_arm(store->sweep,
-                        sti_now_us(store->host) + (uint64_t)store->conf->idle_close_ms * 1000u);
-        }
-    }
+    sti_metric_add(store->descriptors.segments, 1);
+    sweep_schedule(store);
     struct list evicted = {0};
-    evict_excess(store, file, &evicted);
+    (void)evict_excess(store, file, &evicted);
     pthread_mutex_unlock(&store->files_mu);
     release_evicted(&evicted);
     return now;
@@ -424,57 +551,59 @@ void smm_file_attach(struct sti_storage_partition *part, struct smm_segment *seg
     smm_file_unref(attach(part, seg, 0, 0, file));
 }
 
-/* Open the offset index. A missing one is created empty and rebuilt at its first use, unless the
- * segment was deleted meanwhile.
- * @return a descriptor, or -1 */
-static int open_index(struct sti_storage_partition *part, int dir_fd, int64_t base_offset,
-                      uint64_t serial)
+/* True if the names of the segment's files belong to it. */
+static bool owns_names(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial)
 {
-    char name[SMM_NAME_LEN];
-    sti_log_name(name, base_offset, ".index");
-    int fd = openat(dir_fd, name, O_RDWR | O_CLOEXEC | O_NOFOLLOW);
+    pthread_mutex_lock(&part->mu);
+    const struct smm_segment *seg = segment_of(part, base_offset, serial);
+    bool owns = seg != NULL && !seg->pinned;
+    pthread_mutex_unlock(&part->mu);
+    return owns;
+}
+
+int smm_file_index(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
+                   struct smm_file *file)
+{
+    struct smm_store *store = part->store;
+    struct list evicted = {0};
+    if (file->index_fd >= 0 || !owns_names(part, base_offset, serial)) {
+        return file->index_fd;
+    }
+    int fd = smm_part_file(part, base_offset, ".index", O_RDONLY);
     if (fd < 0 && errno == ENOENT) {
-        pthread_mutex_lock(&part->side_mu);
-        pthread_mutex_lock(&part->mu);
-        bool exists = segment_of(part, base_offset, serial) != NULL;
-        pthread_mutex_unlock(&part->mu);
-        if (exists) {
-            fd = openat(dir_fd, name, O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0640);
+        pthread_mutex_lock(&part->side_mu); /* excludes a deletion, which would leave an orphan */
+        if (owns_names(part, base_offset, serial)) {
+            fd = smm_part_file(part, base_offset, ".index", O_RDWR | O_CREAT);
         }
         pthread_mutex_unlock(&part->side_mu);
     }
-    return fd;
+    pthread_mutex_lock(&store->files_mu);
+    if (fd >= 0 && file->index_fd < 0) {
+        file->index_fd = fd;
+        fd = -1;
+        sti_metric_add(store->descriptors.segments, file->part != NULL ? 1 : 0);
+        (void)evict_excess(store, file, &evicted);
+    }
+    pthread_mutex_unlock(&store->files_mu);
+    smm_fd_close(fd);
+    release_evicted(&evicted);
+    return file->index_fd;
 }
 
-/* Open the log and the offset index of a segment. @return 0 or an errno */
-static int open_files(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
-                      int *log_fd, int *index_fd)
+/* Open the log of a segment. @return 0 or an errno */
+static int open_log(const struct sti_storage_partition *part, int64_t base_offset, int *fd)
 {
-    char name[SMM_NAME_LEN];
-    *log_fd = *index_fd = -1;
-    int fault = STI_FAULT("file.open");
-    int dir_fd = fault != 0 ? -1 : smm_part_dir(part);
-    if (dir_fd < 0) {
-        return fault != 0 ? fault : errno;
+    int rc = STI_FAULT("file.open");
+    if (rc != 0) {
+        return rc;
     }
-    sti_log_name(name, base_offset, ".log");
-    *log_fd = openat(dir_fd, name, O_RDWR | O_CLOEXEC | O_NOFOLLOW);
-    if (*log_fd < 0 && (errno == EROFS || errno == EACCES)) {
-        *log_fd = openat(dir_fd, name, O_RDONLY | O_CLOEXEC | O_NOFOLLOW);
+    *fd = smm_part_file(part, base_offset, ".log", O_RDWR);
+    if (*fd < 0 && (errno == EROFS || errno == EACCES)) {
+        *fd = smm_part_file(part, base_offset, ".log", O_RDONLY);
     }
-    int rc = *log_fd < 0 ? errno : 0;
+    rc = *fd < 0 ? errno : 0;
     STI_CRASH_POINT("file.open.after_log");
-    if (rc == 0) {
-        *index_fd = open_index(part, dir_fd, base_offset, serial);
-    }
-    (void)close(dir_fd);
     return rc;
-}
-
-bool smm_file_may_hold(const struct sti_storage_partition *part)
-{
-    return atomic_load_explicit(&part->store->held_count, memory_order_relaxed) <
-           part->store->files_max;
 }
 
 int smm_file_acquire(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
@@ -499,12 +628,11 @@ int smm_file_acquire(struct sti_storage_partition *part, int64_t base_offset, ui
     uint32_t size_max = seg->size_max;
     bool dirty = seg->synced_size < seg->size;
     pthread_mutex_unlock(&part->mu);
-    int log_fd, index_fd;
-    int rc = open_files(part, base_offset, serial, &log_fd, &index_fd);
-    struct smm_file *file = rc == 0 ? smm_file_new(part, log_fd, index_fd, size_max) : NULL;
+    int log_fd = -1;
+    int rc = open_log(part, base_offset, &log_fd);
+    struct smm_file *file = rc == 0 ? smm_file_new(part, log_fd, size_max) : NULL;
     if (rc == 0 && file == NULL) {
         (void)close(log_fd);
-        (void)close(index_fd);
         rc = ENOMEM;
     }
     if (rc == 0) {
@@ -549,7 +677,12 @@ static bool is_resident(const uint8_t *from, size_t len, size_t page)
     return true;
 }
 
-/* Map the file, unless it is mapped. @return 0 or an errno; EMFILE if max_maps is reached */
+bool smm_file_may_map(const struct smm_file *file)
+{
+    return file->map != NULL || file->store->map_count < file->store->conf->max_maps;
+}
+
+/* Map the file, unless it is mapped. @return 0 or an errno */
 static int file_map(struct smm_file *file, uint8_t **out)
 {
     struct smm_store *store = file->store;
@@ -558,26 +691,20 @@ static int file_map(struct smm_file *file, uint8_t **out)
         return 0;
     }
     int rc = STI_FAULT("file.mmap");
-    if (rc == 0 && atomic_fetch_add(&store->map_count, 1) >= store->conf->max_maps) {
-        atomic_fetch_sub(&store->map_count, 1);
-        rc = EMFILE;
-    }
     if (rc != 0) {
         return rc;
     }
     uint8_t *map = mmap(NULL, file->map_len, PROT_READ, MAP_SHARED, file->log_fd, 0);
     if (map == MAP_FAILED) {
-        rc = errno;
-        atomic_fetch_sub(&store->map_count, 1);
-        return rc;
+        return errno;
     }
     uint8_t *expected = NULL;
     if (!atomic_compare_exchange_strong(&file->map, &expected, map)) {
         (void)munmap(map, file->map_len);
-        atomic_fetch_sub(&store->map_count, 1);
         *out = expected;
         return 0;
     }
+    atomic_fetch_add(&store->map_count, 1);
     sti_metric_add(store->metrics.maps, 1);
     *out = map;
     return 0;
@@ -588,16 +715,6 @@ int smm_file_memory(struct smm_file *file, uint64_t pos, uint64_t len, bool nowa
 {
     uint8_t *map;
     int rc = file_map(file, &map);
-    if (rc == EMFILE) {
-        rc = sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
-                         "slow readers hold too many segments, max_maps = %lld is reached: try "
-                         "again later",
-                         (long long)file->store->conf->max_maps);
-        if (err != NULL) {
-            err->traits |= STI_TRAIT_RETRIABLE;
-        }
-        return rc;
-    }
     if (rc != 0) {
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "map a segment: %s", strerror(rc));
     }
@@ -622,15 +739,17 @@ int smm_file_memory(struct smm_file *file, uint64_t pos, uint64_t len, bool nowa
 /* ---- copies --------------------------------------------------------------------------------- */
 
 struct copy {
-    struct sti_shared shared; /* must be first */
-    struct smm_file *file;    /* a reference, or NULL */
+    struct sti_shared shared;     /* must be first */
+    struct sti_slice_owner *file; /* from smm_file_lend, or NULL */
     uint8_t data[];
 };
 
 static void copy_free(struct sti_shared *shared)
 {
     struct copy *copy = STI_CONTAINER_OF(shared, struct copy, shared);
-    smm_file_unref(copy->file);
+    if (copy->file != NULL) {
+        lender_unref(copy->file);
+    }
     free(copy);
 }
 
@@ -652,7 +771,7 @@ int smm_file_copy(struct smm_file *file, uint64_t pos, uint64_t len, bool keep, 
                                  got, (unsigned long long)len);
     }
     sti_shared_init(&copy->shared, copy_free);
-    copy->file = keep ? smm_file_ref(file) : NULL;
+    copy->file = keep ? smm_file_lend(file) : NULL;
     *out = (struct sti_slice){.data = copy->data,
                               .len = len,
                               .owner = &copy->shared.owner,

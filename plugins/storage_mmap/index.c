@@ -18,7 +18,8 @@
 
 enum {
     PENDING_FIRST = 8,
-    PENDING_MAX = 128,
+    PENDING_MAX = 256,     /* each write of the entries opens both index files */
+    PENDING_IDLE_MAX = 32, /* larger buffers are freed when the segment is closed */
     SHORT_FACTOR = 4,
     TAIL_BYTES = 64 << 10, /* so much of a segment may always follow its last entry */
     PROBE_ENTRIES = 32,    /* entries in one read of an index file */
@@ -134,34 +135,26 @@ static int write_all(int fd, const uint8_t *data, size_t len, uint64_t pos)
     return 0;
 }
 
-static int open_time_index(struct sti_storage_partition *part, int64_t base_offset, int flags)
-{
-    char name[SMM_NAME_LEN];
-    sti_log_name(name, base_offset, ".timeindex");
-    int dir_fd = smm_part_dir(part);
-    int fd = dir_fd < 0 ? -1 : openat(dir_fd, name, flags | O_CLOEXEC | O_NOFOLLOW, 0640);
-    smm_fd_close(dir_fd);
-    return fd;
-}
-
 /* Append the pending entries to the index files.
  * @return 0, or an errno; the entries are then lost */
 static int flush_index(struct sti_storage_partition *part, struct smm_index *index,
-                       int64_t base_offset, int index_fd)
+                       int64_t base_offset)
 {
     int rc = STI_FAULT("index.flush");
     if (rc == 0 && index->pending > 0) {
-        rc = index_fd < 0 ? EROFS
-                          : write_all(index_fd, index->entries, index->pending * SMM_INDEX_ENTRY,
-                                      (uint64_t)index->flushed * SMM_INDEX_ENTRY);
+        int fd = smm_part_file(part, base_offset, ".index", O_WRONLY | O_CREAT);
+        rc = fd < 0 ? errno
+                    : write_all(fd, index->entries, index->pending * SMM_INDEX_ENTRY,
+                                (uint64_t)index->flushed * SMM_INDEX_ENTRY);
+        smm_fd_close(fd);
     }
     uint32_t flushed = rc == 0 ? index->pending : 0;
     int time_rc = STI_FAULT("index.flush.between");
     /* Lookups rely on a time index without gaps, so the file is emptied after a lost entry. */
     uint32_t time_flushed = index->time_lost ? 0 : index->time_flushed;
     if (time_rc == 0 && (index->time_pending > 0 || index->time_lost)) {
-        int fd = open_time_index(part, base_offset,
-                                 O_WRONLY | O_CREAT | (index->time_lost ? O_TRUNC : 0));
+        int fd = smm_part_file(part, base_offset, ".timeindex",
+                               O_WRONLY | O_CREAT | (index->time_lost ? O_TRUNC : 0));
         time_rc = fd < 0 ? errno
                          : write_all(fd, index->time_entries, index->time_pending * SMM_TIME_ENTRY,
                                      (uint64_t)time_flushed * SMM_TIME_ENTRY);
@@ -178,8 +171,7 @@ static int flush_index(struct sti_storage_partition *part, struct smm_index *ind
     return rc != 0 ? rc : time_rc;
 }
 
-void smm_index_flush(struct sti_storage_partition *part, int64_t base_offset, int index_fd,
-                     bool closing)
+void smm_index_flush(struct sti_storage_partition *part, int64_t base_offset, bool closing)
 {
     STI_ASSERT(!part->opened || mutex_is_held(&part->write_mu));
     if (closing) {
@@ -190,12 +182,27 @@ void smm_index_flush(struct sti_storage_partition *part, int64_t base_offset, in
     if (part->index.pending == 0 && part->index.time_pending == 0 && !part->index.time_lost) {
         return;
     }
-    int rc = flush_index(part, &part->index, base_offset, index_fd);
+    int rc = flush_index(part, &part->index, base_offset);
     if (rc != 0) {
         sti_log(part->store->host, STI_LOG_WARN, "index_not_written",
                 "index entries could not be written; lookups are slower until the index is rebuilt",
                 STI_F_STR("partition", part->name), STI_F_STR("error", strerror(rc)));
     }
+}
+
+void smm_index_shrink(struct sti_storage_partition *part)
+{
+    struct smm_index *index = &part->index;
+    if (index->capacity <= PENDING_IDLE_MAX) {
+        return;
+    }
+    smm_index_flush(part, smm_segment_active(part)->base_offset, false);
+    pthread_mutex_lock(&part->mu);
+    free(index->entries);
+    free(index->time_entries);
+    index->entries = index->time_entries = NULL;
+    index->capacity = index->time_capacity = 0;
+    pthread_mutex_unlock(&part->mu);
 }
 
 int smm_index_restart(struct sti_storage_partition *part, int64_t base_offset, struct sti_err *err)
@@ -220,16 +227,13 @@ int smm_index_restart(struct sti_storage_partition *part, int64_t base_offset, s
 bool smm_index_resume(struct sti_storage_partition *part, const struct smm_segment *seg,
                       int64_t max_timestamp)
 {
-    char name[SMM_NAME_LEN];
     uint8_t last[SMM_TIME_ENTRY];
     struct stat st;
     size_t got;
     bool ok = false;
     smm_index_init(&part->index);
-    int dir_fd = smm_part_dir(part);
-    sti_log_name(name, seg->base_offset, ".index");
-    int fd = dir_fd < 0 ? -1 : openat(dir_fd, name, O_RDONLY | O_CLOEXEC | O_NOFOLLOW);
-    int time_fd = open_time_index(part, seg->base_offset, O_RDONLY);
+    int fd = smm_part_file(part, seg->base_offset, ".index", O_RDONLY);
+    int time_fd = smm_part_file(part, seg->base_offset, ".timeindex", O_RDONLY);
     if (fd >= 0 && fstat(fd, &st) == 0 && st.st_size % SMM_INDEX_ENTRY == 0) {
         uint64_t len = (uint64_t)st.st_size;
         part->index.flushed = (uint32_t)(len / SMM_INDEX_ENTRY);
@@ -249,7 +253,6 @@ bool smm_index_resume(struct sti_storage_partition *part, const struct smm_segme
     } else {
         ok = ok && max_timestamp < 0;
     }
-    smm_fd_close(dir_fd);
     smm_fd_close(fd);
     smm_fd_close(time_fd);
     return ok;
@@ -348,7 +351,7 @@ static bool index_is_complete(struct smm_file *file, uint64_t len, uint32_t size
 }
 
 void smm_index_fill(struct sti_storage_partition *part, struct smm_index *index,
-                    int64_t base_offset, int fd, int index_fd, uint32_t size)
+                    int64_t base_offset, int fd, uint32_t size)
 {
     struct smm_walk walk;
     struct sti_batch_header header;
@@ -358,7 +361,7 @@ void smm_index_fill(struct sti_storage_partition *part, struct smm_index *index,
                            smm_follows(&next, header.base_offset, sti_batch_last_offset(&header));
          pos += header.total_len) {
         if (smm_index_full(index)) {
-            (void)flush_index(part, index, base_offset, index_fd);
+            (void)flush_index(part, index, base_offset);
         }
         pthread_mutex_lock(&part->mu);
         smm_index_add(index, part->settings.index_interval_bytes, base_offset, next - 1,
@@ -376,10 +379,10 @@ static int rebuild(struct sti_storage_partition *part, int64_t base_offset, stru
     int rc = smm_index_restart(part, base_offset, err);
     smm_index_init(&index);
     if (rc == STI_OK) {
-        smm_index_fill(part, &index, base_offset, file->log_fd, file->index_fd, size);
+        smm_index_fill(part, &index, base_offset, file->log_fd, size);
         STI_CRASH_POINT("index.rebuild.before_flush");
         add_time_entry(&index, base_offset);
-        (void)flush_index(part, &index, base_offset, file->index_fd);
+        (void)flush_index(part, &index, base_offset);
         sti_metric_add(part->store->metrics.index_rebuilds, 1);
         sti_log(part->store->host, STI_LOG_INFO, "index_rebuilt",
                 "rebuilt the index of a segment from its log", STI_F_STR("partition", part->name),
@@ -397,7 +400,7 @@ int smm_index_check(struct sti_storage_partition *part, int64_t base_offset, uin
     struct stat st;
     int rc = STI_OK;
     *count = 0;
-    if (file->index_fd < 0) {
+    if (smm_file_index(part, base_offset, serial, file) < 0) {
         return STI_OK;
     }
     pthread_mutex_lock(&part->side_mu);
@@ -455,7 +458,7 @@ void smm_time_find(struct sti_storage_partition *part, int64_t base_offset, uint
         time_find_pending(&part->index, base_offset, timestamp, out);
     }
     pthread_mutex_unlock(&part->mu);
-    int fd = lost ? -1 : open_time_index(part, base_offset, O_RDONLY);
+    int fd = lost ? -1 : smm_part_file(part, base_offset, ".timeindex", O_RDONLY);
     bool ok = fd >= 0 && fstat(fd, &st) == 0;
     uint32_t low = 0, high = ok ? (uint32_t)((uint64_t)st.st_size / SMM_TIME_ENTRY) : 0;
     while (low < high) {

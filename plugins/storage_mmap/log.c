@@ -180,11 +180,11 @@ static void activate_segment(struct sti_storage_partition *part, struct smm_segm
     pthread_mutex_lock(&part->mu);
     bool synced = old->synced_size == old->size;
     pthread_mutex_unlock(&part->mu);
-    if (old->exists &&
-        smm_file_acquire(part, old->base_offset, old->serial, &file, NULL) == STI_OK && synced) {
+    if (old->exists && synced &&
+        smm_file_acquire(part, old->base_offset, old->serial, &file, NULL) == STI_OK) {
         smm_segment_unreserve(old, file->log_fd);
     }
-    smm_index_flush(part, old->base_offset, file == NULL ? -1 : file->index_fd, true);
+    smm_index_flush(part, old->base_offset, true);
     smm_file_unref(file);
     pthread_mutex_lock(&part->mu);
     old->index_count = part->index.flushed;
@@ -536,7 +536,7 @@ static void publish_run(struct sti_storage_partition *part, const struct sti_sto
     }
     while (i < run->count) {
         if (smm_index_full(&part->index)) {
-            smm_index_flush(part, seg->base_offset, run->file->index_fd, false);
+            smm_index_flush(part, seg->base_offset, false);
         }
         pthread_mutex_lock(&part->mu);
         for (; i < run->count && !smm_index_full(&part->index); i++) {

@@ -35,6 +35,15 @@ int smm_part_dir(const struct sti_storage_partition *part)
     return openat(part->store->dir_fd, part->name, O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW);
 }
 
+int smm_part_file(const struct sti_storage_partition *part, int64_t base_offset, const char *suffix,
+                  int flags)
+{
+    char name[SMM_NAME_LEN], path[NAME_MAX + 1 + SMM_NAME_LEN];
+    sti_log_name(name, base_offset, suffix);
+    (void)snprintf(path, sizeof path, "%s/%s", part->name, name);
+    return openat(part->store->dir_fd, path, flags | O_CLOEXEC | O_NOFOLLOW, 0640);
+}
+
 int smm_part_dir_sync(const struct sti_storage_partition *part)
 {
     int fd = smm_part_dir(part);
@@ -426,9 +435,11 @@ static int write_clean_state(struct sti_storage_partition *part, struct sti_err 
     }
     bool pending = part->index.pending > 0 || part->index.time_pending > 0 ||
                    part->index.time_lost || part->index.max_timestamp > part->index.last_time;
-    if (seg->exists && (pending || seg->reserved_end > seg->write_size) &&
+    if (seg->exists && pending) {
+        smm_index_flush(part, seg->base_offset, true);
+    }
+    if (seg->exists && seg->reserved_end > seg->write_size &&
         smm_file_acquire(part, seg->base_offset, seg->serial, &file, NULL) == STI_OK) {
-        smm_index_flush(part, seg->base_offset, file->index_fd, true);
         smm_segment_unreserve(seg, file->log_fd);
         smm_file_unref(file);
     }

@@ -1,7 +1,6 @@
 /* plugin.c -- the descriptor, options, metrics and lifecycle of storage_mmap. */
 #include <stdlib.h>
 #include <string.h>
-#include <sys/resource.h>
 #include <unistd.h>
 
 #include "lib/base/cores.h"
@@ -15,11 +14,11 @@ static const struct sti_option *const options[] = {
         "Absolute path of an existing folder for the partitions, usually on a disk of its "
         "own. The node does not start if that disk is not mounted. Default: the folder "
         "of the instance in node.data_dir."),
-    OPTION_INT(CONF, "max_open_files", max_open_files, "1024", 8, 1000000, NULL,
-               "Limit on open segments. Each uses two file descriptors and at most one memory map; "
-               "the least recently used segment is closed first. If slow readers hold this many "
-               "more segments open, reads return copies. Never more than a "
-               "48th of the open files that the process may have."),
+    OPTION_INT(CONF, "max_open_files", max_open_files, "100000", 8, 1000000, NULL,
+               "Limit on open segments; the least recently used one is closed first. Each uses one "
+               "file descriptor, and a second one once a reader searches its index. Segments also "
+               "stay within the open files of the process that connections do not need: at most "
+               "11/16 of them, and at least 1/16."),
     OPTION_INT(
         CONF, "flush_group_bytes_max", flush_group_bytes_max, "4M", 4096, 1073741824, "bytes",
         "With flush.policy=commit: limit on the bytes that are written but not synced yet; a "
@@ -34,7 +33,7 @@ static const struct sti_option *const options[] = {
                "reserve whole segments instead, each at most 1/128 of the free space."),
     OPTION_INT(CONF, "max_maps", max_maps, "4096", 8, 1000000, NULL,
                "Limit on memory-mapped segments, including closed ones that slow readers still "
-               "use. Reads that need another one are refused."),
+               "use. Reads that need another one return copies."),
     OPTION_INT(CONF, "scrub_bytes_per_s", scrub_bytes_per_s, "16M", 0, 1099511627776, "bytes",
                "Rate at which stored data is read again in the background (scrub) to find "
                "corruption early. 16 MiB/s reads 1.3 TiB per day. 0: disabled."),
@@ -110,21 +109,6 @@ static void make_metrics(struct smm_store *store)
                                  "Duration of a sync (fdatasync).");
 }
 
-/* The limit on open segments. Each has two descriptors. Slow readers can hold twice as many more,
- * because they can still pin all open segments just below their own limit. Together that is an eighth
- * of RLIMIT_NOFILE. The rest is for connections and other files. */
-static int64_t files_max(const struct smm_conf *conf)
-{
-    enum { SHARE = 48, LEAST = 16 };
-    struct rlimit files;
-    int64_t most = conf->max_open_files;
-    if (getrlimit(RLIMIT_NOFILE, &files) == 0 && files.rlim_cur / SHARE < (uint64_t)most) {
-        int64_t fit = (int64_t)(files.rlim_cur / SHARE);
-        most = MAX(fit, MIN(most, LEAST));
-    }
-    return most;
-}
-
 /* The limit on background syncs and removals: half of the executor's default number of threads. */
 static uint32_t turns_max(void)
 {
@@ -155,7 +139,6 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     }
     store->host = host;
     store->conf = conf;
-    store->files_max = files_max(conf);
     store->dir_fd = -1;
     atomic_init(&store->free_bytes, UINT64_MAX);
     pthread_mutex_init(&store->table_mu, NULL);
@@ -175,12 +158,7 @@ static int start(void *self, struct sti_err *err)
 {
     struct smm_store *store = self;
     make_metrics(store);
-    if (store->files_max < store->conf->max_open_files) {
-        sti_log(store->host, STI_LOG_INFO, "open_segments_limited",
-                "ulimit -n allows fewer open segments than max_open_files",
-                STI_F_INT("segments", store->files_max),
-                STI_F_INT("max_open_files", store->conf->max_open_files));
-    }
+    descriptors_init(&store->descriptors, store->host);
     int rc = smm_store_start(store, err);
     if (rc == STI_OK) {
         store->collector.collect = smm_collect;

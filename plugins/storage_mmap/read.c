@@ -195,7 +195,7 @@ static int probe(struct smm_file *file, uint64_t from, uint64_t to)
     return STI_OK;
 }
 
-/* Make a slice of the extent. Unless it is a copy, it takes over the view's reference. */
+/* Make a slice of the extent. */
 static int view_slice(struct smm_view *view, const struct extent *extent, uint32_t flags,
                       struct sti_slice *out, struct sti_err *err)
 {
@@ -204,6 +204,9 @@ static int view_slice(struct smm_view *view, const struct extent *extent, uint32
     int rc = STI_OK;
     /* For a small read, a map costs more than a copy. */
     bool small = view->nowait && (flags & STI_READ_MEMORY) != 0 && len <= STI_READ_COPY_MAX;
+    if (view->copied && view->nowait && len > STI_READ_COPY_MAX) {
+        return STI_E_WOULD_BLOCK;
+    }
     if (view->copied || small) {
         return smm_file_copy(view->file, extent->from, len, !view->copied, view->nowait, out, err);
     }
@@ -215,10 +218,9 @@ static int view_slice(struct smm_view *view, const struct extent *extent, uint32
     if (rc == STI_OK) {
         *out = (struct sti_slice){.data = data,
                                   .len = len,
-                                  .owner = &view->file->shared.owner,
+                                  .owner = smm_file_lend(view->file),
                                   .file_pos = extent->from,
                                   .fd = view->file->log_fd};
-        view->file = NULL;
     }
     return rc;
 }
@@ -277,6 +279,8 @@ static int read_one(struct sti_storage_partition *part, struct sti_storage_read 
         return STI_OK;
     }
     uint64_t bytes_max = op->max_bytes - op->bytes;
+    view.copied = !smm_file_may_lend(view.file) ||
+                  ((op->flags & STI_READ_MEMORY) != 0 && !smm_file_may_map(view.file));
     if (view.copied && bytes_max > COPY_MAX) {
         bytes_max = COPY_MAX;
     }
@@ -307,14 +311,13 @@ static int read_one(struct sti_storage_partition *part, struct sti_storage_read 
     }
     if (rc == STI_OK && extent.to > extent.from) {
         int64_t from_offset = *offset;
-        struct smm_view copy = view;
         rc = view_slice(&view, &extent, op->flags, &op->slices[op->slice_count], err);
         if (rc == STI_OK) {
             op->slice_count++;
             op->bytes += extent.to - extent.from;
             op->next_offset = *offset = extent.next_offset;
             op->last_epoch = extent.last_epoch;
-            save_cursor(part, &copy, from_offset, &extent);
+            save_cursor(part, &view, from_offset, &extent);
         }
     }
     smm_file_unref(view.file);

@@ -48,7 +48,7 @@ struct scan {
     bool cancelled;           /* the event `recovering` cancelled the open */
     struct smm_epochs epochs; /* the leader epoch file */
     int32_t epoch;            /* leader epoch of the last batch; -1: none yet */
-    int dir_fd, fd, index_fd;
+    int dir_fd, fd;
     bool direct; /* a sync had failed: bypass the page cache */
     struct smm_direct reader;
     struct sti_log_walk walk; /* reads the current segment into `buf` */
@@ -223,7 +223,7 @@ static void accept_batch(struct scan *s, struct smm_segment *seg, uint64_t pos,
 {
     struct sti_storage_partition *part = s->part;
     if (smm_index_full(&part->index)) {
-        smm_index_flush(part, seg->base_offset, s->index_fd, false);
+        smm_index_flush(part, seg->base_offset, false);
     }
     smm_index_add(&part->index, part->settings.index_interval_bytes, seg->base_offset,
                   sti_batch_last_offset(header), (uint32_t)pos, header->total_len,
@@ -249,8 +249,6 @@ static int open_segment(struct scan *s, const struct smm_segment *seg, struct st
     }
     sti_log_name(name, seg->base_offset, ".log");
     s->fd = openat(s->dir_fd, name, O_RDWR | O_CLOEXEC | O_NOFOLLOW);
-    sti_log_name(name, seg->base_offset, ".index");
-    s->index_fd = s->fd < 0 ? -1 : openat(s->dir_fd, name, O_RDWR | O_CREAT | O_CLOEXEC, 0640);
     sti_log_walk_init(&s->walk, scan_read, s, s->buf, s->direct ? SMM_DIRECT_BYTES : SCAN_BUF,
                       seg->size);
     if (s->fd >= 0 && s->direct) {
@@ -270,8 +268,7 @@ static void close_segment(struct scan *s)
         smm_direct_end(&s->reader);
     }
     smm_fd_close(s->fd);
-    smm_fd_close(s->index_fd);
-    s->fd = s->index_fd = -1;
+    s->fd = -1;
 }
 
 static int read_error(const struct scan *s, struct sti_err *err)
@@ -523,7 +520,7 @@ static int scan_segment(struct scan *s, uint32_t i, bool *ended, struct sti_err 
     seg->max_timestamp = part->index.max_timestamp;
     seg->last_epoch = part->last_epoch;
     if (rc == STI_OK && i + 1 < part->seg_count) {
-        smm_index_flush(part, seg->base_offset, s->index_fd, true);
+        smm_index_flush(part, seg->base_offset, true);
         seg->index_count = part->index.flushed;
     }
     close_segment(s);
@@ -689,7 +686,7 @@ static void index_from_headers(struct scan *s)
         open_segment(s, seg, NULL) != STI_OK) {
         return;
     }
-    smm_index_fill(part, &part->index, seg->base_offset, s->fd, s->index_fd, seg->size);
+    smm_index_fill(part, &part->index, seg->base_offset, s->fd, seg->size);
     sti_metric_add(part->store->metrics.index_rebuilds, 1);
     close_segment(s);
 }
@@ -842,7 +839,7 @@ static int read_checkpoints(struct scan *s, struct sti_err *err)
 
 int smm_recover(struct sti_storage_partition *part, struct sti_err *err)
 {
-    struct scan s = {.part = part, .fd = -1, .index_fd = -1};
+    struct scan s = {.part = part, .fd = -1};
     s.dir_fd = smm_part_dir(part);
     if (s.dir_fd < 0) {
         return sti_err_set(err, sti_errno_status(errno), "%s: %s", part->name, strerror(errno));

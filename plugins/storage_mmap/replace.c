@@ -109,7 +109,7 @@ static int move_in_swap_files(struct sti_storage_partition *part, const struct e
                      ? -1
                      : openat(x->dir_fd, swap, O_RDWR | O_CLOEXEC | O_NOFOLLOW);
         rc = fd < 0 ? errno : 0;
-        struct smm_file *file = rc == 0 ? smm_file_new(part, fd, -1, seg->size_max) : NULL;
+        struct smm_file *file = rc == 0 ? smm_file_new(part, fd, seg->size_max) : NULL;
         if (file != NULL) {
             smm_file_attach(part, seg, file);
             smm_file_unref(file);

@@ -182,15 +182,15 @@ int smm_segment_create(struct sti_storage_partition *part, struct smm_segment *s
         time_fd = index_fd < 0 ? -1 : openat(dir_fd, name, flags, 0640);
         rc = time_fd < 0 ? errno : STI_FAULT("segment.create.after_timeindex");
     }
-    struct smm_file *file = rc == 0 ? smm_file_new(part, log_fd, index_fd, seg->size_max) : NULL;
+    struct smm_file *file = rc == 0 ? smm_file_new(part, log_fd, seg->size_max) : NULL;
     if (rc == 0 && file == NULL) {
         rc = ENOMEM;
     }
+    smm_fd_close(index_fd);
     smm_fd_close(time_fd);
     smm_fd_close(dir_fd);
     if (rc != 0) {
         smm_fd_close(log_fd);
-        smm_fd_close(index_fd);
         if (rc != EEXIST && (log_fd >= 0 || spare > 0)) {
             (void)smm_segment_unlink(part, seg->base_offset);
         }

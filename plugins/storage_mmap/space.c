@@ -37,18 +37,14 @@ void smm_space_unreserve(struct sti_storage_partition *part)
 {
     STI_ASSERT_LOCKED(&part->write_mu);
     struct smm_segment *seg = smm_segment_active(part); /* write_mu keeps it alive */
-    char name[SMM_NAME_LEN];
     if (!seg->exists || seg->reserved_end <= seg->write_size) {
         return;
     }
-    int dir_fd = smm_part_dir(part);
-    sti_log_name(name, seg->base_offset, ".log");
-    int fd = dir_fd < 0 ? -1 : openat(dir_fd, name, O_RDWR | O_CLOEXEC | O_NOFOLLOW);
+    int fd = smm_part_file(part, seg->base_offset, ".log", O_RDWR);
     if (fd >= 0) {
         smm_segment_unreserve(seg, fd);
         (void)close(fd);
     }
-    smm_fd_close(dir_fd);
 }
 
 /* Free the reserved space of an idle partition. @locks table_mu held, which keeps `part` alive */

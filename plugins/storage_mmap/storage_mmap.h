@@ -33,6 +33,7 @@
 
 #include "lib/base/assert.h"
 #include "lib/base/list.h"
+#include "lib/limits/descriptors.h"
 #include "lib/limits/fair_queue.h"
 #include "streamit/engine.h"
 #include "streamit/fault.h"
@@ -117,10 +118,13 @@ struct smm_store {
     struct list files; /* open files, in approximate LRU order: newest first */
     uint32_t file_count;
     _Atomic int64_t map_count;
-    int64_t files_max;          /* max_open_files, lowered to fit RLIMIT_NOFILE */
-    _Atomic int64_t held_count; /* files outside the LRU list that are still in use */
+    struct descriptors descriptors;
+    _Atomic int64_t lent_count; /* files that slices keep open */
+    uint64_t sweep_us;          /* when the sweep runs next */
+    uint64_t idle_check_us;     /* when the sweep next looks for idle files */
+    uint64_t crowded_us;        /* when a limit last closed an active segment; 0: not lately */
     struct smm_scrub *scrub;    /* NULL if the scrub is disabled */
-    struct smm_job *sweep;      /* the timer that closes idle files */
+    struct smm_job *sweep;      /* the timer that closes idle and excess files */
     bool stopping;
 
     struct fair_queue turns;   /* of background jobs, by topic, and of removals */
@@ -131,9 +135,12 @@ struct smm_store {
 /* The open files of a segment, and its memory map. References are held by the segment, by each
  * operation in progress, and by each slice. The last one closes the files. */
 struct smm_file {
-    struct sti_shared shared; /* must be first */
-    struct sti_task task;     /* closes the file on the executor */
-    int log_fd, index_fd;
+    struct sti_shared shared;      /* must be first */
+    struct sti_task task;          /* closes the file on the executor */
+    struct sti_slice_owner lender; /* the owner of slices: see smm_file_lend */
+    _Atomic uint32_t slice_count;
+    int log_fd;
+    _Atomic int index_fd;   /* -1 until a lookup needs it; written under files_mu */
     _Atomic(uint8_t *) map; /* NULL until a reader needs the map */
     size_t map_len;         /* length of the present or future map; constant */
     _Atomic uint64_t used_us;
@@ -143,10 +150,10 @@ struct smm_file {
     struct smm_segment *seg;            /* @locks part->mu; NULL once detached */
     struct list_node node;              /* @locks files_mu */
     uint64_t queued_us;                 /* @locks files_mu; used_us at the last insertion */
-    struct smm_segment *unreserve_seg;  /* after eviction: the segment to unreserve */
+    struct smm_segment *unreserve_seg;  /* after eviction: the segment to shrink */
     struct sti_storage_partition *unreserve_part; /* its partition, with write_mu held; or NULL */
     uint8_t cold_appends; /* @locks write_mu; appends that still reserve nothing, after a reopen */
-    bool released;        /* removed from the LRU list; counted in held_count */
+    bool released;        /* removed from the LRU list */
 };
 
 /* A segment. Fields are written under part->mu; only the writer uses those marked (w). */
@@ -398,6 +405,9 @@ void smm_poison(struct sti_storage_partition *part, const struct sti_err *err);
 int smm_name_format(char *out, size_t len, const struct sti_partition_id *id, struct sti_err *err);
 /* Open the partition's folder. @return a descriptor, or -1 with errno set */
 int smm_part_dir(const struct sti_storage_partition *part);
+/* Open a file of a segment, such as its ".log". @return a descriptor, or -1 with errno set */
+int smm_part_file(const struct sti_storage_partition *part, int64_t base_offset, const char *suffix,
+                  int flags);
 /* Sync the partition's folder. @return 0 or an errno */
 int smm_part_dir_sync(const struct sti_storage_partition *part);
 /* Check whether a folder holds a partition, and read its topic ID.
@@ -413,16 +423,25 @@ int smm_pread(int fd, void *buf, size_t len, uint64_t pos, bool nowait, size_t *
 int smm_fd_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got);
 /* The number of bytes that this thread has read with smm_pread so far. */
 uint64_t smm_pread_total(void);
-/* Create a file object that owns the two descriptors. The caller has one reference.
- * @return NULL if the allocation or the file lock fails; the descriptors stay the caller's */
-struct smm_file *smm_file_new(struct sti_storage_partition *part, int log_fd, int index_fd,
-                              uint32_t size_max);
+/* Create a file object that owns the descriptor. The caller has one reference.
+ * @return NULL if the allocation or the file lock fails; the descriptor stays the caller's */
+struct smm_file *smm_file_new(struct sti_storage_partition *part, int log_fd, uint32_t size_max);
 /* Give a new file to a segment that has none. The segment takes its own reference.
  * @locks part->mu and files_mu not held */
 void smm_file_attach(struct sti_storage_partition *part, struct smm_segment *seg,
                      struct smm_file *file);
-/* True if readers may keep one more file open outside the LRU list. */
-bool smm_file_may_hold(const struct sti_storage_partition *part);
+/* True if a slice may keep the file open. The number of such files is limited. */
+bool smm_file_may_lend(const struct smm_file *file);
+/* Take a reference for a slice. @return the owner of the slice */
+struct sti_slice_owner *smm_file_lend(struct smm_file *file);
+/* True if the file is mapped, or max_maps allows another map. */
+bool smm_file_may_map(const struct smm_file *file);
+/* Open the offset index for lookups, unless it is open. It is closed with `file`. A missing index is
+ * created empty.
+ * @return file->index_fd; -1 after an error, or if the segment is being replaced or was deleted
+ * @locks none, except write_mu */
+int smm_file_index(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
+                   struct smm_file *file);
 /* Get a reference to the file of a segment, and open the file if necessary.
  * @param serial  0 matches any segment with that base offset
  * @return STI_OK; STI_E_NOT_FOUND (the segment was replaced or deleted); STI_E_DATA_LOSS (its file
@@ -547,14 +566,16 @@ void smm_index_add(struct smm_index *index, int64_t interval, int64_t base_offse
 /* Write the pending entries of the active segment. A failure is only logged.
  * @param closing  also end the time index with the segment's largest timestamp
  * @locks part->write_mu held */
-void smm_index_flush(struct sti_storage_partition *part, int64_t base_offset, int index_fd,
-                     bool closing);
+void smm_index_flush(struct sti_storage_partition *part, int64_t base_offset, bool closing);
+/* Write the pending entries and free their buffers, unless these are small.
+ * @locks part->write_mu held */
+void smm_index_shrink(struct sti_storage_partition *part);
 /* True if the pending entries must be written before another batch is added. */
 bool smm_index_full(const struct smm_index *index);
 /* Add the batches of a segment to `index`, from their headers. Stops at the first batch whose
  * offset is wrong, because its entry would mislead lookups. */
 void smm_index_fill(struct sti_storage_partition *part, struct smm_index *index,
-                    int64_t base_offset, int fd, int index_fd, uint32_t size);
+                    int64_t base_offset, int fd, uint32_t size);
 /* Empty both index files of a segment.
  * @return STI_OK, STI_E_DISK_FULL, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY, STI_E_IO */
 int smm_index_restart(struct sti_storage_partition *part, int64_t base_offset, struct sti_err *err);

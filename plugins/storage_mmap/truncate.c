@@ -194,8 +194,9 @@ static int cut_position(struct sti_storage_partition *part, const struct smm_seg
     *pos = 0;
     last->total_len = 0;
     smm_walk_init(&walk, file->log_fd, seg->size, false);
-    if (offset > seg->base_offset && file->index_fd >= 0 && seg->index_count > 0 &&
+    if (offset > seg->base_offset && seg->index_count > 0 &&
         seg->index_count != SMM_INDEX_UNKNOWN &&
+        smm_file_index(part, seg->base_offset, seg->serial, file) >= 0 &&
         smm_index_floor(file->index_fd, seg->index_count, (uint32_t)(offset - 1 - seg->base_offset),
                         false, false, &rel, pos) == STI_OK &&
         (smm_walk_header(&walk, *pos, &header, NULL) != STI_OK ||
@@ -373,7 +374,7 @@ static int finish_cut(struct sti_storage_partition *part, int dir_fd, struct smm
     if (rc == 0 && file != NULL) {
         (void)smm_index_restart(part, seg->base_offset, NULL); /* lookups detect stale entries */
         smm_index_fill(part, &part->index, seg->base_offset, swap_fd >= 0 ? swap_fd : file->log_fd,
-                       file->index_fd, seg->size);
+                       seg->size);
     }
     for (uint32_t i = 0; i < count; i++) {
         smm_segment_retire(part, gone[i]);

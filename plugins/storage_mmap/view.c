@@ -105,8 +105,7 @@ int smm_view_open(struct sti_storage_partition *part, int64_t offset, bool nowai
         if (rc != STI_OK) {
             return rc;
         }
-        view->copied = !view->at_end && !smm_file_may_hold(part);
-        if (view->file != NULL && !view->unverified && !(nowait && view->copied)) {
+        if (view->file != NULL && !view->unverified) {
             atomic_store_explicit(&view->file->used_us, sti_now_us(part->store->host),
                                   memory_order_relaxed);
             return STI_OK;
@@ -180,7 +179,11 @@ int smm_view_floor(struct sti_storage_partition *part, struct smm_view *view, ui
         (void)smm_index_check(part, view->base_offset, view->serial, view->file, view->size, false,
                               &view->index_count, NULL);
     }
-    if (view->index_count == 0 || view->file->index_fd < 0) {
+    if (view->index_count > 0 && view->nowait && view->file->index_fd < 0) {
+        return STI_E_WOULD_BLOCK;
+    }
+    if (view->index_count == 0 ||
+        smm_file_index(part, view->base_offset, view->serial, view->file) < 0) {
         return STI_OK;
     }
     int rc = smm_index_floor(view->file->index_fd, view->index_count, key, by_pos, view->nowait,

@@ -24,7 +24,7 @@ struct smm_view {
     bool unverified;
     bool fresh;  /* cursor_hit, and all bytes from there on have just been written */
     bool at_end; /* the requested offset is the end of the log */
-    bool copied; /* readers hold too many files: return copies */
+    bool copied; /* there are too many maps or lent files: return a copy */
 };
 
 /* An iterator over the batch headers of a segment. */

@@ -115,6 +115,14 @@ class Doctor(ClusterCase):
         self.assertIn("0.0.0.0:", found["no_authentication"]["what"])
         self.assertNotIn("open_files", node.get("/ready")[1], "the node is ready all the same")
 
+    def test_too_few_open_segments(self):
+        node = self.node(sets=["plugins.storage_mmap.max_open_files=8"])
+        node.start()
+        self.cli(node.server, "create-topic", "t", "--partitions", "12")
+        self.assertNotIn("open_segments", self.doctor(node))
+        self.cli(node.server, "bench", "produce", "t", "--producers", "12", "--count", "120")
+        self.assertIn("plugins.storage_mmap.max_open_files is too low", self.doctor(node)["open_segments"]["what"])
+
     def test_small_disk_in_memory(self):
         if not harness.own_mounts():
             self.skipTest("this machine does not let us mount")

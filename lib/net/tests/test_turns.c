@@ -153,10 +153,11 @@ static void test_a_refused_connection_frees_no_place(void **state)
 static void test_refused_connections_do_not_raise_the_limit_of_all_listeners(void **state)
 {
     (void)state;
-    net->conf.all_connections =
+    net->conf.descriptors.limit = 1600; /* 1,200 for connections, 100 for segments */
+    net->conf.descriptors.connections =
         host.metric(host.ctx, STI_METRIC_GAUGE, "streamit_connections", NULL, "All.");
     net->conf.all_connections_max = 4;
-    sti_metric_add(net->conf.all_connections, 1); /* that of setup */
+    sti_metric_add(net->conf.descriptors.connections, 1); /* that of setup */
     check_admitted(4);
 }
 
@@ -231,9 +232,10 @@ static void test_a_long_pass_is_no_debt_of_searches(void **state)
 static void share_limit(uint64_t elsewhere)
 {
     net->conf.connections_max = net->conf.all_connections_max = CROWD;
-    net->conf.all_connections =
+    net->conf.descriptors.limit = 1600; /* 1,200 for connections, 100 for segments */
+    net->conf.descriptors.connections =
         host.metric(host.ctx, STI_METRIC_GAUGE, "streamit_connections", NULL, "All.");
-    sti_metric_add(net->conf.all_connections, 1 + elsewhere); /* 1: that of setup */
+    sti_metric_add(net->conf.descriptors.connections, 1 + elsewhere); /* 1: that of setup */
 }
 
 static void test_a_small_listener_leaves_evictions_to_the_large_one(void **state)
@@ -248,13 +250,28 @@ static void test_a_small_listener_leaves_evictions_to_the_large_one(void **state
     crowd_close();
 }
 
+static void test_descriptors_that_segments_have_borrowed_count_as_connections(void **state)
+{
+    enum { OWN = 10 };
+    static struct sti_metric segments;
+    (void)state;
+    share_limit(0);
+    sti_metric_set(&segments, 100 + 1200 - OWN);
+    net->conf.descriptors.segments = &segments;
+    crowd_add(OWN - 1 + CROWD / 16, OTHER);
+    assert_int_equal(atomic_load(&net->evicted), 0);
+    crowd_add(1, OTHER);
+    assert_int_equal(atomic_load(&net->evicted), 1);
+    crowd_close();
+}
+
 static void check_room_is_made(uint64_t user)
 {
     enum { ELSEWHERE = 10 };
     share_limit(0);
     net_unauthenticated_leave(conn, 0);
     crowd_add(CROWD - 1, user);
-    sti_metric_add(net->conf.all_connections, ELSEWHERE);
+    sti_metric_add(net->conf.descriptors.connections, ELSEWHERE);
     clock_us += 50000;
     pass();
     assert_int_equal(atomic_load(&net->evicted), ELSEWHERE);
@@ -498,6 +515,7 @@ int main(void)
         TEST(test_slow_searches_pause_the_listener),
         TEST(test_a_long_pass_is_no_debt_of_searches),
         TEST(test_a_small_listener_leaves_evictions_to_the_large_one),
+        TEST(test_descriptors_that_segments_have_borrowed_count_as_connections),
         TEST(test_unauthenticated_make_room_for_another_listener),
         TEST(test_a_greedy_user_makes_room_for_another_listener),
         cmocka_unit_test_prestate_setup_teardown(

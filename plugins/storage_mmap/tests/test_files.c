@@ -120,8 +120,7 @@ static void settle_maps(void)
     }
 }
 
-/* What slow readers hold is counted, and its maps are bounded: the next read is refused by name,
- * and goes on when one of them is done. */
+/* What slow readers hold is counted, and its maps are bounded: the next read gets a copy. */
 static void test_maps_held_by_readers(void **state)
 {
     enum { HELD = 12 };
@@ -133,9 +132,11 @@ static void test_maps_held_by_readers(void **state)
     assert_int_equal(metric("streamit_storage_mapped_segments"), HELD);
     assert_true(open_count() <= OPEN_MAX);
     assert_in_range(metric("streamit_storage_held_segments"), HELD - OPEN_MAX, HELD);
-    assert_int_equal(fx_read(&fx, part, HELD, HELD + 1, LEN, STI_READ_MEMORY, &read),
-                     STI_E_RESOURCE_EXHAUSTED);
-    assert_non_null(strstr(read.msg, "max_maps"));
+    assert_int_equal(fx_read(&fx, part, HELD, HELD + 1, LEN, STI_READ_MEMORY, &read), STI_OK);
+    assert_int_equal(fx_read_check(&read, HELD), HELD + 1);
+    assert_int_equal(read.slices[0].fd, -1);
+    assert_int_equal(metric("streamit_storage_mapped_segments"), HELD);
+    fx_read_release(&read);
     touch(HELD); /* without a map it goes on */
     for (int i = 0; i < HELD; i++) {
         assert_int_equal(fx_read_check(&held[i], i), i + 1);
@@ -147,7 +148,7 @@ static void test_maps_held_by_readers(void **state)
     fx_read_release(&read);
 }
 
-/* A process that may open few files keeps some for its connections. */
+/* Segments borrow the descriptors that connections do not use, and return them without a request. */
 static void test_few_descriptors(void **state)
 {
     struct rlimit before, low;
@@ -157,7 +158,7 @@ static void test_few_descriptors(void **state)
     fx_stop(&fx);
     assert_int_equal(getrlimit(RLIMIT_NOFILE, &before), 0);
     low = before;
-    low.rlim_cur = 768;
+    low.rlim_cur = 256;
     fx_option(&fx, "max_open_files", 1024);
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &low), 0);
     fx_start(&fx);
@@ -166,6 +167,15 @@ static void test_few_descriptors(void **state)
     for (int i = 0; i < SEGMENTS; i++) {
         touch(i);
     }
+    const struct descriptors *all = &part->store->descriptors;
+    assert_int_equal(open_count(), SEGMENTS);
+    assert_int_equal(descriptors_borrowed(all), SEGMENTS - 16);
+    sti_metric_add(all->connections, 192);
+    while (descriptors_borrowed(all) > 0) {
+        (void)usleep(1000);
+    }
+    assert_int_equal(open_count(), 16);
+    touch(0);
     assert_int_equal(open_count(), 16);
 }
 
@@ -207,7 +217,7 @@ static void test_slices_are_not_copied(void **state)
         for (int64_t at = 0; at < SEGMENTS; at++) {
             settle_maps();
             assert_int_equal(fx_read(&fx, part, at, at + 1, LEN, STI_READ_MEMORY, &read), STI_OK);
-            struct smm_file *file = (struct smm_file *)(void *)read.slices[0].owner;
+            struct smm_file *file = STI_CONTAINER_OF(read.slices[0].owner, struct smm_file, lender);
             assert_ptr_equal(read.slices[0].data, file->map + read.slices[0].file_pos);
             fx_read_release(&read);
         }
@@ -239,6 +249,37 @@ static void test_fresh_batches_are_not_read_again(void **state)
     (void)follow(SEGMENTS, UINT64_MAX); /* leaves a cursor */
     assert_int_equal(follow(SEGMENTS + 1, UINT64_MAX), 0);
     assert_true(follow(SEGMENTS + 2, 0) > 0);
+}
+
+/* Writing index entries leaves no descriptor open. A search of the index file does. */
+static void test_an_active_partition_has_one_descriptor(void **state)
+{
+    struct sti_storage_partition *active;
+    struct sti_storage_state st = {.struct_size = sizeof st};
+    struct sti_storage_usage usage = {.struct_size = sizeof usage};
+    struct fx_read read;
+    (void)state;
+    fx.settings.segment_bytes = 1 << 20;
+    assert_int_equal(fx_open(&fx, "a", STI_STORAGE_CREATE, &active, &st), STI_OK);
+    assert_int_equal(fx_append(&fx, active, 0, 1, 600, 1, 400), STI_OK);
+    assert_true(active->index.flushed > 0);
+    fx.api->usage(active, &usage);
+    assert_int_equal(usage.open_files, 1);
+    assert_int_equal(fx_read(&fx, active, 99, 100, 1, STI_READ_NO_WAIT, &read), STI_E_WOULD_BLOCK);
+    assert_int_equal(fx_read(&fx, active, 99, 100, 1, 0, &read), STI_OK);
+    assert_int_equal(fx_read_check(&read, 99), 100);
+    fx_read_release(&read);
+    fx.api->usage(active, &usage);
+    assert_int_equal(usage.open_files, 2);
+    assert_int_equal(fx_sync(&fx, active, NULL), STI_OK);
+    for (int i = 0; i < SEGMENTS; i++) {
+        touch(i);
+    }
+    fx.api->usage(active, &usage);
+    assert_int_equal(usage.open_files, 0);
+    assert_in_range(usage.memory_bytes, 1, 2048);
+    assert_int_equal(gauge_value(part->store->descriptors.segments), OPEN_MAX);
+    assert_int_equal(fx.api->close(active, NULL), STI_OK);
 }
 
 /* A segment that is evicted gives its reserved space back. */
@@ -415,6 +456,7 @@ int main(void)
         CASE(test_fresh_batches_are_not_read_again),
         CASE(test_eviction_gives_space_back),
         CASE(test_few_descriptors),
+        CASE(test_an_active_partition_has_one_descriptor),
         CASE(test_a_replacement_without_descriptors),
         CASE(test_a_long_replacement_has_few_segments),
         CASE(test_a_cut_brings_its_file),
