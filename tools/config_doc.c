@@ -202,7 +202,7 @@ static void markdown_pools(FILE *out)
           "While its option is -1, a pool gets a part of `node.memory_bytes_max`, up to its "
           "largest default. Any other value applies as it is.\n"
           "One client may hold `node.client_share_percent` of each pool, except those for "
-          "compaction and for the object store.\n\n"
+          "compaction, the object store and the newest batches.\n\n"
           "| memory for | option | part | largest default |\n| --- | --- | --- | --- |\n",
           out);
     for (const struct pool_size *pool = pool_sizes; pool < pool_sizes + MEMORY_POOLS; pool++) {

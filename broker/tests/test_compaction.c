@@ -34,7 +34,10 @@ static void engine_start(struct engine *e)
         if ((*o)->type == STI_OPT_INT) {
             char *end;
             long long value = strtoll((*o)->def, &end, 10);
-            *(int64_t *)at = value << (*end == 'K' ? 10 : *end == 'M' ? 20 : *end == 'G' ? 30 : 0);
+            *(int64_t *)at = value * (1 << (*end == 'K'   ? 10
+                                            : *end == 'M' ? 20
+                                            : *end == 'G' ? 30
+                                                          : 0));
         } else if ((*o)->type == STI_OPT_BOOL) {
             *(bool *)at = strcmp((*o)->def, "true") == 0;
         }

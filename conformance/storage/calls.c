@@ -255,7 +255,8 @@ static void check_slices(struct cs_part *p, const struct cs_read *read)
         CFM_CHECK(slice->len > 0);
         CFM_EXPECT(slice->data != NULL || (!memory && slice->fd >= 0),
                    "slice %u of a read has neither memory nor a file", i);
-        CFM_EXPECT(slice->fd >= 0 || (p->cs->cfm->caps & STI_STORAGE_FILES) == 0,
+        bool is_small_copy = slice->data != NULL && slice->len <= STI_READ_COPY_MAX;
+        CFM_EXPECT(slice->fd >= 0 || is_small_copy || (p->cs->cfm->caps & STI_STORAGE_FILES) == 0,
                    "slice %u of a read has no file, which the plugin promises", i);
     }
 }

@@ -8,7 +8,7 @@
 
 enum { SHARE_PERCENT_DEFAULT = 50 };
 
-/* Requests in flight are also in POOL_REQUESTS. The other rows add up to less than three quarters.
+/* Requests in flight are also in POOL_REQUESTS. The other rows add up to three quarters.
  * The rest is for the allocator, for cached buffers, and for what may exceed a total: reserves, and
  * the first request of a client. */
 const struct pool_size pool_sizes[MEMORY_POOLS] = {
@@ -31,6 +31,8 @@ const struct pool_size pool_sizes[MEMORY_POOLS] = {
                            NULL},
     [POOL_HTTP_RESPONSES] = {"plugins.metrics_prom.response_bytes_max", "unread HTTP responses", 2,
                              64, STI_METRICS_ID},
+    [POOL_TAIL_CACHE] = {"plugins.storage_mmap.tail_cache_bytes",
+                         "the newest batches of partitions", 1, 256, NULL},
 };
 
 /* The facts of the node; all zero if the host has none of ABI 1.1. */

@@ -24,6 +24,7 @@ enum memory_pool {
     POOL_COMPACTION,
     POOL_REMOTE_CACHE,
     POOL_HTTP_RESPONSES,
+    POOL_TAIL_CACHE,
     MEMORY_POOLS
 };
 

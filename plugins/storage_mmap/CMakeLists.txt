@@ -1,4 +1,4 @@
-set(storage_mmap_sources plugin.c folder.c store.c partition.c usage.c segment.c file.c index.c log.c view.c read.c time_lookup.c
+set(storage_mmap_sources plugin.c folder.c store.c partition.c usage.c segment.c file.c index.c log.c view.c read.c tail_cache.c time_lookup.c
   flush.c truncate.c replace.c recovery.c epochs.c checkpoint.c blob.c space.c spare.c corruption.c scrub.c verify.c)
 streamit_plugin(storage_mmap ${storage_mmap_sources} LINK streamit_batch streamit_engine)
 
@@ -24,6 +24,8 @@ target_compile_definitions(test_storage_mmap_flush PRIVATE STI_FAULT_TESTED=1)
 streamit_unit_test(test_storage_mmap_damage tests/test_damage.c LINK storage_fixture storage_mmap_tested)
 streamit_unit_test(test_storage_mmap_files tests/test_files.c LINK storage_fixture storage_mmap_tested)
 target_compile_definitions(test_storage_mmap_files PRIVATE STI_FAULT_TESTED=1)
+streamit_unit_test(test_storage_mmap_tail_cache tests/test_tail_cache.c LINK storage_fixture storage_mmap_tested)
+target_compile_definitions(test_storage_mmap_tail_cache PRIVATE STI_FAULT_TESTED=1)
 streamit_unit_test(test_storage_mmap_scrub tests/test_scrub.c LINK storage_fixture storage_mmap_tested)
 target_compile_definitions(test_storage_mmap_scrub PRIVATE STI_FAULT_TESTED=1)
 streamit_unit_test(test_storage_mmap_verify tests/test_verify.c LINK storage_fixture storage_mmap_tested)

@@ -230,6 +230,7 @@ struct smm_file *smm_file_detach(struct smm_segment *seg)
     seg->file = NULL;
     if (file != NULL) {
         file->seg = NULL;
+        smm_tail_free(file);
     }
     return file;
 }
@@ -778,4 +779,18 @@ int smm_file_copy(struct smm_file *file, uint64_t pos, uint64_t len, bool keep, 
                               .file_pos = keep ? pos : 0,
                               .fd = keep ? file->log_fd : -1};
     return STI_OK;
+}
+
+bool smm_slice_copy(const uint8_t *data, size_t len, struct sti_slice *out)
+{
+    struct copy *copy = malloc(sizeof *copy + len);
+    if (copy == NULL) {
+        return false;
+    }
+    sti_shared_init(&copy->shared, copy_free);
+    copy->file = NULL;
+    memcpy(copy->data, data, len);
+    *out =
+        (struct sti_slice){.data = copy->data, .len = len, .owner = &copy->shared.owner, .fd = -1};
+    return true;
 }

@@ -190,6 +190,7 @@ static void activate_segment(struct sti_storage_partition *part, struct smm_segm
     old->index_count = part->index.flushed;
     old->max_timestamp = part->index.max_timestamp;
     old->last_epoch = part->last_epoch;
+    smm_tail_free(old->file);
     smm_index_fini(&part->index);
     smm_segment_append(part, seg);
     seg->pinned = false;
@@ -556,6 +557,7 @@ static void publish_run(struct sti_storage_partition *part, const struct sti_sto
                 seg->checked_to = (uint32_t)pos;
             }
             mark_fresh(part, seg);
+            smm_tail_append(seg->file, op->batches + run->first, run->count, run->len);
             seg->size = (uint32_t)pos;
             part->written_end = last->last_offset + 1;
             part->last_epoch = last->leader_epoch;

@@ -5,6 +5,7 @@
 
 #include "lib/base/cores.h"
 #include "lib/base/option_row.h"
+#include "lib/limits/pool_sizes.h"
 #include "storage_mmap.h"
 
 #define CONF struct smm_conf
@@ -34,6 +35,10 @@ static const struct sti_option *const options[] = {
     OPTION_INT(CONF, "max_maps", max_maps, "4096", 8, 1000000, NULL,
                "Limit on memory-mapped segments, including closed ones that slow readers still "
                "use. Reads that need another one return copies."),
+    OPTION_INT(CONF, "tail_cache_bytes", tail_cache_bytes, "-1", -1, 1099511627776, "bytes",
+               "Memory for the newest batches of partitions whose readers keep up: 1 to 32 KiB for "
+               "each. The caches of all instances count against it. 0: always read the "
+               "files." POOL_DEFAULT_HELP),
     OPTION_INT(CONF, "scrub_bytes_per_s", scrub_bytes_per_s, "16M", 0, 1099511627776, "bytes",
                "Rate at which stored data is read again in the background (scrub) to find "
                "corruption early. 16 MiB/s reads 1.3 TiB per day. 0: disabled."),
@@ -105,6 +110,9 @@ static void make_metrics(struct smm_store *store)
     for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
         *rows[i].out = host->metric(host->ctx, rows[i].type, rows[i].name, labels, rows[i].help);
     }
+    m->tail_bytes =
+        host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_storage_tail_cache_bytes", NULL,
+                     "Memory for the newest batches of partitions, in all storage instances.");
     m->sync_us = host->histogram(host->ctx, "streamit_storage_sync_seconds", labels,
                                  "Duration of a sync (fdatasync).");
 }
@@ -139,6 +147,8 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     }
     store->host = host;
     store->conf = conf;
+    store->tail_bytes_max =
+        (int64_t)pool_total(host, POOL_TAIL_CACHE, store->conf->tail_cache_bytes);
     store->dir_fd = -1;
     atomic_init(&store->free_bytes, UINT64_MAX);
     pthread_mutex_init(&store->table_mu, NULL);

@@ -4,7 +4,7 @@
  * comes from the cursor that the previous read left, or from the index. Its end is the published
  * end if everything fits, and otherwise comes from the index and a short walk over headers. A
  * reader that keeps up with the log finds its cursor and reads only one header. If the batches have
- * just been written, it makes no system call at all.
+ * just been written, it makes no system call at all. Small reads at the end come from tail_cache.c.
  */
 #include "view.h"
 
@@ -243,23 +243,46 @@ static void record_checked(struct sti_storage_partition *part, const struct smm_
     }
 }
 
-static void save_cursor(struct sti_storage_partition *part, const struct smm_view *view,
-                        int64_t offset, const struct extent *extent)
+/* Store where the reader that began at `offset` continues. @locks part->mu held */
+static void save_cursor(struct sti_storage_partition *part, int64_t offset, struct smm_cursor next)
 {
-    pthread_mutex_lock(&part->mu);
-    record_checked(part, view, extent);
     struct smm_cursor *cursor = NULL;
     for (uint32_t i = 0; i < SMM_CURSORS; i++) {
-        if (part->cursors[i].serial == view->serial && part->cursors[i].offset == offset) {
+        if (part->cursors[i].serial == next.serial && part->cursors[i].offset == offset) {
             cursor = &part->cursors[i];
         }
     }
     if (cursor == NULL) {
         cursor = &part->cursors[part->cursor_next++ % SMM_CURSORS];
     }
-    *cursor = (struct smm_cursor){
+    *cursor = next;
+}
+
+/* Remember what speeds up the next read, after one of `offset` from the file. */
+static void record_read(struct sti_storage_partition *part, const struct smm_view *view,
+                        int64_t offset, const struct extent *extent)
+{
+    const struct smm_cursor next = {
         .offset = extent->next_offset, .serial = view->serial, .pos = extent->to};
+    pthread_mutex_lock(&part->mu);
+    record_checked(part, view, extent);
+    save_cursor(part, offset, next);
+    smm_tail_missed(part, view->serial, extent->from);
     pthread_mutex_unlock(&part->mu);
+}
+
+/* @return true if the tail cache has served the whole read */
+static bool read_cached(struct sti_storage_partition *part, struct sti_storage_read *op)
+{
+    pthread_mutex_lock(&part->mu);
+    struct smm_cursor next = {.serial = smm_segment_active(part)->serial};
+    bool served = smm_tail_read(part, op, &next.pos);
+    if (served) {
+        next.offset = op->next_offset;
+        save_cursor(part, op->offset, next);
+    }
+    pthread_mutex_unlock(&part->mu);
+    return served;
 }
 
 /* Read one slice and advance *offset. *offset is unchanged if nothing more fits. */
@@ -317,7 +340,7 @@ static int read_one(struct sti_storage_partition *part, struct sti_storage_read 
             op->bytes += extent.to - extent.from;
             op->next_offset = *offset = extent.next_offset;
             op->last_epoch = extent.last_epoch;
-            save_cursor(part, &view, from_offset, &extent);
+            record_read(part, &view, from_offset, &extent);
         }
     }
     smm_file_unref(view.file);
@@ -326,6 +349,10 @@ static int read_one(struct sti_storage_partition *part, struct sti_storage_read 
 
 int smm_read(struct sti_storage_partition *part, struct sti_storage_read *op)
 {
+    if (read_cached(part, op)) {
+        op->done(op, STI_OK, NULL);
+        return STI_OK;
+    }
     struct sti_err err = {0};
     int64_t offset = op->offset;
     uint64_t copied = smm_pread_total();

@@ -66,6 +66,7 @@ struct smm_conf {
     int64_t idle_close_ms;
     int64_t reserve_bytes_max;
     int64_t max_maps;
+    int64_t tail_cache_bytes;
     int64_t scrub_bytes_per_s, scrub_delay_ms, scrub_interval_ms;
     int64_t flush_group_bytes_max;
 };
@@ -75,6 +76,7 @@ struct smm_metrics {
         *recovered_bytes, *truncated_bytes, *index_rebuilds, *poisoned, *damaged, *disk_full,
         *held_files, *read_bytes, *slice_bytes, *scrub_bytes, *scrub_passes, *scrub_damaged,
         *scrub_indexes, *scrub_differs, *scrub_progress, *log_bytes, *memory_bytes, *segments;
+    struct sti_metric *tail_bytes; /* of all instances */
     struct sti_histogram *sync_us;
 };
 
@@ -118,6 +120,7 @@ struct smm_store {
     struct list files; /* open files, in approximate LRU order: newest first */
     uint32_t file_count;
     _Atomic int64_t map_count;
+    int64_t tail_bytes_max;
     struct descriptors descriptors;
     _Atomic int64_t lent_count; /* files that slices keep open */
     uint64_t sweep_us;          /* when the sweep runs next */
@@ -130,6 +133,13 @@ struct smm_store {
     struct fair_queue turns;   /* of background jobs, by topic, and of removals */
     struct fair_queue awaited; /* of the syncs that acknowledgements wait for, by topic */
     struct sti_work *work;     /* counts posted tasks and open files */
+};
+
+/* The last `len` published bytes of an active segment (tail_cache.c). */
+struct smm_tail {
+    uint8_t *data; /* NULL: there is no cache */
+    uint32_t len, capacity;
+    uint32_t unread; /* bytes appended since the last read of the cache */
 };
 
 /* The open files of a segment, and its memory map. References are held by the segment, by each
@@ -148,6 +158,7 @@ struct smm_file {
     struct smm_store *store;
     struct sti_storage_partition *part; /* @locks files_mu; NULL outside the LRU list */
     struct smm_segment *seg;            /* @locks part->mu; NULL once detached */
+    struct smm_tail tail;               /* @locks part->mu */
     struct list_node node;              /* @locks files_mu */
     uint64_t queued_us;                 /* @locks files_mu; used_us at the last insertion */
     struct smm_segment *unreserve_seg;  /* after eviction: the segment to shrink */
@@ -475,6 +486,22 @@ int smm_file_memory(struct smm_file *file, uint64_t pos, uint64_t len, bool nowa
  * @return STI_OK, STI_E_WOULD_BLOCK, STI_E_IO, STI_E_NO_MEMORY */
 int smm_file_copy(struct smm_file *file, uint64_t pos, uint64_t len, bool keep, bool nowait,
                   struct sti_slice *out, struct sti_err *err);
+/* Make a slice with a copy of `data`, and no file. @return false if memory has run out */
+bool smm_slice_copy(const uint8_t *data, size_t len, struct sti_slice *out);
+
+/* ---- tail_cache.c. @locks part->mu held */
+/* Complete a read from the cache, except for its `done`.
+ * @param end_pos  out: the position in the active segment after the last batch
+ * @return false if the read must use the file; `op` is unchanged then */
+bool smm_tail_read(struct sti_storage_partition *part, struct sti_storage_read *op,
+                   uint32_t *end_pos);
+/* A read has used the file of a segment from `pos` on. Create or grow the cache if that would help. */
+void smm_tail_missed(struct sti_storage_partition *part, uint64_t serial, uint32_t pos);
+/* Add batches of `len` bytes in all, as they are published. `file` may be NULL. */
+void smm_tail_append(struct smm_file *file, struct sti_append_batch *const *batches, uint32_t count,
+                     uint64_t len);
+/* Free the cache of a file. NULL is ignored. */
+void smm_tail_free(struct smm_file *file);
 
 /* ---- segment.c */
 /* Allocate a segment that has no files yet. @return NULL if memory has run out */

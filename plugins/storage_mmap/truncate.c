@@ -312,6 +312,7 @@ static uint32_t cut_list(struct sti_storage_partition *part, uint32_t first, int
     }
     seg->cut = seg->exists ? seg->serial : 0;
     seg->unverified = false;
+    smm_tail_free(seg->file);
     seg->pinned = true;
     /* The tail from an earlier, unsynced truncation could also reappear. */
     part->cut_epoch = MAX(part->cut_epoch, part->last_epoch);

@@ -23,7 +23,7 @@ static void memory_usage(struct sti_storage_partition *part, struct sti_storage_
         if (file != NULL) {
             usage->open_files += file->index_fd >= 0 ? 2 : 1;
             usage->maps += atomic_load(&file->map) != NULL ? 1 : 0;
-            usage->memory_bytes += sizeof *file;
+            usage->memory_bytes += sizeof *file + file->tail.capacity;
         }
     }
     pthread_mutex_unlock(&part->mu);

@@ -24,6 +24,7 @@ static int setup(void **state)
     fx_init(&fx, 3);
     fx_option(&fx, "max_open_files", OPEN_MAX);
     fx_option(&fx, "max_maps", 12);
+    fx_option(&fx, "tail_cache_bytes", 0);
     fx_option(&fx, "idle_close_ms", 86400000);
     fx_option(&fx, "scrub_bytes_per_s", 0);
     fx_start(&fx);
