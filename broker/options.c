@@ -202,7 +202,8 @@ const struct sti_option *const brk_options[] = {
     OPTION_INT(CONF, "opening_parallel", partitions.opening_parallel, "0", 0, 64, NULL,
                "Partitions opened at the same time after a start; one place is reserved for "
                "partitions that clients are waiting for. If the topics of one owner have all "
-               "places, others get one more. 0: number of cores plus 1."),
+               "places, others get one more. 0: number of cores plus 1, and at least 12 for new "
+               "partitions."),
     OPTION_INT(CONF, "opening_wait_max_ms", partitions.opening_wait_max_ms, "10000", 1, 3600000,
                "ms",
                "Longest time that a request waits for a partition that is still being opened, "

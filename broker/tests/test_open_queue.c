@@ -209,6 +209,23 @@ static void test_one_owner_cannot_take_every_slot(void **state)
     flag_wait(&wide.done, 1);
 }
 
+static void test_new_logs_have_more_slots(void **state)
+{
+    struct fixture *fix = *state;
+    struct topic_call wide;
+    fix_stop(fix);
+    fix->conf.partitions.opening_parallel = 0;
+    fix_start(fix);
+    FAKE_SET(fix->fs, hold_topic, "wide");
+    FAKE_SET(fix->fs, hold_opens, true);
+    topic_call_init(&wide, "wide", 4);
+    topic_call_send(fix, fix->vt->create_topic, &wide);
+    fs_wait(fix->fs, &fix->fs->opens_begun, 4); /* two cores give only three other slots */
+    release(fix);
+    flag_wait(&wide.done, 1);
+    assert_int_equal(fix_create(fix, "wider", 40, NULL, NULL), STI_OK);
+}
+
 static void test_a_touch_goes_first(void **state)
 {
     struct fixture *fix = restarted(state, NULL, NULL, NULL);
@@ -658,6 +675,7 @@ int main(void)
         TEST(owners_take_turns),
         TEST(many_waits_of_a_client_are_checked_less_often),
         TEST(one_owner_cannot_take_every_slot),
+        TEST(new_logs_have_more_slots),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -24,10 +24,11 @@ struct brk_open_queue {
     _Atomic uint64_t owners[BRK_OPEN_LANES];        /* of `urgent`: see client_key_slot */
     struct list urgent[BRK_OPEN_LANES], background; /* @locks mu */
     struct list posted;                             /* the opens in progress. @locks mu */
-    uint32_t lane;     /* the index in `urgent` that was served last. @locks mu */
-    uint32_t running;  /* the length of `posted`. @locks mu */
-    uint32_t parallel; /* the limit of `running`, except for one more slot */
-    uint32_t pauses;   /* no open starts while this is above 0. @locks mu */
+    uint32_t lane;           /* the index in `urgent` that was served last. @locks mu */
+    uint32_t running;        /* the length of `posted`. @locks mu */
+    uint32_t parallel;       /* the limit of `running`, except for one more slot */
+    uint32_t creation_slots; /* free slots for new logs, which are not in `posted`. @locks mu */
+    uint32_t pauses;         /* no open starts while this is above 0. @locks mu */
     uint64_t started_us;
     _Atomic uint32_t total, pending, failed; /* counts of the partitions found at startup */
     _Atomic uint64_t bytes, cut_bytes;       /* bytes that recovery has read and truncated */
@@ -74,10 +75,11 @@ struct brk_health {
 struct brk_opening {
     struct list_node node;
     struct sti_task task;
-    int queue_state;     /* enum brk_open_state */
-    bool promoted;       /* it is urgent, but no client has requested it */
-    bool at_startup;     /* the partition counts in the progress reports of the startup */
-    _Atomic bool create; /* the log may not exist yet, and is created when it is opened */
+    int queue_state;       /* enum brk_open_state */
+    bool promoted;         /* it is urgent, but no client has requested it */
+    bool in_creation_slot; /* @locks the mutex of the open queue */
+    bool at_startup;       /* the partition counts in the progress reports of the startup */
+    _Atomic bool create;   /* the log may not exist yet, and is created when it is opened */
 };
 
 /* part->close. @locks part->mu */

@@ -11,7 +11,8 @@
  *
  * At most `parallel` partitions are opened at a time. That limits the memory and the executor
  * threads that recovery uses. After a crash, each open can take long. So if one owner has all slots,
- * the others share one more.
+ * the others share one more. A new log needs little CPU and waits for four syncs, which the disk
+ * can combine with those of others. So new logs have additional slots, up to CREATIONS_MAX in all.
  *
  * Progress is logged at most once per second (recovery_progress), and once at the end
  * (recovery_done). /ready shows how many partitions are left. Neither counts a topic that waits for
@@ -24,6 +25,7 @@
 #include "lib/limits/client_key.h"
 
 enum { PROGRESS_US = 1000000, HEALTH_US = 100000, PARALLEL_MIN = 2, PARALLEL_MAX = 64 };
+enum { CREATIONS_MAX = 12 }; /* by default, the executor has at least 16 threads */
 
 void brk_open_queue_init(struct broker *broker)
 {
@@ -32,6 +34,7 @@ void brk_open_queue_init(struct broker *broker)
     int64_t parallel = broker->partitions->conf->opening_parallel;
     if (parallel == 0) {
         parallel = MIN(MAX(cores, PARALLEL_MIN), PARALLEL_MAX) + 1; /* one more for urgent ones */
+        queue->creation_slots = (uint32_t)MAX(CREATIONS_MAX - parallel, 0);
     }
     pthread_mutex_init(&queue->mu, NULL);
     queue->parallel = (uint32_t)parallel;
@@ -42,13 +45,24 @@ void brk_open_queue_fini(struct broker *broker)
     pthread_mutex_destroy(&broker->partitions->open_queue.mu);
 }
 
+/* At startup, a log that may be missing may also need a long recovery. @locks queue->mu held */
+static bool has_creation_slot(const struct brk_open_queue *queue, const struct brk_partition *part)
+{
+    return queue->creation_slots > 0 && part->open.create && !part->open.at_startup;
+}
+
 static void start_open(struct brk_open_queue *queue, struct brk_partition *part)
 {
     STI_ASSERT_LOCKED(&queue->mu);
     list_remove(&part->open.node);
-    list_push_back(&queue->posted, &part->open.node);
     part->open.queue_state = BRK_OPEN_POSTED;
-    queue->running++;
+    part->open.in_creation_slot = has_creation_slot(queue, part);
+    if (part->open.in_creation_slot) {
+        queue->creation_slots--;
+    } else {
+        list_push_back(&queue->posted, &part->open.node);
+        queue->running++;
+    }
     brk_strand_post(part, &part->open.task);
 }
 
@@ -98,7 +112,7 @@ static struct brk_partition *next_urgent(struct brk_open_queue *queue)
         queue->lane = (queue->lane + 1) % BRK_OPEN_LANES;
         struct brk_partition *part =
             LIST_OBJECT(list_first(&queue->urgent[queue->lane]), struct brk_partition, open.node);
-        if (part != NULL && has_slot(queue, part)) {
+        if (part != NULL && (has_creation_slot(queue, part) || has_slot(queue, part))) {
             return part;
         }
     }
@@ -111,7 +125,7 @@ static void start_next(struct brk_open_queue *queue)
     STI_ASSERT_LOCKED(&queue->mu);
     uint32_t background = queue->parallel > 1 ? queue->parallel - 1 : 1;
     struct brk_partition *part;
-    while (queue->pauses == 0 && queue->running <= queue->parallel &&
+    while (queue->pauses == 0 && (queue->running <= queue->parallel || queue->creation_slots > 0) &&
            (part = next_urgent(queue)) != NULL) {
         start_open(queue, part);
     }
@@ -261,10 +275,15 @@ void brk_open_queue_finish(struct brk_partition *part, bool failed, uint64_t cut
     struct brk_open_queue *queue = &broker->partitions->open_queue;
     bool at_startup = part->open.at_startup, last = false;
     pthread_mutex_lock(&queue->mu);
-    STI_ASSERT(part->open.queue_state == BRK_OPEN_POSTED && queue->running > 0);
+    STI_ASSERT(part->open.queue_state == BRK_OPEN_POSTED);
     list_remove(&part->open.node);
     part->open.queue_state = BRK_OPEN_NONE;
-    queue->running--;
+    if (part->open.in_creation_slot) {
+        queue->creation_slots++;
+    } else {
+        STI_ASSERT(queue->running > 0);
+        queue->running--;
+    }
     start_next(queue);
     pthread_mutex_unlock(&queue->mu);
     if (!at_startup) {
