@@ -302,6 +302,7 @@ static int read_one(struct sti_storage_partition *part, struct sti_storage_read 
         return STI_OK;
     }
     uint64_t bytes_max = op->max_bytes - op->bytes;
+    view.keeps_index = true;
     view.copied = !smm_file_may_lend(view.file) ||
                   ((op->flags & STI_READ_MEMORY) != 0 && !smm_file_may_map(view.file));
     if (view.copied && bytes_max > COPY_MAX) {

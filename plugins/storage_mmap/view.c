@@ -9,6 +9,7 @@
  * between fail with STI_E_DATA_LOSS; later offsets stay readable. verify.c then checks the position
  * again, and marks the partition as damaged.
  */
+#include <fcntl.h>
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
@@ -179,15 +180,22 @@ int smm_view_floor(struct sti_storage_partition *part, struct smm_view *view, ui
         (void)smm_index_check(part, view->base_offset, view->serial, view->file, view->size, false,
                               &view->index_count, NULL);
     }
-    if (view->index_count > 0 && view->nowait && view->file->index_fd < 0) {
-        return STI_E_WOULD_BLOCK;
-    }
-    if (view->index_count == 0 ||
-        smm_file_index(part, view->base_offset, view->serial, view->file) < 0) {
+    if (view->index_count == 0) {
         return STI_OK;
     }
-    int rc = smm_index_floor(view->file->index_fd, view->index_count, key, by_pos, view->nowait,
-                             rel_offset, pos);
+    int fd = view->file->index_fd, own_fd = -1;
+    if (fd < 0 && view->nowait) {
+        return STI_E_WOULD_BLOCK;
+    }
+    if (fd < 0 && view->active && !view->keeps_index) {
+        fd = own_fd = smm_part_file(part, view->base_offset, ".index", O_RDONLY);
+    } else if (fd < 0) {
+        fd = smm_file_index(part, view->base_offset, view->serial, view->file);
+    }
+    int rc =
+        fd < 0 ? STI_E_IO
+               : smm_index_floor(fd, view->index_count, key, by_pos, view->nowait, rel_offset, pos);
+    smm_fd_close(own_fd);
     if (rc == STI_E_IO) {
         *rel_offset = *pos = 0;
     }
@@ -237,7 +245,10 @@ int smm_view_index_start(struct sti_storage_partition *part, struct smm_view *vi
 
 /* ---- from batch to batch -------------------------------------------------------------------- */
 
-enum { SEARCH_BUF = 64 * 1024 };
+enum {
+    SEARCH_BUF = 64 * 1024,
+    LOCATE_BUF = 5 * 1024 /* small batches between two index entries need one read */
+};
 
 static int view_pread(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got)
 {
@@ -382,10 +393,12 @@ int smm_view_locate(struct sti_storage_partition *part, struct smm_view *view, i
                     uint32_t *pos, struct sti_batch_header *header, struct sti_err *err)
 {
     struct smm_iter s;
+    uint8_t buf[LOCATE_BUF];
     smm_iter_init(&s, view, 0, view->size);
     *pos = 0;
     int rc = STI_OK;
     if (offset > view->base_offset) {
+        sti_log_walk_init(&s.walk.log, view_pread, view, buf, sizeof buf, view->size);
         rc = smm_view_index_start(part, view, &s.walk, offset, pos);
         s.pos = s.prev = *pos;
         s.expected = *pos == 0 ? view->base_offset : -1;

@@ -22,9 +22,10 @@ struct smm_view {
     uint32_t checked_from, checked_to;
     bool active, cursor_hit, nowait;
     bool unverified;
-    bool fresh;  /* cursor_hit, and all bytes from there on have just been written */
-    bool at_end; /* the requested offset is the end of the log */
-    bool copied; /* there are too many maps or lent files: return a copy */
+    bool keeps_index; /* more reads will follow: leave the index of the active segment open */
+    bool fresh;       /* cursor_hit, and all bytes from there on have just been written */
+    bool at_end;      /* the requested offset is the end of the log */
+    bool copied;      /* there are too many maps or lent files: return a copy */
 };
 
 /* An iterator over the batch headers of a segment. */

@@ -252,7 +252,7 @@ static void test_fresh_batches_are_not_read_again(void **state)
     assert_true(follow(SEGMENTS + 2, 0) > 0);
 }
 
-/* Writing index entries leaves no descriptor open. A search of the index file does. */
+/* Only a read that searches the index file leaves it open. */
 static void test_an_active_partition_has_one_descriptor(void **state)
 {
     struct sti_storage_partition *active;
@@ -264,6 +264,9 @@ static void test_an_active_partition_has_one_descriptor(void **state)
     assert_int_equal(fx_open(&fx, "a", STI_STORAGE_CREATE, &active, &st), STI_OK);
     assert_int_equal(fx_append(&fx, active, 0, 1, 600, 1, 400), STI_OK);
     assert_true(active->index.flushed > 0);
+    int64_t offset, found_ms;
+    assert_int_equal(fx.api->offset_for_time(active, 100, &offset, &found_ms, NULL), STI_OK);
+    assert_int_equal(offset, 99);
     fx.api->usage(active, &usage);
     assert_int_equal(usage.open_files, 1);
     assert_int_equal(fx_read(&fx, active, 99, 100, 1, STI_READ_NO_WAIT, &read), STI_E_WOULD_BLOCK);
