@@ -41,7 +41,8 @@ SETTINGS = (f"A row is NODESxPARTITIONS. franz-go sends {RATE:,} records/s (or t
             "`commit` is flush.policy=commit, and flush.messages=1 for Kafka. Latency runs from the scheduled send to the consumer.")
 SYSTEMS = {"streamit": "StreamIt", "other": "the other build", "kafka": "Kafka"}
 METRICS = {"p50": "p50, ms", "p99": "p99, ms", "cores": "servers, cores", "client_cores": "client, cores", "calls": "system calls / record",
-           "opens": "opens / record", "reads": "file reads / record", "create_s": "creation and first records, s"}
+           "opens": "opens / record", "reads": "file reads / record", "create_s": "creation and first records, s",
+           "compiler_cores": "Kafka's compilers, cores"}
 EVENTS = {"raw_syscalls:sys_enter": "calls", "syscalls:sys_enter_openat": "opens",
           **{f"syscalls:sys_enter_{name}": "reads" for name in ("pread64", "preadv", "preadv2", "sendfile64")}}
 ROW_RATIOS = (("1x1000", "1x100"), ("3x1000", "3x100"), ("1x100-commit", "1x100"), ("3x100-commit", "3x100"))
@@ -81,11 +82,14 @@ def latencies(client):
 
 
 def one_round(servers, client):
+    def cpu_s():
+        return {"cores": servers.cpu_s(), "compiler_cores": servers.compiler_s(), "client_cores": measure.cpu_s(client.pid)}
+    before, begin = cpu_s(), time.monotonic()
     latencies(client)
-    before, client_before, begin = servers.cpu_s(), measure.cpu_s(client.pid), time.monotonic()
     time.sleep(1)
-    used, client_used, seconds = servers.cpu_s() - before, measure.cpu_s(client.pid) - client_before, time.monotonic() - begin
-    return {**latencies(client), "cores": used / seconds, "client_cores": client_used / seconds}
+    values = latencies(client)
+    after, seconds = cpu_s(), time.monotonic() - begin
+    return {**values, **{name: (after[name] - before[name]) / seconds for name in before}}
 
 
 def perf(servers, *args):

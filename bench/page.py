@@ -146,10 +146,13 @@ def applications_chart(rows):
     panels = []
     for nodes, where in ((1, "One node"), (3, "Three nodes")):
         for title, unit, metric in (("p50", "ms", "p50"), ("CPU", "cores", "cores")):
-            values = {f"{name}, {count:,}": table.median(rounds, metric) for count in (1, 100, 1000, 10000) for name in ("StreamIt", "Kafka")
-                      if (rounds := rows.get(f"{nodes}x{count}", {}).get(name.lower()))}
-            panels.append((f"{where}: {title}", unit, values, {bar: table.number(values[bar]) for bar in values}, {bar: bar for bar in values}))
-    return svg("StreamIt beside Kafka with many partitions", panels, "Each label has the number of partitions.")
+            bars = {f"{name}, {count:,}": rounds for count in (1, 100, 1000, 10000) for name in ("StreamIt", "Kafka")
+                    if (rounds := rows.get(f"{nodes}x{count}", {}).get(name.lower()))}
+            values = {bar: table.median(rounds, metric) for bar, rounds in bars.items()}
+            texts = {bar: table.number(values[bar]) + ("*" if table.median(rounds, "compiler_cores") > table.DISTURBED["compiler_cores"] else "")
+                     for bar, rounds in bars.items()}
+            panels.append((f"{where}: {title}", unit, values, texts, {bar: bar for bar in bars}))
+    return svg("StreamIt beside Kafka with many partitions", panels, "Each label has the number of partitions. * Kafka was still compiling its code.")
 
 
 def text(results):

@@ -84,6 +84,12 @@ class Arithmetic(unittest.TestCase):
             self.assertEqual([bool(re.search(rf"[ >]{n}[ <]", text)) for n in (111, 222, 333)], [False, True, True])
         xml.dom.minidom.parseString(page.chart(results))
 
+    def test_the_chart_of_partitions_marks_a_kafka_that_compiles(self):
+        chart = page.applications_chart({"3x100": {"streamit": [{"p50": 111, "cores": 333, "compiler_cores": 0}],
+                                                   "kafka": [{"p50": 222, "cores": 444, "compiler_cores": 0.5}]}})
+        xml.dom.minidom.parseString(chart)
+        self.assertEqual(re.findall(r">(\d+\*?)<", chart), ["111", "222*", "333", "444*"])
+
     def test_the_page_marks_a_figure_without_an_undisturbed_round(self):
         rounds = [{"native.mb": 111, "native.steal_pct": steal, "kafka.mb": 222, "kafka.compiler_cores": 1} for steal in (0, 50)]
         results = {"produce": {"facts": dict(measure.machine(".")), "rounds": rounds}}
