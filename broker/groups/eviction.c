@@ -75,7 +75,7 @@ void grp_evict_denied(struct grp_shard *shard, struct grp_group *group)
     struct broker *broker = shard->broker;
     const struct pool_account *allowed = NULL;
     /* Only rules that the cluster manages are known to depend on the principal alone. */
-    if (brk_managed_auth(broker) == NULL || brk_check_serving(broker, NULL) != STI_OK) {
+    if (brk_managed_auth(broker) == NULL || brk_node_check_serving(broker, NULL) != STI_OK) {
         return;
     }
     for (uint32_t i = 0, removed = 0; i < group->member_count; i++) {

@@ -132,7 +132,7 @@ int brk_authorize_resource(void *self, const struct sti_request *request, int op
 /* ---- request_context.c ---------------------------------------------------------------------- */
 
 /* Returns STI_OK, or STI_E_UNAVAILABLE while the node is starting, draining or stopped. */
-int brk_check_serving(struct broker *broker, struct sti_err *err);
+int brk_node_check_serving(struct broker *broker, struct sti_err *err);
 /* Run the first checks of every request: node state, deadline and request quota. STI_E_UNAVAILABLE
  * and STI_E_THROTTLED also set both *retry_after_ms and request->retry_after_ms.
  * @param request  may be NULL

@@ -16,7 +16,7 @@
  * again before the retry is checked. */
 enum { RETRY_MARGIN_MS = 250 };
 
-int brk_check_serving(struct broker *broker, struct sti_err *err)
+int brk_node_check_serving(struct broker *broker, struct sti_err *err)
 {
     int state = atomic_load_explicit(&broker->state, memory_order_relaxed);
     if (state == BRK_SERVING) {
@@ -51,7 +51,7 @@ int brk_request_enter(struct broker *broker, const struct sti_request *request, 
 {
     struct quota_refusal refusal;
     *retry_after_ms = 0;
-    int rc = brk_check_serving(broker, err);
+    int rc = brk_node_check_serving(broker, err);
     if (rc != STI_OK) {
         *retry_after_ms = BRK_RETRY_AFTER_MS;
         brk_retry_after(request, BRK_RETRY_AFTER_MS);

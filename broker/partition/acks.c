@@ -70,7 +70,8 @@ static void sync_run(struct sti_task *task)
  * next batch or retry starts it. @locks part->mu held */
 static void sync_start(struct brk_partition *part)
 {
-    bool needed = !part->acks.syncing && part->log != NULL && !atomic_load(&part->live.durable);
+    bool needed =
+        !part->acks.syncing && part->log != NULL && !atomic_load(&part->live.acks_need_sync);
     struct sync *sync = needed ? malloc(sizeof *sync) : NULL;
     if (sync != NULL) {
         /* An owner has separate turns on each disk, because one of them may be slow. */
@@ -91,7 +92,7 @@ static bool is_acknowledged(const struct brk_partition *part, const struct brk_b
     STI_ASSERT_LOCKED(&part->mu);
     int64_t end = batch->entry.last_offset + 1;
     int acks = batch->acks;
-    if (acks != STI_ACKS_NONE && atomic_load(&part->live.durable) &&
+    if (acks != STI_ACKS_NONE && atomic_load(&part->live.acks_need_sync) &&
         atomic_load(&part->offsets.synced_end) < end) {
         return false; /* the watermark may have moved under an earlier flush policy */
     }
@@ -126,7 +127,7 @@ static void fill_result(struct brk_partition *part, struct brk_batch *batch)
     bool quorum = brk_high_watermark(part) >= end;
     /* A topic can have flush.policy=commit before its replica has moved out of memory. */
     bool synced = atomic_load(&part->offsets.synced_end) >= end &&
-                  (!atomic_load(&part->live.durable) || brk_is_durable(&part->storage));
+                  (!atomic_load(&part->live.acks_need_sync) || brk_is_durable(&part->storage));
     batch->row->leader_epoch = batch->entry.leader_epoch;
     batch->row->log_start = brk_log_start(part);
     bool append_time = (batch->header.attributes & STI_BATCH_LOG_APPEND_TIME) != 0;
@@ -149,7 +150,7 @@ static void stamp_synced(const struct brk_partition *part, struct brk_batch *bat
 {
     STI_ASSERT_LOCKED(&part->mu);
     if (batch->stamps.synced == 0 && batch->acks != STI_ACKS_NONE &&
-        atomic_load(&part->live.durable) &&
+        atomic_load(&part->live.acks_need_sync) &&
         atomic_load(&part->offsets.synced_end) > batch->entry.last_offset) {
         batch->stamps.synced = brk_stamp(batch->started_us, cached_now_us(part, now));
     }
@@ -285,7 +286,7 @@ void brk_partition_fail_poisoned(struct brk_partition *part)
 
 /* A follower must not fetch while it is offline (replica_failure.c), while it may have keys that the
  * leader has deleted, or before its log starts at the remote end. @locks part->mu held */
-static bool follower_may_fetch(const struct brk_partition *part)
+static bool may_replicate(const struct brk_partition *part)
 {
     return part->state != BRK_PART_OFFLINE && !brk_compacted_may_be_stale(&part->compaction) &&
            !brk_awaits_remote_end(part);
@@ -296,7 +297,7 @@ struct sti_replication_role brk_replication_role(struct brk_partition *part)
     STI_ASSERT_ON_STRAND(&part->strand);
     const struct brk_role *role = part->role;
     pthread_mutex_lock(&part->mu);
-    bool idle = !part->leads && !follower_may_fetch(part);
+    bool idle = !part->leads && !may_replicate(part);
     struct sti_replication_role out = {.struct_size = sizeof out,
                                        .generation = part->offsets.generation,
                                        .node = part->broker->host->node->node_id,
@@ -313,7 +314,7 @@ struct sti_replication_role brk_replication_role(struct brk_partition *part)
                                        .written_end = brk_log_end(part),
                                        .synced_end = atomic_load(&part->offsets.synced_end),
                                        .high_watermark = brk_high_watermark(part),
-                                       .durable_ends = atomic_load(&part->live.durable)};
+                                       .durable_ends = atomic_load(&part->live.acks_need_sync)};
     pthread_mutex_unlock(&part->mu);
     return out;
 }

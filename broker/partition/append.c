@@ -89,8 +89,8 @@ void brk_gap_shorten(struct brk_batch *batch, int64_t from, int64_t last)
 
 /* Assign offsets to a batch, starting at `offset`. A replicated batch must already start there.
  * @return STI_E_PRECONDITION if it does not, or the result of brk_verification_check or brk_sequence_check */
-static int assign_offsets(struct brk_partition *part, struct brk_batch *batch, int64_t offset,
-                          int32_t epoch, struct sti_err *err)
+static int batch_admit(struct brk_partition *part, struct brk_batch *batch, int64_t offset,
+                       int32_t epoch, struct sti_err *err)
 {
     struct sti_append_batch *entry = &batch->entry;
     if (batch->replicated) {
@@ -203,7 +203,7 @@ static int append_assign_offsets(struct brk_partition *part, struct sti_err *err
     while (*at != NULL) {
         struct brk_batch *batch = *at;
         batch->stamps.taken = brk_stamp(batch->started_us, part->append.started_us);
-        int rc = assign_offsets(part, batch, offset, epoch, err);
+        int rc = batch_admit(part, batch, offset, epoch, err);
         if (rc == STI_E_WOULD_BLOCK) {
             entries_free(part);
             return rc;
@@ -552,7 +552,7 @@ static bool can_inline(const struct brk_partition *part, const struct brk_batch 
     STI_ASSERT_LOCKED(&part->mu);
     return part->append.queue.head == batches && !part->append.posted && !part->append.active &&
            !brk_is_held(&part->holds) &&
-           !atomic_load_explicit(&part->live.durable, memory_order_relaxed);
+           !atomic_load_explicit(&part->live.acks_need_sync, memory_order_relaxed);
 }
 
 /* Add batches to the queue, and start an append if possible.
@@ -586,8 +586,8 @@ static bool queue_add(struct brk_partition *part, struct brk_batch *batches,
 }
 
 /* Check that the role and the size of the ISR allow the append. @locks part->mu held */
-static int check_role(const struct brk_partition *part, const struct brk_batch *batches,
-                      enum brk_append_mode mode, struct sti_err *err)
+static int check_role_and_isr(const struct brk_partition *part, const struct brk_batch *batches,
+                              enum brk_append_mode mode, struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&part->mu);
     int64_t min = atomic_load_explicit(&part->min_insync, memory_order_relaxed);
@@ -617,7 +617,7 @@ int brk_log_append(struct brk_partition *part, struct brk_batch *batches, enum b
     bool run_inline = false;
     batches->stamps.queued = brk_stamp(batches->started_us, sti_now_us(host));
     pthread_mutex_lock(&part->mu);
-    int rc = check_role(part, batches, mode, err);
+    int rc = check_role_and_isr(part, batches, mode, err);
     if (rc != STI_OK) {
         if (rc == STI_E_NOT_ENOUGH_REPLICAS &&
             (batches->header.attributes & STI_BATCH_CONTROL) != 0) {

@@ -21,7 +21,7 @@ enum brk_batch_state {
 struct brk_batch {
     struct brk_batch *next;
     struct brk_batch *prev;                    /* valid in a queue, except at its head */
-    struct brk_parked *parked;                 /* the parked queue that it is in, or NULL */
+    struct brk_unverified *parked;             /* the parked queue that it is in, or NULL */
     struct brk_partition *part;                /* the caller holds a reference */
     struct sti_produce_row *row;               /* receives the results; may be NULL */
     const struct sti_request *request;         /* the sender; NULL unless it is a client */

@@ -194,7 +194,7 @@ struct brk_activity brk_partition_activity(struct brk_partition *part)
         .acks_wait = part->acks.queue.head != NULL,
         .settings_wait = part->config.posted,
         .strand_waits = strand_is_queued(&part->strand),
-        .needs_sync = atomic_load(&part->live.durable) && synced_end < brk_log_end(part),
+        .needs_sync = atomic_load(&part->live.acks_need_sync) && synced_end < brk_log_end(part),
         .needs_followers = part->leads && part->role->isr_count < (uint32_t)part->role->min_insync,
         .partition_epoch = part->role->partition_epoch,
         .disk_syncs = part->disk == NULL ? 0 : atomic_load(&part->disk->syncs),

@@ -162,8 +162,8 @@ struct brk_role {
 
 /* Copies of the settings of a topic that any thread may read. */
 struct brk_live_config {
-    _Atomic bool durable;  /* acknowledgements wait for a sync */
-    _Atomic bool compacts; /* the topic is compacted, so records need keys */
+    _Atomic bool acks_need_sync; /* acknowledgements wait for a sync */
+    _Atomic bool compacts;       /* the topic is compacted, so records need keys */
     _Atomic int64_t max_message_bytes, timestamp_type, timestamp_before, timestamp_after;
     _Atomic uint32_t producers_max, producer_idle_max_s;
 };
@@ -229,7 +229,7 @@ struct brk_partition {
     } config;
 
     struct { /* Only a new generation or a reopen can lower these offsets. */
-        _Atomic int64_t log_start, high_watermark, synced_end, written_end; /* of the local log */
+        _Atomic int64_t local_start, high_watermark, synced_end, written_end;
         _Atomic int64_t remote_start; /* of the remote log; -1: none; BRK_START_UNKNOWN */
         int64_t leader_start;         /* on a follower: the log start offset of the leader */
         /* The high watermark before the start, if the replica was not in sync then. It does not
@@ -250,7 +250,7 @@ struct brk_partition {
         bool is_inline;      /* it runs on the thread of its request */
         bool wake_pending;   /* wake the fetches when the inline append ends */
         uint64_t started_us; /* of the active append, which needs no lock for this and the next */
-        int64_t next_offset; /* the offset of the next record */
+        int64_t next_offset; /* the log end before the active append */
     } append;
 
     struct {                               /* acks.c */
@@ -416,7 +416,7 @@ void brk_partition_update_role(struct brk_partition *part, struct brk_role *role
 /* The published offsets of the local log. Any thread, like all inline functions of this section. */
 static inline int64_t brk_local_start(const struct brk_partition *part)
 {
-    return atomic_load(&part->offsets.log_start);
+    return atomic_load(&part->offsets.local_start);
 }
 
 static inline int64_t brk_high_watermark(const struct brk_partition *part)
@@ -474,7 +474,7 @@ static inline bool brk_has_remote(const struct brk_partition *part)
 static inline int64_t brk_log_start(const struct brk_partition *part)
 {
     int64_t start = atomic_load(&part->offsets.remote_start);
-    return start >= 0 ? start : atomic_load(&part->offsets.log_start);
+    return start >= 0 ? start : atomic_load(&part->offsets.local_start);
 }
 
 /* Return the role and the offsets, read in one critical section. @locks takes part->mu */

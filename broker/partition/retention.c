@@ -64,7 +64,7 @@ static int move_start(struct brk_partition *part, struct brk_log *log, int64_t s
         pthread_mutex_lock(&part->mu);
         brk_activity_progress(part); /* appends may wait behind many trims */
         pthread_mutex_unlock(&part->mu);
-        atomic_store(&part->offsets.log_start, brk_log_state(log).log_start);
+        atomic_store(&part->offsets.local_start, brk_log_state(log).log_start);
         brk_replication_notify(part); /* followers of an idle partition need the new start too */
         brk_wake_fetches(part, BRK_WAKE_RECORDS); /* and so do watches */
     }
@@ -492,7 +492,7 @@ void brk_log_start_refresh(struct brk_partition *part, struct brk_log *log)
     struct sti_storage_state state = brk_log_state(log);
     pthread_mutex_lock(&part->mu);
     if (state.log_start > brk_local_start(part)) {
-        atomic_store(&part->offsets.log_start, state.log_start);
+        atomic_store(&part->offsets.local_start, state.log_start);
     }
     pthread_mutex_unlock(&part->mu);
 }

@@ -115,7 +115,7 @@ static void topic_resume(struct brk_await *await)
 int brk_await_topic(void *self, struct sti_await *call, struct sti_err *err)
 {
     struct broker *broker = self;
-    int rc = brk_check_serving(broker, err);
+    int rc = brk_node_check_serving(broker, err);
     if (rc != STI_OK) {
         return rc;
     }

@@ -848,7 +848,7 @@ int brk_list_offsets(void *self, struct sti_list_offsets *call, struct sti_err *
 
 int brk_search_offsets(struct broker *broker, struct sti_list_offsets *call, struct sti_err *err)
 {
-    int rc = brk_check_serving(broker, err);
+    int rc = brk_node_check_serving(broker, err);
     return rc != STI_OK ? rc : offsets_start(broker, call, LISTS, call->row_count, err);
 }
 

@@ -441,7 +441,7 @@ static void run(struct sti_task *task)
 static int check_access(struct broker *broker, const struct sti_topology *call, struct sti_err *err)
 {
     bool is_operator = (call->flags & (STI_TOPOLOGY_OPERATOR | STI_TOPOLOGY_STORAGE)) != 0;
-    int rc = brk_check_serving(broker, err);
+    int rc = brk_node_check_serving(broker, err);
     if (rc == STI_OK) {
         rc = is_operator ? brk_authorize(broker, call->request, STI_OP_DESCRIBE, "", err)
                          : brk_check_auth_plugin(broker, err);

@@ -282,7 +282,7 @@ static int check_continues(const struct brk_produce *p, struct sti_produce_row *
                            struct sti_err *err)
 {
     long long max = p->broker->requests->conf->inflate_bytes_max;
-    int rc = brk_check_serving(p->broker, err);
+    int rc = brk_node_check_serving(p->broker, err);
     if (rc == STI_OK) {
         rc = brk_request_check_alive(p->broker, p->call->request);
     }

@@ -41,7 +41,8 @@ static uint32_t row_times(const struct brk_produce_row *row, uint32_t end,
         }
     }
     if (stage == BRK_PRODUCE_SYNC &&
-        !atomic_load_explicit(&brk_live_config(row->batch.part)->durable, memory_order_relaxed)) {
+        !atomic_load_explicit(&brk_live_config(row->batch.part)->acks_need_sync,
+                              memory_order_relaxed)) {
         stage = BRK_PRODUCE_ACK;
     }
     us[stage] += end > last ? end - last : 0;

@@ -48,7 +48,7 @@ struct move {
     uint32_t rounds;     /* of step 3 */
     double debt;         /* bytes that were copied ahead of the rate */
     uint64_t paid_us;    /* when `debt` was last reduced */
-    uint64_t started_us, held_us;
+    uint64_t started_us, hold_started_us;
     bool held;
     bool undecided; /* the write of step 5 has failed */
     struct brk_replicated_set *set;
@@ -323,7 +323,7 @@ static void switch_run(struct brk_job *job)
             STI_F_STR("from", old->storage.name), STI_F_STR("to", move->to.name),
             STI_F_UINT("bytes", brk_log_state(job->log).bytes),
             STI_F_UINT("us", now_us - move->started_us),
-            STI_F_UINT("held_us", now_us - move->held_us));
+            STI_F_UINT("hold_started_us", now_us - move->hold_started_us));
     if (brk_log_retire(old, &move->unused)) {
         brk_job_next(job, NULL, 0);
     }
@@ -346,7 +346,7 @@ static void synced(struct brk_job *job)
 static void hold_run(struct brk_job *job)
 {
     struct move *move = move_of(job);
-    atomic_store(&job->part->broker->moves->held_us, sti_now_us(job->part->broker->host));
+    atomic_store(&job->part->broker->moves->hold_started_us, sti_now_us(job->part->broker->host));
     move->held = brk_log_try_hold(job->part, NULL, BRK_HOLD_MOVE);
     STI_CRASH_POINT("move.after_hold");
     brk_job_next(job, copy_next, 0);
@@ -358,7 +358,7 @@ static void caught_up(struct brk_job *job)
     struct move *move = move_of(job);
     if (!move->held && move->rounds > 0 &&
         (move->unsynced <= TAIL_BYTES || move->rounds >= ROUNDS_MAX)) {
-        move->held_us = sti_now_us(job->part->broker->host);
+        move->hold_started_us = sti_now_us(job->part->broker->host);
         brk_job_exclusive(job, hold_run);
         return;
     }

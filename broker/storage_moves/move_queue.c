@@ -30,8 +30,10 @@ static int progress_check(struct brk_partition *part, struct sti_err *err)
     struct brk_moves *moves = part->broker->moves;
     uint64_t bytes = brk_log_bytes(part), now_us = sti_now_us(part->broker->host);
     uint64_t left = bytes - MIN(bytes, atomic_load(&moves->copied));
-    bool held = brk_log_is_held_for(part, BRK_HOLD_MOVE); /* first: held_us is set before a hold */
-    bool late = atomic_load(&moves->held_us) + ((uint64_t)HOLD_US << moves->releases) < now_us;
+    bool held =
+        brk_log_is_held_for(part, BRK_HOLD_MOVE); /* first: hold_started_us is set before a hold */
+    bool late =
+        atomic_load(&moves->hold_started_us) + ((uint64_t)HOLD_US << moves->releases) < now_us;
     if (held && late && brk_move_release(part, BRK_HOLD_MOVE)) {
         moves->releases = (uint8_t)MIN(moves->releases + 1, DOUBLINGS_MAX);
         return sti_err_set(err, STI_E_TIMED_OUT, "that storage is too slow for the last step");

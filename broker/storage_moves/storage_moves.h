@@ -13,10 +13,10 @@ struct brk_moves {
     struct brk_ticker ticker;
     size_t key; /* of struct brk_move_result in a partition */
     _Atomic bool started;
-    struct brk_partition *_Atomic current; /* the partition that is moving, or NULL */
-    _Atomic uint64_t copied, held_us;      /* the size of its copy; when its last hold began */
-    pthread_mutex_t mu;                    /* a leaf; protects `target` and the results */
-    const char *target;                    /* the instance that it copies to, or NULL */
+    struct brk_partition *_Atomic current;    /* the partition that is moving, or NULL */
+    _Atomic uint64_t copied, hold_started_us; /* the size of its copy; when its last hold began */
+    pthread_mutex_t mu;                       /* a leaf; protects `target` and the results */
+    const char *target;                       /* the instance that it copies to, or NULL */
     /* Only the ticker uses the fields from here on. */
     uint64_t least_left, progress_us; /* the fewest bytes to copy so far, and since when */
     uint8_t releases;                 /* holds of this move that the ticker has ended */

@@ -337,7 +337,7 @@ static int search(struct log *log)
     pthread_mutex_init(&part->mu, NULL);
     struct brk_log open = {.part = part, .vt = &vtable, .store = (void *)log};
     part->offsets.last_epoch = log->epochs[log->count - 1];
-    atomic_store(&part->offsets.log_start, log->start);
+    atomic_store(&part->offsets.local_start, log->start);
     atomic_store(&part->offsets.remote_start, -1);
     atomic_store(&part->offsets.written_end, log->count * 10);
     pthread_mutex_lock(&part->mu);

@@ -641,7 +641,7 @@ static void test_a_sync_hangs_only_if_its_disk_completes_no_other(void **state)
     struct brk_partition *part = filled_partition(fix);
     uint32_t with_progress = 0, without = 0;
     pthread_mutex_lock(&part->mu);
-    atomic_store(&part->live.durable, true);
+    atomic_store(&part->live.acks_need_sync, true);
     atomic_store(&part->offsets.synced_end, 0);
     counts_of(part)->synced_end = 0;
     counts_of(part)->sync = 1; /* a request has waited for the sync */

@@ -236,7 +236,7 @@ static void assert_deletion_without_followers(struct fixture *fix, bool commit)
     assert_int_equal(ask(fix, true, 1), 1);
     assert_int_equal(fix_alter(fix, "t", -1, "retention.bytes", "0"), STI_OK);
     virtual_host_run(vh, SECOND_US);
-    assert_int_equal(atomic_load(&part->offsets.log_start), 2);
+    assert_int_equal(atomic_load(&part->offsets.local_start), 2);
     brk_partition_unref(part);
 }
 

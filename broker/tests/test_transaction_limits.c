@@ -802,8 +802,8 @@ static void each_producer_has_its_own_parked_batches(void **state)
         virtual_host_run(vh, 1);
     }
     virtual_host_jitter(vh, 0);
-    struct brk_parked *parked =
-        LIST_OBJECT(list_first(&part->transactions.parked), struct brk_parked, node);
+    struct brk_unverified *parked =
+        LIST_OBJECT(list_first(&part->transactions.parked), struct brk_unverified, node);
     assert_non_null(parked);
     struct brk_batch *batch = parked->queue.head;
     assert_ptr_equal(batch, parked->queue.tail);

@@ -588,7 +588,7 @@ int brk_topic_call_run(struct broker *broker, struct sti_topic_change *call,
                        const struct brk_topic_call_kind *kind, struct sti_err *err)
 {
     struct sti_err cause;
-    int rc = brk_check_serving(broker, err);
+    int rc = brk_node_check_serving(broker, err);
     if (rc != STI_OK) {
         return rc;
     }

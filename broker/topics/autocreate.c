@@ -113,7 +113,8 @@ static struct brk_auto_creation *auto_begin(struct broker *broker, const char *n
 static int auto_create(struct broker *broker, const struct sti_request *request, const char *name,
                        bool asked, struct sti_err *err)
 {
-    if (!broker->topics->conf->auto_create_topics || brk_check_serving(broker, NULL) != STI_OK) {
+    if (!broker->topics->conf->auto_create_topics ||
+        brk_node_check_serving(broker, NULL) != STI_OK) {
         return STI_E_UNKNOWN_TOPIC;
     }
     int rc = brk_topic_name_check(name, err);

@@ -128,7 +128,7 @@ void brk_transactions_serve_markers(struct broker *broker, struct sti_peer_incom
         brk_peer_unpack(&streamit__internal__markers_request__descriptor, incoming->request,
                         incoming->request_count);
     bool valid = m != NULL && m->number != 0 && producer_id_is_transactional(m->producer_id);
-    if (!valid || brk_check_serving(broker, NULL) != STI_OK ||
+    if (!valid || brk_node_check_serving(broker, NULL) != STI_OK ||
         !append_all(broker, m, served_done, incoming)) {
         sti_peer_of(&broker->cluster->peer)->respond(incoming, STI_E_UNAVAILABLE, NULL, NULL, 0);
     }

@@ -442,7 +442,7 @@ int brk_login(void *self, struct sti_login *call, struct sti_err *err)
     uint64_t due_us = early_due_us(logins, call);
     due_us = MIN(due_us, MIN(logins->resume_us, now_us + CLEANUP_US));
     /* Check under the lock, so that brk_logins_stop finds every queued login. */
-    int rc = brk_check_serving(broker, err);
+    int rc = brk_node_check_serving(broker, err);
     struct sti_login *refused = rc == STI_OK ? enqueue(broker, call) : NULL;
     pthread_mutex_unlock(&logins->mu);
     brk_ticker_schedule(&logins->ticker, MAX(due_us, now_us));
@@ -474,6 +474,6 @@ void brk_logins_stop(struct broker *broker)
     pthread_mutex_unlock(&logins->mu);
     for (struct sti_login *call = next; call != NULL; call = next) {
         next = state_of(call)->next;
-        complete(broker, call, brk_check_serving(broker, &call->err));
+        complete(broker, call, brk_node_check_serving(broker, &call->err));
     }
 }

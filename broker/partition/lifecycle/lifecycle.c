@@ -70,7 +70,7 @@ struct brk_partition *brk_partition_new(struct brk_topic *parent, int32_t index,
     part->health.lost_epoch = part->health.reported_epoch = -1;
     part->config.values = *values;
     publish_config(part, values);
-    atomic_init(&part->live.durable, values->flush_policy == STI_FLUSH_COMMIT);
+    atomic_init(&part->live.acks_need_sync, values->flush_policy == STI_FLUSH_COMMIT);
     part->open.create = create;
     part->open.task.run = brk_open_run;
     part->append.task.run = brk_append_run;
@@ -148,7 +148,7 @@ void brk_partition_update_config(struct brk_partition *part, const struct topic_
     publish_config(part, values);
     if (values->flush_policy == STI_FLUSH_COMMIT) {
         /* This also covers batches that are appended before the strand applies the change. */
-        atomic_store(&part->live.durable, true);
+        atomic_store(&part->live.acks_need_sync, true);
     }
     if (!part->config.posted && !brk_is_closing(part)) {
         part->config.posted = true;

@@ -433,7 +433,7 @@ static void load_offsets(struct brk_partition *part, struct brk_log *log,
     }
     part->log = log;
     brk_activity_progress(part); /* appends may wait behind many opens */
-    atomic_store(&part->offsets.log_start, state->log_start);
+    atomic_store(&part->offsets.local_start, state->log_start);
     atomic_store(&part->offsets.written_end, state->written_end);
     if (state->synced_end > atomic_load(&part->offsets.synced_end)) {
         atomic_store(&part->offsets.synced_end, state->synced_end);
@@ -829,7 +829,7 @@ void brk_settings_run(struct sti_task *task)
     bool durable = part->config.values.flush_policy == STI_FLUSH_COMMIT;
     if (log == NULL) {
         /* Nothing can be written, so nothing waits for a sync. */
-        atomic_store(&part->live.durable, durable);
+        atomic_store(&part->live.acks_need_sync, durable);
         return;
     }
     (void)brk_storage_settings(part, &settings);
@@ -845,7 +845,7 @@ void brk_settings_run(struct sti_task *task)
     /* Keep `durable` set if a newer change has requested it in the meantime. */
     durable = durable ||
               (part->config.next != NULL && part->config.next->flush_policy == STI_FLUSH_COMMIT);
-    atomic_store(&part->live.durable, durable);
+    atomic_store(&part->live.acks_need_sync, durable);
     pthread_mutex_unlock(&part->mu);
     brk_replication_notify(part); /* batches may no longer need to wait for a sync */
 }

@@ -102,7 +102,7 @@ static void publish_offsets(struct brk_partition *part)
     int64_t high = brk_high_watermark(part);
     high = MAX(high, state.log_start);
     atomic_store(&part->offsets.high_watermark, MIN(high, state.written_end));
-    atomic_store(&part->offsets.log_start, state.log_start);
+    atomic_store(&part->offsets.local_start, state.log_start);
     brk_epochs_changed(part, state.last_epoch);
     pthread_mutex_unlock(&part->mu);
     brk_producers_invalidate(part);

@@ -70,7 +70,7 @@ enum { BRK_START_UNKNOWN = -2 };
 static inline bool brk_start_is_unknown(const struct brk_partition *part)
 {
     return atomic_load(&part->offsets.remote_start) == BRK_START_UNKNOWN &&
-           atomic_load(&part->offsets.log_start) > 0;
+           atomic_load(&part->offsets.local_start) > 0;
 }
 
 /* Return the error for a client that needs such a log start. */

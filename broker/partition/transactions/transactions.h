@@ -8,7 +8,7 @@
 #include "lib/base/buffer.h"
 
 /* The batches of one producer that wait for its coordinator. @locks part->mu */
-struct brk_parked {
+struct brk_unverified {
     struct list_node node; /* in part->transactions.parked, unless the queue is empty */
     struct brk_batch_queue queue;
 };
@@ -175,7 +175,7 @@ struct brk_partition_transactions {
          * odd while compaction replaces segments. */
     _Atomic uint32_t version;
     bool becomes_volatile; /* see brk_verification_set_volatile */
-    struct list parked;    /* each brk_parked that has batches */
+    struct list parked;    /* each brk_unverified that has batches */
     struct sti_task task;  /* loads the state, and asks coordinators */
     bool posted;
     struct brk_timeout timeout; /* posts `task`; holds a reference while due_us is not 0 */

@@ -44,7 +44,7 @@ struct txn_entry {
     struct brk_verification *pending; /* in flight, or NULL */
     uint64_t urgent_us; /* after a failed verification, it is not urgent before this time */
     bool is_check;      /* its kind; a close can free the verification on any thread */
-    struct brk_parked parked;
+    struct brk_unverified parked;
     bool reported;  /* the coordinator has is_volatile, or gets it before the first batch */
     bool confirmed; /* batches with this epoch and transactional id may be appended */
     int32_t epoch;
@@ -139,7 +139,7 @@ void brk_verification_unpark(struct brk_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
     for (struct list_node *node; (node = list_last(&part->transactions.parked)) != NULL;) {
-        struct brk_batch_queue *queue = &STI_CONTAINER_OF(node, struct brk_parked, node)->queue;
+        struct brk_batch_queue *queue = &STI_CONTAINER_OF(node, struct brk_unverified, node)->queue;
         list_remove(node);
         for (struct brk_batch *batch = queue->head; batch != NULL; batch = batch->next) {
             batch->parked = NULL;
