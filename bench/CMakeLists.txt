@@ -17,6 +17,7 @@ streamit_bench_program(raw_paced baselines/paced.c PkgConfig::ISAL)
 target_sources(raw_paced PRIVATE ../cli/histogram.c)
 streamit_bench_program(raw_sleep baselines/sleep.c)
 streamit_bench_program(fill fill.c streamit_client)
+streamit_bench_program(raw_syncs baselines/syncs.c)
 streamit_bench_program(raw_write baselines/write.c)
 streamit_bench_program(raw_ack baselines/ack.c streamit_grpc)
 streamit_bench_program(raw_replicas baselines/replicas.c streamit_batch)
@@ -33,7 +34,7 @@ streamit_bench_program(storage storage.c streamit_batch streamit_test_host ${CMA
 # All that run.py and tiering.py need besides `programs`.
 add_custom_target(bench_tools)
 add_dependencies(bench_tools fill raw_call raw_cpu raw_disk raw_grpc raw_kafka raw_open raw_paced raw_peer raw_replicas
-                 raw_sleep raw_tcp raw_transactions raw_write raw_zstd)
+                 raw_sleep raw_syncs raw_tcp raw_transactions raw_write raw_zstd)
 if(TARGET objects_s3)
   streamit_bench_program(raw_s3 baselines/s3.c streamit_batch PkgConfig::CURL PkgConfig::CRYPTO)
   add_dependencies(bench_tools raw_s3)

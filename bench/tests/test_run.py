@@ -169,6 +169,8 @@ class Limits(unittest.TestCase):
 
     def test_files_are_written_and_none_stays(self):
         os.unlink(self.file)
+        for way in ("each", "journal"):
+            self.assertEqual(measure.raw("raw_syncs", self.folder, way, 3, 5000, 20)["records"], 20)
         self.assertEqual(measure.raw("raw_write", self.folder, 3 * MIB)["bytes"], 3 * MIB)
         self.assertEqual(measure.raw("raw_write", self.folder, 5 * MIB, 2 * MIB)["bytes"], 5 * MIB)
         self.assertEqual(measure.raw("raw_replicas", self.folder, 5 * MIB, "leader")["bytes"], 6 * MIB)
