@@ -166,7 +166,13 @@ static uint32_t append_hints(const struct brk_partition *part)
 {
     const struct brk_batch *first = part->appending.batches;
     bool unread = first != NULL && first->replicated && !atomic_load(&part->live.compacts);
-    return unread ? STI_APPEND_NO_READERS : 0;
+    uint32_t hints = unread ? STI_APPEND_NO_READERS : 0;
+    if (atomic_load(&part->live.acks_need_sync)) {
+        const struct cat_image *image = cat_get(part->broker->catalog);
+        hints |= cat_level_finalized(image, CAT_LEVEL_SHARED_JOURNAL) ? STI_APPEND_MAY_JOURNAL : 0;
+        cat_unref(image);
+    }
+    return hints;
 }
 
 static void entries_free(struct brk_partition *part)

@@ -211,7 +211,7 @@ int cs_append_flags(struct cs_part *p, const struct cs_batch *batches, uint32_t 
 int cs_append(struct cs_part *p, const struct cs_batch *batches, uint32_t count,
               struct cs_append *out)
 {
-    return cs_append_flags(p, batches, count, 0, out);
+    return cs_append_flags(p, batches, count, STI_APPEND_MAY_JOURNAL, out);
 }
 
 int cs_append_like(struct cs_part *p, int64_t base, uint32_t records, uint32_t len,

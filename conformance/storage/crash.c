@@ -140,6 +140,11 @@ static void live_append(struct story *s, struct cs_part *p)
     for (uint32_t i = 0; i < count; i++) {
         cs_model_add(&s->m, &batches[i]);
     }
+    /* Often wait as a producer does, so that the next operation finds the append synced. */
+    bool waits = s->cs.settings.flush_policy == STI_FLUSH_COMMIT && next % 4 != 0;
+    while (waits && cs_state(p).synced_end < next) {
+        (void)usleep(50);
+    }
 }
 
 static void live_sync(struct story *s, struct cs_part *p)
@@ -659,7 +664,8 @@ static void live_recovery(void *arg, int fd)
     (void)fd;
     cfm_power_watch(s->cfm, s->calls);
     cs_start(&s->cs, s->cfm);
-    if (cs_open_id(&s->cs, "t", 0, s->topic_id, 0, &p) == STI_OK) {
+    /* An engine may also recover at its start, for partitions that nobody opens. */
+    if (s->calls % 3 != 0 && cs_open_id(&s->cs, "t", 0, s->topic_id, 0, &p) == STI_OK) {
         cs_closed(p);
     }
     cs_stop(&s->cs);

@@ -24,6 +24,9 @@
  * is synced, so that the next writes reuse its pages (decision 0085). The active segment stays
  * cached, because recovery and a new leader read it.
  *
+ * With `commit`, the job may run in the journal instead (journal.h). The synced end is then ahead of
+ * the synced size of the active segment.
+ *
  * A failed sync poisons the partition and is never retried, because Linux may have dropped the
  * pages and forgotten the error. The recovery point follows the synced end by whole segments.
  */
@@ -33,6 +36,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "journal.h"
 #include "storage_mmap.h"
 
 enum {
@@ -52,9 +56,9 @@ enum {
  * @locks part->mu held */
 static struct fair_queue *sync_queue(const struct sti_storage_partition *part)
 {
-    return part->settings.flush_policy == STI_FLUSH_COMMIT || part->waiters != NULL
-               ? &part->store->awaited
-               : &part->store->turns;
+    bool commits =
+        part->settings.flush_policy == STI_FLUSH_COMMIT && part->synced_end < part->written_end;
+    return commits || part->waiters != NULL ? &part->store->awaited : &part->store->turns;
 }
 
 /* If its sync is now awaited, replace a job that waits in the background with an idle one.
@@ -64,7 +68,7 @@ static void leave_background(struct sti_storage_partition *part)
     struct smm_job *old = part->sync_job;
     int expected = SMM_JOB_POSTED;
     if (old == NULL || sync_queue(part) != &part->store->awaited ||
-        atomic_load(&old->state) != SMM_JOB_POSTED || old->queue == &part->store->awaited) {
+        atomic_load(&old->state) != SMM_JOB_POSTED || old->queue != &part->store->turns) {
         return;
     }
     struct smm_job *job = smm_job_new(part->store, part, smm_flush_run);
@@ -75,6 +79,26 @@ static void leave_background(struct sti_storage_partition *part)
     }
 }
 
+/* True if a sync is requested, or the journal waits for that of the segment. @locks part->mu held */
+static bool is_sync_due(const struct sti_storage_partition *part)
+{
+    return part->sync_target > part->synced_end || part->waiters != NULL ||
+           (part->member != NULL && part->member->pin != NULL && part->store->journal->draining &&
+            !part->poisoned);
+}
+
+/* @return false if the sync that is due cannot use the journal
+ * @locks part->mu held */
+static bool post_to_journal(struct sti_storage_partition *part)
+{
+    struct smm_unsynced range;
+    bool may = smm_flush_may_journal(part, &range);
+    if (may) {
+        smm_journal_post(part->sync_job);
+    }
+    return may;
+}
+
 /* Raise the sync target, and post the job if it has work. @locks part->mu held */
 static void request_locked(struct sti_storage_partition *part, int64_t until)
 {
@@ -82,8 +106,8 @@ static void request_locked(struct sti_storage_partition *part, int64_t until)
     STI_ASSERT(part->synced_end <= part->written_end);
     part->sync_target = MAX(part->sync_target, MIN(until, part->written_end));
     leave_background(part);
-    if ((part->sync_target > part->synced_end || part->waiters != NULL) && !part->sync_paused &&
-        part->sync_job != NULL && atomic_load(&part->sync_job->state) == SMM_JOB_IDLE) {
+    if (is_sync_due(part) && !part->sync_paused && part->sync_job != NULL &&
+        atomic_load(&part->sync_job->state) == SMM_JOB_IDLE && !post_to_journal(part)) {
         smm_job_post(part->sync_job, sync_queue(part));
     }
 }
@@ -114,6 +138,9 @@ static bool exceeds_unsynced_limit(const struct sti_storage_partition *part)
 bool smm_flush_appended(struct sti_storage_partition *part, bool claim)
 {
     STI_ASSERT_LOCKED(&part->mu);
+    if (part->settings.flush_policy == STI_FLUSH_COMMIT) {
+        leave_background(part);
+    }
     if (part->settings.flush_policy == STI_FLUSH_COMMIT && claim && !part->sync_paused &&
         part->waiters == NULL && atomic_load(&part->sync_job->state) == SMM_JOB_IDLE) {
         part->sync_target = part->written_end;
@@ -289,10 +316,12 @@ static int sync_segment(struct sti_storage_partition *part, const struct target 
     atomic_store(&file->dirty, false); /* a concurrent append sets it again */
     pthread_mutex_lock(&part->mu);
     uint64_t cut = part->segs[smm_segment_find(part, target->base_offset)]->cut;
-    bool drops = target->closed && atomic_load(&part->no_readers) &&
-                 part->settings.flush_policy != STI_FLUSH_COMMIT; /* writers wait for that sync */
+    bool commits = part->settings.flush_policy == STI_FLUSH_COMMIT; /* writers wait for the sync */
+    bool drops = target->closed && atomic_load(&part->no_readers) && !commits;
     pthread_mutex_unlock(&part->mu);
+    smm_journal_count_sync(part->store->journal, commits ? 1 : 0);
     rc = sync_fd(part, file->log_fd);
+    smm_journal_count_sync(part->store->journal, commits ? -1 : 0);
     if (rc == 0 && drops) {
         (void)posix_fadvise(file->log_fd, 0, 0, POSIX_FADV_DONTNEED);
     }
@@ -310,7 +339,17 @@ static int sync_segment(struct sti_storage_partition *part, const struct target 
         }
     }
     pthread_mutex_unlock(&part->mu);
+    smm_journal_unpin(part, target->base_offset);
     return STI_OK;
+}
+
+int smm_flush_active(struct sti_storage_partition *part, struct sti_err *err)
+{
+    STI_ASSERT_LOCKED(&part->write_mu);
+    const struct smm_segment *seg = smm_segment_active(part);
+    const struct target target = {
+        .base_offset = seg->base_offset, .serial = seg->serial, .size = seg->size};
+    return sync_segment(part, &target, err);
 }
 
 /* Sync the folder if it has changed. Data in a new segment is durable only once its name is. */
@@ -570,9 +609,11 @@ static void run_rounds(struct sti_storage_partition *part, int rounds_max)
     int rc = STI_OK;
     pthread_mutex_lock(&part->mu);
     for (int round = 0;; round++) {
-        bool wanted = part->sync_target > part->synced_end || part->waiters != NULL;
-        if (part->sync_paused || !wanted || rc == STI_E_RESOURCE_EXHAUSTED) {
+        if (part->sync_paused || !is_sync_due(part) || rc == STI_E_RESOURCE_EXHAUSTED) {
             atomic_store(&job->state, SMM_JOB_IDLE);
+            break;
+        }
+        if (post_to_journal(part)) {
             break;
         }
         if (round == rounds_max) {
@@ -602,6 +643,41 @@ void smm_flush_run(struct smm_job *job)
 void smm_flush_claimed(struct sti_storage_partition *part)
 {
     run_rounds(part, 1);
+}
+
+bool smm_flush_may_journal(const struct sti_storage_partition *part, struct smm_unsynced *out)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    const struct smm_member *member = part->member;
+    struct target target;
+    if (member == NULL || member->refused || part->sync_paused || part->poisoned ||
+        part->dir_dirty || part->waiters != NULL || !smm_journal_is_wanted(part->store->journal) ||
+        !next_target(part, part->sync_target, &target) || target.closed) {
+        return false;
+    }
+    const struct smm_segment *seg = smm_segment_active(part);
+    STI_ASSERT(seg->base_offset == member->base_offset && seg->size >= member->size);
+    out->end_offset = target.end_offset;
+    out->pos = MAX(seg->synced_size, member->size);
+    out->len = seg->size - out->pos;
+    return seg->cut == 0 && out->len > 0 && out->len <= SMM_ENTRY_BYTES_MAX;
+}
+
+void smm_flush_journaled(struct sti_storage_partition *part, const struct smm_unsynced *synced)
+{
+    pthread_mutex_lock(&part->mu);
+    bool moves = synced != NULL && !part->poisoned;
+    if (moves) {
+        part->member->size = synced->pos + synced->len;
+        part->synced_end = synced->end_offset;
+    } else if (part->member != NULL) {
+        part->member->refused = true;
+    }
+    pthread_mutex_unlock(&part->mu);
+    if (moves) {
+        notify_synced(part, synced->end_offset);
+    }
+    run_rounds(part, 0);
 }
 
 void smm_flush_pause(struct sti_storage_partition *part)

@@ -18,6 +18,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "journal.h"
 #include "lib/base/encoding.h"
 #include "storage_mmap.h"
 
@@ -91,18 +92,21 @@ static int write_batches(int fd, struct sti_append_batch *const *batches, uint32
 
 /* ---- rolling ------------------------------------------------------------------------------- */
 
-/* Remove the padding of the active segment, before the next one is created. A failed sync poisons
- * the partition.
+/* Take the active segment out of the journal and remove its padding, before the next one is
+ * created. A failed sync poisons the partition.
  * @locks part->write_mu held */
-static int unpad_active(struct sti_storage_partition *part, struct sti_err *err)
+static int finish_active(struct sti_storage_partition *part, struct sti_err *err)
 {
     struct smm_segment *seg = smm_segment_active(part);
     struct sti_err failure = {0};
-    if (!seg->padded) {
+    if (!seg->padded && part->member == NULL) {
         return STI_OK;
     }
     smm_flush_pause(part);
-    int rc = smm_segment_unpad(part, seg, &failure);
+    int rc = smm_journal_leave(part, &failure);
+    if (rc == STI_OK && seg->padded) {
+        rc = smm_segment_unpad(part, seg, &failure);
+    }
     if (rc == STI_E_IO) {
         smm_poison(part, &failure);
     }
@@ -129,7 +133,7 @@ static int make_segment(struct sti_storage_partition *part, int64_t base_offset,
 {
     STI_ASSERT_LOCKED(&part->write_mu);
     *out = NULL;
-    int rc = unpad_active(part, err);
+    int rc = finish_active(part, err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -623,6 +627,10 @@ static int append_locked(struct sti_storage_partition *part, struct sti_storage_
             rolled = run->seg->base_offset;
         }
         STI_CRASH_POINT("segment.append.after_publish");
+        if ((op->flags & STI_APPEND_MAY_JOURNAL) != 0 && rolled < 0 &&
+            first.len <= SMM_ENTRY_BYTES_MAX) {
+            smm_journal_join(part);
+        }
         pthread_mutex_lock(&part->mu);
         *claimed = smm_flush_appended(part, true);
         if ((op->flags & STI_APPEND_SYNC_SOON) != 0) {

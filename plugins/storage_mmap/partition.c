@@ -11,6 +11,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "journal.h"
 #include "storage_mmap.h"
 
 enum { INDEX_INTERVAL_DEFAULT = 4096 };
@@ -363,9 +364,12 @@ static int open_named(struct smm_store *store, const char *name,
         part_free(part);
         return rc;
     }
-    rc = (args->flags & STI_STORAGE_CREATE) != 0
-             ? create_folder(part, (args->flags & STI_STORAGE_SET_ASIDE) != 0, err)
-             : check_folder(part, err);
+    rc = smm_replay_partition(store->journal, name, err);
+    if (rc == STI_OK) {
+        rc = (args->flags & STI_STORAGE_CREATE) != 0
+                 ? create_folder(part, (args->flags & STI_STORAGE_SET_ASIDE) != 0, err)
+                 : check_folder(part, err);
+    }
     if (rc == STI_OK) {
         rc = smm_recover(part, err);
     }
@@ -481,6 +485,7 @@ static int close_partition(struct sti_storage_partition *part, bool keep, struct
             mark_sync_failed(part);
         }
     }
+    smm_journal_close(part);
     smm_flush_complete(waiters, keep ? rc : STI_E_CANCELLED, part->synced_end, &failure);
     for (uint32_t i = 0; i < part->seg_count; i++) {
         smm_file_drop(part, part->segs[i]);

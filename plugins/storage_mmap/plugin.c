@@ -3,6 +3,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "journal.h"
 #include "lib/base/cores.h"
 #include "lib/base/option_row.h"
 #include "lib/limits/pool_sizes.h"
@@ -25,6 +26,14 @@ static const struct sti_option *const options[] = {
         "With flush.policy=commit: limit on the bytes that are written but not synced yet; a "
         "single batch may be larger. After a power failure, a gap this close to the end of the log "
         "is an unfinished write and is cut off; a gap further away is reported as corruption."),
+    OPTION_INT(CONF, "journal_bytes_max", journal_bytes_max, "32M", 0, SMM_JOURNAL_BYTES_MAX,
+               "bytes",
+               "With flush.policy=commit: size of the journal in which many partitions share one "
+               "sync. When it is full, or older than idle_close_ms, their segments are synced and "
+               "it is deleted. 0: no journal."),
+    OPTION_INT(CONF, "journal_min_partitions", journal_min_partitions, "4", 0, 1024, NULL,
+               "The journal is used while at least this many partitions sync at the same time. 0: "
+               "always."),
     OPTION_INT(CONF, "idle_close_ms", idle_close_ms, "30000", 10, 86400000, "ms",
                "A segment that was not used for this long is synced and closed, and its reserved "
                "disk space is released."),
@@ -65,6 +74,8 @@ static void make_metrics(struct smm_store *store)
         {&m->rolls, STI_METRIC_COUNTER, "streamit_storage_rolls_total",
          "Segments closed because they were full or too old."},
         {&m->syncs, STI_METRIC_COUNTER, "streamit_storage_syncs_total", "Syncs of segments."},
+        {&m->journal_syncs, STI_METRIC_COUNTER, "streamit_storage_journal_syncs_total",
+         "Syncs of the journal that partitions with flush.policy=commit share."},
         {&m->sync_errors, STI_METRIC_COUNTER, "streamit_storage_sync_errors_total",
          "Syncs that failed."},
         {&m->open_files, STI_METRIC_GAUGE, "streamit_storage_open_segments", "Open segments."},
@@ -128,6 +139,7 @@ static uint32_t turns_max(void)
 static void destroy(void *self)
 {
     struct smm_store *store = self;
+    smm_journal_free(store->journal);
     smm_folder_release(store);
     sti_work_free(store->work);
     fair_queue_fini(&store->turns);

@@ -30,6 +30,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "journal.h"
 #include "lib/base/torn_write.h"
 #include "storage_mmap.h"
 
@@ -120,6 +121,11 @@ static int load_segments(struct sti_storage_partition *part, int dir_fd, bool *s
         if (strncmp(entry->d_name, STI_FILE_SPARE, strlen(STI_FILE_SPARE)) == 0) {
             smm_spare_unlink(dir_fd);
         }
+        if (sti_log_name_parse(entry->d_name, SMM_JOURNAL_SUFFIX, &base_offset) &&
+            unlinkat(dir_fd, entry->d_name, 0) != 0 && part->store->journal->size > 0) {
+            rc = sti_err_set(err, STI_E_IO, "%s: delete %s: %s", part->name, entry->d_name,
+                             strerror(errno));
+        }
         *swaps = *swaps || sti_log_name_parse(entry->d_name, ".log.swap", &base_offset);
         if (sti_log_name_parse(entry->d_name, SMM_START_SUFFIX, &base_offset) &&
             base_offset > part->start_marker) {
@@ -127,6 +133,11 @@ static int load_segments(struct sti_storage_partition *part, int dir_fd, bool *s
         }
     }
     (void)closedir(dir);
+    /* The journal may have old entries. Their marker must not return after the log has changed. */
+    if (rc == STI_OK && part->seg_count > 0 && part->store->journal->size > 0 &&
+        fsync(dir_fd) != 0) {
+        rc = sti_err_set(err, STI_E_IO, "%s: sync the folder: %s", part->name, strerror(errno));
+    }
     if (part->seg_count > 1) {
         qsort(part->segs, part->seg_count, sizeof(*part->segs), by_base);
     }

@@ -69,6 +69,7 @@ struct smm_conf {
     int64_t tail_cache_bytes;
     int64_t scrub_bytes_per_s, scrub_delay_ms, scrub_interval_ms;
     int64_t flush_group_bytes_max;
+    int64_t journal_bytes_max, journal_min_partitions;
 };
 
 struct smm_metrics {
@@ -78,6 +79,7 @@ struct smm_metrics {
         *scrub_indexes, *scrub_differs, *scrub_progress, *log_bytes, *memory_bytes, *segments;
     struct sti_metric *tail_bytes; /* of all instances */
     struct sti_histogram *sync_us;
+    struct sti_metric *journal_syncs;
 };
 
 /* A task or timer that may outlive its partition. `fn` runs in state RUNNING. Its last action is to
@@ -87,7 +89,7 @@ enum smm_job_state { SMM_JOB_IDLE, SMM_JOB_POSTED, SMM_JOB_RUNNING, SMM_JOB_ABAN
 struct smm_job {
     struct sti_timer timer;   /* runs an armed job */
     struct fair_task turn;    /* runs a posted job */
-    struct fair_queue *queue; /* of `turn` */
+    struct fair_queue *queue; /* of `turn`; NULL: it is posted to the journal */
     _Atomic int state;
     struct smm_store *store;
     struct sti_storage_partition *part;
@@ -100,6 +102,7 @@ struct smm_store {
     const struct smm_conf *conf;
     struct smm_metrics metrics;
     struct sti_collector collector;
+    struct smm_journal *journal;    /* NULL before start */
     struct list_node claim;         /* in the list of folder.c */
     char *claimed;                  /* the real path of the option `folder`, or NULL */
     int dir_fd;                     /* <data_dir>/<instance>, -1 before start */
@@ -179,7 +182,7 @@ struct smm_segment {
     uint32_t reserved_end;       /* (w) space is allocated up to here */
     uint32_t padded_end;         /* (w) the file may have padding up to here */
     uint32_t busy_from;          /* (w) write_size when it last had no reserved space */
-    uint32_t synced_size;        /* bytes that survive a power failure */
+    uint32_t synced_size;        /* bytes that are synced in this file */
     uint32_t behind_size;        /* the write-behind has covered the bytes up to here */
     uint32_t index_count;        /* closed segments: index entries, or SMM_INDEX_UNKNOWN */
     uint32_t first_crc;          /* the CRC in the header of the first batch */
@@ -278,6 +281,7 @@ struct sti_storage_partition {
     /* Flushing. @locks mu */
     struct smm_job *sync_job, *tick_job;
     struct smm_waiter *waiters;
+    struct smm_member *member; /* NULL unless the active segment may use the journal */
     int64_t sync_target;
     bool sync_paused; /* no sync job may start */
 
@@ -358,8 +362,8 @@ int smm_store_list(void *self, int (*visit)(void *arg, const struct sti_partitio
                    void *arg, struct sti_err *err);
 
 /* ---- store.c */
-/* Create and lock the instance's folder, start the scrub, and resume unfinished removals.
- * @return STI_OK, STI_E_IO, STI_E_IN_USE, STI_E_NO_MEMORY */
+/* Create and lock the instance's folder, replay the journal, start the scrub, and resume removals.
+ * @return as smm_folder_open and smm_journal_start */
 int smm_store_start(struct smm_store *store, struct sti_err *err);
 /* folder.c: check the instance's folder without writing, and refuse it to the other instances of
  * this process until smm_folder_release, which must also follow a failure.
@@ -500,6 +504,8 @@ void smm_tail_missed(struct sti_storage_partition *part, uint64_t serial, uint32
 /* Add batches of `len` bytes in all, as they are published. `file` may be NULL. */
 void smm_tail_append(struct smm_file *file, struct sti_append_batch *const *batches, uint32_t count,
                      uint64_t len);
+/* Copy the last `len` published bytes. `file` may be NULL. @return false if they are not cached */
+bool smm_tail_copy(const struct smm_file *file, uint8_t *out, uint32_t len);
 /* Free the cache of a file. NULL is ignored. */
 void smm_tail_free(struct smm_file *file);
 

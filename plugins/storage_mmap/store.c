@@ -18,6 +18,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "journal.h"
 #include "lib/base/hash.h"
 #include "lib/base/siphash.h"
 #include "storage_mmap.h"
@@ -305,6 +306,7 @@ int smm_store_remove(void *self, const struct sti_partition_id *id, struct sti_e
     if (saved != 0) {
         return sti_err_set(err, STI_E_IO, "%s: remove: %s", name, strerror(saved));
     }
+    smm_journal_forget(store->journal, name);
     smm_store_post_removal(store, deleted);
     return STI_OK;
 }
@@ -408,6 +410,9 @@ int smm_store_start(struct smm_store *store, struct sti_err *err)
     int rc = smm_folder_open(store, err);
     if (rc == STI_OK) {
         read_boot_id(store);
+        rc = smm_journal_start(store, err);
+    }
+    if (rc == STI_OK) {
         rc = smm_scrub_start(store, err);
     }
     if (rc == STI_OK) {
@@ -422,6 +427,7 @@ int smm_store_start(struct smm_store *store, struct sti_err *err)
 int smm_store_stop(struct smm_store *store, uint32_t deadline_ms, struct sti_err *err)
 {
     smm_scrub_stop(store);
+    smm_journal_stop(store->journal);
     pthread_mutex_lock(&store->files_mu);
     store->stopping = true;
     if (store->sweep != NULL && smm_job_cancel(store->sweep)) {

@@ -154,3 +154,12 @@ bool smm_tail_read(struct sti_storage_partition *part, struct sti_storage_read *
     tail->unread = 0;
     return true;
 }
+
+bool smm_tail_copy(const struct smm_file *file, uint8_t *out, uint32_t len)
+{
+    bool cached = file != NULL && file->tail.data != NULL && file->tail.len >= len;
+    if (cached) {
+        memcpy(out, file->tail.data + file->tail.len - len, len);
+    }
+    return cached;
+}

@@ -18,6 +18,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "journal.h"
 #include "storage_mmap.h"
 
 /* ---- trim ----------------------------------------------------------------------------------- */
@@ -478,7 +479,10 @@ static int run_locked(int (*fn)(struct sti_storage_partition *, int64_t, struct 
     struct sti_err failure = {0}; /* smm_poison needs the message even if `err` is NULL */
     pthread_mutex_lock(&part->write_mu);
     smm_flush_pause(part);
-    int rc = fn(part, offset, &failure);
+    int rc = smm_journal_leave(part, &failure);
+    if (rc == STI_OK) {
+        rc = fn(part, offset, &failure);
+    }
     smm_flush_resume(part);
     pthread_mutex_unlock(&part->write_mu);
     if (rc != STI_OK && err != NULL) {

@@ -4,6 +4,7 @@ Afterwards each acknowledged record is there once, the move ends, and one copy i
 
 import os
 import random
+import subprocess
 import sys
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
@@ -25,7 +26,8 @@ ALSO += ["move.after_sync:kill@2", "move.after_append:kill@2", "partition.create
 class Crashes(moves.MoveCase):
     def setUp(self):
         super().setUp()
-        self.server = moves.add_disk(self.node(sets=["broker.reopen_min_ms=20"]))
+        self.server = moves.add_disk(self.node(sets=["broker.reopen_min_ms=20", "plugins.storage_mmap.journal_min_partitions=0"]))
+        self.server.sets += ["plugins.disk2.journal_min_partitions=0"]
         self.server.id, self.machine, self.storage = 1, None, "storage_mmap"
 
     def prepare(self, policy):
@@ -104,6 +106,24 @@ class Crashes(moves.MoveCase):
             self.stream.wait()
             self.stream.stop()
             self.check()
+
+    def test_the_journal_needs_its_feature_level_and_shows_in_a_dump(self):
+        frames = 'streamit_storage_journal_syncs_total{storage="storage_mmap"}'
+        for level in (4, 5):
+            self.server.daemon, self.server.prefix = harness.FAULT_DAEMON, ["env", f"STREAMIT_FEATURE_LEVEL={level}"]
+            self.server.start()
+            if level == 4:
+                self.create("flush.policy=commit")
+                stream = moves.Stream(self.server)
+            else:
+                self.ask("cluster", "finalize-upgrade")
+            with grpc_client.Client(self.server) as client:
+                for _ in range(5):
+                    stream.send(client)
+            self.assertEqual(self.server.metric(frames) > 0, level == 5)
+            self.server.kill()
+            dumped = subprocess.run([harness.CLI, "dump", self.server.data_dir], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=True)
+            self.assertEqual(b"../journal" in dumped.stdout, level == 5)
 
     def test_a_move_needs_its_feature_level(self):
         self.server.daemon, self.server.prefix = harness.FAULT_DAEMON, ["env", "STREAMIT_FEATURE_LEVEL=3"]

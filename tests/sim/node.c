@@ -179,7 +179,9 @@ void sim_node_boot(struct sim_node *node)
     boot->task.run = boot_run;
     boot->node = node;
     (void)snprintf(boot->address, sizeof boot->address, "address=%s", node->address);
-    boot->parts[0] = (struct part){&sti_plugin_storage_mmap, "storage", {NULL}};
+    boot->parts[0] = (struct part){&sti_plugin_storage_mmap,
+                                   "storage",
+                                   {node->id % 2 == 1 ? "journal_min_partitions=0" : NULL}};
     boot->parts[1] =
         (struct part){&sti_plugin_peer_sim,
                       "peer",

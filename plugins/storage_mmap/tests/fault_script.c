@@ -84,6 +84,29 @@ static void need_open(struct script *s)
 
 /* ---- steps --------------------------------------------------------------------------------- */
 
+/* Wait for the sync in the journal, which the next step could otherwise replace with its own. */
+static void await_journal(struct script *s)
+{
+    struct sti_storage_state state = {.struct_size = sizeof state};
+    while (s->fx->append_flags == STI_APPEND_MAY_JOURNAL) {
+        s->fx->api->state(s->part, &state);
+        if (state.synced_end == state.written_end || state.flags != 0) {
+            return;
+        }
+        (void)usleep(20);
+    }
+}
+
+void script_configure(struct fixture *fx, int32_t policy)
+{
+    fx->settings.flush_policy = policy;
+    fx->settings.segment_bytes = 4096;
+    if (policy == SCRIPT_JOURNAL) {
+        fx_use_journal(fx);
+        fx_option(fx, "journal_bytes_max", 8192);
+    }
+}
+
 static void append(struct script *s, uint32_t count, uint32_t payload, uint32_t batches)
 {
     struct model *m = s->model;
@@ -103,6 +126,7 @@ static void append(struct script *s, uint32_t count, uint32_t payload, uint32_t 
                              &needed);
     if (rc == STI_OK) {
         m->acked = m->attempted;
+        await_journal(s);
         return;
     }
     struct sti_storage_state state = {.struct_size = sizeof state};

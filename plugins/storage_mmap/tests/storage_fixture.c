@@ -58,6 +58,14 @@ void fx_option(struct fixture *fx, const char *key, int64_t value)
     fail_msg("no option %s", key);
 }
 
+void fx_use_journal(struct fixture *fx)
+{
+    fx->settings.flush_policy = STI_FLUSH_COMMIT;
+    fx->append_flags = STI_APPEND_MAY_JOURNAL;
+    fx_option(fx, "journal_min_partitions", 0);
+    fx_option(fx, "journal_bytes_max", 65536);
+}
+
 void fx_init(struct fixture *fx, uint32_t threads)
 {
     fx_init_at(fx, test_dir_new("storage"), threads);

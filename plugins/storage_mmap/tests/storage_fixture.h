@@ -39,6 +39,8 @@ void fx_init(struct fixture *fx, uint32_t threads);
 void fx_init_at(struct fixture *fx, char *dir, uint32_t threads);
 void fx_leave(struct fixture *fx);
 void fx_option(struct fixture *fx, const char *key, int64_t value);
+/* Before fx_start: use the policy `commit`, and the journal of storage_mmap for every small sync. */
+void fx_use_journal(struct fixture *fx);
 void fx_start(struct fixture *fx);
 void fx_stop(struct fixture *fx);
 void fx_fini(struct fixture *fx);

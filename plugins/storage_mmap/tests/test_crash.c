@@ -105,8 +105,7 @@ static int hook(const char *point)
 static void begin(char *dir, int32_t flush_policy)
 {
     fx_init_at(&fx, dir, 2);
-    fx.settings.flush_policy = flush_policy;
-    fx.settings.segment_bytes = 4096;
+    script_configure(&fx, flush_policy);
     fx_option(&fx, "scrub_delay_ms", 1); /* always at work */
     fx_option(&fx, "scrub_interval_ms", 1);
     fx_option(&fx, "scrub_bytes_per_s", 1 << 30);
@@ -175,9 +174,11 @@ static void arm(const char *point, unsigned nth)
  * has left. @return false: the point is not met so often */
 static bool die_at(const char *point, unsigned nth, const char *fails, unsigned fails_nth)
 {
-    int32_t flush_policy = (int32_t)random_below(3);
+    int32_t flush_policy = (int32_t)random_below(SCRIPT_POLICIES);
     if (strcmp(point, "segment.append.sync_group") == 0) {
         flush_policy = STI_FLUSH_COMMIT; /* nobody else comes by there */
+    } else if (strncmp(point, "journal.", 8) == 0) {
+        flush_policy = SCRIPT_JOURNAL;
     }
     char *dir = new_folder();
     script_reset(model);
@@ -294,7 +295,7 @@ static void in_recovery_at_every_point(void **state)
         for (unsigned p = (unsigned)i % step; p < points.count; p += step) {
             bool died = true;
             for (unsigned nth = 1; nth < 8 && died; nth += 2) {
-                int32_t flush_policy = (int32_t)random_below(3);
+                int32_t flush_policy = (int32_t)random_below(SCRIPT_POLICIES);
                 char *dir = new_folder();
                 script_reset(model);
                 arm(left[i].point, left[i].nth);
@@ -344,6 +345,24 @@ static void a_cut_after_a_reboot(void **state)
     }
 }
 
+/* Only the journal has the end of the log, and its replay is interrupted at each entry in turn. */
+static void in_the_replay_of_the_journal(void **state)
+{
+    (void)state;
+    static const uint8_t zeros[361 * 4];
+    char *dir = new_folder();
+    script_reset(model);
+    arm("journal.sync", 5);
+    assert_true(child_dies(dir, SCRIPT_JOURNAL, script_play));
+    write_at(dir, "00000000000000000000.log", 0, 361, zeros, sizeof zeros);
+    for (unsigned nth = 1; nth <= 4; nth++) {
+        arm("journal.replay", nth);
+        assert_true(child_dies(dir, SCRIPT_JOURNAL, script_reopen));
+    }
+    check(dir, SCRIPT_JOURNAL, false);
+    drop_folder();
+}
+
 static void every_point_was_met(void **state)
 {
     (void)state;
@@ -363,6 +382,7 @@ int main(void)
         CASE(while_something_is_taken_back),
         CASE(in_recovery_at_every_point),
         CASE(a_cut_after_a_reboot),
+        CASE(in_the_replay_of_the_journal),
         CASE(every_point_was_met),
     };
     const char *given = getenv("STREAMIT_SEED");

@@ -69,8 +69,7 @@ static bool run(unsigned nth, bool ever_after, int error, int32_t flush_policy)
                        .disk_full = error == ENOSPC,
                        .lasting = ever_after};
     fx_init(&fx, 2);
-    fx.settings.flush_policy = flush_policy;
-    fx.settings.segment_bytes = 4096;
+    script_configure(&fx, flush_policy);
     fx_start(&fx);
     script_reset(&model);
     armed.nth = nth;
@@ -93,7 +92,7 @@ static void every_fault_once(int error, bool ever_after, unsigned step)
     unsigned fds = open_fds(), runs = 0;
     for (unsigned nth = 1;; nth += step) {
         runs++;
-        if (!run(nth, ever_after, error, (int32_t)(nth % 3))) {
+        if (!run(nth, ever_after, error, (int32_t)(nth % SCRIPT_POLICIES))) {
             break;
         }
     }

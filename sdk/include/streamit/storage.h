@@ -217,6 +217,9 @@ struct sti_append_batch {
 /* A hint: other writers wait for the disk, and this one writes much. The engine should leave little
  * data for the operating system to write back, because `syncing` cannot report that. */
 #define STI_APPEND_SYNC_SOON 0x4u
+/* The node cannot go back to release 0.2.0 any more. So the engine may make this log durable in a
+ * journal which that release would not replay. */
+#define STI_APPEND_MAY_JOURNAL 0x8u
 
 /* An append of one or more batches, all or nothing. Caller's memory until `done`. */
 struct sti_storage_append {

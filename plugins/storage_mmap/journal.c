@@ -1,0 +1,592 @@
+/* journal.c -- writes, drains and deletes the journal, and keeps its members. See journal.h.
+ *
+ * One task at a time takes the posted sync jobs, and runs them as one frame. Jobs that arrive
+ * meanwhile share the next frame. The journal is never needed for progress: after any failure it
+ * drains, and the jobs sync their own segments. Its own failed sync is not retried.
+ */
+#include "journal.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <unistd.h>
+
+#include "lib/base/encoding.h"
+
+enum {
+    FRAME_BYTES = 1 << 20,
+    FRAME_JOBS = 1024,
+    ENTRY_MAX = SMM_ENTRY_HEAD + NAME_MAX + SMM_ENTRY_BYTES_MAX,
+    PAD_BYTES = 256 << 10, /* zeros after the last frame, so that a sync need not write the size */
+    PAD_WRITE = 16384,     /* as in segment.c */
+    PINS_MAX = 16384,      /* a quarter of the maps that Linux allows by default */
+    FREE_SHARE = 8,        /* the journal may take at most this part of the free space */
+    BUSY_US = 100000,
+    RESUME_US = 10000000
+};
+
+/* The frame that is being made, and its running jobs. */
+struct smm_frame {
+    uint32_t len, count;
+    struct sti_storage_partition *parts[FRAME_JOBS];
+    struct smm_unsynced ranges[FRAME_JOBS];
+    uint8_t data[FRAME_BYTES];
+};
+
+/* ---- when it is used ----------------------------------------------------------------------- */
+
+/* Keep using the journal for a while, if `count` partitions at once are many. */
+static void note_syncs(struct smm_journal *journal, int64_t count)
+{
+    if (count >= journal->store->conf->journal_min_partitions) {
+        journal->busy_until_us = sti_now_us(journal->store->host) + BUSY_US;
+    }
+}
+
+void smm_journal_count_sync(struct smm_journal *journal, int change)
+{
+    note_syncs(journal, atomic_fetch_add(&journal->syncing, change) + change);
+}
+
+bool smm_journal_is_wanted(const struct smm_journal *journal)
+{
+    const struct smm_store *store = journal->store;
+    uint64_t now_us = sti_now_us(store->host), most = (uint64_t)store->conf->journal_bytes_max;
+    return (now_us < journal->busy_until_us || store->conf->journal_min_partitions == 0) &&
+           most > 0 && most <= store->free_bytes / FREE_SHARE && !journal->draining &&
+           now_us >= journal->resume_us;
+}
+
+static bool may_delete(const struct smm_journal *journal)
+{
+    STI_ASSERT_LOCKED(&journal->mu);
+    return journal->draining && journal->pins == 0 && list_is_empty(&journal->unreplayed) &&
+           !journal->undeletable;
+}
+
+/* Post the task if it has work, and unlock journal->mu. */
+static void wake_and_unlock(struct smm_journal *journal)
+{
+    const struct sti_host *host = journal->store->host;
+    bool post = !journal->posted &&
+                (!list_is_empty(&journal->jobs) || journal->expired || may_delete(journal));
+    journal->posted = journal->posted || post;
+    pthread_mutex_unlock(&journal->mu);
+    if (post) {
+        sti_work_begin(journal->store->work);
+        host->post(host->ctx, &journal->task);
+    }
+}
+
+void smm_journal_post(struct smm_job *job)
+{
+    STI_ASSERT(job->state == SMM_JOB_IDLE || job->state == SMM_JOB_RUNNING);
+    struct smm_journal *journal = job->store->journal;
+    atomic_store(&job->state, SMM_JOB_POSTED);
+    job->queue = NULL;
+    pthread_mutex_lock(&journal->mu);
+    list_push_back(&journal->jobs, &job->turn.node);
+    wake_and_unlock(journal);
+}
+
+/* ---- members ------------------------------------------------------------------------------- */
+
+struct smm_member *smm_member_new(const char *name)
+{
+    struct smm_member *member = calloc(1, sizeof *member + strlen(name) + 1);
+    if (member != NULL) {
+        memcpy(member->name, name, strlen(name) + 1);
+    }
+    return member;
+}
+
+void smm_journal_join(struct sti_storage_partition *part)
+{
+    STI_ASSERT_LOCKED(&part->write_mu);
+    const struct sti_host *host = part->store->host;
+    bool joins = part->member == NULL && part->settings.flush_policy == STI_FLUSH_COMMIT &&
+                 smm_journal_is_wanted(part->store->journal) && STI_FAULT("journal.join") == 0;
+    struct smm_member *member = joins ? smm_member_new(part->name) : NULL;
+    char marker[SMM_NAME_LEN];
+    if (member == NULL) {
+        return;
+    }
+    host->random(host->ctx, &member->token, sizeof member->token);
+    member->token &= INT64_MAX;
+    member->base_offset = smm_segment_active(part)->base_offset;
+    sti_log_name(marker, member->token, SMM_JOURNAL_SUFFIX);
+    int dir_fd = smm_part_dir(part);
+    int fd =
+        dir_fd < 0 ? -1 : openat(dir_fd, marker, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0640);
+    smm_fd_close(dir_fd);
+    if (fd < 0) {
+        free(member);
+        return;
+    }
+    (void)close(fd);
+    pthread_mutex_lock(&part->mu);
+    part->member = member;
+    part->dir_dirty = true; /* so the next sync is its own, and makes the marker durable */
+    pthread_mutex_unlock(&part->mu);
+}
+
+/* Delete the marker of a member. @return 0 or an errno */
+static int unmark(const struct sti_storage_partition *part)
+{
+    char marker[SMM_NAME_LEN], path[NAME_MAX + 1 + SMM_NAME_LEN];
+    STI_ASSERT(part->member->pin == NULL);
+    sti_log_name(marker, part->member->token, SMM_JOURNAL_SUFFIX);
+    (void)snprintf(path, sizeof path, "%s/%s", part->name, marker);
+    return unlinkat(part->store->dir_fd, path, 0) == 0 || errno == ENOENT ? 0 : errno;
+}
+
+static struct smm_member *take_member(struct sti_storage_partition *part)
+{
+    pthread_mutex_lock(&part->mu);
+    struct smm_member *member = part->member;
+    part->member = NULL;
+    pthread_mutex_unlock(&part->mu);
+    return member;
+}
+
+/* Delete the marker durably. Without a free descriptor it stays. @return 0 or an errno */
+static int unmark_durably(const struct sti_storage_partition *part)
+{
+    int dir_fd = smm_part_dir(part);
+    if (dir_fd < 0) {
+        return errno;
+    }
+    bool done = unmark(part) == 0 && STI_FAULT("journal.leave") == 0 && fsync(dir_fd) == 0;
+    (void)close(dir_fd);
+    return done ? 0 : EIO;
+}
+
+int smm_journal_leave(struct sti_storage_partition *part, struct sti_err *err)
+{
+    STI_ASSERT_LOCKED(&part->write_mu);
+    if (part->member == NULL) {
+        return STI_OK;
+    }
+    int rc = part->member->pin == NULL || part->poisoned ? STI_OK : smm_flush_active(part, err);
+    if (rc == STI_OK) {
+        int saved = part->poisoned ? EIO : unmark_durably(part);
+        if (saved == 0) {
+            free(take_member(part));
+            return STI_OK;
+        }
+        rc = sti_err_set(err, sti_errno_status(saved), "%s: %s", part->name, strerror(saved));
+    }
+    if (rc != STI_E_RESOURCE_EXHAUSTED && rc != STI_E_NO_MEMORY) {
+        rc = sti_err_wrap(err, STI_E_IO, "leave the journal");
+        smm_poison(part, err);
+    }
+    return rc;
+}
+
+/* Pin the journal for the segment `fd`. @return false if that is not possible */
+static bool pin(struct smm_journal *journal, struct sti_storage_partition *part, int fd)
+{
+    if (part->member->pin != NULL) {
+        return true;
+    }
+    pthread_mutex_lock(&journal->mu);
+    bool full = journal->pins >= PINS_MAX;
+    pthread_mutex_unlock(&journal->mu);
+    void *map = full ? MAP_FAILED : mmap(NULL, 1, PROT_NONE, MAP_PRIVATE, fd, 0);
+    if (map == MAP_FAILED) {
+        return false;
+    }
+    pthread_mutex_lock(&part->mu);
+    part->member->pin = map;
+    pthread_mutex_unlock(&part->mu);
+    pthread_mutex_lock(&journal->mu);
+    journal->pins++;
+    pthread_mutex_unlock(&journal->mu);
+    return true;
+}
+
+/* @param unreplayed  given: a member that keeps the file instead; or NULL */
+static void release_pin(struct smm_journal *journal, void *map, struct smm_member *unreplayed)
+{
+    (void)munmap(map, 1);
+    pthread_mutex_lock(&journal->mu);
+    STI_ASSERT(journal->pins > 0);
+    journal->pins--;
+    if (unreplayed != NULL) {
+        unreplayed->pin = NULL;
+        list_push_back(&journal->unreplayed, &unreplayed->node);
+    }
+    wake_and_unlock(journal);
+}
+
+void smm_journal_unpin(struct sti_storage_partition *part, int64_t base_offset)
+{
+    void *map = NULL;
+    pthread_mutex_lock(&part->mu);
+    struct smm_member *member = part->member;
+    /* After a failed sync, a later one proves nothing. */
+    if (member != NULL && member->base_offset == base_offset && !part->poisoned) {
+        STI_ASSERT(smm_segment_active(part)->synced_size >= member->size);
+        map = member->pin;
+        member->pin = NULL;
+        member->refused = false;
+    }
+    pthread_mutex_unlock(&part->mu);
+    if (map != NULL) {
+        release_pin(part->store->journal, map, NULL);
+    }
+}
+
+void smm_journal_close(struct sti_storage_partition *part)
+{
+    if (part->member != NULL && part->member->pin != NULL) {
+        struct smm_member *member = take_member(part);
+        release_pin(part->store->journal, member->pin, member);
+    } else if (part->member != NULL) {
+        (void)unmark(part); /* the next open repeats that, and makes it durable */
+        free(take_member(part));
+    }
+}
+
+void smm_journal_forget(struct smm_journal *journal, const char *name)
+{
+    pthread_mutex_lock(&journal->mu);
+    LIST_FOR_EACH_SAFE (member, &journal->unreplayed, struct smm_member, node) {
+        if (strcmp(member->name, name) == 0) {
+            list_remove(&member->node);
+            free(member);
+        }
+    }
+    /* An instance whose last partition was removed must be empty. */
+    journal->expired = journal->expired || (journal->size > 0 && journal->pins == 0);
+    wake_and_unlock(journal);
+}
+
+/* ---- the file ------------------------------------------------------------------------------ */
+
+/* Write the header of a frame of `len` bytes, and the zeros after it. @return its aligned length */
+static uint32_t seal(const struct smm_journal *journal, uint8_t *data, uint32_t len)
+{
+    uint32_t aligned = roundup(len, (uint32_t)SMM_FRAME_ALIGN);
+    store_be32(data + 4, len);
+    store_be64(data + 8, journal->id);
+    store_be32(data, sti_crc32c(0, data + 4, len - 4));
+    memset(data + len, 0, aligned - len);
+    return aligned;
+}
+
+static void close_file(struct smm_journal *journal)
+{
+    smm_fd_close(journal->fd);
+    free(journal->frame);
+    journal->fd = -1;
+    journal->frame = NULL;
+}
+
+/* @return 0 or an errno */
+static int open_file(struct smm_journal *journal)
+{
+    journal->fd = openat(journal->store->dir_fd, SMM_JOURNAL_FILE, O_RDWR | O_CLOEXEC | O_NOFOLLOW);
+    return journal->fd < 0 ? errno : 0;
+}
+
+/* Create the file with its first frame, and arm the timer. @return 0 or an errno */
+static int create_file(struct smm_journal *journal)
+{
+    const struct smm_store *store = journal->store;
+    const struct sti_host *host = store->host;
+    uint8_t first[SMM_FRAME_ALIGN];
+    host->random(host->ctx, &journal->id, sizeof journal->id);
+    memcpy(first + SMM_FRAME_HEAD, SMM_JOURNAL_MAGIC, sizeof SMM_JOURNAL_MAGIC);
+    (void)seal(journal, first, SMM_FRAME_HEAD + sizeof SMM_JOURNAL_MAGIC);
+    journal->frame = malloc(sizeof *journal->frame);
+    int rc = journal->frame == NULL
+                 ? ENOMEM
+                 : sti_file_replace(store->dir_fd, SMM_JOURNAL_FILE, first, sizeof first, true);
+    if (rc == 0) {
+        rc = open_file(journal);
+    }
+    if (rc != 0) {
+        (void)unlinkat(store->dir_fd, SMM_JOURNAL_FILE, 0);
+        close_file(journal);
+        return rc;
+    }
+    journal->size = journal->padded_end = sizeof first;
+    pthread_mutex_lock(&journal->mu);
+    if (!journal->armed && !journal->stopping) {
+        journal->armed = true;
+        sti_work_begin(store->work);
+        host->timer_arm(host->ctx, &journal->timer,
+                        sti_now_us(host) + (uint64_t)store->conf->idle_close_ms * 1000u);
+    }
+    pthread_mutex_unlock(&journal->mu);
+    return 0;
+}
+
+static void note_failure(struct smm_journal *journal, int error)
+{
+    journal->resume_us = sti_now_us(journal->store->host) + RESUME_US;
+    sti_log(journal->store->host, STI_LOG_WARN, "journal_failed",
+            "the shared journal could not be written: each partition is synced separately",
+            STI_F_STR("error", strerror(error)));
+}
+
+/* The entries are removed durably before the name. So a process that finds no file can be sure that
+ * no power failure brings entries back. */
+static void delete_file(struct smm_journal *journal)
+{
+    int rc = journal->fd < 0 ? open_file(journal) : 0;
+    if (rc == 0 && (rc = STI_FAULT("journal.delete")) == 0 &&
+        (ftruncate(journal->fd, SMM_FRAME_ALIGN) != 0 || fdatasync(journal->fd) != 0 ||
+         unlinkat(journal->store->dir_fd, SMM_JOURNAL_FILE, 0) != 0)) {
+        rc = errno;
+    }
+    close_file(journal);
+    if (rc == 0) {
+        journal->size = 0;
+        journal->draining = false;
+    } else {
+        journal->undeletable = true;
+        note_failure(journal, rc);
+    }
+}
+
+/* Take no more frames, and have the segments synced that pin the file. */
+static void drain(struct smm_journal *journal)
+{
+    struct smm_store *store = journal->store;
+    if (journal->size == 0 || atomic_exchange(&journal->draining, true)) {
+        return;
+    }
+    for (uint32_t i = 0; i < SMM_BUCKETS; i++) {
+        pthread_mutex_lock(&store->table_mu);
+        for (struct sti_storage_partition *part = store->table[i]; part != NULL;
+             part = part->table_next) {
+            if (atomic_load(&part->opened)) {
+                smm_flush_request(part, 0);
+            }
+        }
+        pthread_mutex_unlock(&store->table_mu);
+    }
+}
+
+/* ---- frames -------------------------------------------------------------------------------- */
+
+/* True for whole batches with valid CRCs. After a write error, a read can return older bytes. */
+static bool are_batches(const uint8_t *data, size_t len)
+{
+    struct sti_batch_header header;
+    while (len > 0 && sti_batch_header_decode(data, len, &header, NULL) == STI_OK &&
+           header.total_len <= len &&
+           sti_crc32c(0, data + SMM_CRC_FROM, header.total_len - SMM_CRC_FROM) == header.crc) {
+        data += header.total_len;
+        len -= header.total_len;
+    }
+    return len == 0;
+}
+
+/* Copy the unsynced bytes of a partition into the frame. Its sync job is running.
+ * @return false if the job must go on without the journal */
+static bool add_entry(struct smm_journal *journal, struct sti_storage_partition *part)
+{
+    struct smm_frame *frame = journal->frame;
+    struct smm_unsynced range;
+    struct smm_file *file;
+    size_t name_len = strlen(part->name), got;
+    uint8_t *entry = frame->data + frame->len, *bytes = entry + SMM_ENTRY_HEAD + name_len;
+    STI_ASSERT(frame->len + ENTRY_MAX <= FRAME_BYTES);
+    pthread_mutex_lock(&part->mu);
+    bool ok = smm_flush_may_journal(part, &range);
+    bool cached = ok && smm_tail_copy(smm_segment_active(part)->file, bytes, range.len);
+    pthread_mutex_unlock(&part->mu);
+    if (!ok || smm_file_acquire(part, part->member->base_offset, 0, &file, NULL) != STI_OK) {
+        return false;
+    }
+    ok = cached || (smm_pread(file->log_fd, bytes, range.len, range.pos, false, &got) == 0 &&
+                    got == range.len && are_batches(bytes, got));
+    ok = ok && pin(journal, part, file->log_fd);
+    smm_file_unref(file);
+    if (ok) {
+        store_be64(entry, (uint64_t)part->member->token);
+        store_be64(entry + 8, (uint64_t)part->member->base_offset);
+        store_be32(entry + 16, range.pos);
+        store_be32(entry + 20, range.len);
+        entry[24] = (uint8_t)name_len;
+        memcpy(entry + SMM_ENTRY_HEAD, part->name, entry[24]);
+        frame->len = (uint32_t)(bytes + range.len - frame->data);
+        frame->parts[frame->count] = part;
+        frame->ranges[frame->count++] = range;
+    }
+    return ok;
+}
+
+/* Write and sync the frame. Its bytes are undefined afterwards. @return 0 or an errno */
+static int write_frame(struct smm_journal *journal)
+{
+    const struct smm_store *store = journal->store;
+    uint8_t *data = journal->frame->data;
+    uint64_t end = journal->size + seal(journal, data, journal->frame->len);
+    int rc = STI_FAULT("journal.write");
+    if (rc == 0) {
+        rc = smm_pwrite(journal->fd, data, end - journal->size, journal->size);
+    }
+    if (end > journal->padded_end) { /* a small journal gets little padding */
+        memset(data, 0, PAD_WRITE);
+        journal->padded_end = end;
+        while (rc == 0 && journal->padded_end < end + MIN(end, PAD_BYTES)) {
+            size_t len = PAD_WRITE - journal->padded_end % PAD_WRITE;
+            rc = smm_pwrite(journal->fd, data, len, journal->padded_end);
+            journal->padded_end += len;
+        }
+    }
+    if (rc != 0) {
+        return rc;
+    }
+    uint64_t begin_us = sti_now_us(store->host);
+    if ((rc = STI_FAULT("journal.sync")) == 0 && fdatasync(journal->fd) != 0) {
+        rc = errno;
+    }
+    sti_histogram_record(store->metrics.sync_us, sti_now_us(store->host) - begin_us);
+    sti_metric_add(rc == 0 ? store->metrics.journal_syncs : store->metrics.sync_errors, 1);
+    if (rc == 0) {
+        journal->size = end;
+    }
+    return rc;
+}
+
+/* Start the next posted job, and free abandoned ones. @return its partition, or NULL */
+static struct sti_storage_partition *next_job(struct smm_journal *journal)
+{
+    for (;;) {
+        int expected = SMM_JOB_POSTED;
+        pthread_mutex_lock(&journal->mu);
+        struct smm_job *job =
+            LIST_OBJECT(list_pop_front(&journal->jobs), struct smm_job, turn.node);
+        pthread_mutex_unlock(&journal->mu);
+        if (job == NULL) {
+            return NULL;
+        }
+        if (atomic_compare_exchange_strong(&job->state, &expected, SMM_JOB_RUNNING)) {
+            return job->part;
+        }
+        free(job);
+    }
+}
+
+/* Run as many jobs as fit into one frame. */
+static void run_frame(struct smm_journal *journal)
+{
+    struct sti_storage_partition *part;
+    int rc = journal->size == 0 && smm_journal_is_wanted(journal) ? create_file(journal) : 0;
+    struct smm_frame *frame = journal->frame;
+    if (rc != 0) {
+        note_failure(journal, rc);
+    }
+    if (frame == NULL) {
+        while ((part = next_job(journal)) != NULL) {
+            smm_flush_journaled(part, NULL);
+        }
+        return;
+    }
+    frame->len = SMM_FRAME_HEAD;
+    frame->count = 0;
+    while (frame->count < FRAME_JOBS && frame->len + ENTRY_MAX <= FRAME_BYTES &&
+           (part = next_job(journal)) != NULL) {
+        if (!add_entry(journal, part)) {
+            smm_flush_journaled(part, NULL);
+        }
+    }
+    if (frame->count > 0 && (rc = write_frame(journal)) != 0) {
+        note_failure(journal, rc);
+    }
+    note_syncs(journal, frame->count);
+    for (uint32_t i = 0; i < frame->count; i++) {
+        smm_flush_journaled(frame->parts[i], rc == 0 ? &frame->ranges[i] : NULL);
+    }
+    if (rc != 0 || journal->size >= (uint64_t)journal->store->conf->journal_bytes_max) {
+        drain(journal);
+    }
+}
+
+static void run_task(struct sti_task *task)
+{
+    struct smm_journal *journal = STI_CONTAINER_OF(task, struct smm_journal, task);
+    struct sti_work *work = journal->store->work;
+    pthread_mutex_lock(&journal->mu);
+    bool has_jobs = !list_is_empty(&journal->jobs), deletes = may_delete(journal);
+    bool drains = journal->expired || journal->stopping;
+    journal->expired = false;
+    pthread_mutex_unlock(&journal->mu);
+    if (deletes) {
+        delete_file(journal);
+    }
+    if (has_jobs) {
+        run_frame(journal);
+    }
+    if (drains) {
+        drain(journal);
+    }
+    pthread_mutex_lock(&journal->mu);
+    journal->posted = false;
+    wake_and_unlock(journal);
+    sti_work_end(work);
+}
+
+static void on_timer(struct sti_task *task)
+{
+    struct smm_journal *journal = STI_CONTAINER_OF(task, struct smm_journal, timer.task);
+    pthread_mutex_lock(&journal->mu);
+    journal->armed = false;
+    journal->expired = true;
+    wake_and_unlock(journal);
+    sti_work_end(journal->store->work);
+}
+
+/* ---- start and stop ------------------------------------------------------------------------ */
+
+int smm_journal_start(struct smm_store *store, struct sti_err *err)
+{
+    struct smm_journal *journal = store->journal = calloc(1, sizeof *journal);
+    if (journal == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", store->host->instance);
+    }
+    journal->store = store;
+    journal->fd = -1;
+    journal->task.run = run_task;
+    journal->timer.task.run = on_timer;
+    pthread_mutex_init(&journal->mu, NULL);
+    pthread_mutex_init(&journal->replay_mu, NULL);
+    int rc = smm_replay_all(journal, err);
+    journal->draining = journal->size > 0;
+    if (rc == STI_OK && journal->draining && list_is_empty(&journal->unreplayed)) {
+        delete_file(journal);
+    }
+    return rc;
+}
+
+void smm_journal_stop(struct smm_journal *journal)
+{
+    const struct sti_host *host = journal->store->host;
+    pthread_mutex_lock(&journal->mu);
+    journal->stopping = true;
+    journal->expired = journal->posted || journal->size > 0;
+    if (journal->armed && host->timer_cancel(host->ctx, &journal->timer)) {
+        sti_work_end(journal->store->work);
+    }
+    wake_and_unlock(journal);
+}
+
+void smm_journal_free(struct smm_journal *journal)
+{
+    if (journal != NULL) {
+        LIST_FOR_EACH_SAFE (member, &journal->unreplayed, struct smm_member, node) {
+            free(member);
+        }
+        close_file(journal);
+        pthread_mutex_destroy(&journal->mu);
+        pthread_mutex_destroy(&journal->replay_mu);
+        free(journal);
+    }
+}

@@ -1,0 +1,138 @@
+/* journal.h -- one sync for the small appends of many partitions (decision 0110).
+ *
+ * While many partitions with the policy `commit` sync at once, their sync jobs go to the journal.
+ * It copies the new bytes of their active segments into one frame, and syncs only that. When it is
+ * full or old, or has failed, it "drains": the partitions sync their segments, and the file is
+ * deleted. After a crash, the start writes the copies back into the segments before any recovery.
+ *
+ * Invariants:
+ *
+ *   - An entry counts only while the partition's folder has the marker `<token>.journal`. The
+ *     marker is durable before the first entry is written, and its random token is never reused.
+ *   - Before a roll, a truncation or a reset, the partition syncs its segment and then deletes the
+ *     marker durably. So an entry that counts equals the bytes of the log, and a replay may be
+ *     repeated. A removal takes the marker away with the folder.
+ *   - A member "pins" the journal from its first entry until its segment is synced. The file is
+ *     deleted only without pins. If the partition is closed with a pin, the next open replays it.
+ *   - A frame is written only after the one before it is synced. So only the last can be unfinished.
+ *
+ * journal->mu is a leaf lock, which may be taken under part->mu.
+ */
+#ifndef STORAGE_MMAP_JOURNAL_H
+#define STORAGE_MMAP_JOURNAL_H
+
+#include "storage_mmap.h"
+
+#define SMM_JOURNAL_FILE   "journal"
+#define SMM_JOURNAL_SUFFIX ".journal"
+#define SMM_JOURNAL_MAGIC  "STIJRNL1" /* the payload of the first frame */
+
+/* Frame:  0 CRC-32C of the rest | 4 length | 8 ID of the file | 16 entries
+ * Entry:  0 token | 8 base offset | 16 position | 20 length | 24 length of name | 25 name, bytes */
+enum {
+    SMM_FRAME_HEAD = 16,
+    SMM_FRAME_ALIGN = 512,
+    SMM_ENTRY_HEAD = 25,
+    SMM_ENTRY_BYTES_MAX = 16 << 10, /* more is not worth writing twice */
+    SMM_JOURNAL_BYTES_MAX = 256 << 20
+};
+
+/* The use of the journal by one active segment. The writer sets part->member under part->mu. The
+ * sync job, or the writer while that is paused, changes the fields under part->mu. */
+struct smm_member {
+    struct list_node node; /* in journal->unreplayed, once the partition is closed */
+    int64_t token, base_offset;
+    /* NULL, or a map of the segment while it pins the journal. The map keeps the inode in memory
+     * without a descriptor, so that Linux cannot forget a write error after an eviction. */
+    void *pin;
+    uint32_t size; /* the segment is durable up to here, or up to synced_size */
+    bool refused;  /* the next sync must not use the journal */
+    char name[];   /* of the partition's folder */
+};
+
+/* Published bytes of an active segment that are not durable yet. */
+struct smm_unsynced {
+    int64_t end_offset;
+    uint32_t pos, len;
+};
+
+struct smm_journal {
+    struct smm_store *store;
+    struct sti_task task;           /* writes a frame, or deletes the file */
+    struct sti_timer timer;         /* limits the age of the file */
+    _Atomic int64_t syncing;        /* running syncs of segments with the policy `commit` */
+    _Atomic uint64_t busy_until_us; /* the journal is used until then */
+    _Atomic uint64_t resume_us;     /* after a failure: it is not used until then */
+    _Atomic uint64_t size;          /* the synced frames end here; 0: there is no file */
+    _Atomic bool draining;          /* the file takes no more frames */
+    pthread_mutex_t replay_mu;      /* held during a replay, to limit memory; taken alone */
+
+    pthread_mutex_t mu;
+    struct list jobs;       /* posted sync jobs, by turn.node */
+    struct list unreplayed; /* members of closed partitions that need their entries */
+    uint32_t pins;          /* of open partitions */
+    bool posted, armed, expired, stopping;
+
+    /* Only the task uses these. */
+    int fd;
+    bool undeletable; /* the file stays until the next start */
+    uint64_t id, padded_end;
+    struct smm_frame *frame;
+};
+
+/* ---- journal.c */
+/* Create store->journal, and replay the file that a crash has left. A partition that cannot be
+ * written does not fail the start; its open tries again.
+ * @return STI_OK, STI_E_DATA_LOSS, STI_E_UNSUPPORTED, STI_E_IO, STI_E_NO_MEMORY,
+ * STI_E_RESOURCE_EXHAUSTED */
+int smm_journal_start(struct smm_store *store, struct sti_err *err);
+/* Have the file deleted, unless a closed partition needs it. store->work counts that. */
+void smm_journal_stop(struct smm_journal *journal);
+/* Free a journal whose work has ended. NULL is ignored. */
+void smm_journal_free(struct smm_journal *journal);
+/* Count the start (1) or the end (-1) of the sync of a segment with the policy `commit`. */
+void smm_journal_count_sync(struct smm_journal *journal, int change);
+/* True if small syncs should use the journal now. */
+bool smm_journal_is_wanted(const struct smm_journal *journal);
+/* Like smm_job_post, for a sync job. @locks part->mu held */
+void smm_journal_post(struct smm_job *job);
+/* Make the active segment a member, if the journal is wanted. A failure leaves it as it was.
+ * @locks part->write_mu held */
+void smm_journal_join(struct sti_storage_partition *part);
+/* Sync the segment of a member, and make its entries invalid. The synced end does not move.
+ * @param err  not NULL
+ * @return STI_OK; STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY (it is still a member); STI_E_IO (the
+ * partition is poisoned)
+ * @locks part->write_mu held; the sync job is paused */
+int smm_journal_leave(struct sti_storage_partition *part, struct sti_err *err);
+/* Release the pin of the segment `base_offset`, which has been synced.
+ * @thread the sync job, or the writer while the job is paused */
+void smm_journal_unpin(struct sti_storage_partition *part, int64_t base_offset);
+/* End the membership of a partition that is being closed, after its jobs have ended. */
+void smm_journal_close(struct sti_storage_partition *part);
+/* Allocate a member for the folder `name`. @return NULL if memory has run out */
+struct smm_member *smm_member_new(const char *name);
+/* The closed partition `name` needs its entries no more: it was replayed or removed. */
+void smm_journal_forget(struct smm_journal *journal, const char *name);
+
+/* ---- journal_replay.c */
+/* At the start, replay all partitions, and set journal->size and journal->unreplayed.
+ * @return as smm_journal_start */
+int smm_replay_all(struct smm_journal *journal, struct sti_err *err);
+/* Before an open, replay the partition `name` if it still needs its entries.
+ * @return STI_OK, STI_E_IO, STI_E_DISK_FULL, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY */
+int smm_replay_partition(struct smm_journal *journal, const char *name, struct sti_err *err);
+/* Write all of `data` at `pos`. @return 0 or an errno */
+int smm_pwrite(int fd, const uint8_t *data, size_t len, uint64_t pos);
+
+/* ---- flush.c */
+/* True if a copy of *out in the journal would complete the sync that is due. @locks part->mu held */
+bool smm_flush_may_journal(const struct sti_storage_partition *part, struct smm_unsynced *out);
+/* End a sync job that the journal has run, and post it again if more is due.
+ * @param synced  the bytes that are durable now; NULL: none */
+void smm_flush_journaled(struct sti_storage_partition *part, const struct smm_unsynced *synced);
+/* Sync the file of the active segment. The synced end does not move. @return as smm_flush_now
+ * @locks part->write_mu held; the sync job is paused */
+int smm_flush_active(struct sti_storage_partition *part, struct sti_err *err);
+
+#endif /* STORAGE_MMAP_JOURNAL_H */

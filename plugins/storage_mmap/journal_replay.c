@@ -1,0 +1,250 @@
+/* journal_replay.c -- writes the entries of the journal back into their segments. See journal.h.
+ *
+ * A replay reads the whole file, sorts the entries by member, and syncs each segment once. It
+ * changes neither the journal nor a marker, so it can be interrupted and repeated.
+ *
+ * An invalid frame is an unfinished write only if no valid one follows. Otherwise acknowledged
+ * records of unknown partitions may be missing: the valid frames are replayed, and the start fails.
+ * Each frame has the random ID of its file, so neither a client nor an old block can imitate one.
+ */
+#include <errno.h>
+#include <fcntl.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "journal.h"
+#include "lib/base/encoding.h"
+
+/* The contents of the file. */
+struct replay {
+    uint8_t *data;
+    size_t len;
+    size_t valid_len;        /* the position of the first invalid frame, or the end */
+    bool corrupted;          /* that frame is not an unfinished write */
+    const uint8_t **entries; /* sorted by token, then by age */
+    size_t count;
+};
+
+int smm_pwrite(int fd, const uint8_t *data, size_t len, uint64_t pos)
+{
+    for (size_t done = 0; done < len;) {
+        ssize_t n = pwrite(fd, data + done, len - done, (off_t)(pos + done));
+        if (n == 0 || (n < 0 && errno != EINTR)) {
+            return n == 0 ? EIO : errno;
+        }
+        done += (size_t)MAX(n, 0);
+    }
+    return 0;
+}
+
+/* ---- reading ------------------------------------------------------------------------------- */
+
+/* The length of the frame at `pos`; 0 if there is no valid one. */
+static size_t frame_len(const struct replay *r, size_t pos)
+{
+    if (pos + SMM_FRAME_HEAD > r->len) {
+        return 0;
+    }
+    const uint8_t *frame = r->data + pos;
+    size_t len = load_be32(frame + 4);
+    bool valid = len > SMM_FRAME_HEAD && len <= r->len - pos &&
+                 load_be64(frame + 8) == load_be64(r->data + 8) &&
+                 load_be32(frame) == sti_crc32c(0, frame + 4, len - 4);
+    return valid ? len : 0;
+}
+
+/* Add the entries between two positions. @return false if one is malformed */
+static bool add_entries(struct replay *r, size_t pos, size_t end)
+{
+    while (pos + SMM_ENTRY_HEAD <= end) {
+        const uint8_t *entry = r->data + pos;
+        uint64_t len = load_be32(entry + 20);
+        pos += SMM_ENTRY_HEAD + entry[24] + len;
+        if (pos > end || len < STI_BATCH_HEADER_LEN || load_be32(entry + 16) + len > SMM_POS_MAX ||
+            (load_be64(entry) | load_be64(entry + 8)) > INT64_MAX || entry[24] == 0 ||
+            entry[SMM_ENTRY_HEAD] == '\0' ||
+            memchr(entry + SMM_ENTRY_HEAD, '/', entry[24]) != NULL) {
+            return false;
+        }
+        r->entries[r->count++] = entry;
+    }
+    return pos == end;
+}
+
+static int by_token(const void *a, const void *b)
+{
+    const uint8_t *x = *(const uint8_t *const *)a, *y = *(const uint8_t *const *)b;
+    int order = memcmp(x, y, 8);
+    return order != 0 ? order : (x > y) - (x < y);
+}
+
+/* Find the entries of all valid frames. @return 0; EPROTONOSUPPORT (a newer format) */
+static int parse(struct replay *r)
+{
+    size_t len = frame_len(r, 0);
+    if (len == 0 || r->len < SMM_FRAME_ALIGN) { /* it was synced before the file got its name */
+        r->corrupted = true;
+        return 0;
+    }
+    if (memcmp(r->data + SMM_FRAME_HEAD, SMM_JOURNAL_MAGIC, sizeof SMM_JOURNAL_MAGIC) != 0) {
+        return EPROTONOSUPPORT;
+    }
+    r->valid_len = SMM_FRAME_ALIGN;
+    for (size_t pos = SMM_FRAME_ALIGN, next; pos < r->len; pos = next) {
+        len = frame_len(r, pos);
+        next = pos + roundup(MAX(len, 1), (size_t)SMM_FRAME_ALIGN);
+        if (len > 0 && add_entries(r, pos + SMM_FRAME_HEAD, pos + len) && pos == r->valid_len) {
+            r->valid_len = next;
+        } else if (len > 0) {
+            r->corrupted = true;
+        }
+    }
+    qsort(r->entries, r->count, sizeof(*r->entries), by_token);
+    return 0;
+}
+
+/* Read and parse at most `most` bytes. replay_fini must follow. @return 0 or an errno */
+static int replay_init(struct replay *r, const struct smm_store *store, uint64_t most)
+{
+    struct stat st = {0};
+    *r = (struct replay){0};
+    int fd = openat(store->dir_fd, SMM_JOURNAL_FILE, O_RDONLY | O_CLOEXEC | O_NOFOLLOW);
+    int rc = fd < 0 || fstat(fd, &st) != 0 ? errno : 0;
+    if (rc == 0) {
+        size_t len = MIN((uint64_t)st.st_size, most), got = 0;
+        r->data = malloc(len + 1);
+        r->entries = malloc((len / STI_BATCH_HEADER_LEN + 1) * sizeof(*r->entries));
+        rc = r->data == NULL || r->entries == NULL ? ENOMEM
+                                                   : smm_pread(fd, r->data, len, 0, false, &got);
+        r->len = got;
+    }
+    smm_fd_close(fd);
+    return rc == 0 ? parse(r) : rc;
+}
+
+static void replay_fini(struct replay *r)
+{
+    free(r->data);
+    free(r->entries);
+}
+
+/* ---- writing ------------------------------------------------------------------------------- */
+
+/* Get the folder of entry `first`. @return the subscript after the last entry of its member */
+static size_t member_end(const struct replay *r, size_t first, char name[NAME_MAX + 1])
+{
+    const uint8_t *entry = r->entries[first];
+    size_t end = first + 1;
+    memcpy(name, entry + SMM_ENTRY_HEAD, entry[24]);
+    name[entry[24]] = '\0';
+    while (end < r->count && memcmp(r->entries[end], entry, 8) == 0) {
+        end++;
+    }
+    return end;
+}
+
+/* Write and sync the entries of one member, if its marker exists. Recovery judges a missing segment.
+ * @return 0 or an errno */
+static int replay_member(const struct smm_store *store, const char *name,
+                         const uint8_t *const *entries, size_t count)
+{
+    char marker[SMM_NAME_LEN], log[SMM_NAME_LEN];
+    sti_log_name(marker, (int64_t)load_be64(entries[0]), SMM_JOURNAL_SUFFIX);
+    sti_log_name(log, (int64_t)load_be64(entries[0] + 8), ".log");
+    int dir_fd = openat(store->dir_fd, name, O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW);
+    int fd = dir_fd < 0 || faccessat(dir_fd, marker, F_OK, 0) != 0
+                 ? -1
+                 : openat(dir_fd, log, O_RDWR | O_CLOEXEC | O_NOFOLLOW);
+    int rc = fd < 0 && errno != ENOENT ? errno : 0;
+    smm_fd_close(dir_fd);
+    if (fd < 0) {
+        return rc;
+    }
+    for (size_t i = 0; rc == 0 && i < count && (rc = STI_FAULT("journal.replay")) == 0; i++) {
+        const uint8_t *entry = entries[i];
+        rc = smm_pwrite(fd, entry + SMM_ENTRY_HEAD + entry[24], load_be32(entry + 20),
+                        load_be32(entry + 16));
+    }
+    if (rc == 0 && fdatasync(fd) != 0) {
+        rc = errno;
+    }
+    (void)close(fd);
+    return rc;
+}
+
+int smm_replay_all(struct smm_journal *journal, struct sti_err *err)
+{
+    const struct smm_store *store = journal->store;
+    char name[NAME_MAX + 1];
+    struct replay r;
+    int rc = replay_init(&r, store, UINT64_C(2) * SMM_JOURNAL_BYTES_MAX);
+    for (size_t i = 0, end; rc == 0 && i < r.count; i = end) {
+        end = member_end(&r, i, name);
+        if (replay_member(store, name, r.entries + i, end - i) != 0) {
+            struct smm_member *member = smm_member_new(name);
+            if (member == NULL) {
+                rc = ENOMEM;
+            } else {
+                list_push_back(&journal->unreplayed, &member->node);
+            }
+        }
+    }
+    replay_fini(&r);
+    journal->size = r.valid_len;
+    if (r.corrupted) {
+        return sti_err_set(
+            err, STI_E_DATA_LOSS,
+            "%s: the file " SMM_JOURNAL_FILE " is corrupted at position %zu, so "
+            "acknowledged records may be missing: see \"A corrupted journal\" in the "
+            "operator guide",
+            store->host->instance, r.valid_len);
+    }
+    if (rc != 0 && rc != ENOENT) {
+        bool newer = rc == EPROTONOSUPPORT;
+        return sti_err_set(err, newer ? STI_E_UNSUPPORTED : sti_errno_status(rc),
+                           "%s: read the file " SMM_JOURNAL_FILE ": %s", store->host->instance,
+                           newer ? "written by a newer version" : strerror(rc));
+    }
+    if (r.count > 0) {
+        sti_log(store->host, STI_LOG_INFO, "journal_replayed",
+                "copied the records of the shared journal to their segments",
+                STI_F_UINT("bytes", r.valid_len));
+    }
+    return STI_OK;
+}
+
+int smm_replay_partition(struct smm_journal *journal, const char *name, struct sti_err *err)
+{
+    char found[NAME_MAX + 1];
+    struct replay r;
+    bool needed = false;
+    pthread_mutex_lock(&journal->mu);
+    LIST_FOR_EACH (member, &journal->unreplayed, struct smm_member, node) {
+        needed = needed || strcmp(member->name, name) == 0;
+    }
+    pthread_mutex_unlock(&journal->mu);
+    if (!needed) {
+        return STI_OK;
+    }
+    uint64_t size = journal->size; /* the task may be writing after it */
+    pthread_mutex_lock(&journal->replay_mu);
+    int rc = replay_init(&r, journal->store, size);
+    bool corrupted = rc == 0 && r.valid_len < size;
+    for (size_t i = 0, end; rc == 0 && i < r.count; i = end) {
+        end = member_end(&r, i, found);
+        if (strcmp(found, name) == 0) {
+            rc = replay_member(journal->store, name, r.entries + i, end - i);
+        }
+    }
+    replay_fini(&r);
+    pthread_mutex_unlock(&journal->replay_mu);
+    if (rc != 0 || corrupted) {
+        return sti_err_set(err, corrupted ? STI_E_IO : sti_errno_status(rc),
+                           "%s: replay the file " SMM_JOURNAL_FILE ": %s", name,
+                           corrupted ? "it is corrupted" : strerror(rc));
+    }
+    smm_journal_forget(journal, name);
+    return STI_OK;
+}
