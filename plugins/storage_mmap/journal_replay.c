@@ -6,6 +6,7 @@
  * An invalid frame is an unfinished write only if no valid one follows. Otherwise acknowledged
  * records of unknown partitions may be missing: the valid frames are replayed, and the start fails.
  * Each frame has the random ID of its file, so neither a client nor an old block can imitate one.
+ * If the first frame is lost, any ID is accepted. An entry still needs the token of a marker.
  */
 #include <errno.h>
 #include <fcntl.h>
@@ -17,12 +18,18 @@
 #include "journal.h"
 #include "lib/base/encoding.h"
 
+enum {
+    BLOCK_BYTES = 4096,
+    BAD_BLOCKS_MAX = 16 /* reading ends there, because a failing disk can take seconds for each */
+};
+
 /* The contents of the file. */
 struct replay {
     uint8_t *data;
     size_t len;
     size_t valid_len;        /* the position of the first invalid frame, or the end */
     bool corrupted;          /* that frame is not an unfinished write */
+    uint32_t bad_blocks;     /* could not be read; `data` has zeros for them */
     const uint8_t **entries; /* sorted by token, then by age */
     size_t count;
 };
@@ -50,7 +57,7 @@ static size_t frame_len(const struct replay *r, size_t pos)
     const uint8_t *frame = r->data + pos;
     size_t len = load_be32(frame + 4);
     bool valid = len > SMM_FRAME_HEAD && len <= r->len - pos &&
-                 load_be64(frame + 8) == load_be64(r->data + 8) &&
+                 (r->valid_len == 0 || load_be64(frame + 8) == load_be64(r->data + 8)) &&
                  load_be32(frame) == sti_crc32c(0, frame + 4, len - 4);
     return valid ? len : 0;
 }
@@ -86,12 +93,11 @@ static int parse(struct replay *r)
     size_t len = frame_len(r, 0);
     if (len == 0 || r->len < SMM_FRAME_ALIGN) { /* it was synced before the file got its name */
         r->corrupted = true;
-        return 0;
-    }
-    if (memcmp(r->data + SMM_FRAME_HEAD, SMM_JOURNAL_MAGIC, sizeof SMM_JOURNAL_MAGIC) != 0) {
+    } else if (memcmp(r->data + SMM_FRAME_HEAD, SMM_JOURNAL_MAGIC, sizeof SMM_JOURNAL_MAGIC) != 0) {
         return EPROTONOSUPPORT;
+    } else {
+        r->valid_len = SMM_FRAME_ALIGN;
     }
-    r->valid_len = SMM_FRAME_ALIGN;
     for (size_t pos = SMM_FRAME_ALIGN, next; pos < r->len; pos = next) {
         len = frame_len(r, pos);
         next = pos + roundup(MAX(len, 1), (size_t)SMM_FRAME_ALIGN);
@@ -105,6 +111,19 @@ static int parse(struct replay *r)
     return 0;
 }
 
+/* Read `len` bytes block by block, so that a bad sector costs only its own frames. */
+static void read_blocks(struct replay *r, int fd, size_t len)
+{
+    while (r->len < len && r->bad_blocks < BAD_BLOCKS_MAX) {
+        size_t want = MIN(len - r->len, (size_t)BLOCK_BYTES), got;
+        if (smm_pread(fd, r->data + r->len, want, r->len, false, &got) != 0 || got < want) {
+            memset(r->data + r->len, 0, want);
+            r->bad_blocks++;
+        }
+        r->len += want;
+    }
+}
+
 /* Read and parse at most `most` bytes. replay_fini must follow. @return 0 or an errno */
 static int replay_init(struct replay *r, const struct smm_store *store, uint64_t most)
 {
@@ -113,12 +132,14 @@ static int replay_init(struct replay *r, const struct smm_store *store, uint64_t
     int fd = openat(store->dir_fd, SMM_JOURNAL_FILE, O_RDONLY | O_CLOEXEC | O_NOFOLLOW);
     int rc = fd < 0 || fstat(fd, &st) != 0 ? errno : 0;
     if (rc == 0) {
-        size_t len = MIN((uint64_t)st.st_size, most), got = 0;
+        size_t len = MIN((uint64_t)st.st_size, most);
         r->data = malloc(len + 1);
         r->entries = malloc((len / STI_BATCH_HEADER_LEN + 1) * sizeof(*r->entries));
-        rc = r->data == NULL || r->entries == NULL ? ENOMEM
-                                                   : smm_pread(fd, r->data, len, 0, false, &got);
-        r->len = got;
+        if (r->data == NULL || r->entries == NULL) {
+            rc = ENOMEM;
+        } else {
+            read_blocks(r, fd, len);
+        }
     }
     smm_fd_close(fd);
     return rc == 0 ? parse(r) : rc;
@@ -193,13 +214,13 @@ int smm_replay_all(struct smm_journal *journal, struct sti_err *err)
     }
     replay_fini(&r);
     journal->size = r.valid_len;
-    if (r.corrupted) {
+    if (r.corrupted || r.bad_blocks > 0) {
         return sti_err_set(
-            err, STI_E_DATA_LOSS,
-            "%s: the file " SMM_JOURNAL_FILE " is corrupted at position %zu, so "
-            "acknowledged records may be missing: see \"A corrupted journal\" in the "
-            "operator guide",
-            store->host->instance, r.valid_len);
+            err, r.bad_blocks > 0 ? STI_E_IO : STI_E_DATA_LOSS,
+            "%s: the file " SMM_JOURNAL_FILE " %s position %zu, so acknowledged "
+            "records may be missing: see \"A corrupted journal\" in the operator guide",
+            store->host->instance, r.bad_blocks > 0 ? "cannot be read after" : "is corrupted at",
+            r.valid_len);
     }
     if (rc != 0 && rc != ENOENT) {
         bool newer = rc == EPROTONOSUPPORT;
@@ -243,7 +264,7 @@ int smm_replay_partition(struct smm_journal *journal, const char *name, struct s
     if (rc != 0 || corrupted) {
         return sti_err_set(err, corrupted ? STI_E_IO : sti_errno_status(rc),
                            "%s: replay the file " SMM_JOURNAL_FILE ": %s", name,
-                           corrupted ? "it is corrupted" : strerror(rc));
+                           corrupted ? "it is corrupted or cannot be read" : strerror(rc));
     }
     smm_journal_forget(journal, name);
     return STI_OK;

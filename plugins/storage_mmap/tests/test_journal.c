@@ -341,6 +341,17 @@ static void test_its_age_is_limited(void **state)
     AWAIT(!has_journal() && metric("streamit_storage_open_segments") == 0);
 }
 
+static void expect_failed_start(int status)
+{
+    void *self;
+    assert_int_equal(
+        sti_plugin.life->create(test_host_for(fx.th, sti_plugin.name), fx.conf, &self, NULL),
+        STI_OK);
+    assert_int_equal(sti_plugin.life->start(self, NULL), status);
+    sti_plugin.life->destroy(self);
+    assert_true(has_journal());
+}
+
 static void test_corruption_stops_the_start(void **state)
 {
     (void)state;
@@ -349,22 +360,34 @@ static void test_corruption_stops_the_start(void **state)
     crash();
     uint8_t *data = fx_slurp(journal, &len);
     for (size_t pos = 0; pos < last; pos += pos % SMM_FRAME_ALIGN < 24 ? 6 : 5 * 512 - 24) {
-        void *self;
         data[pos] ^= 0x10;
         fx_spill(journal, data, len);
         data[pos] ^= 0x10;
-        assert_int_equal(
-            sti_plugin.life->create(test_host_for(fx.th, sti_plugin.name), fx.conf, &self, NULL),
-            STI_OK);
-        assert_int_equal(sti_plugin.life->start(self, NULL), STI_E_DATA_LOSS);
-        sti_plugin.life->destroy(self);
-        assert_true(has_journal());
+        expect_failed_start(STI_E_DATA_LOSS);
     }
     fx_spill(journal, data, last + 100); /* an unfinished last frame is no corruption */
     free(data);
     spoil(PARTS - 1, -1, SIZE_MAX);
     fx_start(&fx);
     expect(PARTS - 1, COUNT - 1, 0);
+}
+
+static int first_read_fails(const char *point)
+{
+    return strcmp(point, "file.pread") == 0 && hits++ == 0 ? EIO : 0;
+}
+
+static void test_frames_after_a_bad_first_block_are_restored(void **state)
+{
+    (void)state;
+    begin();
+    crash();
+    spoil(PARTS - 1, -1, SIZE_MAX);
+    sti_fault_set_hook(first_read_fails);
+    expect_failed_start(STI_E_IO);
+    assert_int_equal(unlink(journal), 0);
+    fx_start(&fx);
+    expect(PARTS - 1, COUNT, 0);
 }
 
 #define CASE(f, state) cmocka_unit_test_prestate_setup_teardown(f, setup, teardown, state)
@@ -384,6 +407,7 @@ int main(void)
         CASE(test_its_size_is_limited, NULL),
         CASE(test_its_age_is_limited, NULL),
         CASE(test_corruption_stops_the_start, NULL),
+        CASE(test_frames_after_a_bad_first_block_are_restored, NULL),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
