@@ -192,6 +192,9 @@ static int replay_member(const struct smm_store *store, const char *name,
         rc = errno;
     }
     (void)close(fd);
+    if (rc != 0) { /* the error may concern other bytes, and is reported only once */
+        smm_mark_sync_failed(store, name);
+    }
     return rc;
 }
 

@@ -53,16 +53,11 @@ int smm_part_dir_sync(const struct sti_storage_partition *part)
     return rc;
 }
 
-/* Create the marker that makes the next open bypass the page cache. After a failed write or sync,
- * Linux may keep pages as clean that never reached the disk. */
-static void mark_sync_failed(const struct sti_storage_partition *part)
+void smm_mark_sync_failed(const struct smm_store *store, const char *name)
 {
-    int dir_fd = smm_part_dir(part);
-    int fd = dir_fd < 0
-                 ? -1
-                 : openat(dir_fd, SMM_FILE_SYNC_FAILED, O_WRONLY | O_CREAT | O_CLOEXEC, 0640);
-    smm_fd_close(fd);
-    smm_fd_close(dir_fd);
+    char path[NAME_MAX + 1 + sizeof SMM_FILE_SYNC_FAILED];
+    (void)snprintf(path, sizeof path, "%s/" SMM_FILE_SYNC_FAILED, name);
+    smm_fd_close(openat(store->dir_fd, path, O_WRONLY | O_CREAT | O_CLOEXEC, 0640));
 }
 
 void smm_poison(struct sti_storage_partition *part, const struct sti_err *err)
@@ -72,7 +67,7 @@ void smm_poison(struct sti_storage_partition *part, const struct sti_err *err)
     part->poisoned = true;
     pthread_mutex_unlock(&part->mu);
     if (first) {
-        mark_sync_failed(part);
+        smm_mark_sync_failed(part->store, part->name);
         sti_metric_add(part->store->metrics.poisoned, 1);
         sti_log(part->store->host, STI_LOG_ERROR, "partition_poisoned",
                 "a write or sync failed: no appends until the log was read again",
@@ -482,7 +477,7 @@ static int close_partition(struct sti_storage_partition *part, bool keep, struct
         rc = part->damaged ? smm_flush_now(part, INT64_MAX, &failure)
                            : write_clean_state(part, &failure);
         if (rc != STI_OK) {
-            mark_sync_failed(part);
+            smm_mark_sync_failed(part->store, part->name);
         }
     }
     smm_journal_close(part);

@@ -892,6 +892,9 @@ int smm_recover(struct sti_storage_partition *part, struct sti_err *err)
             part->synced_end < part->written_end) {
             rc = smm_flush_now(part, INT64_MAX, err);
         }
+        if (rc == STI_E_IO) {
+            smm_mark_sync_failed(part->store, part->name);
+        }
     }
     (void)close(s.dir_fd);
     STI_CRASH_POINT("recover.end");

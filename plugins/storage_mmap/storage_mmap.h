@@ -416,6 +416,9 @@ void smm_collect(struct sti_collector *collector, const struct sti_metrics_visit
  * event `failed`.
  * @locks none, except write_mu */
 void smm_poison(struct sti_storage_partition *part, const struct sti_err *err);
+/* Make the next open of the partition `name` bypass the page cache. After a failed write or sync,
+ * Linux may keep pages as clean that never reached the disk. Errors are ignored. */
+void smm_mark_sync_failed(const struct smm_store *store, const char *name);
 /* Write the folder name "<topic>-<partition>". @return STI_OK, STI_E_INVALID_ARGUMENT */
 int smm_name_format(char *out, size_t len, const struct sti_partition_id *id, struct sti_err *err);
 /* Open the partition's folder. @return a descriptor, or -1 with errno set */

@@ -390,6 +390,24 @@ static void test_frames_after_a_bad_first_block_are_restored(void **state)
     expect(PARTS - 1, COUNT, 0);
 }
 
+static void test_a_failed_replay_or_recovery_distrusts_the_page_cache(void **state)
+{
+    (void)state;
+    char marker[400];
+    fx_path(&fx, topics[0], SMM_FILE_SYNC_FAILED, marker, sizeof marker);
+    begin();
+    crash();
+    failing = "journal.replay";
+    fx_start(&fx);
+    assert_int_equal(unlink(marker), 0);
+    failing = "flush.before_sync";
+    assert_int_equal(open_part(0, 0), STI_E_IO);
+    assert_int_equal(access(marker, F_OK), 0);
+    failing = NULL;
+    expect(0, COUNT, 0);
+    assert_int_equal(access(marker, F_OK), -1);
+}
+
 #define CASE(f, state) cmocka_unit_test_prestate_setup_teardown(f, setup, teardown, state)
 int main(void)
 {
@@ -408,6 +426,7 @@ int main(void)
         CASE(test_its_age_is_limited, NULL),
         CASE(test_corruption_stops_the_start, NULL),
         CASE(test_frames_after_a_bad_first_block_are_restored, NULL),
+        CASE(test_a_failed_replay_or_recovery_distrusts_the_page_cache, NULL),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
