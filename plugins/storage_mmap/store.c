@@ -297,6 +297,9 @@ int smm_store_remove(void *self, const struct sti_partition_id *id, struct sti_e
         return sti_err_set(err, STI_E_IN_USE, "%s: the partition is still open", name);
     }
     if (saved == ENOENT) {
+        if (faccessat(store->dir_fd, name, F_OK, 0) != 0 && errno == ENOENT) {
+            smm_journal_forget(store->journal, name); /* no other topic has the name */
+        }
         return STI_OK;
     }
     if (saved == 0 && (saved = STI_FAULT("remove.after_rename")) == 0 &&

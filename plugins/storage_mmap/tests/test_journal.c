@@ -408,6 +408,19 @@ static void test_a_failed_replay_or_recovery_distrusts_the_page_cache(void **sta
     assert_int_equal(access(marker, F_OK), -1);
 }
 
+static void test_a_repeated_removal_releases_it(void **state)
+{
+    (void)state;
+    begin();
+    assert_int_equal(fx.api->discard(parts[0], NULL), STI_OK);
+    parts[0] = NULL;
+    failing = "remove.after_rename";
+    assert_int_equal(fx_remove(&fx, topics[0]), STI_E_IO);
+    assert_int_equal(fx_remove(&fx, topics[0]), STI_OK);
+    stop();
+    assert_false(has_journal());
+}
+
 #define CASE(f, state) cmocka_unit_test_prestate_setup_teardown(f, setup, teardown, state)
 int main(void)
 {
@@ -427,6 +440,7 @@ int main(void)
         CASE(test_corruption_stops_the_start, NULL),
         CASE(test_frames_after_a_bad_first_block_are_restored, NULL),
         CASE(test_a_failed_replay_or_recovery_distrusts_the_page_cache, NULL),
+        CASE(test_a_repeated_removal_releases_it, NULL),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
