@@ -309,18 +309,30 @@ static void widen_empty(struct sti_storage_partition *part, struct smm_segment *
 }
 
 /* Sync a run in the middle of an append, so that at most one group is unsynced.
- * @param names  also sync the folder, for the names of new segments
+ * @param dir_fd  -1, or the folder to sync too, for the names of new segments
  * @return 0, or EIO; the sync job then stays paused */
-static int sync_group(struct sti_storage_partition *part, const struct run *run, bool names)
+static int sync_group(struct sti_storage_partition *part, const struct run *run, int dir_fd)
 {
     smm_flush_pause(part);
     int fault = STI_FAULT("segment.append.sync_group");
-    if (fault != 0 || fdatasync(run->file->log_fd) != 0 ||
-        (names && smm_part_dir_sync(part) != 0)) {
+    if (fault != 0 || fdatasync(run->file->log_fd) != 0 || (dir_fd >= 0 && fsync(dir_fd) != 0)) {
         return EIO;
     }
     smm_flush_resume(part);
     return 0;
+}
+
+/* Sync a run and the folder, before the append goes on in a new segment.
+ * @return STI_OK; STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY (no sync has failed); STI_E_IO */
+static int sync_before_roll(struct sti_storage_partition *part, const struct run *run,
+                            struct sti_err *err)
+{
+    int dir_fd = smm_part_dir(part);
+    int rc = dir_fd < 0 ? errno : sync_group(part, run, dir_fd);
+    smm_fd_close(dir_fd);
+    return rc == 0 ? STI_OK
+                   : sti_err_set(err, sti_errno_status(rc), "%s: sync between two segments: %s",
+                                 part->name, strerror(rc));
 }
 
 /* Write the batches of a run. With the policy `commit`, sync between groups.
@@ -344,7 +356,7 @@ static int write_groups(struct sti_storage_partition *part, const struct sti_sto
         i += count;
         pos += len;
         if (rc == 0 && i < end) {
-            rc = sync_group(part, run, false);
+            rc = sync_group(part, run, -1);
         }
     }
     return rc;
@@ -448,8 +460,8 @@ static int write_runs(struct sti_storage_partition *part, const struct sti_stora
         }
         STI_CRASH_POINT("segment.append.between_runs");
         if (part->settings.flush_policy == STI_FLUSH_COMMIT && run->file != NULL &&
-            sync_group(part, run, true) != 0) {
-            return sti_err_set(err, STI_E_IO, "%s: sync between two segments failed", part->name);
+            (rc = sync_before_roll(part, run, err)) != STI_OK) {
+            return rc;
         }
         run = calloc(1, sizeof *run);
         if (run == NULL) {

@@ -9,6 +9,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/resource.h>
 #include <sys/stat.h>
 #include <sys/wait.h>
 #include <unistd.h>
@@ -421,6 +422,22 @@ static void test_a_repeated_removal_releases_it(void **state)
     assert_false(has_journal());
 }
 
+static void test_a_roll_without_descriptors_poisons_nothing(void **state)
+{
+    (void)state;
+    struct rlimit files;
+    fx.settings.segment_bytes = (int64_t)(COUNT + 1) * BATCH;
+    begin();
+    assert_int_equal(getrlimit(RLIMIT_NOFILE, &files), 0);
+    assert_int_equal(setrlimit(RLIMIT_NOFILE, &(struct rlimit){0, files.rlim_max}), 0);
+    int rc = fx_append_epoch(&fx, parts[0], COUNT, 1, PAYLOAD, 1, 2, 0, NULL);
+    assert_int_equal(setrlimit(RLIMIT_NOFILE, &files), 0);
+    assert_int_equal(rc, STI_E_RESOURCE_EXHAUSTED);
+    commit(0, 2, 0);
+    assert_int_equal(state_of(0).written_end, COUNT + 2);
+    assert_int_equal(fx.failed_count, 0);
+}
+
 #define CASE(f, state) cmocka_unit_test_prestate_setup_teardown(f, setup, teardown, state)
 int main(void)
 {
@@ -441,6 +458,7 @@ int main(void)
         CASE(test_frames_after_a_bad_first_block_are_restored, NULL),
         CASE(test_a_failed_replay_or_recovery_distrusts_the_page_cache, NULL),
         CASE(test_a_repeated_removal_releases_it, NULL),
+        CASE(test_a_roll_without_descriptors_poisons_nothing, NULL),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
