@@ -417,11 +417,42 @@ static int visit_headers(struct sti_storage_partition *part, struct smm_view *vi
     return rc == STI_E_END ? STI_OK : rc;
 }
 
+/* Like visit_headers, from the tail cache. *next is unchanged if it is not cached.
+ * @return STI_OK, or the result of `visit` */
+static int visit_cached(struct sti_storage_partition *part, int64_t *next, int64_t end_offset,
+                        int (*visit)(void *arg, const struct sti_batch_header *header), void *arg)
+{
+    struct sti_slice copy;
+    struct sti_storage_read op = {
+        .offset = *next, .end_offset = end_offset, .max_bytes = UINT64_MAX, .slices = &copy};
+    struct sti_batch_header header;
+    uint32_t end_pos;
+    int rc = STI_OK;
+    pthread_mutex_lock(&part->mu);
+    bool cached = smm_tail_read(part, &op, &end_pos);
+    pthread_mutex_unlock(&part->mu);
+    if (!cached) {
+        return STI_OK;
+    }
+    for (size_t pos = 0;
+         rc == STI_OK && pos < copy.len &&
+         sti_batch_header_decode(copy.data + pos, copy.len - pos, &header, NULL) == STI_OK;
+         pos += header.total_len) {
+        *next = sti_batch_last_offset(&header) + 1;
+        rc = visit(arg, &header);
+    }
+    sti_slice_release(&copy);
+    return rc;
+}
+
 int smm_headers(struct sti_storage_partition *part, int64_t offset, int64_t end_offset,
                 int (*visit)(void *arg, const struct sti_batch_header *header), void *arg,
                 struct sti_err *err)
 {
     int rc = smm_read_bounds(part, offset, &end_offset, err);
+    if (rc == STI_OK) {
+        rc = visit_cached(part, &offset, end_offset, visit, arg);
+    }
     while (rc == STI_OK && offset < end_offset) {
         struct smm_view view;
         rc = smm_view_open(part, offset, false, &view, err);

@@ -95,6 +95,27 @@ static void test_a_read_keeps_its_bounds(void **state)
     assert_int_equal(fx_read(&fx, part, 4, 10, 1, 0, &read), STI_E_OFFSET_OUT_OF_RANGE);
 }
 
+/* Expect the batch at offset *arg, and stop after the one at offset 6. */
+static int expect_header(void *arg, const struct sti_batch_header *header)
+{
+    int64_t *next = arg;
+    assert_int_equal(header->base_offset, *next);
+    *next += RECORDS;
+    return header->base_offset == 6 ? STI_E_CANCELLED : 0;
+}
+
+static void test_headers_come_from_the_cache(void **state)
+{
+    int64_t next = 2;
+    (void)state;
+    assert_true(follow(PAYLOAD, 4));
+    uint64_t before = smm_pread_total();
+    assert_int_equal(fx.api->headers(part, 3, 5, expect_header, &next, NULL), STI_OK);
+    assert_int_equal(fx.api->headers(part, 6, 10, expect_header, &next, NULL), STI_E_CANCELLED);
+    assert_int_equal(next, 8);
+    assert_int_equal(smm_pread_total(), before);
+}
+
 static void test_the_cache_grows_within_the_pool(void **state)
 {
     (void)state;
@@ -153,6 +174,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         CASE(test_a_reader_uses_the_file_once_in_each_segment),
         CASE(test_a_read_keeps_its_bounds),
+        CASE(test_headers_come_from_the_cache),
         CASE(test_the_cache_grows_within_the_pool),
         CASE(test_large_and_unread_batches_are_not_cached),
         CASE(test_removed_batches_do_not_return),
