@@ -3,7 +3,8 @@
 
 loads/application.go is the client of all systems. A row is NODESxPARTITIONS[-commit][@RATE], such as 3x100-commit or 3x1000@10000.
 StreamIt starts with an empty folder for each row. Kafka runs afterwards, and keeps running between rows so that its code stays compiled.
-A round is one second of a continuous load. After the rounds, perf counts system calls for one more second; that needs root.
+A round is one second of a continuous load. After the rounds, perf counts system calls; that needs root.
+It counts for five seconds in BUILD, which includes one refresh of consumer lag, and for one second in the other systems.
 """
 
 import argparse
@@ -36,6 +37,7 @@ CLIENT = "github.com/twmb/franz-go@v1.22.4"
 RATE, SIZE = 5000, 200
 ROWS = "1x1,1x100,1x1000,1x10000,1x100-commit,3x1,3x100,3x1000,3x10000,3x100-commit,3x1000@10000"
 WARM_UP_S, KAFKA_WARM_UP_S = 1, 15
+LAG_REFRESH_S = 5
 SETTINGS = (f"A row is NODESxPARTITIONS. franz-go sends {RATE:,} records/s (or the rate after @) of {SIZE} B with random keys, from four producers "
             "with acks=all and a linger of 1 ms, to a group of four consumers. Every node has a replica of each partition. "
             "`commit` is flush.policy=commit, and flush.messages=1 for Kafka. Latency runs from the scheduled send to the consumer.")
@@ -92,23 +94,23 @@ def one_round(servers, client):
     return {**values, **{name: (after[name] - before[name]) / seconds for name in before}}
 
 
-def perf(servers, *args):
-    """Run perf on all nodes for a second."""
-    return measure.run(["perf", *args, "-p", ",".join(map(str, servers.pids().values())), "--", "sleep", "1"]).decode()
+def perf(servers, seconds, *args):
+    """Run perf on all nodes."""
+    return measure.run(["perf", *args, "-p", ",".join(map(str, servers.pids().values())), "--", "sleep", str(seconds)]).decode()
 
 
-def system_calls(servers, rate):
+def system_calls(servers, rate, seconds):
     """Of all nodes, for each record that was scheduled. Empty if perf cannot count them."""
     counts = collections.Counter()
     try:
-        for count, event in re.findall(r"^(\d+),,([\w:]+)", perf(servers, "stat", "-x,", "--log-fd", "1", "-e", ",".join(EVENTS)), re.M):
-            counts[EVENTS[event]] += int(count) / rate
+        for count, event in re.findall(r"^(\d+),,([\w:]+)", perf(servers, seconds, "stat", "-x,", "--log-fd", "1", "-e", ",".join(EVENTS)), re.M):
+            counts[EVENTS[event]] += int(count) / (rate * seconds)
     except (Failure, FileNotFoundError) as why:
         print(f"bench: system calls are not counted: {why}", file=sys.stderr)
     return counts
 
 
-def measure_row(servers, row, options, warm_up_s=WARM_UP_S, profile=None):
+def measure_row(servers, row, options, warm_up_s=WARM_UP_S, count_s=1, profile=None):
     """The values of each round. The first also has what is measured once."""
     begin = time.monotonic()
     topic = row.name.replace("@", "-")
@@ -120,9 +122,9 @@ def measure_row(servers, row, options, warm_up_s=WARM_UP_S, profile=None):
         first_s = next_line(client)["first_s"]
         time.sleep(warm_up_s)
         rounds = [one_round(servers, client) for _ in range(options.rounds)]
-        rounds[0].update(system_calls(servers, row.rate), create_s=created_s + first_s)
+        rounds[0].update(system_calls(servers, row.rate, count_s), create_s=created_s + first_s)
         if profile:
-            perf(servers, "record", "-g", "-o", f"{profile}.{row.name}")
+            perf(servers, 1, "record", "-g", "-o", f"{profile}.{row.name}")
         measure.finish(client, args)
     finally:
         measure.end(client)
@@ -149,7 +151,8 @@ def measure_all(folder, options):
                 harness.DAEMON = os.path.abspath(os.path.join(build, "bin", "streamitd"))
                 with attempt(f"{row.name}, {SYSTEMS[system]}"), \
                         contextlib.closing(peers.StreamIt(tempfile.mkdtemp(dir=folder), row.nodes, sets)) as servers:
-                    results[row.name][system] = measure_row(servers, row, options, profile=system == "streamit" and options.profile)
+                    own = {"count_s": LAG_REFRESH_S, "profile": options.profile} if system == "streamit" else {}
+                    results[row.name][system] = measure_row(servers, row, options, **own)
     for nodes in () if options.no_kafka else sorted({row.nodes for row in compared}):
         with attempt(f"start of Kafka, {nodes} node(s)"), contextlib.closing(peers.Kafka(tempfile.mkdtemp(dir=folder), nodes)) as servers:
             # The topics stay, because a deletion would disturb the next row. So the smallest goes first.
