@@ -10,7 +10,7 @@
  *   - onroll: at a roll, up to the base offset of the new segment.
  *
  * With `interval` and `onroll`, an append also raises the target once a few MB are unsynced.
- * Syncing a whole segment at once would keep the disk and the journal so busy that appends to the
+ * Syncing a whole segment at once would keep the file system so busy that appends to the
  * next segment would wait. Small logs are exempt, unless the append has STI_APPEND_SYNC_SOON, which
  * also lowers that amount.
  *
@@ -79,7 +79,8 @@ static void leave_background(struct sti_storage_partition *part)
     }
 }
 
-/* True if a sync is requested, or the journal waits for that of the segment. @locks part->mu held */
+/* True if a sync is requested, or a draining journal needs the segment synced.
+ * @locks part->mu held */
 static bool is_sync_due(const struct sti_storage_partition *part)
 {
     return part->sync_target > part->synced_end || part->waiters != NULL ||

@@ -112,7 +112,7 @@ void smm_journal_unpin(struct sti_storage_partition *part, int64_t base_offset);
 void smm_journal_close(struct sti_storage_partition *part);
 /* Allocate a member for the folder `name`. @return NULL if memory has run out */
 struct smm_member *smm_member_new(const char *name);
-/* The closed partition `name` needs its entries no more: it was replayed or removed. */
+/* The closed partition `name` no longer needs its entries: it was replayed or removed. */
 void smm_journal_forget(struct smm_journal *journal, const char *name);
 
 /* ---- journal_replay.c */

@@ -340,7 +340,7 @@ static int replace_locked(struct sti_storage_partition *part, struct sti_storage
             x.fresh[i]->pinned = true;
         }
         rc = exchange(part, &x, staged_fd, from, to, err);
-        for (uint32_t i = 0; i < x.new_count; i++) { /* the next user reopens it with its index */
+        for (uint32_t i = 0; i < x.new_count; i++) { /* the next user reopens it by name */
             unpin_and_close(part, x.fresh[i]);
         }
         bool done = rc == STI_OK || part->poisoned;
