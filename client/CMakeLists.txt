@@ -1,6 +1,6 @@
 # libstreamit, the C client library.
 add_library(client_objects OBJECT client.c tls.c login.c timer.c call.c request.c wire.c topic.c partitioner.c adaptive_batching.c huge_pages.c
-  producer.c producer_retry.c producer_stream.c producer_topic.c producer_transaction.c
+  producer.c producer_retry.c producer_stream.c producer_topic.c producer_transaction.c appender.c
   consumer.c consumer_stream.c assignment.c member.c commit.c
   admin.c admin_cluster.c admin_groups.c admin_access.c admin_transactions.c admin_reload.c admin_remote.c)
 target_include_directories(client_objects PUBLIC "${CMAKE_CURRENT_SOURCE_DIR}" "${CMAKE_CURRENT_SOURCE_DIR}/include")
@@ -26,7 +26,9 @@ streamit_unit_test(test_client_assignment tests/test_assignment.c LINK client_co
 add_executable(client_driver tests/client_driver.c)
 target_link_libraries(client_driver PRIVATE streamit_flags lib_base streamit_client streamit_proto streamit_grpc Threads::Threads)
 target_include_directories(client_driver PRIVATE "${CMAKE_CURRENT_SOURCE_DIR}")
-set_target_properties(client_driver PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}")
+add_executable(appender_driver tests/appender_driver.c)
+target_link_libraries(appender_driver PRIVATE streamit_flags streamit_client)
+set_target_properties(client_driver appender_driver PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}")
 
 install(FILES man/libstreamit.3 DESTINATION "${CMAKE_INSTALL_MANDIR}/man3")
 streamit_test(client_install LABELS integration release COMMAND tests/test_install.py)

@@ -106,6 +106,7 @@ static void *poll_main(void *arg)
 
 static const char *const method_names[CL_METHOD_COUNT] = {
     [CL_PRODUCE_STREAM] = "/streamit.v1.StreamIt/ProduceStream",
+    [CL_PRODUCE] = "/streamit.v1.StreamIt/Produce",
     [CL_FETCH_STREAM] = "/streamit.v1.StreamIt/FetchStream",
     [CL_LIST_OFFSETS] = "/streamit.v1.StreamIt/ListOffsets",
     [CL_DELETE_RECORDS] = "/streamit.v1.StreamIt/DeleteRecords",

@@ -107,6 +107,7 @@ bool cl_cond_wait_until(pthread_cond_t *cond, pthread_mutex_t *mu, uint64_t due_
 
 enum cl_method {
     CL_PRODUCE_STREAM,
+    CL_PRODUCE,
     CL_FETCH_STREAM,
     CL_LIST_OFFSETS,
     CL_DELETE_RECORDS,

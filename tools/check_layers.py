@@ -63,7 +63,7 @@ FILE_ORDER = {
                          "producers/producer_id", "producers/producer_state", "remote/remote_frame", "remote/remote_state",
                          "log/epochs", "log/cleaner_checkpoint", "log/watermark_checkpoint", "timestamp",
                          "transactions/transaction_index", "transactions/last_stable", "readers", "producers/refused_sequences",
-                         "producers/idempotence", "transactions/verification", "lifecycle/open_queue", "acks",
+                         "conditions", "producers/idempotence", "transactions/verification", "lifecycle/open_queue", "acks",
                          "lifecycle/replica_failure", "append", "log/change", "remote/remote retention", "role", "isr", "log/digest",
                          "follower_read_buffer", "replication_ops", "lifecycle/epoch_bump", "lifecycle/open", "lifecycle/reopen",
                          "lifecycle/lifecycle", "manager"],
@@ -86,7 +86,7 @@ FILE_ORDER = {
     "broker/topics": ["limits", "validate", "settings", "metrics", "admin", "applied_index", "create", "alter", "delete", "autocreate", "declared",
                       "describe", "apply", "orphans", "topics"],
 
-    "broker/requests": ["timings", "await", "produce_offload", "produce", "watch", "fetch_checks", "fetch_copies", "fetch", "list_offsets", "metadata",
+    "broker/requests": ["timings", "await", "produce_offload", "produce_checks", "produce", "watch", "fetch_checks", "fetch_copies", "fetch", "list_offsets", "metadata",
                         "requests"],
 
     "broker/tiering": ["format", "store", "cache", "read", "compare_listing", "commit", "upload", "publish", "sweep", "scan", "restore", "inspect", "tiering"],

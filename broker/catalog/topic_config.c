@@ -10,6 +10,7 @@
 
 #include "lib/base/suggest.h"
 
+const char *const topic_config_append_modes[] = {"any", "conditional", "mirror", NULL};
 const char *const topic_config_cleanup_policies[] = {"delete", "compact", "compact,delete",
                                                      "delete,compact", NULL};
 const char *const topic_config_flush_policies[] = {"onroll", "interval", "commit", NULL};

@@ -16,6 +16,8 @@
 
 enum { TOPIC_CONFIG_STORAGE_MAX = 64, TOPIC_CONFIG_VALUE_MAX = 1024 };
 
+#define TOPIC_CONFIG_APPEND_MODE "append.mode"
+
 /* These settings exist only among the cluster's defaults; a topic cannot have them. */
 #define TOPIC_CONFIG_FOLLOWER_RATE "follower.replication.throttled.rate"
 #define TOPIC_CONFIG_LEADER_RATE   "leader.replication.throttled.rate"
@@ -32,6 +34,9 @@ enum { TOPIC_CONFIG_STORAGE_MAX = 64, TOPIC_CONFIG_VALUE_MAX = 1024 };
  *         a setting that must be the same on all nodes; an integer if `words` is NULL
  * Only INT, WORD and NAME rows have a node option. */
 #define TOPIC_CONFIG_ROWS(INT, WORD, NAME, UNUSED, TOPIC, RATIO)                                   \
+    TOPIC(TOPIC_CONFIG_APPEND_MODE, append_mode, "any", 0, 0, topic_config_append_modes, NULL,     \
+          "Which appends are accepted. conditional: only records that name the offset which they " \
+          "must get. mirror: only the copies of streamit-mirror. Only for a single topic.")        \
     WORD("cleanup.policy", cleanup_policy, "delete", topic_config_cleanup_policies,                \
          "What happens to old records. delete: segments are deleted by retention.ms and "          \
          "retention.bytes. compact: the last record of each key is kept, and records without a "   \
@@ -202,6 +207,7 @@ static inline int64_t topic_config_local_ms(const struct topic_config *values)
     return values->local_retention_ms == -2 ? values->retention_ms : values->local_retention_ms;
 }
 
+enum topic_append_mode { TOPIC_APPEND_ANY, TOPIC_APPEND_CONDITIONAL, TOPIC_APPEND_MIRROR };
 enum topic_timestamp_type { TOPIC_CREATE_TIME = 0, TOPIC_LOG_APPEND_TIME = 1 };
 
 /* Describe setting number `i` of a topic: its key, help, effective value and source. The source is
@@ -253,6 +259,7 @@ void topic_config_of(const struct topic_config_defaults *defaults, const struct 
 void topic_config_for_storage(const struct topic_config *values, struct sti_storage_settings *out);
 
 /* The words of enumerated settings, terminated by NULL. A setting's value is an index into them. */
+extern const char *const topic_config_append_modes[];
 extern const char *const topic_config_cleanup_policies[];
 extern const char *const topic_config_flush_policies[];
 extern const char *const topic_config_timestamp_types[];

@@ -213,7 +213,8 @@ void brk_acks_resolve(struct brk_partition *part)
                                    "%s-%d: written too late to wait for acknowledgements; "
                                    "the records may be stored",
                                    batch->part->topic, batch->part->index)
-                     : check_min_replicas(batch, &err);
+                 : batch->conflicts ? brk_conflict_error(batch, &err)
+                                    : check_min_replicas(batch, &err);
         if (rc == STI_OK && batch->duplicate) {
             rc = sti_err_set(&err, STI_E_IDEMPOTENT_REPLAY,
                              "%s-%d: already appended at offset %lld", batch->part->topic,

@@ -125,7 +125,8 @@ static int batch_admit(struct brk_partition *part, struct brk_batch *batch, int6
     return brk_sequence_check(part, batch, err);
 }
 
-/* Let duplicates wait for the acknowledgement of their originals. @locks none */
+/* Let duplicates wait for the acknowledgement of their originals. A batch with BRK_UNWRITTEN waits
+ * likewise for the one before it. @locks none */
 static void duplicates_wait(struct brk_partition *part, struct brk_batch *batches)
 {
     uint32_t count = brk_batches_count(batches);
@@ -148,14 +149,14 @@ static void skip_batch(struct brk_partition *part, struct brk_batch *batch, int 
         brk_verification_park(part, batch);
         return;
     }
-    if (status != STI_E_IDEMPOTENT_REPLAY) {
+    if (status != STI_E_IDEMPOTENT_REPLAY && status != BRK_UNWRITTEN) {
         append_failed(part, batch, status, err);
         return;
     }
-    batch->duplicate = true;
+    batch->duplicate = status == STI_E_IDEMPOTENT_REPLAY;
     if (batch->entry.last_offset < part->append.next_offset) {
         duplicates_wait(part, batch);
-    } else { /* the original is in the current append, which may still fail */
+    } else { /* it waits for a batch of the current append, which may still fail */
         batch->next = part->appending.duplicates;
         part->appending.duplicates = batch;
     }

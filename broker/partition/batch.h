@@ -30,12 +30,18 @@ struct brk_batch {
     int acks;                                  /* enum sti_acks */
     int32_t replicas_min, replicas_synced_min; /* as in struct sti_produce */
     uint64_t started_us;
-    int state;                /* enum brk_batch_state: @locks part->mu */
-    bool append_time;         /* its timestamps were not checked, so they must be replaced */
-    bool restamped;           /* timestamp.c has rewritten the header into `stamp` */
-    bool timed_out;           /* the request timed out during the write. @locks part->mu */
-    bool replicated;          /* the batch comes from the leader */
-    bool duplicate;           /* the log already contains the batch */
+    int state;        /* enum brk_batch_state: @locks part->mu */
+    bool append_time; /* its timestamps were not checked, so they must be replaced */
+    bool restamped;   /* timestamp.c has rewritten the header into `stamp` */
+    bool timed_out;   /* the request timed out during the write. @locks part->mu */
+    bool replicated;  /* the batch comes from the leader */
+    bool duplicate;   /* the log already contains the batch */
+    bool mirrored;    /* STI_PRODUCE_KEEP_OFFSETS */
+    bool conditional; /* it must start at expected_offset */
+    bool conflicts;   /* it would not have started there */
+    bool refused;     /* see brk_batch_refuse */
+    int32_t refused_record;
+    int64_t expected_offset;
     int32_t replicated_epoch; /* the leader epoch in which a replicated batch was fetched */
     uint8_t stamp[BRK_STAMP_LEN];
     struct sti_batch_header header;
@@ -70,6 +76,16 @@ struct brk_replicated_set {
  * slice_count + 1 slices. */
 void brk_batch_set_payload(struct brk_batch *batch, const struct sti_slice *slices,
                            uint32_t slice_count);
+/* Refuse the batch of a row because of a rule of its topic. The caller still appends it. It then fails
+ * with STI_E_INVALID_ARGUMENT, unless it is the retry of a batch that an earlier rule has accepted.
+ * @param record  the index of the record at fault, or -1 */
+STI_PRINTF(3, 4)
+void brk_batch_refuse(struct brk_batch *batch, int32_t record, const char *reason, ...);
+/* False for the row of a transport that was built for broker interface 0.20. */
+static inline bool brk_row_has_conditions(const struct sti_produce_row *row)
+{
+    return row->struct_size > offsetof(struct sti_produce_row, refused_record);
+}
 /* Limit a batch without records to the offsets `from` to `last`. Compaction on the leader creates
  * such batches, and one may span the end of this log or of a segment. */
 void brk_gap_shorten(struct brk_batch *batch, int64_t from, int64_t last);

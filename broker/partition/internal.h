@@ -125,6 +125,19 @@ int brk_role_check_serving(const struct brk_partition *part, int32_t known_epoch
 /* Set the append time of a batch if the topic uses LogAppendTime, or correct its max timestamp. */
 void brk_timestamp_append(struct brk_partition *part, struct brk_batch *batch);
 
+/* ---- conditions.c ---------------------------------------------------------------------------- */
+
+/* A result of the checks on the strand: the batch is not written, and gets its answer when the log
+ * before it is acknowledged. */
+enum { BRK_UNWRITTEN = BRK_MUST_PARK + 1 };
+
+/* Apply the refusal and the condition of a batch that has its offsets, and is no duplicate.
+ * @return STI_OK, STI_E_INVALID_ARGUMENT (brk_batch_refuse), BRK_UNWRITTEN
+ * @thread strand */
+int brk_conditions_check(struct brk_partition *part, struct brk_batch *batch, struct sti_err *err);
+/* Write the result of a batch with `conflicts`. @return STI_E_PRECONDITION, STI_E_INVALID_ARGUMENT */
+int brk_conflict_error(const struct brk_batch *batch, struct sti_err *err);
+
 /* ---- follower_read_buffer.c ------------------------------------------------------------------ */
 
 /* Fill in the results of a prepared read, without storage and without running its `done`.

@@ -164,6 +164,7 @@ struct brk_role {
 struct brk_live_config {
     _Atomic bool acks_need_sync; /* acknowledgements wait for a sync */
     _Atomic bool compacts;       /* the topic is compacted, so records need keys */
+    _Atomic uint8_t append_mode; /* enum topic_append_mode */
     _Atomic int64_t max_message_bytes, timestamp_type, timestamp_before, timestamp_after;
     _Atomic uint32_t producers_max, producer_idle_max_s;
 };

@@ -110,7 +110,7 @@ static uint32_t take_header(struct sti_slice *slices, uint8_t out[BRK_STAMP_LEN]
 void brk_timestamp_append(struct brk_partition *part, struct brk_batch *batch)
 {
     struct sti_slice *slices = batch->slices;
-    bool append_time = batch->append_time || uses_append_time(part);
+    bool append_time = batch->append_time || (uses_append_time(part) && !batch->mirrored);
     /* A deferred append keeps its first timestamp. */
     if (batch->restamped || (!append_time && batch->header.restamp == 0)) {
         return;

@@ -22,15 +22,11 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "broker/compaction/compaction.h"
 #include "broker/requests/produce.h"
 #include "broker/requests/timings.h"
 #include "lib/limits/resource_pool.h"
 
-enum {
-    PAUSE_MAX_MS = 100, /* a paused request sees a cancellation or a stop after this time */
-    FOUND_LARGE = 1     /* a result of batch_submit: repeat the row with `large` set */
-};
+enum { PAUSE_MAX_MS = 100 }; /* a paused request sees a cancellation or a stop after this time */
 
 /* ---- answering ----------------------------------------------------------------------------- */
 
@@ -76,6 +72,7 @@ static void row_done(struct brk_batch *batch, int status, const struct sti_err *
     out->status = status;
     if (status == STI_OK || status == STI_E_IDEMPOTENT_REPLAY) {
         sti_metric_add(m->produce_rows_ok, 1);
+        sti_err_clear(&out->err); /* a duplicate may have the reason of a refusal */
     } else {
         brk_metrics_failed(p->broker, BRK_CALL_PRODUCE, status);
         brk_refusal_note(p->broker, batch->request, out);
@@ -136,83 +133,10 @@ static void row_clear(struct sti_produce_row *row)
     row->retry_after_ms = 0;
     row->bytes_needed = 0;
     sti_err_clear(&row->err);
-}
-
-/* Lower *oldest to the oldest timestamp of a checked batch, which its header does not have. -1 is no
- * timestamp. */
-__attribute__((noinline)) static int find_oldest(const struct brk_batch *batch, int64_t *oldest,
-                                                 struct sti_err *err)
-{
-    struct sti_batch_iter iter = {0};
-    struct sti_record record;
-    int rc = sti_batch_iter_init_slices(&iter, batch->row->slices, batch->row->slice_count,
-                                        STI_BATCH_INFLATED_MAX, err);
-    while (rc == STI_OK && (rc = sti_batch_iter_next(&iter, &record, err)) == STI_OK) {
-        *oldest = record.timestamp == -1 ? *oldest : MIN(*oldest, record.timestamp);
+    if (brk_row_has_conditions(row)) {
+        row->log_end = -1;
+        row->refused_record = -1;
     }
-    sti_batch_iter_fini(&iter);
-    return rc == STI_E_END ? STI_OK : rc;
-}
-
-static int batch_check(struct brk_produce *p, struct brk_batch *batch, bool queued,
-                       struct sti_err *err)
-{
-    const struct sti_produce_row *in = batch->row;
-    struct brk_partition *part = batch->part;
-    uint64_t max = (uint64_t)atomic_load_explicit(&brk_live_config(part)->max_message_bytes,
-                                                  memory_order_relaxed);
-    uint64_t len = sti_slices_len(in->slices, in->slice_count);
-    if (len > max) {
-        sti_metric_add(part->broker->metrics.refused_message_bytes, 1);
-        return sti_err_set(err, STI_E_MESSAGE_TOO_LARGE,
-                           "%s-%d: a batch of %llu bytes exceeds max.message.bytes = %llu",
-                           part->topic, part->index, (unsigned long long)len,
-                           (unsigned long long)max);
-    }
-    uint64_t replicable = brk_replicable_bytes_max(part->broker);
-    if (len > replicable) {
-        sti_metric_add(part->broker->metrics.refused_message_bytes, 1);
-        return sti_err_set(err, STI_E_MESSAGE_TOO_LARGE,
-                           "%s-%d: a batch of %llu bytes cannot be replicated, the limit is %llu: "
-                           "raise message_bytes_max of the peer plugin on all nodes",
-                           part->topic, part->index, (unsigned long long)len,
-                           (unsigned long long)replicable);
-    }
-    uint32_t checks = STI_CHECK_CRC | STI_CHECK_PRODUCER | STI_CHECK_RECORDS;
-    if (atomic_load_explicit(&brk_live_config(part)->compacts, memory_order_relaxed)) {
-        checks |= STI_CHECK_KEYS;
-    }
-    uint64_t inflated = p->inflated;
-    int rc = sti_batch_check_counted(in->slices, in->slice_count,
-                                     p->large ? checks : checks | STI_CHECK_SMALL, max,
-                                     &batch->header, &p->inflated, err);
-    if (rc == STI_E_MESSAGE_TOO_LARGE && queued && !p->large) {
-        p->inflated = inflated;
-        return FOUND_LARGE;
-    }
-    if (rc != STI_OK) {
-        return sti_err_wrap(err, rc, "%s-%d", part->topic, part->index);
-    }
-    if ((checks & STI_CHECK_KEYS) != 0 &&
-        (rc = brk_compaction_check_batch(part, &batch->header, p->inflated - inflated, err)) !=
-            STI_OK) {
-        sti_metric_add(part->broker->metrics.refused_message_bytes, 1);
-        return rc;
-    }
-    if ((batch->transaction != NULL || batch->header.producer_id >= 0 ||
-         (batch->header.attributes & STI_BATCH_TRANSACTIONAL) != 0) &&
-        (rc = brk_transaction_check(batch, err)) != STI_OK) {
-        return rc;
-    }
-    int64_t oldest = INT64_MAX;
-    if (atomic_load_explicit(&brk_live_config(part)->timestamp_before, memory_order_relaxed) <
-            INT64_MAX &&
-        atomic_load_explicit(&brk_live_config(part)->timestamp_type, memory_order_relaxed) ==
-            TOPIC_CREATE_TIME) {
-        p->inflated += p->inflated - inflated; /* it is decompressed twice */
-        rc = find_oldest(batch, &oldest, err);
-    }
-    return rc != STI_OK ? rc : brk_timestamp_check(batch, oldest, err);
 }
 
 static int batch_submit(struct brk_produce *p, struct brk_batch *batch, bool queued,
@@ -240,7 +164,7 @@ static int batch_submit(struct brk_produce *p, struct brk_batch *batch, bool que
         rc = brk_topic_check_not_reserved(topic, err);
     }
     if (rc == STI_OK) {
-        rc = batch_check(p, batch, queued, err);
+        rc = brk_produce_check_batch(p, batch, queued, err);
     }
     if (rc == STI_OK) {
         rc = brk_disk_admit(brk_partition_disk(batch->part), batch->header.total_len,
@@ -255,7 +179,9 @@ static int batch_submit(struct brk_produce *p, struct brk_batch *batch, bool que
     }
     if (rc == STI_OK) {
         brk_batch_set_payload(batch, in->slices, in->slice_count);
-        rc = brk_log_append(batch->part, batch, p->may_inline ? BRK_APPEND_INLINE : BRK_APPEND_NEW,
+        /* The append of a batch without records also writes a checkpoint. */
+        bool may_inline = p->may_inline && batch->header.record_count > 0;
+        rc = brk_log_append(batch->part, batch, may_inline ? BRK_APPEND_INLINE : BRK_APPEND_NEW,
                             err);
     }
     return rc;
@@ -349,7 +275,7 @@ static bool row_submit(struct brk_produce *p, bool queued)
     if (rc == STI_OK) {
         rc = batch_submit(p, batch, queued, &err);
     }
-    if (rc == FOUND_LARGE) {
+    if (rc == BRK_FOUND_LARGE) {
         brk_partition_unref(batch->part);
         batch->part = NULL;
         p->large = true;

@@ -1,4 +1,4 @@
-/* produce.h -- the state of a produce request, shared with produce_offload.c and timings.c. */
+/* produce.h -- the state of a produce request, shared with produce_*.c and timings.c. */
 #ifndef STREAMIT_BROKER_REQUESTS_PRODUCE_H
 #define STREAMIT_BROKER_REQUESTS_PRODUCE_H
 
@@ -29,6 +29,13 @@ struct brk_produce {
     struct brk_produce_row rows[];
 };
 
+enum { BRK_FOUND_LARGE = 1 };
+
+/* Check a batch whose partition is set. This fills in its header, its condition and its refusal.
+ * @param queued  the request has its turn in a fair queue
+ * @return STI_OK (append it); BRK_FOUND_LARGE (repeat the row with `large` set); the error of the row */
+int brk_produce_check_batch(struct brk_produce *p, struct brk_batch *batch, bool queued,
+                            struct sti_err *err);
 /* Queue a request if it has a compressed batch or very many rows, or if its connection has a queued
  * request. Its turn starts after those of the connection's earlier requests.
  * @return true if it was queued; the caller must then not use it any more */

@@ -83,6 +83,7 @@ static int setup(void **state)
     struct fixture *fix = fix_new();
     test_host_provide(fix->th, "guard", &guard.vtable.iface, &guard);
     fix->conf.limits.auth = "guard";
+    fix->node.last_end = STI_END_UNCLEAN; /* a new node has the newest feature level */
     fix_start(fix);
     atomic_store(&guard.allowed, 0);
     assert_int_equal(create(fix, "open", "User:root"), STI_OK);
@@ -90,6 +91,40 @@ static int setup(void **state)
     atomic_store(&guard.asked, 0);
     *state = fix;
     return 0;
+}
+
+static int set_mode(struct fixture *fix, const char *principal, const char *mode)
+{
+    struct topic_call t;
+    struct sti_request request = who(principal);
+    topic_call_init(&t, "open", -1);
+    topic_call_set(&t, "append.mode", mode);
+    t.call.request = &request;
+    return topic_call_run(fix, fix->vt->alter_topic, &t);
+}
+
+static void test_mirroring(void **state)
+{
+    struct fixture *fix = *state;
+    atomic_store(&guard.allowed, STI_OP_ALTER);
+    assert_int_equal(set_mode(fix, "User:bob", "conditional"), STI_OK);
+    assert_int_equal(set_mode(fix, "User:bob", "mirror"), STI_E_PERMISSION_DENIED);
+    assert_int_equal(set_mode(fix, "User:root", "mirror"), STI_OK);
+    assert_int_equal(set_mode(fix, "User:bob", "any"), STI_E_PERMISSION_DENIED);
+    assert_int_equal(set_mode(fix, "User:bob", NULL), STI_E_PERMISSION_DENIED);
+    atomic_store(&guard.allowed, STI_OP_WRITE);
+    for (int i = 0; i < 2; i++) {
+        struct sti_request request = who(i == 0 ? "User:bob" : "User:root");
+        struct produce_call p;
+        produce_init(&p, STI_ACKS_LEADER);
+        produce_add(&p, "open", 0, 1, 10, 0);
+        p.rows[0].flags = STI_PRODUCE_CONDITIONAL | STI_PRODUCE_KEEP_OFFSETS;
+        p.call.request = &request;
+        produce_send(fix, &p);
+        produce_wait(&p);
+        assert_int_equal(p.rows[0].status, i == 0 ? STI_E_PERMISSION_DENIED : STI_OK);
+        produce_fini(&p);
+    }
 }
 
 static void test_produce(void **state)
@@ -589,6 +624,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(produce),
+        TEST(mirroring),
         TEST(fetch),
         TEST(rows_by_id),
         TEST(looks),

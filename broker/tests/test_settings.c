@@ -11,6 +11,9 @@ struct row {
 };
 
 static const struct row rows[] = {
+    {"append.mode", NULL, "any", "conditional", "all",
+     "append.mode: expected one of any, conditional, mirror, found \"all\"",
+     STI_E_INVALID_ARGUMENT},
     {"cleanup.policy", "cleanup_policy", "delete", "compact,delete", "shred",
      "cleanup.policy: expected one of delete, compact, compact,delete, delete,compact, found "
      "\"shred\"",

@@ -88,6 +88,24 @@ static void test_fencing_timeout_and_operators(void **state)
     assert_string_equal(visible(fix, 0), "<8");
 }
 
+static void test_a_refused_transaction_takes_no_offset(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0);
+    SEND(&p, 1);
+    for (int i = 0; i < 2; i++) {
+        assert_int_equal(fix_alter(fix, "t", -1, "append.mode", i == 0 ? "mirror" : "conditional"),
+                         STI_OK);
+        assert_int_equal(send_one(fix, &p, 0), STI_E_INVALID_ARGUMENT);
+        assert_int_equal(end(fix, &p, false), STI_OK);
+        virtual_host_run(vh, MOMENT_US);
+        assert_string_equal(visible(fix, 0), "<0");
+        assert_string_equal(visible(fix, 1), "<2"); /* an open transaction still gets its marker */
+    }
+    assert_int_equal(fix_alter(fix, "t", -1, "append.mode", "any"), STI_OK);
+    SEND(&p, 0);
+}
+
 static void test_restart(void **state)
 {
     struct fixture *fix = *state;
@@ -506,6 +524,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         TEST(snapshots_wait_for_their_turn),
         TEST(test_commit_and_abort),
+        TEST(test_a_refused_transaction_takes_no_offset),
         TEST(test_a_commit_wakes_a_reader_and_batches_keep_their_order),
         TEST(test_fencing_timeout_and_operators),
         TEST(test_restart),

@@ -50,7 +50,7 @@ int brk_topic_settings_check(const struct sti_topic_change *call, bool alter, st
  * @param caller  the result of brk_owner_of
  * @param out     returned (free), also after an error; it borrows strings from the call and the image
  * @return as brk_topic_settings_check; STI_E_PERMISSION_DENIED, STI_E_NO_MEMORY */
-int brk_topic_settings_prepare(const struct broker *broker, const struct cat_image *image,
+int brk_topic_settings_prepare(struct broker *broker, const struct cat_image *image,
                                struct sti_topic_change *call, bool alter, const char *caller,
                                struct brk_settings **out, struct sti_err *err);
 /* Visit all settings of a topic or draft. One with the name "" stands for the cluster. */

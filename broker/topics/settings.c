@@ -22,6 +22,16 @@ static int given_twice(const char *key, struct sti_err *err)
     return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%.80s is given twice", key);
 }
 
+static bool is_for_one_topic(const struct sti_config_entry *entry)
+{
+    if (strcmp(entry->key, TOPIC_CONFIG_APPEND_MODE) == 0) {
+        return strcmp(entry->value, "any") != 0;
+    }
+    return strcmp(entry->value, "true") == 0 &&
+           (strcmp(entry->key, CAT_TIERED) == 0 || strcmp(entry->key, CAT_COPY_DISABLE) == 0 ||
+            strcmp(entry->key, CAT_DELETE_ON_DISABLE) == 0);
+}
+
 int brk_topic_settings_check(const struct sti_topic_change *call, bool alter, struct sti_err *err)
 {
     for (uint32_t i = 0; i < call->config_count; i++) {
@@ -42,9 +52,7 @@ int brk_topic_settings_check(const struct sti_topic_change *call, bool alter, st
                                entry->key);
         }
         if ((call->flags & STI_TOPIC_DEFAULTS) != 0 && entry->value != NULL &&
-            strcmp(entry->value, "true") == 0 &&
-            (strcmp(entry->key, CAT_TIERED) == 0 || strcmp(entry->key, CAT_COPY_DISABLE) == 0 ||
-             strcmp(entry->key, CAT_DELETE_ON_DISABLE) == 0)) {
+            is_for_one_topic(entry)) {
             return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                                "%s cannot be a default of all topics: set it for a single topic",
                                entry->key);
@@ -161,6 +169,9 @@ static bool changes_nothing(const struct broker *broker, const struct cat_topic 
     if (entry->value == NULL) {
         return topic_config_check_key(entry->key, NULL) != STI_OK;
     }
+    if (strcmp(entry->key, TOPIC_CONFIG_APPEND_MODE) == 0) {
+        return strcmp(entry->value, "any") == 0 && cat_setting(topic, entry->key, NULL) == NULL;
+    }
     const char *storage = cat_setting(topic, "storage", NULL);
     return strcmp(entry->key, "storage") == 0 &&
            strcmp(entry->value, storage != NULL ? storage : broker->defaults->storage) == 0;
@@ -241,6 +252,8 @@ static int cluster_check(const struct broker *broker, const struct cat_image *im
     if (row->value != NULL && strcmp(row->key, CAT_COPY_DISABLE) == 0 &&
         strcmp(row->value, "true") == 0) {
         rc = cat_level_require(image, CAT_LEVEL_KEPT_OBJECTS, "stopped uploads", err);
+    } else if (row->value != NULL && strcmp(row->key, TOPIC_CONFIG_APPEND_MODE) == 0) {
+        rc = cat_level_require(image, CAT_LEVEL_CONDITIONS, "conditional appends", err);
     } else if (topic_config_is_tiering(row->key, row->value)) {
         rc = cat_level_require(image, CAT_LEVEL_TIERING, "tiered topics", err);
     } else if (topic_config_is_kafka_only(row->key, row->value)) {
@@ -249,7 +262,26 @@ static int cluster_check(const struct broker *broker, const struct cat_image *im
     return rc == STI_OK ? rc : sti_err_wrap(err, rc, "%s=%.40s", row->key, given);
 }
 
-int brk_topic_settings_prepare(const struct broker *broker, const struct cat_image *image,
+static bool is_mirror(const char *mode)
+{
+    return mode != NULL && strcmp(mode, topic_config_append_modes[TOPIC_APPEND_MIRROR]) == 0;
+}
+
+/* A mirrored topic is exempt from the rules for records, and one foreign record ends its copy. So only
+ * a client that may alter the cluster can begin or end that mode. */
+static int mode_authorize(struct broker *broker, const struct cat_topic *topic,
+                          const struct sti_request *request, const struct cat_setting *row,
+                          struct sti_err *err)
+{
+    if (strcmp(row->key, TOPIC_CONFIG_APPEND_MODE) != 0 ||
+        is_mirror(row->value) == (topic != NULL && is_mirror(cat_setting(topic, row->key, NULL)))) {
+        return STI_OK;
+    }
+    int rc = brk_authorize(broker, request, STI_OP_ALTER, "", err);
+    return rc == STI_OK ? rc : sti_err_wrap(err, rc, "a change to or from append.mode=mirror");
+}
+
+int brk_topic_settings_prepare(struct broker *broker, const struct cat_image *image,
                                struct sti_topic_change *call, bool alter, const char *caller,
                                struct brk_settings **out, struct sti_err *err)
 {
@@ -273,6 +305,10 @@ int brk_topic_settings_prepare(const struct broker *broker, const struct cat_ima
         const char *given = row->value;
         row->value = topic_config_stored(row->key, given, settings->texts[i]);
         rc = cluster_check(broker, image, row, given, err);
+        if (rc == STI_OK && caller[0] != '\0') {
+            rc = mode_authorize(broker, alter ? cat_find(image, call->name) : NULL, call->request,
+                                row, err);
+        }
     }
     if (rc == STI_OK) {
         rc = brk_owner_settings_check(broker, caller, settings->rows, settings->count, err);

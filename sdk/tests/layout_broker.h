@@ -33,7 +33,7 @@ LAYOUT_SIZE(sti_produce_order, 8);
 LAYOUT_FIELD(sti_produce_order, epoch, 0, 4);
 LAYOUT_FIELD(sti_produce_order, next, 4, 4);
 
-LAYOUT_SIZE(sti_produce_row, 376);
+LAYOUT_SIZE(sti_produce_row, 400);
 LAYOUT_FIELD(sti_produce_row, struct_size, 0, 4);
 LAYOUT_FIELD(sti_produce_row, partition, 4, 4);
 LAYOUT_FIELD(sti_produce_row, topic, 8, 8);
@@ -55,6 +55,9 @@ LAYOUT_FIELD(sti_produce_row, replicas, 104, 4);
 LAYOUT_FIELD(sti_produce_row, replicas_synced, 108, 4);
 LAYOUT_FIELD(sti_produce_row, bytes_needed, 112, 8);
 LAYOUT_FIELD(sti_produce_row, err, 120, 256);
+LAYOUT_FIELD(sti_produce_row, expected_offset, 376, 8);
+LAYOUT_FIELD(sti_produce_row, log_end, 384, 8);
+LAYOUT_FIELD(sti_produce_row, refused_record, 392, 4);
 
 LAYOUT_SIZE(sti_init_producer, 320);
 LAYOUT_FIELD(sti_init_producer, struct_size, 0, 4);

@@ -76,7 +76,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
     split = split < len ? split : len;
     const struct sti_slice slices[2] = {sti_slice_borrow(batch, split),
                                         sti_slice_borrow(batch + split, len - split)};
-    int check = sti_batch_check(slices, 2, how >> 1 & 7u, 1 << 20, &checked, &err);
+    int check =
+        sti_batch_check(slices, 2, how >> 1 & (7u | STI_CHECK_SPARSE), 1 << 20, &checked, &err);
     if (check == STI_OK) {
         FUZZ_EXPECT(checked.restamp == (checked.max_timestamp != header.max_timestamp));
         checked.max_timestamp = header.max_timestamp;

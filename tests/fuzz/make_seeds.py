@@ -149,7 +149,7 @@ def requests():
     config = [pb.ConfigEntry(key="retention.ms", value="1000"), pb.ConfigEntry(key="segment.bytes", reset=True)]
     records = [pb.Record(key=b"k", value=b"value", timestamp_ms=1000, headers=[pb.Header(key="h", value=b"x"), pb.Header(key="n")]),
                pb.Record(value=b"")]
-    rows = [pb.ProducePartition(topic="orders", partition=2, batch=batch),
+    rows = [pb.ProducePartition(topic="orders", partition=2, batch=batch, expected_offset=7, keep_offsets=True),
             pb.ProducePartition(topic="o", compression=2, records=records)]
     messages = [
         pb.FetchRequest(max_wait_ms=5, min_bytes=1, max_bytes=100, read_committed=True, partitions=keys, decode=True),

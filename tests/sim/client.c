@@ -8,6 +8,9 @@
  *
  * In a tiered run, a rereader of each partition jumps back to old offsets, and at the end reads the
  * whole log. One producer sometimes sends an acknowledged batch again, after it may have left the disks.
+ *
+ * With --conditional, each batch expects the last log end that its producer has seen; odd producers put
+ * that into headers. After a conflict the records go into a new batch, so a false conflict stores them twice.
  */
 #include <stdio.h>
 #include <stdlib.h>
@@ -51,6 +54,7 @@ struct client {
     uint32_t number, first, count;
     int64_t producer_id;
     int32_t sequence;
+    int64_t expected; /* with --conditional: the offset that the batch must get */
     uint8_t *batch;
     size_t batch_len;
     /* The first offset that is still needed: a producer's last acknowledged batch, or a consumer's
@@ -101,7 +105,7 @@ struct call {
         struct {
             struct sti_topic_change args;
             enum topic_operation operation;
-            const struct sti_config_entry *config[2 + SIM_TIER_SETTINGS];
+            const struct sti_config_entry *config[3 + SIM_TIER_SETTINGS];
         } topic;
         struct sti_init_producer init;
         struct {
@@ -261,6 +265,7 @@ static uint32_t topic_settings(const struct sim *sim, const struct sti_config_en
                                                        {.key = "flush.policy", .value = "interval"},
                                                        {.key = "flush.policy", .value = "commit"}};
     static const struct sti_config_entry small = {.key = "segment.bytes", .value = "16k"};
+    static const struct sti_config_entry mode = {.key = "append.mode", .value = "conditional"};
     static const struct sti_config_entry off[] = {
         {.key = "remote.storage.enable", .value = "false"},
         {.key = "remote.log.delete.on.disable", .value = "true"}};
@@ -268,6 +273,9 @@ static uint32_t topic_settings(const struct sim *sim, const struct sti_config_en
     uint32_t count = 0;
     if (operation == CREATE) {
         config[count++] = &policies[sim->flush_policy];
+    }
+    if (operation == CREATE && sim->conditional) {
+        config[count++] = &mode;
     }
     if (operation == CREATE && sim->tiered) {
         config[count++] = &small;
@@ -384,6 +392,11 @@ static void produce_send(struct call *call)
     }
 }
 
+static bool uses_headers(const struct client *client)
+{
+    return client->sim->conditional && client->number % 2 == 1;
+}
+
 static void batch_make(struct client *client)
 {
     static const uint8_t padding[300];
@@ -398,8 +411,15 @@ static void batch_make(struct client *client)
         uint64_t number = sim_value(client->number, client->first + i);
         memcpy(value, &number, sizeof number);
         size_t len = sizeof number + sim_random(client->sim, sizeof padding);
+        char text[24];
+        const struct sti_record_header header = {
+            .name = STI_EXPECTED_OFFSET_HEADER,
+            .name_len = strlen(STI_EXPECTED_OFFSET_HEADER),
+            .value = text,
+            .value_len =
+                (uint32_t)snprintf(text, sizeof text, "%lld", (long long)client->expected + i)};
         if (sti_batch_builder_append(builder, sti_now_ms(client->sim->host), NULL, 0, value, len,
-                                     NULL, 0, NULL) != STI_OK) {
+                                     &header, uses_headers(client), NULL) != STI_OK) {
             abort();
         }
     }
@@ -439,7 +459,13 @@ static void producer_step(struct client *client)
                                                     .partition = client->partition,
                                                     .topic = SIM_TOPIC,
                                                     .slices = &call->of.produce.slice,
-                                                    .slice_count = 1};
+                                                    .slice_count = 1,
+                                                    .expected_offset = client->expected,
+                                                    .log_end = -1};
+    if (client->sim->conditional) {
+        call->of.produce.row.flags =
+            STI_PRODUCE_GAPS | (uses_headers(client) ? 0 : STI_PRODUCE_CONDITIONAL);
+    }
     call->of.produce.args = (struct sti_produce){.struct_size = sizeof call->of.produce.args,
                                                  .acks = STI_ACKS_QUORUM,
                                                  .timeout_ms = ACK_TIMEOUT_MS,
@@ -451,6 +477,26 @@ static void producer_step(struct client *client)
     client_send(client, call);
 }
 
+/* Check the answer to a conditional append. @return true if it was a conflict, which is handled */
+static bool conflict_handle(struct client *client, const struct call *call)
+{
+    const struct sti_produce_row *row = &call->of.produce.row;
+    if ((call->status == STI_OK || call->status == STI_E_IDEMPOTENT_REPLAY) &&
+        row->base_offset != client->expected) {
+        sim_fail(client->sim, "a batch that expects offset %lld of partition %d is stored at %lld",
+                 (long long)client->expected, (int)client->partition, (long long)row->base_offset);
+    }
+    if (row->log_end > client->expected) {
+        client->expected = row->log_end;
+        client->sequence += (int32_t)client->count;
+        client->count = 0;
+        client_later(client, 1 + sim_random(client->sim, THINK_US_MAX / 3));
+    } else if (row->log_end >= 0) { /* only a deposed leader has so short a log */
+        client_again(client, call);
+    }
+    return row->log_end >= 0;
+}
+
 static void producer_answered(struct client *client, struct call *call)
 {
     const struct sti_produce_row *row = &call->of.produce.row;
@@ -458,6 +504,9 @@ static void producer_answered(struct client *client, struct call *call)
     if (client->producer_id < 0 && call->status == STI_OK) {
         client->producer_id = call->of.init.producer_id;
         client_later(client, 1);
+        return;
+    }
+    if (client->producer_id >= 0 && sim->conditional && conflict_handle(client, call)) {
         return;
     }
     if (client->producer_id >= 0 &&
@@ -482,6 +531,7 @@ static void producer_answered(struct client *client, struct call *call)
             return;
         }
         client->offset = row->base_offset;
+        client->expected = row->base_offset + client->count;
         client->first += client->count;
         client->sequence += (int32_t)client->count;
         client->count = 0;

@@ -54,7 +54,7 @@ static void call_until_ok(struct sim *sim, struct call *call)
         }
         virtual_host_run(sim->vh, (uint64_t)attempt * 1000u);
     }
-    sim_fail(sim, "the topic %s refuses calls: %s", topic, sti_status_name(call->status));
+    sim_fail(sim, "all nodes refuse a call: %s", sti_status_name(call->status));
 }
 
 static void create_done(struct sti_topic_change *args)
@@ -71,6 +71,23 @@ static void create_run(struct sti_task *task)
     }
 }
 
+void sim_topic_create(struct sim *sim, const char *name,
+                      const struct sti_config_entry *const *config, uint32_t count)
+{
+    struct call call = {.task.run = create_run};
+    call.create = (struct sti_topic_change){.struct_size = sizeof call.create,
+                                            .partitions = 1,
+                                            .replication = sim->replication,
+                                            .request = &request,
+                                            .name = name,
+                                            .config = config,
+                                            .config_count = count,
+                                            .timeout_ms = TIMEOUT_MS,
+                                            .done = create_done,
+                                            .user = &call};
+    call_until_ok(sim, &call);
+}
+
 void sim_keys_create(struct sim *sim)
 {
     static const struct sti_config_entry entries[] = {
@@ -79,18 +96,7 @@ void sim_keys_create(struct sim *sim)
         {.key = "delete.retention.ms", .value = "0"},
         {.key = "min.cleanable.dirty.ratio", .value = "0.01"}};
     const struct sti_config_entry *config[] = {&entries[0], &entries[1], &entries[2], &entries[3]};
-    struct call call = {.task.run = create_run};
-    call.create = (struct sti_topic_change){.struct_size = sizeof call.create,
-                                            .partitions = 1,
-                                            .replication = sim->replication,
-                                            .request = &request,
-                                            .name = topic,
-                                            .config = config,
-                                            .config_count = sizeof entries / sizeof *entries,
-                                            .timeout_ms = TIMEOUT_MS,
-                                            .done = create_done,
-                                            .user = &call};
-    call_until_ok(sim, &call);
+    sim_topic_create(sim, topic, config, sizeof entries / sizeof *entries);
 }
 
 static void produce_done(struct sti_produce *args)

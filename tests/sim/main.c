@@ -17,6 +17,7 @@
  *     --moves        topics move between two disks of each machine; the target may be slow or fail
  *     --consumer-protocol  the members of the group send the heartbeats of KIP-848
  *     --full-disks   disks fill up, and get space again
+ *     --conditional  producers compete with conditional appends, and two mirrors fill a topic
  *     --tiered       tier the topics in every seed, and not only in half of them
  *     --replay       run each seed twice, with different heap layouts; fail if the runs differ
  *     --replication FILE.so  run this plugin in place of replication_isr, with its default options
@@ -50,7 +51,7 @@ static bool deletions, classic, transactions, tiered, backups, moves, heartbeats
 int sim_mutant;             /* see mutants.py */
 enum { EXIT_REPORTED = 3 }; /* the child has printed why its seed failed */
 
-static bool files, controllers, members, gray;
+static bool conditional, files, controllers, members, gray;
 static void (*scenario)(struct sim *sim); /* takes the place of the random faults; may be NULL */
 
 void *sim_alloc(size_t size)
@@ -114,6 +115,7 @@ static void sim_init(struct sim *sim, uint64_t seed)
     static const char *addresses[SIM_NODES_MAX];
     sim->seed = seed;
     sim->files = files;
+    sim->conditional = conditional;
     sim->classic = classic;
     sim->heartbeats = heartbeats;
     sim->moves = moves;
@@ -228,6 +230,9 @@ static int64_t run_transactions(struct sim *sim)
 static int64_t run_records(struct sim *sim)
 {
     sim_create_topic(sim);
+    if (conditional) {
+        sim_mirrors_start(sim);
+    }
     if (deletions && sim_chance(sim, 3)) {
         sim_network_limit(sim, SLOW_LINK_MIN + sim_random(sim, 2 * SLOW_LINK_MIN));
     }
@@ -249,6 +254,9 @@ static int64_t run_records(struct sim *sim)
     sim_group_finish(sim);
     sim_settle(sim);
     sim_clients_check(sim);
+    if (conditional) {
+        sim_mirrors_check(sim);
+    }
     int64_t records = 0;
     for (int32_t p = 0; p < sim->partition_count; p++) {
         records += sim_history_end(sim, p);
@@ -369,7 +377,7 @@ static int usage(void)
     fputs("usage: sim_cluster [--seed N | --seeds A-B] [--replication FILE.so] "
           "[--files] [--controllers] [--replay] "
           "[--members | --restore | --recover | --tombstones | --mixed | --backups] [--deletions] "
-          "[--gray] [--moves] [--full-disks] "
+          "[--gray] [--conditional] [--moves] [--full-disks] "
           "[--classic | --consumer-protocol] [--transactions] [--tiered] [--mutant N] [-v]\n",
           stderr);
     return 2;
@@ -388,6 +396,8 @@ static bool set_mode(const char *option)
         controllers = SIM_CLUSTER;
     } else if (strcmp(option, "--deletions") == 0) {
         deletions = true;
+    } else if (strcmp(option, "--conditional") == 0) {
+        conditional = true;
     } else if (strcmp(option, "--classic") == 0) {
         classic = true;
     } else if (strcmp(option, "--consumer-protocol") == 0) {
@@ -422,6 +432,10 @@ static const char *modes_conflict(void)
     if ((moves || full_disks) &&
         (files || controllers || members || gray || backups || scenario != NULL)) {
         return "--moves and --full-disks need simulated disks and the random faults";
+    }
+    if (conditional &&
+        (transactions || backups || controllers || members || gray || scenario != NULL)) {
+        return "--conditional needs the plain clients and the random faults";
     }
     if (heartbeats && (classic || transactions || backups)) {
         return "--consumer-protocol excludes --classic, --transactions and --backups";

@@ -233,6 +233,13 @@ MUTANTS = [
     # Uploads go on if the manifest of an old cluster state was swept.
     (104, PUBLISH, "&& publish->next.version > 0) {", "&& publish->next.version > 0 && !MUTANT(104)) {"),
     (104, PUBLISH, "bool is_local = view->leads &&", "bool is_local = !MUTANT(104) && view->leads &&"),
+    # The following need --conditional. The condition is checked where the offsets are assigned, not before the queue.
+    (64, APPEND, "bool run_inline = false;",
+     "bool run_inline = false; if (MUTANT(64) && batches->expected_offset == brk_log_end(part)) { batches->conditional = false; }"),
+    # The check for duplicates comes before the condition.
+    (65, SEQUENCES, "int64_t first = -1;", "int64_t first = -1; if (MUTANT(65) && brk_conditions_check(part, batch, err) != STI_OK) { return BRK_UNWRITTEN; }"),
+    # A conflict names only a log end that is committed.
+    (66, APPEND, "batch->duplicate = status ==", "batch->acks = MUTANT(66) && batch->conflicts ? STI_ACKS_NONE : batch->acks; batch->duplicate = status =="),
     # The following need --moves. The new copy is synced before the switch.
     (110, MOVE, "&& brk_is_durable(&move->to)) {", "&& !MUTANT(110) && brk_is_durable(&move->to)) {"),
     # The old copy is closed after its last read.

@@ -100,6 +100,7 @@ struct sim {
     bool moves;          /* each machine has two disks, and topics move between them */
     bool full_disks;     /* disks fill up during the random faults */
     bool deletions;      /* a client deletes records, and links may be slow */
+    bool conditional;    /* all appends are conditional, and two mirrors fill SIM_COPIES */
     bool compacts;       /* compaction runs often */
     bool transactions;   /* the clients are those of transactions/ */
     bool loses;          /* with them: unclean elections, and power failures that lose records */
@@ -360,6 +361,12 @@ const char *sim_transactions_problem(const struct sim *sim, bool tell);
 /* Check all replicas and the copy. @return the number of committed transactions */
 int64_t sim_transactions_check(struct sim *sim);
 
+/* ---- mirrors.c: two mirrors copy the same source into SIM_COPIES */
+
+void sim_mirrors_start(struct sim *sim);
+/* After the last fault: let them end, and compare each replica with the source. */
+void sim_mirrors_check(struct sim *sim);
+
 /* ---- members.c */
 
 /* Instead of random faults, replace a machine repeatedly, or restore its metadata. */
@@ -409,6 +416,9 @@ struct sim_keys {
     int64_t end;
 };
 
+/* Create any topic with one partition. All nodes must be running. */
+void sim_topic_create(struct sim *sim, const char *name,
+                      const struct sti_config_entry *const *config, uint32_t count);
 void sim_keys_create(struct sim *sim);
 /* Write a value or a tombstone for each key, and wait for the acknowledgement. */
 void sim_keys_write(struct sim *sim, uint32_t keys, bool tombstones);

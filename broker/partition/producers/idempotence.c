@@ -600,8 +600,10 @@ static int check_client(struct brk_partition *part, struct brk_batch *batch, str
     if (rc != STI_OK) {
         return sequence_error(part, batch, rc, err);
     }
-    return producers_has(producers, header->producer_id) ? STI_OK
-                                                         : reserve_producer(part, batch, err);
+    rc = brk_conditions_check(part, batch, err);
+    return rc != STI_OK || producers_has(producers, header->producer_id)
+               ? rc
+               : reserve_producer(part, batch, err);
 }
 
 static int note_producer(struct brk_partition *part, const struct brk_batch *batch)
@@ -640,6 +642,8 @@ static int check_producer(struct brk_partition *part, struct brk_batch *batch, s
     if (rc == STI_OK && !batch->replicated && header->base_sequence >= 0 &&
         (header->attributes & STI_BATCH_CONTROL) == 0) {
         rc = check_client(part, batch, err);
+    } else if (rc == STI_OK) {
+        rc = brk_conditions_check(part, batch, err);
     }
     if (rc != STI_OK) {
         return rc;
@@ -673,6 +677,8 @@ int brk_sequence_check(struct brk_partition *part, struct brk_batch *batch, stru
                          "%.80s-%d: an earlier batch of this stream was not appended", part->topic,
                          part->index);
         err->traits |= STI_TRAIT_RETRIABLE;
+    } else {
+        rc = brk_conditions_check(part, batch, err);
     }
     if (order != NULL && follows && (rc == STI_OK || rc == STI_E_IDEMPOTENT_REPLAY)) {
         order->epoch = row->order_epoch;

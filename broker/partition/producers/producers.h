@@ -245,7 +245,7 @@ void brk_producers_compacted(struct brk_partition *part, int64_t end);
  * @return STI_OK (append it); STI_E_IDEMPOTENT_REPLAY (a duplicate, which now has the offsets of
  * its original); STI_E_WOULD_BLOCK (an inline append must be deferred; nothing has changed); an
  * error of producers_check, STI_E_PRECONDITION (a gap in a stream), STI_E_NO_MEMORY, or an error of
- * storage's `headers` */
+ * storage's `headers`; a result of brk_conditions_check */
 int brk_sequence_check(struct brk_partition *part, struct brk_batch *batch, struct sti_err *err);
 /* Undo brk_sequence_check for batches whose append has failed. */
 void brk_sequence_failed(struct brk_partition *part, const struct brk_batch *batches);

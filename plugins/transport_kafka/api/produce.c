@@ -34,6 +34,7 @@ enum {
 struct row {
     struct sti_produce_row base; /* first */
     struct kfk_produce_response_partition_responses *out;
+    struct kfk_produce_response_record_errors record_error;
 };
 
 struct produce {
@@ -75,8 +76,7 @@ static void add_endpoints(struct kfk_request *request, const struct kfk_leaders 
     }
 }
 
-static void row_failed(struct kfk_request *request, const struct row *row,
-                       struct kfk_leaders *leaders)
+static void row_failed(struct kfk_request *request, struct row *row, struct kfk_leaders *leaders)
 {
     const struct produce *produce = request->state;
     const struct sti_produce_row *in = &row->base;
@@ -89,6 +89,12 @@ static void row_failed(struct kfk_request *request, const struct row *row,
         row->out->error_code = kfk_error(in->status, KFK_IN_TRANSACTION);
     }
     row->out->error_message = in->err.msg;
+    if (in->status == STI_E_INVALID_ARGUMENT && in->refused_record >= 0) {
+        row->record_error.batch_index = in->refused_record;
+        row->record_error.batch_index_error_message = in->err.msg;
+        row->out->record_errors = &row->record_error;
+        row->out->record_errors_count = 1;
+    }
     if (in->status == STI_E_INVALID_ARGUMENT && sti_topic_is_internal(in->topic)) {
         row->out->error_code = KFK_INVALID_TOPIC_EXCEPTION;
     }
@@ -107,7 +113,7 @@ static void produce_done(struct sti_produce *call)
     struct kfk_leaders leaders;
     leaders.count = 0;
     for (uint32_t i = 0; i < call->row_count; i++) {
-        const struct row *row = &produce->rows[i];
+        struct row *row = &produce->rows[i];
         if (row->base.status == STI_OK || row->base.status == STI_E_IDEMPOTENT_REPLAY) {
             row->out->base_offset = row->base.base_offset;
             row->out->log_append_time_ms = row->base.append_time_ms;
@@ -217,6 +223,7 @@ static bool add_topic(struct kfk_request *request, const struct kfk_produce_requ
         row->base.struct_size = sizeof row->base;
         row->base.flags = STI_PRODUCE_ANY_SEQUENCE | STI_PRODUCE_NO_CREATE;
         row->base.partition = data->index;
+        row->base.refused_record = -1;
         row->base.topic = name;
         memcpy(row->base.topic_id, in->topic_id, sizeof row->base.topic_id);
         row->base.slices = data->records.slices;

@@ -71,7 +71,7 @@ static int check_identity(const struct sti_batch_header *header, struct sti_err 
 }
 
 /* Check the rules for batches from clients: see STI_CHECK_PRODUCER. */
-static int check_producer(const struct sti_batch_header *header, struct sti_err *err)
+static int check_producer(const struct sti_batch_header *header, bool sparse, struct sti_err *err)
 {
     uint32_t codec = header->attributes & STI_BATCH_CODEC_MASK;
     if (sti_codec_name((int)codec) == NULL) {
@@ -101,7 +101,13 @@ static int check_producer(const struct sti_batch_header *header, struct sti_err 
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "base offset %lld, expected 0",
                            (long long)header->base_offset);
     }
-    if (header->record_count <= 0 || header->record_count - 1 != header->last_offset_delta) {
+    if (sparse && header->record_count == 0 &&
+        (codec != STI_CODEC_NONE || header->total_len != STI_BATCH_HEADER_LEN)) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "a batch without records must be only a header, with codec 0");
+    }
+    if (!sparse &&
+        (header->record_count <= 0 || header->record_count - 1 != header->last_offset_delta)) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "record count %d, expected last offset delta %d + 1 and at least 1",
                            (int)header->record_count, (int)header->last_offset_delta);
@@ -116,34 +122,33 @@ static size_t inflated_max_of(uint32_t checks)
 
 /* Decode every record, and replace the header's max timestamp by the largest one found. */
 static int check_records(const struct sti_slice *slices, size_t count, uint32_t checks,
-                         struct sti_batch_header *header, uint64_t *inflated, struct sti_err *err)
+                         struct sti_batch_header *header, uint64_t *inflated,
+                         struct sti_batch_iter *iter, struct sti_err *err)
 {
-    struct sti_batch_iter iter;
     int64_t newest = header->max_timestamp;
     int rc;
-    memset(&iter, 0, sizeof iter);
     if ((header->attributes & STI_BATCH_CODEC_MASK) != STI_CODEC_NONE &&
         (checks & STI_CHECK_PRODUCER) != 0 &&
-        (iter.inflater = batch_inflater_new_strict()) == NULL) {
+        (iter->inflater = batch_inflater_new_strict()) == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for the decompressor");
     }
-    rc = sti_batch_iter_init_slices(&iter, slices, count, inflated_max_of(checks), err);
-    if (iter.inflated != NULL) { /* after a failure, only the size of the buffer is known */
-        *inflated += rc == STI_OK ? (size_t)(iter.end - iter.pos) : iter.inflated_capacity;
+    rc = sti_batch_iter_init_slices(iter, slices, count, inflated_max_of(checks), err);
+    if (iter->inflated != NULL) { /* after a failure, only the size of the buffer is known */
+        *inflated += rc == STI_OK ? (size_t)(iter->end - iter->pos) : iter->inflated_capacity;
     }
     if (rc == STI_OK &&
-        batch_inflater_joined(iter.inflater)) { /* many readers stop after one frame */
+        batch_inflater_joined(iter->inflater)) { /* many readers stop after one frame */
         rc = sti_err_set(err, STI_E_CORRUPT_BATCH,
                          "the records are compressed as several frames, expected one");
     }
     if (rc == STI_OK) {
-        rc = batch_iter_walk(&iter, checks, &newest, err);
+        struct sti_batch_iter walked = *iter;
+        rc = batch_iter_walk(&walked, checks, &newest, err);
     }
     if (rc == STI_E_END && header->record_count > 0 && newest != header->max_timestamp) {
         header->max_timestamp = newest;
         header->restamp = 1;
     }
-    sti_batch_iter_fini(&iter);
     return rc == STI_E_END ? STI_OK : rc;
 }
 
@@ -157,6 +162,16 @@ int sti_batch_check(const struct sti_slice *slices, size_t count, uint32_t check
 int sti_batch_check_counted(const struct sti_slice *slices, size_t count, uint32_t checks,
                             uint64_t max_len, struct sti_batch_header *out, uint64_t *inflated,
                             struct sti_err *err)
+{
+    struct sti_batch_iter iter = {0};
+    int rc = sti_batch_check_and_iter(slices, count, checks, max_len, out, inflated, &iter, err);
+    sti_batch_iter_fini(&iter);
+    return rc;
+}
+
+int sti_batch_check_and_iter(const struct sti_slice *slices, size_t count, uint32_t checks,
+                             uint64_t max_len, struct sti_batch_header *out, uint64_t *inflated,
+                             struct sti_batch_iter *iter, struct sti_err *err)
 {
     uint8_t head[STI_BATCH_HEADER_LEN];
     struct sti_batch_header header;
@@ -182,7 +197,7 @@ int sti_batch_check_counted(const struct sti_slice *slices, size_t count, uint32
             (int)header.batch_length, (unsigned long long)(total - STI_BATCH_PREFIX_LEN));
     }
     if ((checks & STI_CHECK_PRODUCER) != 0) {
-        rc = check_producer(&header, err);
+        rc = check_producer(&header, (checks & STI_CHECK_SPARSE) != 0, err);
     }
     if (rc == STI_OK && (checks & STI_CHECK_CRC) != 0) {
         uint32_t crc = slices_crc(slices, count, BATCH_POS_ATTRIBUTES);
@@ -191,7 +206,7 @@ int sti_batch_check_counted(const struct sti_slice *slices, size_t count, uint32
         }
     }
     if (rc == STI_OK && (checks & STI_CHECK_RECORDS) != 0) {
-        rc = check_records(slices, count, checks, &header, inflated, err);
+        rc = check_records(slices, count, checks, &header, inflated, iter, err);
     }
     if (rc == STI_OK) {
         *out = header;

@@ -126,6 +126,10 @@ struct sti_produce_row {
     int32_t replicas_synced; /* replicas that have synced the batch */
     uint64_t bytes_needed;   /* with DISK_FULL; else 0 */
     struct sti_err err;
+    /* Since 0.21. The first field is an input, and the others are results. */
+    int64_t expected_offset; /* with STI_PRODUCE_CONDITIONAL */
+    int64_t log_end; /* after a conflict: the offset that the batch would have got; else -1 */
+    int32_t refused_record; /* with INVALID_ARGUMENT: the index of the record at fault; else -1 */
 };
 
 /* A producer that the partition does not remember may continue with any sequence, unless this
@@ -135,6 +139,18 @@ struct sti_produce_row {
 /* The sequence may skip numbers, so one counter can serve many partitions. Only the batches since
  * the last gap are recognized as retries, and an unknown producer is accepted. */
 #define STI_PRODUCE_GAPS 0x4u
+/* Since 0.21. Append only if the log ends at expected_offset. Otherwise the row has a conflict: it gets
+ * PRECONDITION and log_end, when the log up to there is as safe as `acks` requires. The retry of a
+ * stored batch with a producer id is no conflict. The batch must not be transactional. */
+#define STI_PRODUCE_CONDITIONAL 0x8u
+/* Since 0.21, with STI_PRODUCE_CONDITIONAL. The batch is a copy from another log, for a topic with
+ * append.mode=mirror. It has no producer id, and may have fewer records than offsets
+ * (STI_CHECK_SPARSE). Its timestamps stay, and the topic's rules for sizes, keys and times do not
+ * apply. The client needs ALTER of the topic too. */
+#define STI_PRODUCE_KEEP_OFFSETS 0x10u
+/* With append.mode=conditional, each record of a row without STI_PRODUCE_CONDITIONAL needs this header,
+ * with its offset in decimal. A conflict then has the status INVALID_ARGUMENT. */
+#define STI_EXPECTED_OFFSET_HEADER "streamit-expected-offset"
 
 struct sti_produce {
     uint32_t struct_size;
@@ -736,8 +752,8 @@ struct sti_broker {
      * INVALID_ARGUMENT, INVALID_TIMESTAMP, UNSUPPORTED, NOT_ENOUGH_REPLICAS, REPLICAS_LOST,
      * TIMED_OUT, THROTTLED, UNAVAILABLE, DISK_FULL, POISONED, DATA_LOSS, IO, RESOURCE_EXHAUSTED,
      * NO_MEMORY, IDEMPOTENT_REPLAY (with the original offset), OUT_OF_ORDER_SEQUENCE, FENCED,
-     * UNKNOWN_PRODUCER, PERMISSION_DENIED, PRECONDITION (an earlier row of its order was not
-     * appended), CANCELLED. If a row creates its topic automatically, also the statuses of
+     * UNKNOWN_PRODUCER, PERMISSION_DENIED, PRECONDITION (a conflict, or an earlier row of its order
+     * was not appended), CANCELLED. If a row creates its topic automatically, also the statuses of
      * create_topic.
      * @return STI_OK; STI_E_UNAVAILABLE (starting or draining), STI_E_INVALID_ARGUMENT (acks, no
      * rows), STI_E_TIMED_OUT (the request's deadline has passed), STI_E_NO_MEMORY */

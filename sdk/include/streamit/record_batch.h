@@ -131,12 +131,16 @@ STI_API int sti_batch_header_decode(const uint8_t *data, size_t len, struct sti_
  *
  * KEYS, with RECORDS: each record has a key, as a compacted topic requires.
  *
- * SMALL, with RECORDS: the records decompress to at most STI_BATCH_SMALL_MAX bytes. */
+ * SMALL, with RECORDS: the records decompress to at most STI_BATCH_SMALL_MAX bytes.
+ *
+ * SPARSE, with PRODUCER: the batch may have fewer records than offsets. One without records is only
+ * a header, with codec 0. Since ABI 1.1. */
 #define STI_CHECK_CRC      0x1u
 #define STI_CHECK_PRODUCER 0x2u
 #define STI_CHECK_RECORDS  0x4u
 #define STI_CHECK_KEYS     0x8u
 #define STI_CHECK_SMALL    0x10u
+#define STI_CHECK_SPARSE   0x20u
 
 #define STI_BATCH_SMALL_MAX (16u << 20)
 
@@ -268,6 +272,14 @@ STI_API int sti_batch_iter_init(struct sti_batch_iter *iter, const uint8_t *data
  * @return as sti_batch_iter_init, and STI_E_INVALID_ARGUMENT (a slice is not in memory) */
 STI_API int sti_batch_iter_init_slices(struct sti_batch_iter *iter, const struct sti_slice *slices,
                                        size_t count, size_t inflated_max, struct sti_err *err);
+/* sti_batch_check_counted that keeps the records which STI_CHECK_RECORDS has decompressed. After
+ * STI_OK, `iter` is at the first record. To read the records more than once, read copies of the struct,
+ * one after the other. Since ABI 1.1.
+ * @param iter  all zero. Call sti_batch_iter_fini for it, also after an error, and not for a copy */
+STI_API int sti_batch_check_and_iter(const struct sti_slice *slices, size_t count, uint32_t checks,
+                                     uint64_t max_len, struct sti_batch_header *out,
+                                     uint64_t *inflated, struct sti_batch_iter *iter,
+                                     struct sti_err *err);
 /* Read the next record.
  * @return STI_OK; STI_E_END after the last one (*err is unchanged); STI_E_CORRUPT_BATCH, which all
  * later calls return too */

@@ -21,6 +21,8 @@ enum {
     PARTITION_BY_KEY = 7,
     PARTITION_GAPS = 8,
     PARTITION_COUNT = 9,
+    PARTITION_EXPECTED_OFFSET = 10,
+    PARTITION_KEEP_OFFSETS = 11,
     PARTITION_RECORDS = 14,
     PARTITION_BATCH = 15,
     PRODUCER_ID = 1,
@@ -170,8 +172,14 @@ static int read_number(struct cursor *cur, uint32_t number, const char *name,
         row->by_key = value != 0;
         return STI_OK;
     }
-    if (number == PARTITION_GAPS) {
-        row->row.flags = value != 0 ? STI_PRODUCE_GAPS : 0;
+    if (number == PARTITION_EXPECTED_OFFSET) {
+        row->row.flags |= STI_PRODUCE_CONDITIONAL;
+        row->row.expected_offset = (int64_t)value;
+        return STI_OK;
+    }
+    if (number == PARTITION_GAPS || number == PARTITION_KEEP_OFFSETS) {
+        uint32_t flag = number == PARTITION_GAPS ? STI_PRODUCE_GAPS : STI_PRODUCE_KEEP_OFFSETS;
+        row->row.flags = value != 0 ? row->row.flags | flag : row->row.flags & ~flag;
         return STI_OK;
     }
     if (number != PARTITION_COMPRESSION) {
@@ -225,6 +233,11 @@ static int check_row(const struct gsv_produce_row *row, struct sti_err *err)
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "ProducePartition.%s: it needs `records`",
                            row->by_key ? "by_key" : "producer");
     }
+    if (row->by_key &&
+        (row->row.flags & (STI_PRODUCE_CONDITIONAL | STI_PRODUCE_KEEP_OFFSETS)) != 0) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "ProducePartition.by_key: a conditional append must name its partition");
+    }
     if (row->has_producer && row->sequence < 0) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "ProducePartition.sequence: %d is negative; 0 follows 2^31 - 1",
@@ -236,13 +249,19 @@ static int check_row(const struct gsv_produce_row *row, struct sti_err *err)
 /* The name of a partition's field, for errors; NULL if it is unknown. */
 static const char *field_name(uint32_t number)
 {
-    static const char *const names[] = {
-        [PARTITION_TOPIC] = "topic",          [PARTITION_NUMBER] = "partition",
-        [PARTITION_TOPIC_ID] = "topic_id",    [PARTITION_COMPRESSION] = "compression",
-        [PARTITION_SEQUENCE] = "sequence",    [PARTITION_RECORDS] = "records",
-        [PARTITION_BATCH] = "batch",          [PARTITION_PRODUCER] = "producer",
-        [PARTITION_BY_KEY] = "by_key",        [PARTITION_GAPS] = "sequence_gaps",
-        [PARTITION_COUNT] = "partition_count"};
+    static const char *const names[] = {[PARTITION_TOPIC] = "topic",
+                                        [PARTITION_NUMBER] = "partition",
+                                        [PARTITION_TOPIC_ID] = "topic_id",
+                                        [PARTITION_COMPRESSION] = "compression",
+                                        [PARTITION_SEQUENCE] = "sequence",
+                                        [PARTITION_RECORDS] = "records",
+                                        [PARTITION_BATCH] = "batch",
+                                        [PARTITION_PRODUCER] = "producer",
+                                        [PARTITION_BY_KEY] = "by_key",
+                                        [PARTITION_GAPS] = "sequence_gaps",
+                                        [PARTITION_COUNT] = "partition_count",
+                                        [PARTITION_EXPECTED_OFFSET] = "expected_offset",
+                                        [PARTITION_KEEP_OFFSETS] = "keep_offsets"};
     return number < sizeof names / sizeof names[0] ? names[number] : NULL;
 }
 
@@ -262,8 +281,8 @@ static int read_row(struct cursor *cur, struct gsv_produce_row *row, struct sti_
         }
         const char *name = field_name(number);
         bool scalar = number == PARTITION_NUMBER || number == PARTITION_COMPRESSION ||
-                      number == PARTITION_SEQUENCE || number == PARTITION_BY_KEY ||
-                      number == PARTITION_GAPS || number == PARTITION_COUNT;
+                      number == PARTITION_SEQUENCE ||
+                      (number >= PARTITION_BY_KEY && number <= PARTITION_KEEP_OFFSETS);
         if (name == NULL) {
             rc = gsv_skip_field(cur, type) ? STI_OK : cut(err, NULL);
         } else if (type != (scalar ? GSV_WIRE_VARINT : GSV_WIRE_BYTES)) {
@@ -386,7 +405,9 @@ static struct gsv_produce *produce_new(struct net_arena *arena, size_t row_count
                                         .topic = produce->rows[i].topic,
                                         .base_offset = -1,
                                         .append_time_ms = -1,
-                                        .leader_hint = -1};
+                                        .leader_hint = -1,
+                                        .log_end = -1,
+                                        .refused_record = -1};
         produce->row_pointers[i] = row;
     }
     produce->call = (struct sti_produce){.struct_size = sizeof produce->call,

@@ -168,6 +168,15 @@ static bool result_fill(struct gsv_rpc *rpc, struct net_arena *arena,
     }
     gsv_error_retry(out->error, row->retry_after_ms);
     out->error->bytes_needed = row->bytes_needed;
+    if (row->log_end >= 0) {
+        out->known_log_end_case = STREAMIT__V1__PRODUCE_RESULT__KNOWN_LOG_END_LOG_END;
+        out->log_end = row->log_end;
+    }
+    if (row->refused_record >= 0) {
+        out->known_refused_record_case =
+            STREAMIT__V1__PRODUCE_RESULT__KNOWN_REFUSED_RECORD_REFUSED_RECORD;
+        out->refused_record = row->refused_record;
+    }
     if (row->status == STI_E_NOT_LEADER) {
         char *hint = gsv_leader_hint(rpc, arena, row->leader_hint);
         if (hint != NULL) {

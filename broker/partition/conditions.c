@@ -1,0 +1,72 @@
+/* conditions.c -- the refusals and conflicts that take effect after the check for duplicates.
+ *
+ * The retry of a stored batch must get its first result. By then the log end has moved, and the rules
+ * of the topic may have changed. So a request only notes its condition or refusal in the batch, and
+ * the strand applies it when it has found that the batch is new.
+ *
+ * A conflict is answered when the log before it is acknowledged. Until then a failover can remove the
+ * winner's records, and a delayed attempt of the loser could still be stored.
+ */
+#include "broker/partition/internal.h"
+
+void brk_batch_refuse(struct brk_batch *batch, int32_t record, const char *reason, ...)
+{
+    struct sti_err *err = &batch->row->err; /* it keeps the reason until the row has its result */
+    va_list args;
+    sti_err_clear(err);
+    va_start(args, reason);
+    (void)vsnprintf(err->msg, sizeof err->msg, reason, args);
+    va_end(args);
+    if (record >= 0) {
+        (void)sti_err_wrap(err, STI_E_INVALID_ARGUMENT, "record %d", record);
+    }
+    (void)sti_err_wrap(err, STI_E_INVALID_ARGUMENT, "%.80s-%d", batch->part->topic,
+                       batch->part->index);
+    batch->refused = true;
+    batch->refused_record = record;
+}
+
+/* A transaction whose batches were refused still ends with a marker. That must not take an offset
+ * which a mirror or a conditional writer needs. */
+static bool is_needless_marker(struct brk_partition *part, const struct brk_batch *batch)
+{
+    return (batch->header.attributes & STI_BATCH_CONTROL) != 0 && !batch->replicated &&
+           atomic_load(&part->live.append_mode) != TOPIC_APPEND_ANY &&
+           txnindex_open(brk_transaction_index(&part->transactions), batch->header.producer_id) ==
+               NULL;
+}
+
+int brk_conditions_check(struct brk_partition *part, struct brk_batch *batch, struct sti_err *err)
+{
+    if (batch->refused) {
+        if (brk_row_has_conditions(batch->row)) {
+            batch->row->refused_record = batch->refused_record;
+        }
+        *err = batch->row->err;
+        return STI_E_INVALID_ARGUMENT;
+    }
+    batch->conflicts = batch->conditional && batch->expected_offset != batch->entry.base_offset;
+    if (!batch->conflicts && !is_needless_marker(part, batch)) {
+        return STI_OK;
+    }
+    batch->entry.last_offset = batch->entry.base_offset - 1;
+    batch->entry.base_offset = -1;
+    return BRK_UNWRITTEN;
+}
+
+int brk_conflict_error(const struct brk_batch *batch, struct sti_err *err)
+{
+    struct sti_produce_row *row = batch->row;
+    bool by_header = (row->flags & STI_PRODUCE_CONDITIONAL) == 0;
+    int64_t end = batch->entry.last_offset + 1;
+    row->append_time_ms = -1;
+    row->replicas = row->replicas_synced = 0;
+    if (brk_row_has_conditions(row)) {
+        row->log_end = end;
+        row->refused_record = by_header ? 0 : -1;
+    }
+    return sti_err_set(err, by_header ? STI_E_INVALID_ARGUMENT : STI_E_PRECONDITION,
+                       "%.80s-%d: expected offset %lld, but the log ends at %lld",
+                       batch->part->topic, batch->part->index, (long long)batch->expected_offset,
+                       (long long)end);
+}

@@ -1,0 +1,207 @@
+/* produce_checks.c -- checks a produced batch, before it is queued at its partition.
+ *
+ *     the condition of the row -> the size -> the format -> the rules of the topic
+ *
+ * The check of the format decompresses and decodes all records, once. A rule that needs the records
+ * gets a copy of that iterator, so a topic without such a rule does not read them again. With
+ * brk_batch_refuse a rule names a record and a reason, and spares the retry of a stored batch.
+ *
+ * The records of a mirror were accepted by their source, perhaps under other settings. A refusal would
+ * stop the copy for good. So only the limits of replication and compaction apply to them.
+ */
+#include <string.h>
+
+#include "broker/compaction/compaction.h"
+#include "broker/requests/produce.h"
+
+/* A mirror can skip offsets quickly. This leaves enough of them for all later appends. */
+#define EXPECTED_OFFSET_MAX (INT64_C(1) << 62)
+
+/* Check the condition that a row has in its flags. */
+static int condition_check(struct brk_batch *batch, struct sti_err *err)
+{
+    const struct sti_produce_row *row = batch->row;
+    struct brk_partition *part = batch->part;
+    if (!batch->conditional || !brk_row_has_conditions(row) || row->expected_offset < 0 ||
+        row->expected_offset > EXPECTED_OFFSET_MAX) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "%.80s-%d: expected_offset is missing, or is not from 0 to 2^62",
+                           part->topic, part->index);
+    }
+    batch->expected_offset = row->expected_offset;
+    /* An older leader would ignore the condition. */
+    const struct cat_image *image = cat_get(part->broker->catalog);
+    int rc = cat_level_require(image, CAT_LEVEL_CONDITIONS, "conditional appends", err);
+    cat_unref(image);
+    return rc == STI_OK && batch->mirrored
+               ? brk_authorize(part->broker, batch->request, STI_OP_ALTER, part->topic, err)
+               : rc;
+}
+
+static int size_check(const struct brk_batch *batch, uint64_t len, struct sti_err *err)
+{
+    const struct brk_partition *part = batch->part;
+    uint64_t max = (uint64_t)atomic_load_explicit(&brk_live_config(part)->max_message_bytes,
+                                                  memory_order_relaxed);
+    if (len > max && !batch->mirrored) {
+        sti_metric_add(part->broker->metrics.refused_message_bytes, 1);
+        return sti_err_set(err, STI_E_MESSAGE_TOO_LARGE,
+                           "%s-%d: a batch of %llu bytes exceeds max.message.bytes = %llu",
+                           part->topic, part->index, (unsigned long long)len,
+                           (unsigned long long)max);
+    }
+    uint64_t replicable = brk_replicable_bytes_max(part->broker);
+    if (len > replicable) {
+        sti_metric_add(part->broker->metrics.refused_message_bytes, 1);
+        return sti_err_set(err, STI_E_MESSAGE_TOO_LARGE,
+                           "%s-%d: a batch of %llu bytes cannot be replicated, the limit is %llu: "
+                           "raise message_bytes_max of the peer plugin on all nodes",
+                           part->topic, part->index, (unsigned long long)len,
+                           (unsigned long long)replicable);
+    }
+    return STI_OK;
+}
+
+/* @param records  out: at the first record */
+static int format_check(struct brk_produce *p, struct brk_batch *batch, uint64_t len, bool queued,
+                        struct sti_batch_iter *records, struct sti_err *err)
+{
+    struct brk_partition *part = batch->part;
+    bool compacts = atomic_load_explicit(&brk_live_config(part)->compacts, memory_order_relaxed);
+    uint32_t checks = STI_CHECK_CRC | STI_CHECK_PRODUCER | STI_CHECK_RECORDS;
+    checks |= p->large ? 0 : STI_CHECK_SMALL;
+    checks |= batch->mirrored ? STI_CHECK_SPARSE : compacts ? STI_CHECK_KEYS : 0;
+    uint64_t inflated = 0;
+    int rc = sti_batch_check_and_iter(batch->row->slices, batch->row->slice_count, checks, len,
+                                      &batch->header, &inflated, records, err);
+    if (rc == STI_E_MESSAGE_TOO_LARGE && queued && !p->large) {
+        return BRK_FOUND_LARGE;
+    }
+    p->inflated += inflated;
+    if (rc != STI_OK) {
+        return sti_err_wrap(err, rc, "%s-%d", part->topic, part->index);
+    }
+    if (compacts &&
+        (rc = brk_compaction_check_batch(part, &batch->header, inflated, err)) != STI_OK) {
+        sti_metric_add(part->broker->metrics.refused_message_bytes, 1);
+        return rc;
+    }
+    bool has_producer = batch->transaction != NULL || batch->header.producer_id >= 0 ||
+                        (batch->header.attributes & STI_BATCH_TRANSACTIONAL) != 0;
+    return has_producer ? brk_transaction_check(batch, err) : STI_OK;
+}
+
+/* ---- the rules of the topic ------------------------------------------------------------------ */
+
+/* Return the oldest timestamp of a batch, which its header does not have; INT64_MAX if it has none. */
+__attribute__((noinline)) static int64_t oldest_timestamp(struct sti_batch_iter records)
+{
+    struct sti_record record;
+    int64_t oldest = INT64_MAX;
+    while (sti_batch_iter_next(&records, &record, NULL) == STI_OK) {
+        oldest = record.timestamp == -1 ? oldest : MIN(oldest, record.timestamp);
+    }
+    return oldest;
+}
+
+/* Return the offset in the last STI_EXPECTED_OFFSET_HEADER of a record; -1 if that is missing or invalid. */
+static int64_t expected_offset_of(const struct sti_record *record)
+{
+    const uint8_t *pos = record->headers, *end = pos + record->headers_len, *value;
+    const char *name;
+    uint32_t name_len;
+    int64_t len, offset = -1;
+    while (sti_record_header_next(&pos, end, &name, &name_len, &value, &len) == STI_OK) {
+        if (name_len != strlen(STI_EXPECTED_OFFSET_HEADER) ||
+            memcmp(name, STI_EXPECTED_OFFSET_HEADER, name_len) != 0) {
+            continue;
+        }
+        char text[sizeof "9223372036854775807"] = "";
+        if (len > 0 && len < (int64_t)sizeof text) {
+            memcpy(text, value, (size_t)len);
+        }
+        if ((int64_t)strspn(text, "0123456789") != len || !units_parse(NULL, text, &offset)) {
+            offset = -1;
+        }
+    }
+    return offset;
+}
+
+/* Take the condition of a batch from the headers of its records, which must count up. */
+__attribute__((noinline)) static void condition_read(struct brk_batch *batch,
+                                                     struct sti_batch_iter records)
+{
+    struct sti_record record;
+    batch->conditional = true;
+    for (int32_t i = 0; !batch->refused && sti_batch_iter_next(&records, &record, NULL) == STI_OK;
+         i++) {
+        int64_t offset = expected_offset_of(&record);
+        if (offset < 0) {
+            brk_batch_refuse(batch, i,
+                             "append.mode=conditional needs the header %s with a decimal offset",
+                             STI_EXPECTED_OFFSET_HEADER);
+        } else if (i == 0) {
+            batch->expected_offset = offset;
+        } else if (offset - i != batch->expected_offset) {
+            brk_batch_refuse(batch, i, "expected offset %lld does not follow the previous record",
+                             (long long)offset);
+        }
+    }
+}
+
+static void mode_check(struct brk_batch *batch, int mode, const struct sti_batch_iter *records)
+{
+    if (batch->mirrored && mode != TOPIC_APPEND_MIRROR) {
+        brk_batch_refuse(batch, -1, "keep_offsets needs a topic with append.mode=mirror");
+    } else if (!batch->mirrored && mode == TOPIC_APPEND_MIRROR) {
+        brk_batch_refuse(batch, -1,
+                         "the topic is being copied from another cluster (append.mode=mirror), and "
+                         "takes no other records until `streamit-mirror --finish`");
+    } else if (batch->mirrored && batch->header.producer_id >= 0) {
+        brk_batch_refuse(batch, -1, "a batch with keep_offsets cannot have a producer id");
+    } else if (batch->transaction != NULL) {
+        brk_batch_refuse(batch, -1, "a conditional append cannot be part of a transaction");
+    } else if (!batch->conditional) {
+        condition_read(batch, *records);
+    }
+}
+
+static int rules_check(struct brk_batch *batch, const struct sti_batch_iter *records,
+                       struct sti_err *err)
+{
+    const struct brk_live_config *config = brk_live_config(batch->part);
+    int mode = atomic_load_explicit(&config->append_mode, memory_order_relaxed);
+    if (mode != TOPIC_APPEND_ANY || batch->conditional) {
+        mode_check(batch, mode, records);
+    }
+    if (batch->mirrored || batch->refused) {
+        return STI_OK;
+    }
+    bool limits_age =
+        atomic_load_explicit(&config->timestamp_before, memory_order_relaxed) < INT64_MAX &&
+        atomic_load_explicit(&config->timestamp_type, memory_order_relaxed) == TOPIC_CREATE_TIME;
+    return brk_timestamp_check(batch, limits_age ? oldest_timestamp(*records) : INT64_MAX, err);
+}
+
+int brk_produce_check_batch(struct brk_produce *p, struct brk_batch *batch, bool queued,
+                            struct sti_err *err)
+{
+    const struct sti_produce_row *row = batch->row;
+    struct sti_batch_iter records = {0};
+    uint64_t len = sti_slices_len(row->slices, row->slice_count);
+    batch->conditional = (row->flags & STI_PRODUCE_CONDITIONAL) != 0;
+    batch->mirrored = (row->flags & STI_PRODUCE_KEEP_OFFSETS) != 0;
+    batch->refused = false; /* a paused row is checked again */
+    int rc = batch->conditional || batch->mirrored ? condition_check(batch, err) : STI_OK;
+    if (rc == STI_OK) {
+        rc = size_check(batch, len, err);
+    }
+    if (rc == STI_OK) {
+        rc = format_check(p, batch, len, queued, &records, err);
+    }
+    if (rc == STI_OK) {
+        rc = rules_check(batch, &records, err);
+    }
+    sti_batch_iter_fini(&records);
+    return rc;
+}
