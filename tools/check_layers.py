@@ -51,7 +51,7 @@ LAYERS = {
 FOLDER_ORDER = {
     "broker": ["common", "catalog", "limits", "partition", "recovery", "storage_moves", "cluster", "users", "compaction", "topics", "tiering", "requests", "coordinator", "transactions",
                "groups"],
-    "lib": ["base", "limits", "datadir", "tls", "net", "http2", "peer", "metadata_log", "console", "objects"],
+    "lib": ["base", "limits", "datadir", "tls", "net", "http2", "peer", "metadata_log", "console", "objects", "https"],
 }
 
 # The order of the C files inside a folder. A file may use the functions of the files before it. Names in one string
@@ -129,7 +129,8 @@ LIBRARIES = [
     (re.compile(r"^apr[_a-z]*\.h|^apr-1"), ("lib/base", "lib/limits", "lib", "kernel", "plugins/*", "client", "cli", "daemon", "tests")),
     (re.compile(r"^grpc/"), ("plugins/*", "client", "bench", "tests")),  # bench: a bare server, as a limit
     (re.compile(r"^microhttpd\.h"), ("plugins/*",)),
-    (re.compile(r"^curl/|^expat\.h"), ("plugins/*", "bench")),
+    (re.compile(r"^curl/"), ("lib", "plugins/*", "bench")),
+    (re.compile(r"^expat\.h"), ("plugins/*", "bench")),
     (re.compile(r"^nghttp2/"), ("lib",)),
     (re.compile(r"^pcre2\.h"), ("broker",)),
     (re.compile(r"^raft\.h"), ("plugins/*",)),

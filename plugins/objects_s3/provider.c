@@ -257,7 +257,9 @@ static int send_request(struct os3_provider *provider, CURLM *multi, const char 
     (void)snprintf(url, sizeof url, "%s%s%.*s", provider->url, path, ROLE_LEN_MAX, role);
     close_request(fetch, multi);
     fetch->curl = curl_easy_init();
-    bool is_sent = fetch->curl != NULL && os3_connection_set(fetch->curl, provider->conf) &&
+    bool is_sent = fetch->curl != NULL &&
+                   https_connection_set(fetch->curl, provider->conf->tls_ca,
+                                        provider->conf->stall_timeout_ms) &&
                    SET(TIMEOUT_MS, (long)MIN(provider->conf->stall_timeout_ms, REQUEST_MS_MAX)) &&
                    SET(URL, url) && SET(FORBID_REUSE, 1L) && SET(WRITEFUNCTION, on_write) &&
                    SET(WRITEDATA, fetch) && set_method(provider) &&

@@ -11,8 +11,7 @@
 enum {
     TRANSFER_BYTES = 256 << 10, /* libcurl's buffer for an object */
     ERROR_BYTES_MAX = 64 << 10,
-    PAGE_BYTES_MAX = 8 << 20, /* 1,000 entries with the longest escaped keys take half of it */
-    CA_CACHE_S = 60
+    PAGE_BYTES_MAX = 8 << 20 /* 1,000 entries with the longest escaped keys take half of it */
 };
 
 #define UNAVAILABLE(request, ...) sti_err_set(&(request)->err, STI_E_UNAVAILABLE, __VA_ARGS__)
@@ -181,19 +180,6 @@ static bool set_headers(struct os3_request *request)
            SET(USERNAME, credentials->key) && SET(PASSWORD, credentials->secret);
 }
 
-/* libcurl follows no redirect by default. The empty proxy overrides that of the environment.
- * QUICK_EXIT lets an aborted request end without waiting for the DNS lookup. */
-bool os3_connection_set(CURL *curl, const struct os3_conf *conf)
-{
-    long stall_s = (long)(conf->stall_timeout_ms + 999) / 1000;
-    return SET(PROXY, "") && SET(NOSIGNAL, 1L) && SET(QUICK_EXIT, 1L) &&
-           SET(HTTP_VERSION, (long)CURL_HTTP_VERSION_1_1) && SET(USERAGENT, "StreamIt") &&
-           SET(SSLVERSION, (long)CURL_SSLVERSION_TLSv1_2) &&
-           SET(CA_CACHE_TIMEOUT, (long)CA_CACHE_S) &&
-           (conf->tls_ca == NULL || (SET(CAINFO, conf->tls_ca) && SET(CAPATH, NULL))) &&
-           SET(CONNECTTIMEOUT, stall_s) && SET(LOW_SPEED_LIMIT, 1L) && SET(LOW_SPEED_TIME, stall_s);
-}
-
 static bool set_method(struct os3_request *request)
 {
     CURL *curl = request->curl;
@@ -227,7 +213,7 @@ int os3_request_open(struct os3_request *request)
     bool is_set = url != NULL && SET(URL, url) && SET(PRIVATE, request) &&
                   SET(ERRORBUFFER, request->curl_error) && SET(WRITEFUNCTION, on_write) &&
                   SET(WRITEDATA, request) && set_headers(request) &&
-                  os3_connection_set(curl, conf) &&
+                  https_connection_set(curl, conf->tls_ca, conf->stall_timeout_ms) &&
                   SET(TIMEOUT_MS, request->job == NULL ? (long)conf->stall_timeout_ms : 0L) &&
                   set_method(request);
     free(url);

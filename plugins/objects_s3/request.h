@@ -14,6 +14,7 @@
 #include "checksum.h"
 #include "credentials.h"
 #include "lib/base/buffer.h"
+#include "lib/https/https.h"
 #include "lib/objects/calls.h"
 #include "xml.h"
 
@@ -49,8 +50,6 @@ struct os3_request {
     char session_start[9]; /* of the session token that was sent; it may be renewed meanwhile */
 };
 
-/* Set the options of libcurl for TLS, proxies and stalls. @return false if memory has run out */
-bool os3_connection_set(CURL *curl, const struct os3_conf *conf);
 /* Create request->curl, whose CURLOPT_PRIVATE is the request. Close it also after an error.
  * @return STI_OK; STI_E_NO_MEMORY, in request->err */
 int os3_request_open(struct os3_request *request);

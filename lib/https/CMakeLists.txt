@@ -1,0 +1,3 @@
+if(CURL_FOUND)
+  streamit_library(https https.c LINK lib_base PkgConfig::CURL)
+endif()
