@@ -22,6 +22,7 @@
 #define FRESH_US    250000u  /* a refused token that is younger has not expired */
 #define RENEW_US    100000u  /* the shortest time between renewals */
 #define LIFE_MS_MAX UINT32_MAX
+#define JWT_LEN_MAX 16384 /* a token from the application may be longer than that of a login */
 
 /* The login state of one server. */
 struct cl_login {
@@ -57,13 +58,13 @@ int cl_secret_allowed(const struct sti_client *client, const char *what, struct 
 }
 
 /* Return true if the token fits and is printable ASCII; gRPC refuses other header values. */
-static bool token_valid(const char *token)
+static bool token_valid(const char *token, size_t len_max)
 {
     size_t len = 0;
     while (token[len] >= ' ' && token[len] <= '~') {
         len++;
     }
-    return token[len] == '\0' && len > 0 && len < STI_TOKEN_SIZE;
+    return token[len] == '\0' && len > 0 && len <= len_max;
 }
 
 /* Replace the token; NULL removes it. */
@@ -85,7 +86,7 @@ static int login_parse(struct cl_request *req)
 {
     struct sti_admin_token *out = &STI_CONTAINER_OF(req, struct cl_login, req)->answer;
     const Streamit__V1__LoginResponse *m = req->response;
-    bool good = token_valid(m->token);
+    bool good = token_valid(m->token, sizeof out->token - 1);
     if (good) {
         (void)snprintf(out->token, sizeof out->token, "%s", m->token);
         (void)snprintf(out->principal, sizeof out->principal, "%s", m->principal);
@@ -298,10 +299,9 @@ int cl_auth_init(struct sti_client *client, const struct sti_client_config *conf
                            "client: give either a user and a password, or a token");
     }
     if (config->token != NULL) {
-        if (!token_valid(config->token)) {
+        if (!token_valid(config->token, JWT_LEN_MAX)) {
             return sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                               "token: expected 1 to %d printable ASCII characters",
-                               STI_TOKEN_SIZE - 1);
+                               "token: expected 1 to %d printable ASCII characters", JWT_LEN_MAX);
         }
         token_set(auth, config->token);
         return cl_secret_allowed(client, "token", err);

@@ -130,7 +130,7 @@ class Logins(harness.TestCase):
 
     def test_a_token_that_cannot_be_sent_is_an_error(self):
         server = self.server()
-        for token in "", "a\nb", "x" * 512:
+        for token in "", "a\nb", "x" * 16385:
             server.on_login = lambda context, token=token: pb.LoginResponse(token=token)
             self.assertEqual(self.driver(server)("describe", "t"), "INTERNAL")
 
