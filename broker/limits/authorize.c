@@ -93,11 +93,12 @@ int brk_authenticate(void *self, const struct sti_credentials *credentials, char
     if (rc == STI_OK && principal[0] != '\0') {
         return STI_OK;
     }
+    bool may_retry = rc == STI_E_UNAVAILABLE && (auth->vtable->caps & STI_AUTH_OAUTH) != 0;
     if (starting) {
         rc = sti_err_set(err, STI_E_UNAVAILABLE, "the node is starting");
     } else if (rc == STI_OK) {
         rc = sti_err_set(err, STI_E_UNAUTHENTICATED, "%s returned no principal", auth->name);
-    } else if (rc != STI_E_UNAUTHENTICATED && rc != STI_E_UNSUPPORTED) {
+    } else if (rc != STI_E_UNAUTHENTICATED && rc != STI_E_UNSUPPORTED && !may_retry) {
         rc = sti_err_set(err, STI_E_UNAUTHENTICATED, "the credentials could not be checked");
     }
     sti_metric_add(broker->metrics.unauthenticated, 1);

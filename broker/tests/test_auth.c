@@ -499,6 +499,7 @@ static void login_send(struct fixture *fix, struct login *login, uint32_t ip, co
                                      .exchange = exchange},
                             .request = who(""),
                             .from = {.struct_size = sizeof login->from,
+                                     .mechanism = exchange != NULL ? STI_SCRAM_SHA_256 : "plain",
                                      .identity = login->name,
                                      .secret = password,
                                      .secret_len = (uint32_t)strlen(password)},

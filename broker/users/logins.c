@@ -13,7 +13,7 @@
  * - A login that fails this check keeps its place, and is refused in its turn. Otherwise the time
  *   of the response would tell which users exist.
  * - These checks take turns by the same keys, because right passwords can be a flood too.
- * The first step of SCRAM is cheap and no guess, so it never waits for a turn.
+ * OAUTHBEARER and the first step of SCRAM are cheap and no guess, so only their failures wait.
  */
 #include <string.h>
 #include <sys/param.h>
@@ -426,6 +426,11 @@ int brk_login(void *self, struct sti_login *call, struct sti_err *err)
     }
     if (call->exchange != NULL && !brk_has_scram(broker)) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "this node has no auth plugin with SCRAM");
+    }
+    if (call->exchange != NULL && (broker->limits->auth.vtable->caps & STI_AUTH_OAUTH) == 0 &&
+        strcmp(call->credentials->mechanism, STI_OAUTHBEARER) == 0) {
+        return sti_err_set(err, STI_E_UNSUPPORTED, "broker.auth is %s, which has no OAUTHBEARER",
+                           broker->limits->auth.name);
     }
     if (!broker->limits->has_auth) { /* authentication is not yet enabled on this node */
         call->token = (struct sti_token){OPEN_TOKEN_MS, STI_PRINCIPAL_ANONYMOUS, "anonymous"};

@@ -63,7 +63,8 @@ struct kfk_listener {
     const struct sti_host *host;
     const struct kfk_conf *conf;
     struct sti_binding broker;
-    bool auth; /* the node has an auth plugin */
+    bool auth;  /* the node has an auth plugin */
+    bool oauth; /* it has one with STI_AUTH_OAUTH */
     char advertised_host[KFK_HOST_SIZE];
     atomic_int advertised_port; /* 0: it does not listen yet */
 

@@ -101,8 +101,9 @@ static int endpoint(void *self, struct sti_endpoint *out, struct sti_err *err)
 
 static void on_auth(void *arg, const struct sti_binding *binding)
 {
-    (void)binding;
-    ((struct kfk_listener *)arg)->auth = true;
+    struct kfk_listener *listener = arg;
+    listener->auth = true;
+    listener->oauth |= (binding->vtable->caps & STI_AUTH_OAUTH) != 0;
 }
 
 static int listen_for_clients(struct kfk_listener *listener, int *port, struct sti_err *err)

@@ -685,6 +685,12 @@ static const struct kfk_served *admit(struct kfk_conn *conn, struct net_buffer *
     }
     sti_err_clear(&err);
     conn->checked_us = net_now_us(&conn->base);
+    /* An idle client renews an expired token only before its next request. It gets one attempt. */
+    if (conn->session.token_expires &&
+        api->schema == (conn->session.exchanging ? &kfk_schema_sasl_authenticate
+                                                 : &kfk_schema_sasl_handshake)) {
+        return api;
+    }
     int rc = (api->flags & KFK_API_PUBLIC) != 0
                  ? kfk_session_recheck(&conn->session, &err)
                  : kfk_session_check(&conn->session, api->schema->name, &err);

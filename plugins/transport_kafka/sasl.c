@@ -1,8 +1,9 @@
-/* sasl.c -- SaslHandshake and SaslAuthenticate: PLAIN (RFC 4616) and SCRAM.
+/* sasl.c -- SaslHandshake and SaslAuthenticate: PLAIN (RFC 4616), SCRAM and OAUTHBEARER.
  *
  * Each message of the client is one `login` call of the broker, which queues it with all other
  * logins. A complete login gives a token. The session keeps it, and the broker checks it before each
- * request, so a new password or the deletion of the user closes the connection.
+ * request, so a new password, the deletion of the user or the expiry of a JWT closes the
+ * connection.
  *
  * A failure closes the connection. Only wrong credentials get a response, because clients give up
  * after error 58. When the node is busy or starting they get none, and so they connect again.
@@ -13,8 +14,8 @@
 #include "connection.h"
 #include "request.h"
 
-static const char *mechanisms[] = {"PLAIN", STI_SCRAM_SHA_256, STI_SCRAM_SHA_512};
-enum { PLAIN = 0, MECHANISMS = sizeof mechanisms / sizeof *mechanisms };
+static const char *mechanisms[] = {"PLAIN", STI_SCRAM_SHA_256, STI_SCRAM_SHA_512, STI_OAUTHBEARER};
+enum { PLAIN = 0, OAUTHBEARER = 3, MECHANISMS = sizeof mechanisms / sizeof *mechanisms };
 
 /* A login in progress: session->sasl. */
 struct sasl {
@@ -37,7 +38,7 @@ void kfk_handle_sasl_handshake(struct kfk_request *request)
     const struct kfk_sasl_handshake_request *body = request->body;
     struct kfk_sasl_handshake_response *response = request->response;
     struct kfk_session *session = request->session;
-    size_t mechanism = 0;
+    uint32_t mechanism = 0, offered = request->listener->oauth ? MECHANISMS : OAUTHBEARER;
     if (session->exchanging) {
         response->error_code = KFK_ILLEGAL_SASL_STATE;
         kfk_respond_and_close(request, "a second SaslHandshake during a login");
@@ -48,18 +49,18 @@ void kfk_handle_sasl_handshake(struct kfk_request *request)
                 "a Kafka client tries to log in, but broker.auth is not set; connect without SASL",
                 STI_F_STR("peer", session->credentials.peer));
     }
-    if (!request->listener->auth ||
-        (session->logged_in && request->listener->conf->reauthentication_ms == 0)) {
+    if (!request->listener->auth || (session->logged_in && !session->token_expires &&
+                                     request->listener->conf->reauthentication_ms == 0)) {
         response->error_code = KFK_ILLEGAL_SASL_STATE;
         kfk_respond(request);
         return;
     }
     response->mechanisms = mechanisms;
-    response->mechanisms_count = MECHANISMS;
-    while (mechanism < MECHANISMS && strcmp(mechanisms[mechanism], body->mechanism) != 0) {
+    response->mechanisms_count = offered;
+    while (mechanism < offered && strcmp(mechanisms[mechanism], body->mechanism) != 0) {
         mechanism++;
     }
-    if (mechanism == MECHANISMS) {
+    if (mechanism == offered) {
         response->error_code = KFK_UNSUPPORTED_SASL_MECHANISM;
         kfk_respond_and_close(request, "the SASL mechanism is not supported");
         return;
@@ -117,7 +118,11 @@ static void checked(struct kfk_request *request)
         session->expires_us =
             lifetime_ms == 0 ? 0
                              : sti_now_us(request->listener->host) + (uint64_t)lifetime_ms * 1000;
-        response->session_lifetime_ms = lifetime_ms;
+        session->token_expires = sasl->mechanism == OAUTHBEARER;
+        int64_t token_ms = (int64_t)call->token.expires_in_ms;
+        bool token_ends_first =
+            session->token_expires && (lifetime_ms == 0 || token_ms < lifetime_ms);
+        response->session_lifetime_ms = token_ends_first ? token_ms : lifetime_ms;
     }
     response->auth_bytes = (struct kfk_bytes){sasl->exchange.reply, sasl->exchange.reply_len};
     kfk_respond(request);

@@ -1,7 +1,7 @@
 /* quotas.c -- DescribeClientQuotas and AlterClientQuotas, for the quotas stored in the cluster.
  *
  * An entity is one user or one client ID. Kafka's default entity has no name, and is "*" in the
- * broker. The user "alice" is the principal "User:alice"; the user "Cert:app" is that principal.
+ * broker. The user "alice" is the principal "User:alice"; "Cert:app" and "Oidc:app" stay as is.
  */
 #include <string.h>
 
@@ -160,7 +160,7 @@ static const char *entity_read(struct kfk_access *access,
         return "the name must not be empty or *";
     }
     out->name = name == NULL ? "*"
-                : out->of_client_id || starts_with(name, "Cert:")
+                : out->of_client_id || starts_with(name, "Cert:") || starts_with(name, "Oidc:")
                     ? name
                     : kfk_access_text(access, USER_PREFIX, name, "");
     return NULL;

@@ -82,6 +82,13 @@ extern "C" {
 /* `authorize` knows DESCRIBE_CONFIGS and ALTER_CONFIGS. Other plugins are asked for DESCRIBE and
  * ALTER instead. */
 #define STI_AUTH_CONFIGS 0x4u
+/* With STI_AUTH_SCRAM, since 0.6. `exchange` also knows STI_OAUTHBEARER, which has one step. Its
+ * token is valid only on this node and as a "session", and does expire. `exchange` and
+ * `authenticate` may return STI_E_UNAVAILABLE: nothing is decided, and the call can be repeated.
+ *
+ * Such a plugin may wrap another one. It passes the name in a verified token to that plugin's
+ * `authenticate`, as the identity of the mechanism "oidc". No transport may use this mechanism. */
+#define STI_AUTH_OAUTH 0x8u
 
 #define STI_PRINCIPAL_MAX       255u /* characters of a principal */
 #define STI_PRINCIPAL_ANONYMOUS "User:anonymous"
@@ -91,6 +98,7 @@ extern "C" {
 
 #define STI_SCRAM_SHA_256 "SCRAM-SHA-256"
 #define STI_SCRAM_SHA_512 "SCRAM-SHA-512"
+#define STI_OAUTHBEARER   "OAUTHBEARER"
 
 enum sti_resource {
     STI_RESOURCE_CLUSTER = 1,
@@ -120,7 +128,7 @@ enum sti_operation {
 struct sti_credentials {
     uint32_t struct_size;
     uint32_t secret_len;
-    const char *mechanism; /* "none", "bearer", "plain", "x509", "session", STI_SCRAM_* */
+    const char *mechanism; /* "none", "bearer", "plain", "x509", "session", "oidc", or of SASL */
     const char *identity;  /* user or certificate name; "" when the mechanism has none */
     /* secret_len bytes, never logged; NULL: none. With "x509" it is the subject of the certificate
      * as Kafka writes it ("CN=app,O=Shop"), if that has at most 255 printable ASCII characters. */
@@ -244,7 +252,7 @@ enum sti_access_operation {
 /* ADD_ACLS: the rules come from Kafka's API, and must allow no more than they do in Kafka. */
 #define STI_ACCESS_FROM_KAFKA 0x8u
 /* Set by the broker, like STI_ACCESS_NEW_ENTRIES: entries may have such rules, and rules that name
- * the subject of a certificate. */
+ * the subject of a certificate or "Oidc:NAME". */
 #define STI_ACCESS_KAFKA_RULES 0x10u
 
 /* A command about users or rules. Its values come from a client and have not been checked. */

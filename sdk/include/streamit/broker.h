@@ -720,7 +720,7 @@ struct sti_broker {
      * STI_PRINCIPAL_ANONYMOUS, and the credentials are ignored.
      * @return STI_OK, STI_E_UNAUTHENTICATED, STI_E_UNSUPPORTED (mechanism), STI_E_UNAVAILABLE (the
      * node is starting, and may not have all users yet; or it lacks the auth plugin of its cluster,
-     * see auth.h) */
+     * or cannot check a JWT yet; see auth.h) */
     int (*authenticate)(void *self, const struct sti_credentials *credentials, char *principal,
                         size_t principal_max, struct sti_err *err);
     /* Check and audit a permission for something that a plugin serves itself, such as metrics. Does
