@@ -195,6 +195,10 @@ const struct advice advice[] = {
     {"anonymous_allowed", false, "A client can bypass the rules by not logging in.",
      "Give all clients credentials, then set plugins.auth_acl.anonymous = \"refuse\" and send "
      "SIGHUP."},
+    {"oidc_keys", false,
+     "Tokens with a new key cannot log in, and removed keys are still accepted.",
+     "Check that the node can reach the identity provider, and check issuer, jwks_url and ca_file "
+     "in plugins.auth_oidc."},
     {"no_quotas", false, "One user can slow down all others, and fill the disk quickly.",
      "Unless you trust all users, copy the default quotas of the example etc/quotas.cfg, or use "
      "`streamit quota set --principal '*'`."},

@@ -438,8 +438,8 @@ const struct cli_command cli_user_list = {"user list", "list the users",
 
 static const struct cli_option rule_options[] = {
     {"principal", "P", OPT_PRINCIPAL,
-     "User:NAME or just NAME; Cert:NAME for a client certificate; 'User:*' or 'Cert:*' for all of "
-     "them"},
+     "User:NAME or just NAME; Cert:NAME for a client certificate; Oidc:NAME for a JWT; "
+     "'User:*', 'Cert:*' or 'Oidc:*' for all of them"},
     {"allow", "OPS", OPT_ALLOW,
      "operations, with commas: read, write, create, delete, alter, describe, all; from Kafka also "
      "describe_configs, alter_configs, idempotent_write, cluster_action"},

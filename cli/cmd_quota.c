@@ -151,7 +151,8 @@ static int run_change(struct cli *cli, int argc, char **argv)
 
 static const struct cli_option options[] = {
     {"principal", "P", OPT_PRINCIPAL,
-     "User:NAME or just NAME; Cert:NAME for a client certificate; '*' for each one without a rate "
+     "User:NAME or just NAME; Cert:NAME for a client certificate; Oidc:NAME for a JWT; "
+     "'*' for each one without a rate "
      "of its own"},
     {"for-client-id", "ID", OPT_CLIENT_ID, "or a client ID, or '*'; client IDs can be faked"},
     {0},

@@ -14,6 +14,7 @@ set(STREAMIT_QUICK_TESTS
   cluster_tiering             # tiered storage, and a restore from the store alone
   integration_console         # the web console
   security_users              # TLS and users
+  security_oidc               # logins with OAuth
   sdk_template                # streamit plugin new
   sdk_frozen_headers          # the stable plugin ABI
 )

@@ -128,7 +128,7 @@ int krn_check_logins(const struct krn_registry *registry, struct sti_err *err)
             transports++;
         }
         const struct sti_auth *found = (const void *)krn_registry_provides(item, STI_AUTH_ID);
-        if (found != NULL) {
+        if (found != NULL && krn_registry_chooser(item, STI_AUTH_ID) == NULL) { /* no wrapper */
             auth = found;
             owner = item;
             auths++;

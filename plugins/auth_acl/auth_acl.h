@@ -14,11 +14,12 @@
 
 #define ACL_USER "User:"
 #define ACL_CERT "Cert:"
+#define ACL_OIDC "Oidc:"
 
 #define ACL_WRONG_PASSWORD "wrong user name or password"
 
 enum {
-    ACL_KIND_LEN = 5, /* length of ACL_USER and ACL_CERT */
+    ACL_KIND_LEN = 5, /* length of ACL_USER, ACL_CERT and ACL_OIDC */
     ACL_USER_MAX = 128,
     ACL_NAME_MAX = 255, /* length of a topic or group name in a rule */
     ACL_PASSWORD_MIN = 8,
@@ -99,6 +100,7 @@ struct acl {
     const struct acl_conf *_Atomic conf; /* old configurations stay valid until destroy */
     struct acl_shard shards[STI_METRIC_SHARDS];
     uint32_t offers; /* STI_OFFERS_* of the listeners. @thread main */
+    bool has_oauth;  /* a plugin with STI_AUTH_OAUTH was seen. @thread main */
     struct sti_metric *users, *rules;
     /* The last correct password of each user, as a keyed hash. @thread login */
     struct hmac_sha256_ctx verified_key;

@@ -177,7 +177,8 @@ static int rules_change(const struct acl_job *job, bool add, struct sti_err *err
             rc = check_level(job, STI_ACCESS_NEW_ENTRIES, err);
         }
         bool marked = rc == STI_OK && add && gets_mark(job, rule);
-        if (rc == STI_OK && add && (marked || acl_is_subject(rule->principal))) {
+        if (rc == STI_OK && add &&
+            (marked || acl_is_subject(rule->principal) || acl_is(rule->principal, ACL_OIDC))) {
             rc = check_level(job, STI_ACCESS_KAFKA_RULES, err);
         }
         if (rc != STI_OK) {

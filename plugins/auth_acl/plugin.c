@@ -133,8 +133,9 @@ static const char *const anonymous_words[] = {"refuse", "rules", "allow", NULL};
 #define CONF struct acl_conf
 static const struct sti_option *const options[] = {
     OPTION_ROW(CONF, "superusers", superusers, STRINGS,
-               "Who may do everything, and manage users and rules: names of users, or "
-               "\"Cert:NAME\" for client certificates. Use the same list on all nodes.",
+               "Who may do everything, and manage users and rules: names of users, "
+               "\"Cert:NAME\" for client certificates, or \"Oidc:NAME\" with auth_oidc. Use "
+               "the same list on all nodes.",
                .flags = STI_OPT_RELOADABLE),
     OPTION_STRING(CONF, "superuser_password_file", superuser_password_file, NULL, 1, 4000,
                   "Path of a file with the password of the first user in superusers, which is "

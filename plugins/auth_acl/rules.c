@@ -96,11 +96,11 @@ int acl_principal_check(const char *principal, struct sti_err *err)
     if (acl_is(principal, ACL_USER)) {
         return acl_user_check(principal + ACL_KIND_LEN, err);
     }
-    return acl_is(principal, ACL_CERT) && is_printable(principal)
+    return (acl_is(principal, ACL_CERT) || acl_is(principal, ACL_OIDC)) && is_printable(principal)
                ? STI_OK
                : sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                             "a principal must be User:NAME or Cert:NAME, with at most %u "
-                             "printable characters",
+                             "a principal must be User:NAME, Cert:NAME or Oidc:NAME, with at "
+                             "most %u printable characters",
                              STI_PRINCIPAL_MAX);
 }
 
@@ -158,6 +158,7 @@ int acl_rule_check(const struct sti_acl *rule, struct sti_err *err)
     }
     bool wildcard = strcmp(rule->principal, ACL_USER "*") == 0 ||
                     strcmp(rule->principal, ACL_CERT "*") == 0 ||
+                    strcmp(rule->principal, ACL_OIDC "*") == 0 ||
                     strcmp(rule->principal, STI_PRINCIPAL_ANONYMOUS) == 0;
     int rc = wildcard ? STI_OK : acl_principal_check(rule->principal, err);
     return rc == STI_OK ? name_check(rule, err) : rc;
@@ -366,8 +367,9 @@ int acl_authorize(void *self, const struct sti_request *request, int operation, 
     const char *subject = principal_subject(request->principal);
     bool anonymous = strcmp(principal, STI_PRINCIPAL_ANONYMOUS) == 0;
     bool is_user = acl_is(principal, ACL_USER), is_cert = acl_is(principal, ACL_CERT);
+    bool is_oidc = acl_is(principal, ACL_OIDC);
     struct verdict verdict = {0};
-    if ((is_user || is_cert) && acl_is_superuser(conf, principal)) {
+    if ((is_user || is_cert || is_oidc) && acl_is_superuser(conf, principal)) {
         return STI_OK;
     }
     if (resource < STI_RESOURCE_CLUSTER ||
@@ -384,13 +386,14 @@ int acl_authorize(void *self, const struct sti_request *request, int operation, 
     const struct client client = {.principal = principal,
                                   .all = anonymous ? NULL
                                          : is_cert ? ACL_CERT "*"
+                                         : is_oidc ? ACL_OIDC "*"
                                                    : ACL_USER "*",
                                   .subject =
                                       subject != NULL && acl_is_subject(named) ? named : NULL,
                                   .anonymous = anonymous,
                                   .has_password = is_user && !anonymous};
     struct acl_shard *shard = acl_lock(acl);
-    if (is_cert || (anonymous && conf->anonymous == ACL_ANONYMOUS_RULES) ||
+    if (is_cert || is_oidc || (anonymous && conf->anonymous == ACL_ANONYMOUS_RULES) ||
         (is_user && acl_user_find(shard->state, principal + ACL_KIND_LEN) != NULL)) {
         verdict = verdict_of(shard->state, &client, resource, name);
         if (operation == STI_OP_CREATE && resource == STI_RESOURCE_TOPIC &&

@@ -2,7 +2,7 @@
  *
  * A cluster node gets the users only after it has joined, which is too late to refuse the start. So
  * a marker file in the data folder names a superuser that is known to exist. A node without the
- * marker needs the password file, or a superuser with a certificate.
+ * marker needs the password file, or a superuser with a certificate or a JWT.
  */
 #include <errno.h>
 #include <fcntl.h>
@@ -35,20 +35,38 @@ static const char *first_user(const struct acl_conf *conf, const struct acl_stat
 {
     for (size_t i = 0; i < conf->superusers.count; i++) {
         const char *name = short_name(conf->superusers.items[i]);
-        if (!acl_is(name, ACL_CERT) && (state == NULL || acl_user_find(state, name) != NULL)) {
+        if (!acl_is(name, ACL_CERT) && !acl_is(name, ACL_OIDC) &&
+            (state == NULL || acl_user_find(state, name) != NULL)) {
             return name;
         }
     }
     return NULL;
 }
 
-static bool has_certificate(const struct acl_conf *conf)
+/* True if a superuser is of this kind: ACL_CERT or ACL_OIDC. */
+static bool has_kind(const struct acl_conf *conf, const char *kind)
 {
     bool found = false;
     for (size_t i = 0; i < conf->superusers.count; i++) {
-        found = found || acl_is(conf->superusers.items[i], ACL_CERT);
+        found = found || acl_is(conf->superusers.items[i], kind);
     }
     return found;
+}
+
+static void on_auth(void *arg, const struct sti_binding *binding)
+{
+    ((struct acl *)arg)->has_oauth |= (binding->vtable->caps & STI_AUTH_OAUTH) != 0;
+}
+
+/* True if a superuser can log in with a JWT. The plugin for that is remembered, because `each` does
+ * not visit it between `create` and its start. */
+static bool has_oidc_superuser(struct acl *acl, const struct acl_conf *conf)
+{
+    if (!has_kind(conf, ACL_OIDC)) {
+        return false;
+    }
+    acl->host->each(acl->host->ctx, STI_AUTH_ID, on_auth, acl);
+    return acl->has_oauth;
 }
 
 /* Read a small file without its last newline. Follows symbolic links. @return 0 or an errno
@@ -142,20 +160,27 @@ static int names_check(const struct acl_conf *conf, struct sti_err *err)
 int acl_superuser_check(struct acl *acl, const struct acl_conf *conf, struct sti_err *err)
 {
     int rc = names_check(conf, err);
-    if (rc != STI_OK || (has_certificate(conf) && (acl->offers & STI_OFFERS_CERTIFICATES) != 0)) {
+    if (rc != STI_OK ||
+        (has_kind(conf, ACL_CERT) && (acl->offers & STI_OFFERS_CERTIFICATES) != 0)) {
         return rc;
     }
-    if (first_user(conf, NULL) == NULL) {
-        return sti_err_set(
-            err, STI_E_CONFIG,
-            "no superuser could log in: all need a certificate, but no gRPC or Kafka listener has "
-            "tls_client_certificate");
+    bool has_oidc = has_oidc_superuser(acl, conf);
+    if (!has_oidc && first_user(conf, NULL) == NULL) {
+        return sti_err_set(err, STI_E_CONFIG, "no superuser could log in: %s",
+                           has_kind(conf, ACL_OIDC)
+                               ? "Oidc:NAME needs the plugin auth_oidc"
+                               : "all need a certificate, but no gRPC or Kafka listener has "
+                                 "tls_client_certificate");
     }
     if ((acl->offers & STI_OFFERS_TLS) == 0 && !conf->allow_plaintext) {
         return sti_err_set(
             err, STI_E_CONFIG,
-            "no superuser could log in: passwords need TLS, but no gRPC or Kafka listener has it. "
-            "Set tls, or allow_plaintext in auth_acl");
+            "no superuser could log in: %s need TLS, but no gRPC or Kafka listener has it. "
+            "Set tls, or allow_plaintext in auth_acl",
+            has_oidc ? "tokens" : "passwords");
+    }
+    if (has_oidc) {
+        return STI_OK;
     }
     if (acl->host->node_state(acl->host->ctx) == STI_NODE_STARTING) {
         return has_marker(acl, conf) ? STI_OK : from_password_file(conf, NULL, err);
@@ -196,5 +221,6 @@ int acl_bootstrap(const struct acl_job *job, struct sti_err *err)
         acl_user_find(job->state, existing)->has_old_form) {
         (void)from_password_file(conf, job, NULL);
     }
-    return existing != NULL || has_certificate(conf) ? STI_OK : STI_E_CONFIG;
+    return existing != NULL || has_kind(conf, ACL_CERT) || has_kind(conf, ACL_OIDC) ? STI_OK
+                                                                                    : STI_E_CONFIG;
 }

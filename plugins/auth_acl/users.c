@@ -278,6 +278,11 @@ int acl_authenticate(void *self, const struct sti_credentials *from, char *princ
         }
         return rc == STI_OK ? principal_set(principal, principal_max, ACL_USER, name, err) : rc;
     }
+    if (strcmp(from->mechanism, "oidc") == 0) { /* auth_oidc has checked the token and the name */
+        int rc = acl_plaintext_check(acl, from, err);
+        return rc == STI_OK ? principal_set(principal, principal_max, ACL_OIDC, from->identity, err)
+                            : rc;
+    }
     if (strcmp(from->mechanism, "x509") == 0) {
         bool ok =
             principal_set(principal, principal_max, ACL_CERT, from->identity, NULL) == STI_OK &&

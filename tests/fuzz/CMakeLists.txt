@@ -43,6 +43,9 @@ streamit_fuzzer(auth WORLD SOURCES ${auth_sources} LINK auth_acl_code streamit_p
 file(GLOB catalog_sources "${PROJECT_SOURCE_DIR}/broker/catalog/*.c")
 streamit_fuzzer(tiering SOURCES ${catalog_sources} "${PROJECT_SOURCE_DIR}/broker/tiering/format.c"
   "${PROJECT_SOURCE_DIR}/broker/partition/remote/remote_frame.c" LINK streamit_proto_internal streamit_batch INCLUDE "${PROJECT_SOURCE_DIR}")
+if(NOT auth_oidc IN_LIST STREAMIT_LEFT_OUT)
+  streamit_fuzzer(oidc LINK auth_oidc_code INCLUDE "${PROJECT_SOURCE_DIR}/plugins/auth_oidc")
+endif()
 streamit_fuzzer(config LINK streamit_kernel)
 streamit_fuzzer(wire LINK grpc_services)
 streamit_fuzzer(http2 LINK lib_http2)

@@ -5,7 +5,9 @@ A node writes topics in every codec over several segments, is killed and started
 fuzzers take them (fuzz.h). Seeds are named seed-*; other files of a corpus are inputs that once found something.
 """
 
+import base64
 import glob
+import json
 import os
 import shutil
 import struct
@@ -18,6 +20,7 @@ import grpc_client  # noqa: E402
 import harness  # noqa: E402
 import kafka_transactions  # noqa: E402
 import kafka_wire  # noqa: E402
+import oidc  # noqa: E402
 import record_batch  # noqa: E402
 
 pb = grpc_client.pb
@@ -231,6 +234,16 @@ def groups():
     seed("groups", "gone", offset(0, 4) + group + record(key, None))
 
 
+def tokens():
+    for key, algorithm in ("rsa", "RS256"), ("rsa", "PS256"), ("ec", "ES256"), ("oct", "HS256"):
+        keys = json.dumps({"keys": [oidc.jwk(key, use="sig", alg=algorithm)]}).encode()
+        token = oidc.token("i", key, algorithm, nbf=0, aud=["other", oidc.AUDIENCE])
+        *parts, signature = token.encode().split(b".")
+        seed("oidc", algorithm, keys + b"\n" + token.encode())
+        seed("oidc", f"{algorithm}-plain", b"\n".join([keys, *(base64.urlsafe_b64decode(part + b"==") for part in parts), signature]))
+    seed("oidc", "sasl", oidc.sasl_message(oidc.token("i") + "\1key=value", "a=2Cb"))
+
+
 def auth():
     user, key = b"\1\0\0a|password|", b"0" * 64
     seed("auth", "tokens", user + b"\10\0\0a|password|\10\3\1a|password|\10\0\0a|a~9~" + key + b"|\2\0\0a|password2|\4\0\0||\12\0\0app||")
@@ -301,6 +314,7 @@ class Seeds(harness.TestCase):
         answers()
         config()
         auth()
+        tokens()
         kafka()
 
 

@@ -76,8 +76,9 @@ class Case(harness.TestCase):
 
 def live_families(case):
     config = case.config("  metrics_log: { };\n  peer_sim: { };\n  metadata_raft: { };\n  replication_isr: { };\n"
-                         '  auth_acl: { superusers = [ "Cert:admin" ]; anonymous = "allow"; };\n')
-    tls = certificates.Authority(case.path("ca")).sets("transport_grpc", tls="accept", client_certificate="accept") + ["broker.auth=auth_acl"]
+                         '  auth_acl: { superusers = [ "Cert:admin" ]; anonymous = "allow"; };\n'
+                         f'  auth_oidc: {{ issuer = "http://127.0.0.1:{harness.reserve_port()}"; audience = "a"; }};\n')
+    tls = certificates.Authority(case.path("ca")).sets("transport_grpc", tls="accept", client_certificate="accept") + ["broker.auth=auth_oidc"]
     node = case.node(sets=["broker.replication=replication_none", "broker.metadata=metadata_local", *tls,
                            "plugins.transport_kafka.connections_per_address_max=1"], config=harness.with_store(case.folder, config)).start()
     case.cli(node, "create-topic", "--name", "t")

@@ -5,5 +5,5 @@ streamit_scripts(kafka variables LABELS integration kafka deploy)
 
 # These download Kafka's jars and other clients.
 streamit_scripts(kafka tables LABELS kafka extra)
-streamit_scripts(kafka oracle java_clients streams applications exactly_once tools mirror_maker connect librdkafka libraries rsyslog
+streamit_scripts(kafka oracle java_clients streams applications exactly_once tools mirror_maker connect librdkafka libraries oauth rsyslog
   LABELS integration kafka extra TIMEOUT 3600)

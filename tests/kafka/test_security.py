@@ -501,8 +501,8 @@ class KafkasMeaning(Case):
         self.assertEqual(admin.set_user("eve"), 0)
         self.own("acl", "add", "--principal", "eve", "--allow", "alter", "--topic", "stored")
         rules = [stored, rule(GROUP, "g", READ), rule(TOPIC, "x", READ, permission=DENY), new, rule(GROUP, "g", READ, principal="User:CN=app"),
-                 rule(TOPIC, "x", READ, principal="User:*", permission=DENY)]
-        self.assertEqual([admin.create(each)[0] for each in rules], [0, 0, 0, 35, 35, 35])
+                 rule(TOPIC, "x", READ, principal="User:*", permission=DENY), rule(GROUP, "g", READ, principal="Oidc:app")]
+        self.assertEqual([admin.create(each)[0] for each in rules], [0, 0, 0, 35, 35, 35, 35])
         self.host.stop()
         self.host.prefix = []
         self.host.start()

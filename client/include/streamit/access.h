@@ -18,7 +18,7 @@ extern "C" {
  * Quotas differ: they need no auth plugin, the rights alter_configs and describe_configs of the
  * cluster are enough, and a change is retried. */
 
-#define STI_TOKEN_SIZE 512 /* bytes of the longest token, with its terminating zero */
+#define STI_TOKEN_SIZE 512 /* bytes of the longest token of a login, with its zero */
 
 struct sti_admin_token {
     uint64_t expires_in_ms;
@@ -69,7 +69,7 @@ enum sti_admin_acl_operation {
 
 /* A rule. An operation is allowed if a rule allows it and no rule denies it. */
 struct sti_admin_acl {
-    const char *principal; /* "User:NAME", "Cert:NAME", "User:*" or "Cert:*" */
+    const char *principal; /* "User:NAME", "Cert:NAME" or "Oidc:NAME"; NAME may be "*" */
     const char *name;      /* of the resource, "PREFIX*" or "*"; "" for the cluster */
     int resource;          /* enum sti_admin_acl_resource */
     int operation;         /* enum sti_admin_acl_operation */

@@ -34,6 +34,9 @@ class Confluent:
         if MECHANISM:
             self.options.update({"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": MECHANISM, "sasl.username": "admin",
                                  "sasl.password": PASSWORD})
+        if MECHANISM == "OAUTHBEARER":
+            self.options.update({"sasl.oauthbearer.method": "oidc", "sasl.oauthbearer.token.endpoint.url": os.environ["TOKEN_URL"],
+                                 "sasl.oauthbearer.client.id": "app", "sasl.oauthbearer.client.secret": "secret"})
 
     def write(self, codec):
         producer, errors = self.lib.Producer({**self.options, "compression.codec": codec, "enable.idempotence": True}), set()
@@ -150,6 +153,13 @@ class Aiokafka:
     def __init__(self):
         import aiokafka.admin.config_resource
         self.lib = aiokafka
+
+        class Provider(aiokafka.abc.AbstractTokenProvider):
+            async def token(self):
+                return PASSWORD
+
+        if MECHANISM == "OAUTHBEARER":
+            OPTIONS.update(sasl_oauth_token_provider=Provider())
 
     async def write(self, codec):
         async with self.lib.AIOKafkaProducer(**OPTIONS, compression_type=None if codec == "none" else codec,

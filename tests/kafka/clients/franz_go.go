@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/sasl"
+	"github.com/twmb/franz-go/pkg/sasl/oauth"
 	"github.com/twmb/franz-go/pkg/sasl/plain"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 )
@@ -20,6 +21,7 @@ func (franzGo) connect(options ...kgo.Opt) *kgo.Client {
 			"PLAIN":         plain.Auth{User: "admin", Pass: password}.AsMechanism(),
 			"SCRAM-SHA-256": scram.Auth{User: "admin", Pass: password}.AsSha256Mechanism(),
 			"SCRAM-SHA-512": scram.Auth{User: "admin", Pass: password}.AsSha512Mechanism(),
+			"OAUTHBEARER":   oauth.Auth{Token: password}.AsMechanism(),
 		}[mechanism]))
 	}
 	return must(kgo.NewClient(append(options, kgo.SeedBrokers(server))...))

@@ -1,0 +1,273 @@
+#!/usr/bin/python3
+"""Logins with JWTs on all ports: forged tokens, the end of a token, and a provider that rotates its keys or fails."""
+
+import glob
+import json
+import os
+import time
+
+import test_authorization  # first: it sets the path
+from test_authorization import DENIED, PASSWORD, STRANGER, outcome, pb, rule
+
+import cluster
+import harness
+import kafka_wire
+import oidc
+
+SASL_FAILED, CLOSED = 58, "closed"
+PLAIN = "allow_plaintext = true;"
+
+
+class Wire(kafka_wire.Connection):
+    answer = None
+
+    def login(self, token, authorization_id=""):
+        """The error code, or CLOSED."""
+        try:
+            assert self.call("SaslHandshake", 1, mechanism="OAUTHBEARER")["error_code"] == 0
+            self.answer = self.call("SaslAuthenticate", 2, auth_bytes=oidc.sasl_message(token, authorization_id))
+        except kafka_wire.Closed:
+            return CLOSED
+        return self.answer["error_code"]
+
+    def is_served(self):
+        self.send("Metadata", 1, topics=[])
+        try:
+            return bool(self.receive())
+        except kafka_wire.Closed:
+            return False
+
+
+class Case(test_authorization.Case):
+    def setUp(self):
+        super().setUp()
+        self.provider = self.enterContext(oidc.Provider(self.ca.node(9)))
+        self.token = self.provider.token
+
+    def config(self, options=PLAIN, superusers='"Oidc:root"', base=harness.CONFIG, source=None):
+        source = f'ca_file = "{self.ca.file}";' if source is None else source
+        return oidc.with_plugin(super().config(options, superusers, base), self.provider.issuer, source)
+
+    def started(self, event="oidc_keys_fetched", **options):
+        node = self.node(config=self.config(**options)).start()
+        node.wait_log(event)
+        return node
+
+    def bearer(self, node, token):
+        caller = self.caller(node, tls=False)
+        caller.token = token
+        return caller
+
+    def wire(self, node):
+        return self.enterContext(Wire(node.kafka))
+
+    def results(self, node, token):
+        """What Kafka, gRPC and HTTP answer to a token."""
+        return (self.wire(node).login(token), self.bearer(node, token).code("ListTopics"),
+                self.get(node, "/console/topics", token=token, scheme="http")[0])
+
+    def metrics(self, node):
+        return self.get(node, "/metrics", token=self.token(sub="root"), scheme="http")[1]
+
+    def command(self, node, token, *words, **options):
+        return self.cli(node, *words, options=["--allow-plaintext", "--token-file", self.write("token", token + "\n")], **options)
+
+    def short_lived(self, begin):
+        """Call begin(token) with a token of the superuser that expires soon. If the machine is too slow for it, the next one lives longer."""
+        lifetime_s = 0.7
+        while True:
+            expires = time.time() + lifetime_s
+            begun = begin(self.token(sub="root", exp=expires))
+            if time.time() < expires - 0.001:
+                return begun
+            lifetime_s *= 2
+
+
+ACCEPTED, REFUSED, RETRY = (0, "OK", 200), (SASL_FAILED, STRANGER, 401), (CLOSED, "UNAVAILABLE", 503)
+
+
+class Tokens(Case):
+    def test_valid_and_forged(self):
+        self.provider.publish(*map(oidc.jwk, ("ec", "rsa", "oct", "short")), oidc.jwk("encrypts", use="enc"))
+        self.provider.documents["/evil"] = {"keys": [oidc.jwk("evil", kid="ec")]}
+        node, token, evil = self.started(), self.token, f"{self.provider.issuer}/evil"
+        valid = [token(), token("rsa", "RS256"), token("rsa", "PS256"), token(header={}), token(aud=["other", oidc.AUDIENCE]),
+                 token(nbf=time.time() + 20), token(groups="g" * 10000), token(sub="x" * 250)]
+        for text in valid:
+            self.assertEqual(self.results(node, text), ACCEPTED, text)
+        self.assertIn(f"\nstreamit_oidc_verifications_total {len(valid) + 1}\n", self.metrics(node))
+        signed, _, signature = token().rpartition(".")
+        forged = [("(aud)", token(aud="other")), ("(aud)", token(aud=None)), ("(aud)", token(aud=[])),
+                  ("(iss)", token(iss=evil)), ("(iss)", token(iss=None)),
+                  ("(exp)", token(exp=None)), ("(exp)", token(exp=time.time() - 60)), ("(nbf)", token(nbf=time.time() + 86400)),
+                  ("(alg)", token("oct", "HS256")), ("(alg)", token("oct", "HS256", {"kid": "rsa"})), ("(alg)", token(None, "none")),
+                  ("(alg)", token("rsa", "RS512")), ("(crit)", token(header={"kid": "ec", "crit": ["x"]})),
+                  ("signature", token("evil", header={"kid": "ec", "jku": evil, "x5u": evil, "jwk": oidc.jwk("evil", kid="ec")})),
+                  ("signature", f"{token(sub='root').rpartition('.')[0]}.{signature}"), ("signature", f"{signed}.{'A' * 86}"),
+                  ("signature", f"{signed}."), ("signature", valid[1].rpartition(".")[0] + "."), ("not a JWT", "a.b.c"),
+                  *(("(sub)", token(sub=name)) for name in (None, "", "*", "r\u043eot", "a\tb", "x" * 251, 7))]
+        for reason, text in forged:
+            with self.subTest(reason=reason, token=text), Wire(node.kafka) as wire:
+                self.assertEqual(wire.login(text), SASL_FAILED)
+                self.assertIn(reason, wire.answer["error_message"])
+                self.assertEqual(self.results(node, text), REFUSED)
+        self.assertEqual(self.wire(node).login(token(groups="g" * 13000)), SASL_FAILED)
+        self.assertEqual([self.wire(node).login(token(), name) for name in ("app", "root")], [0, SASL_FAILED])
+        for text in token("short", "RS256"), token("encrypts"), token("evil", header={"jwk": oidc.jwk("evil")}):
+            self.assertEqual(self.bearer(node, text).code("ListTopics"), "UNAVAILABLE")
+            self.command(node, token(sub="root"), "reload")
+            harness.until("a later fetch lacks the key", lambda: self.results(node, text) == REFUSED)
+        self.assertNotIn("/evil", self.provider.requests)
+        logged = json.dumps(self.audit(node)) + node.log_text()
+        self.assertIn("(aud)", logged)
+        self.assertNotIn("eyJ", logged)
+
+    def test_principals(self):
+        node = self.started(superusers='"admin", "Oidc:root"')
+        root, app, impostor = (self.bearer(node, self.token(sub=name)) for name in ("root", "app", "admin"))
+        admin = self.caller(node, tls=False).login("admin")
+        self.assertEqual([caller.code("ListUsers") for caller in (root, admin, impostor)], ["OK", "OK", DENIED])
+        topics = {"own": "Oidc:app", "all": "Oidc:*", "users": "User:*", "admins": "User:admin"}
+        for topic, principal in topics.items():
+            root.call("CreateTopic", name=topic)
+            root.call("AddAcls", acls=[rule(principal, "write", "topic", topic)])
+        self.assertEqual([app.code("DescribeTopic", name=topic) for topic in topics], ["OK", "OK", DENIED, DENIED])
+        self.assertEqual([impostor.code("DescribeTopic", name=topic) for topic in topics], [DENIED, "OK", DENIED, DENIED])
+        self.command(node, self.token(groups="g" * 10000), "produce", "own", data=b"x\n")
+
+        by_password, by_token = self.wire(node), self.wire(node)
+        self.assertIn("OAUTHBEARER", by_password.call("SaslHandshake", 1, mechanism="PLAIN")["mechanisms"])
+        by_password.call("SaslAuthenticate", 1, auth_bytes=f"\0admin\0{PASSWORD}".encode())
+        by_password.call("AlterClientQuotas", 0, entries=[{"entity": [{"entity_type": "user", "entity_name": "Oidc:app"}],
+                                                           "ops": [{"key": "producer_byte_rate", "value": 1000}]}])
+        self.assertEqual(by_token.login(app.token), 0)
+        rows = [{"name": "own", "partition_data": [{"index": 0, "records": kafka_wire.batch([bytes(200000)])}]}]
+        self.assertGreater(by_token.call("Produce", 9, acks=1, timeout_ms=600000, topic_data=rows)["throttle_time_ms"], 0)
+        self.assertTrue(self.audit(node, action="login", principal="Oidc:app"))
+
+    def test_a_token_needs_tls(self):
+        node = self.secured(options="").start()
+        node.wait_log("oidc_keys_fetched")
+        caller = self.caller(node)
+        caller.token = self.token()
+        self.assertEqual(caller.code("ListTopics"), "OK")
+        self.assertEqual((self.bearer(node, caller.token).code("ListTopics"), self.wire(node).login(caller.token)), (STRANGER, SASL_FAILED))
+
+    def test_a_login_ends_with_its_token(self):
+        node, lasting = self.started(), self.token(sub="root")
+        self.bearer(node, lasting).call("CreateTopic", name="t")
+        self.assertEqual(self.bearer(node, lasting).code("Produce", partitions=test_authorization.records("t")), "OK")
+
+        def begin(token):
+            wires, caller = [self.wire(node) for _ in range(5)], self.bearer(node, token)
+            codes = [wire.login(token) for wire in wires]
+            stream = caller.api.FetchStream(pb.FetchRequest(partitions=[{"topic": "t"}]), **caller.options)
+            if codes == [0] * len(wires):
+                wires[0].send("Fetch", 4, replica_id=-1, max_wait_ms=600000, min_bytes=1, max_bytes=1000,
+                              topics=[{"topic": "t", "partitions": [{"partition": 0, "fetch_offset": 1, "partition_max_bytes": 1000}]}])
+                codes = [wires[1].login(lasting), outcome(lambda: next(stream))]
+            return token, wires, stream, codes
+
+        token, (waiting, renewed, idle, late, other), stream, codes = self.short_lived(begin)
+        self.assertEqual(codes, [0, "OK"])
+        self.assertTrue(0 < idle.answer["session_lifetime_ms"] < 80_000_000 < renewed.answer["session_lifetime_ms"] <= 86_400_000)
+        self.assertEqual(outcome(lambda: list(stream)), STRANGER)
+        self.assertFalse(idle.is_served())
+        self.assertTrue(waiting.is_closed() or waiting.is_closed())  # the fetch may get an empty response first
+        self.assertEqual((late.login(lasting), late.is_served(), renewed.is_served()), (0, True, True))
+        self.assertEqual(other.login(self.token()), SASL_FAILED)
+        self.assertEqual(self.results(node, token)[1:], REFUSED[1:])
+
+
+class Keys(Case):
+    def test_rotation(self):
+        node, old, new = self.started(), self.token(), self.token("next")
+        wire = self.wire(node)
+        self.assertEqual(wire.login(old), 0)
+        self.provider.answering.clear()
+        self.provider.publish(oidc.jwk("next"))
+        self.assertEqual((self.results(node, new), self.results(node, old)), (RETRY, ACCEPTED))
+        self.provider.answering.set()
+        harness.until("the keys are fetched again", lambda: len(node.events("oidc_keys_fetched")) > 1)
+        self.assertEqual((self.results(node, new), wire.is_served()), (ACCEPTED, False))
+        self.assertEqual(self.bearer(node, old).code("ListTopics"), "UNAVAILABLE")
+
+    def test_stored_keys(self):
+        node = self.started()
+        self.assertEqual(node.stop(), 0)
+        (path,) = glob.glob(os.path.join(node.data_dir, "*", "keys.json"))
+        stored = json.loads(harness.read(path))
+        self.write(path, json.dumps({**stored, "fetched_ms": stored["fetched_ms"] - 70_000_000}))
+        self.provider.documents["/keys"] = 503
+        node.start().wait_log("oidc_fetch_failed")
+        self.assertEqual(self.results(node, self.token()), ACCEPTED)
+        self.assertRegex(self.metrics(node), r"\nstreamit_oidc_keys_age_seconds 7\d{4}\n")
+        self.assertRegex(self.command(node, self.token(sub="root"), "doctor", status=None).out, r"are\s+7\d{4}\s+s\s+old")
+        self.assertEqual(node.stop(), 0)
+
+        self.write(path, json.dumps({**stored, "issuer": "https://former.example"}))
+        self.provider.answering.clear()
+        self.assertEqual(self.results(node.start(), self.token()), RETRY)
+        self.assertEqual(node.stop(), 0)  # during the fetch
+
+    def test_bad_providers(self):
+        good = dict(self.provider.documents)
+        for text, source, documents in [
+                ("certificate", "", {}),
+                ("another issuer", None, {oidc.DISCOVERY: {**good[oidc.DISCOVERY], "issuer": "https://other.example"}}),
+                ("must be an https", None, {oidc.DISCOVERY: {**good[oidc.DISCOVERY], "jwks_uri": "file:///etc/passwd"}}),
+                ("redirects", None, {"/keys": 302}), ("larger than", None, {"/keys": "x" * (1 << 20)}),
+                ("no key for", None, {"/keys": {"keys": [oidc.jwk("oct"), oidc.jwk("ec", x="A" * 43), 1]}})]:
+            self.provider.documents = {**good, **documents}
+            node = self.started("oidc_fetch_failed", source=source)
+            self.assertIn(text, node.events("oidc_fetch_failed")[0]["message"])
+            self.assertIn("oidc_keys", node.get("/ready")[1])
+            self.assertEqual(node.stop(), 0)
+
+    def test_reload(self):
+        path = self.write("keys", json.dumps({"keys": [oidc.jwk("ec"), oidc.jwk("next")]}))
+        node, root = self.started(source=f'jwks_file = "{path}";'), self.token(sub="root")
+        caller = self.bearer(node, self.token("next"))
+        self.write("keys", "{")
+        self.assertIn("jwks_file", self.command(node, root, "reload", status=1).err)
+        self.assertEqual((caller.code("ListTopics"), self.provider.requests), ("OK", []))
+        self.config(source=f'jwks_url = "{self.provider.issuer}/keys"; ca_file = "{self.ca.file}";')
+        self.command(node, root, "reload")
+        harness.until("the key is removed", lambda: caller.code("ListTopics") != "OK")
+        self.assertEqual(set(self.provider.requests), {"/keys"})
+
+    def test_bad_options(self):
+        for text, options in [("must be an https", {"source": 'jwks_url = "http://localhost@example.com/keys";'}),
+                              ("inner must name", {"source": 'inner = "auth_oidc";'}), ("tokens need TLS", {"options": ""})]:
+            self.assertIn(text, self.daemon("--config", self.config(**options), "--check").err)
+        without = test_authorization.Case.config(self, PLAIN, '"Oidc:root"')
+        self.assertIn("needs the plugin auth_oidc", self.daemon("--config", without, "--check").err)
+
+
+class Cluster(Case, cluster.ClusterCase):
+    def test_a_forwarded_call_has_the_rights_and_the_end_of_its_token(self):
+        nodes = self.cluster()
+        config = self.config(base=nodes[1].config)
+        for node in nodes.nodes.values():
+            node.config = config
+        root, app = self.bearer(nodes.start()[1], self.token(sub="root")), self.bearer(nodes[1], self.token())
+        harness.until("the rule is added", lambda: root.code("AddAcls", acls=[rule("Oidc:app", "read", "topic", "t")]) == "OK")
+        harness.until("three nodes are up", lambda: sum(node.state == 0 for node in root.call("DescribeCluster").nodes) == 3)
+        root.call("CreateTopic", name="t", partitions=3, replication=1)
+        (far,) = ({"topic": "t", "partition": row.partition} for row in root.call("DescribeTopic", name="t").topic.partitions if row.leader == 2)
+        write = [{**far, "records": [{"value": b"x"}]}]
+        self.assertEqual([root.code("Produce", partitions=write), app.code("Produce", partitions=write), app.code("Fetch", partitions=[far])],
+                         ["OK", DENIED, "OK"])
+
+        def begin(token):
+            caller = self.bearer(nodes[1], token)
+            waiting = caller.api.Fetch.future(pb.FetchRequest(max_wait_ms=600000, partitions=[{**far, "offset": 1}]), **caller.options)
+            stream = caller.api.FetchStream(pb.FetchRequest(partitions=[far]), **caller.options)
+            return waiting, stream, outcome(lambda: next(stream))
+
+        waiting, stream, first = self.short_lived(begin)
+        self.assertEqual([first, outcome(lambda: list(stream)), outcome(waiting.result)], ["OK", STRANGER, STRANGER])
+
+
+if __name__ == "__main__":
+    harness.main()
