@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""What security costs: bench/security.py [--gb N] [--clients N] [--rounds N] [--dir FOLDER]
+"""What security costs: bench/security.py [--gb N] [--clients N] [--rounds N] [--dir FOLDER] [--only-oauth]
 
 One node serves TLS and plain connections on the same port. Each figure is the median of several rounds. The clients run on the same
 machine, so their share of the encryption counts too. STREAMIT_BUILD says which programs are used.
@@ -21,10 +21,13 @@ import tempfile
 import time
 
 ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
-sys.path.insert(0, os.path.join(ROOT, "tests", "lib"))
+sys.path[:0] = [os.path.join(ROOT, "tests", folder) for folder in ("lib", "kafka")]
 import certificates  # noqa: E402  (needs the path above)
 import harness  # noqa: E402
 import http2  # noqa: E402
+import kafka_wire  # noqa: E402
+import oidc  # noqa: E402
+from test_security import PASSWORD, SHA_256, Wire  # noqa: E402
 
 SIZE = 1000
 SERVING = http2.message(b"\x08\x01")
@@ -132,16 +135,63 @@ def null_call(folder, ca, args, by):
     row(f"a null call with a {by}, 1,000 rules and the audit log, compared with none", f"{ratio:.3f} times {statistics.median(took[0]):.0f} us")
 
 
+def fetch_p50_us(wire):
+    """The median of 500 fetches of one record. The client neither encodes nor decodes, so that its own time hides little."""
+    rows = [{"topic": "t", "partitions": [{"partition": 0, "fetch_offset": 0, "partition_max_bytes": 2 * SIZE}]}]
+    request, took = kafka_wire.encode_request("Fetch", 11, {"replica_id": -1, "topics": rows}), []
+    for _ in range(500):
+        begun = time.perf_counter()
+        wire.socket.sendall(request)
+        response = wire.receive_frame()
+        took.append(time.perf_counter() - begun)
+        assert len(response) > SIZE
+    return statistics.median(took) * 1e6
+
+
+def oauth_fetch(folder, args):
+    """Without TLS, on one node. Each turn has new connections in another order, so that no mechanism keeps one thread of the node."""
+    config, keys = os.path.join(folder, "oidc.cfg"), os.path.join(folder, "keys.json")
+    with open(keys, "w", encoding="utf-8") as file:
+        json.dump({"keys": [oidc.jwk("rsa")]}, file)
+    with open(config, "w", encoding="utf-8") as file:
+        file.write(harness.read(harness.CONFIG).decode().replace(
+            "plugins: {", 'plugins: { auth_acl: { superusers = [ "Oidc:root" ]; allow_plaintext = true; };'))
+    node = harness.Node(folder, "oidc", ["broker.auth=auth_oidc"], oidc.with_plugin(config, "bench", f'jwks_file = "{keys}";')).start()
+    root, app = (oidc.token("bench", "rsa", "RS256", sub=name) for name in ("root", "app"))
+    took = {SHA_256: [], "OAUTHBEARER": []}
+    try:
+        for command in ("create-topic t", f"produce t --size {SIZE} --count 1", "user create app",
+                        *(f"acl add --principal {kind}:app --allow read --topic t" for kind in ("User", "Oidc"))):
+            run(node, "--allow-plaintext", *command.split(), env={"STREAMIT_TOKEN": root, "STREAMIT_NEW_PASSWORD": PASSWORD})
+        for turn in range(12 * args.rounds):
+            for mechanism in sorted(took, reverse=turn % 2 == 1):
+                with Wire(node.kafka) as wire:
+                    if mechanism == SHA_256:
+                        wire.login("app", mechanism=mechanism)
+                    else:
+                        wire.handshake(mechanism)
+                        wire.token(oidc.sasl_message(app))
+                    took[mechanism].append(fetch_p50_us(wire))
+    finally:
+        node.kill()
+    ratio = statistics.median(oauth / scram for scram, oauth in zip(*took.values()))
+    row("p50 of a Kafka fetch with OAUTHBEARER, compared with SCRAM", f"{ratio:.3f} times {statistics.median(took[SHA_256]):.0f} us")
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--gb", type=float, default=1, help="size of the topic that is fetched")
     parser.add_argument("--clients", type=int, default=1000)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--dir", help="folder for the data")
+    parser.add_argument("--only-oauth", action="store_true", help="measure only the fetch with OAUTHBEARER")
     args = parser.parse_args()
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     print("| what | figure |\n| --- | --- |")
     with tempfile.TemporaryDirectory(prefix="streamit-bench-", dir=args.dir) as folder:
+        oauth_fetch(folder, args)
+        if args.only_oauth:
+            return
         ca = certificates.Authority(os.path.join(folder, "ca"))
         node = harness.Node(folder, sets=ca.sets("transport_grpc", tls="accept", client_certificate="accept")).start()
         try:
