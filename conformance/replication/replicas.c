@@ -406,6 +406,75 @@ void rep_case_fetch_part(struct cfm *cfm)
     end(part);
 }
 
+/* ---- consumers on followers ----------------------------------------------------------------- */
+
+/* Like the broker, these two hold the lock that the operations take. */
+static bool can_redirect(const struct rep_replica *r, int32_t node, int64_t offset)
+{
+    return rep_vt()->can_redirect(r->handle, node, offset);
+}
+
+static bool serves(const struct rep_replica *r)
+{
+    return rep_vt()->serve_until(r->handle, r->generation) > sti_now_us(rep_nodes[r->node].host);
+}
+
+static struct rep_partition *begin_with_consumers(struct cfm *cfm)
+{
+    struct rep_partition *part = begin(cfm, false, 1);
+    bool has_slots = STI_IFACE_HAS(rep_vt(), can_redirect);
+    CFM_EXPECT(has_slots == STI_IFACE_HAS(rep_vt(), serve_until),
+               "the plugin has only one of can_redirect and serve_until");
+    if (!has_slots) {
+        cfm_skip("the plugin has no can_redirect and no serve_until");
+    }
+    return part;
+}
+
+void rep_case_can_redirect(struct cfm *cfm)
+{
+    struct rep_partition *part = begin_with_consumers(cfm);
+    struct rep_replica *leader = &part->replicas[1];
+    REP_AWAIT(can_redirect(leader, 3, 0) && can_redirect(leader, 3, leader->end),
+              "can_redirect refuses a follower that has all records");
+    REP_LOCKED(CFM_EXPECT(!can_redirect(&part->replicas[2], 3, 0), "a follower redirects"));
+    rep_delete(part);
+    REP_AWAIT(!can_redirect(leader, 3, 0), "can_redirect accepts an offset that was deleted");
+    rep_stall(&part->replicas[2], true);
+    rep_write(leader, 1, SMALL);
+    REP_LOCKED(CFM_EXPECT(!can_redirect(leader, 2, leader->end),
+                          "can_redirect accepts an offset beyond the follower's log"));
+    rep_node_stop(3);
+    REP_AWAIT(!can_redirect(leader, 3, leader->start),
+              "can_redirect accepts a node that has stopped");
+    rep_node_start(3);
+    end(part);
+}
+
+void rep_case_serve_until(struct cfm *cfm)
+{
+    struct rep_partition *part = begin_with_consumers(cfm);
+    struct rep_replica *first = &part->replicas[1], *follower = &part->replicas[3];
+    REP_AWAIT(serves(follower), "a follower that has all records does not serve");
+    REP_LOCKED(CFM_EXPECT(!serves(first), "serve_until is not 0 on a leader"));
+    cfm_step("the leader does not learn of its new epoch");
+    REP_LOCKED(first->deaf = true);
+    rep_elect(part, 1);
+    rep_announce(follower);
+    (void)usleep(QUIET_US);
+    REP_LOCKED(CFM_EXPECT(!serves(follower), "a follower serves before its log was compared"));
+    REP_LOCKED(first->deaf = false);
+    rep_announce(first);
+    REP_AWAIT(serves(follower), "a follower does not serve in a new epoch");
+    cfm_step("the follower does not learn that its leader has stopped");
+    REP_LOCKED(follower->deaf = true);
+    rep_elect(part, 2);
+    rep_node_stop(1);
+    REP_AWAIT(!serves(follower), "a follower still serves without its leader");
+    rep_node_start(1);
+    end(part);
+}
+
 /* ---- random faults -------------------------------------------------------------------------- */
 
 /* Let a simulated network lose messages. */

@@ -171,6 +171,8 @@ static const struct cfm_case cases[] = {
     MANY(retries, "failed and postponed operations are repeated"),
     MANY(close, "no operation is called after close, also if others are outstanding"),
     MANY(fetch_part, "fetch_part returns the leader's records, its checksum, or its log start"),
+    MANY(can_redirect, "consumers are sent only to a follower that has their offset, and fetches"),
+    MANY(serve_until, "a follower serves only after a comparison, and while it hears its leader"),
     MANY(random_faults, "no committed record is lost in random elections, stalls and errors"),
 };
 static const char *const cap_names[] = {"STI_REPLICATION_MANY", NULL};

@@ -5,7 +5,8 @@
  * records, stalls replicas and elects leaders. Each call of the plugin is checked against the logs
  * of all replicas, so a case only has to create a situation and wait for its result.
  *
- * One lock, rep_mu, protects all fields. It is never held during a call of the plugin. Functions
+ * One lock, rep_mu, protects all fields. It is held only during the calls
+ * `can_redirect` and `serve_until`. Functions
  * run on the main thread and take the lock, unless their comment says otherwise.
  */
 #ifndef STREAMIT_CONFORM_REPLICATION_SUITE_H
@@ -194,6 +195,8 @@ void rep_case_node_restart(struct cfm *cfm);
 void rep_case_retries(struct cfm *cfm);
 void rep_case_close(struct cfm *cfm);
 void rep_case_fetch_part(struct cfm *cfm);
+void rep_case_can_redirect(struct cfm *cfm);
+void rep_case_serve_until(struct cfm *cfm);
 void rep_case_random_faults(struct cfm *cfm);
 
 #endif /* STREAMIT_CONFORM_REPLICATION_SUITE_H */

@@ -1,4 +1,4 @@
-streamit_plugin(replication_isr plugin.c partition.c leader.c leader_fetch.c follower.c range_fetch.c nodes.c LINK lib_base Threads::Threads)
+streamit_plugin(replication_isr plugin.c partition.c leader.c leader_fetch.c follower.c consumers.c range_fetch.c nodes.c LINK lib_base Threads::Threads)
 
 # Clusters in one thread, on a clock that the test moves.
 add_library(replication_world STATIC tests/world.c tests/world_broker.c tests/world_controller.c plugin.c)

@@ -109,6 +109,14 @@ void isr_position_changed(struct isr_partition *part, struct isr_deferred *defer
     }
 }
 
+void isr_position_post(struct isr_partition *part)
+{
+    queue_position(part, false);
+    pthread_mutex_lock(&part->fetcher->mu);
+    schedule_send(part->fetcher);
+    pthread_mutex_unlock(&part->fetcher->mu);
+}
+
 static void set_stopped(struct isr_partition *part, bool stopped)
 {
     STI_ASSERT_LOCKED(&part->mu);
@@ -149,6 +157,7 @@ void isr_follow(struct isr_partition *part, struct isr_fetcher *fetcher, bool ne
     }
     pieces_drop(part);
     part->fetcher = fetcher;
+    part->matched = false;
     part->validate = true;
     part->requested = false;
     if (fetcher == NULL) {
@@ -268,13 +277,18 @@ static bool position_fill(struct isr_partition *part, const struct isr_fetcher *
     part->validate = false;
     part->requested = true;
     part->session = session;
+    if (part->consumers_until_us != 0 && sti_now_us(part->isr->host) >= part->consumers_until_us) {
+        part->consumers_until_us = 0;
+    }
+    uint32_t flags = ISR_CAN_SERVE | (validate ? ISR_VALIDATE : 0) |
+                     (part->consumers_until_us != 0 ? ISR_HAS_CONSUMERS : 0);
     *out = (struct isr_position){.partition = part->index,
                                  .leader_epoch = part->leader_epoch,
                                  .last_epoch = part->last_epoch,
                                  .request_id = requests ? part->request_id : 0,
                                  .written_end = part->written_end,
                                  .synced_end = MIN(part->synced_end, part->written_end),
-                                 .flags = validate ? ISR_VALIDATE : 0,
+                                 .flags = flags,
                                  .partition_epoch = part->partition_epoch};
     memcpy(out->topic_id, part->topic_id, sizeof out->topic_id);
     return true;
@@ -639,6 +653,7 @@ static enum action row_action(struct isr_partition *part, const struct isr_fetch
     }
     if (row->status == STI_E_MESSAGE_TOO_LARGE && row->bytes > 0 &&
         piece_add(part, row, *records)) {
+        part->matched = true;
         if (part->pieces.len < row->batch_bytes) {
             queue_position(part, false);
             return ROW_IGNORE;
@@ -649,6 +664,7 @@ static enum action row_action(struct isr_partition *part, const struct isr_fetch
     if (row->request_id != 0) {
         pieces_drop(part);
     }
+    part->matched = row->status == STI_OK && row->diverging_offset < 0;
     if (row->status != STI_OK) {
         part->validate = true;
         queue_position(part, true);
@@ -750,6 +766,10 @@ static void call_done(struct sti_peer_call *op, int status, const struct sti_err
     STI_ASSERT(call->in_flight);
     fetcher->processing = fetcher->processing || call == &fetcher->records;
     pthread_mutex_unlock(&fetcher->mu);
+    if (status == STI_OK && call == &fetcher->records) {
+        atomic_store_explicit(&fetcher->heard_us, sti_now_us(fetcher->node->isr->host),
+                              memory_order_relaxed);
+    }
     bool ok = status == STI_OK && process_response(fetcher, call->session, op);
     pthread_mutex_lock(&fetcher->mu);
     call->in_flight = false;

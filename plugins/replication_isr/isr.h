@@ -63,6 +63,7 @@ struct isr_replica {
     uint8_t start_ticks;             /* lag checks since its log start has moved */
     bool almost_in_sync;             /* not in the ISR yet, but holds back the high watermark */
     bool lost;                       /* it has lost committed records, and must leave the ISR */
+    bool can_serve, has_consumers;   /* the flags of its last position */
     uint8_t ticks;                   /* lag checks since lag_target was set */
     uint32_t request_id;
     int32_t last_epoch;
@@ -119,14 +120,16 @@ struct isr_partition {
     struct isr_fetcher *fetcher; /* NULL: the partition follows no leader */
     int32_t last_epoch;
     uint32_t request_id;
-    uint64_t session;        /* the session in which the position was last sent */
-    bool validate;           /* the next position must be validated */
-    bool requested;          /* request_id has no response yet */
-    bool busy;               /* an append or a truncation is running */
-    bool stopped;            /* the leader lacks committed records of this log */
-    struct buffer pieces;    /* the beginning of a batch that arrives in pieces */
-    struct list_node member; /* fetcher->mu: in `members` */
-    struct list_node link;   /* fetcher->mu: in `changed`, `retry` or `after_fetch` */
+    uint64_t session;            /* the session in which the position was last sent */
+    bool validate;               /* the next position must be validated */
+    bool requested;              /* request_id has no response yet */
+    bool busy;                   /* an append or a truncation is running */
+    bool stopped;                /* the leader lacks committed records of this log */
+    bool matched;                /* the leader has accepted a position since isr_follow */
+    uint64_t consumers_until_us; /* positions have ISR_HAS_CONSUMERS until then; 0: none has */
+    struct buffer pieces;        /* the beginning of a batch that arrives in pieces */
+    struct list_node member;     /* fetcher->mu: in `members` */
+    struct list_node link;       /* fetcher->mu: in `changed`, `retry` or `after_fetch` */
     char topic[];
 };
 
@@ -172,10 +175,11 @@ struct isr_fetcher {
     bool streaming;           /* the last fetch has returned at least STREAMING_BYTES */
     _Atomic uint16_t version; /* of requests: the highest that the leader has not refused */
     bool sending, send_posted;
-    bool processing;          /* a fetch response is being processed; positions wait for its end */
-    uint32_t range_calls;     /* threads of range_fetch.c that use the connection */
-    uint64_t due_us;          /* ISR_CATCH_UP: the rate limit allows no fetch before this time */
-    _Atomic uint64_t backlog; /* bytes of records that were received, and are not appended yet */
+    bool processing;           /* a fetch response is being processed; positions wait for its end */
+    uint32_t range_calls;      /* threads of range_fetch.c that use the connection */
+    uint64_t due_us;           /* ISR_CATCH_UP: the rate limit allows no fetch before this time */
+    _Atomic uint64_t heard_us; /* when the last response to a fetch has arrived */
+    _Atomic uint64_t backlog;  /* bytes of records that were received, and are not appended yet */
     uint64_t session;
     struct list members, changed, retry, after_fetch;
     struct isr_call records, state;
@@ -311,6 +315,8 @@ void isr_lead_progress(struct isr_partition *part, struct isr_deferred *deferred
 int isr_lead_position(struct isr_partition *part, struct isr_responder *responder, uint64_t session,
                       const struct isr_position *position, int64_t log_start,
                       struct isr_deferred *deferred);
+/* Return the record of the follower on `node`, or NULL. @locks part->mu held */
+struct isr_replica *isr_replica_of(const struct isr_partition *part, int32_t node);
 /* Record that a follower's log agrees with this log up to its position. @locks part->mu held */
 void isr_lead_matched(struct isr_replica *replica, struct isr_deferred *deferred);
 /* Return the lowest log start of the replicas that could be elected or are about to join, or -1.
@@ -359,6 +365,8 @@ void isr_follow(struct isr_partition *part, struct isr_fetcher *fetcher, bool ne
 void isr_revalidate(struct isr_partition *part);
 /* Queue the position of a follower partition for sending. @locks part->mu held */
 void isr_position_changed(struct isr_partition *part, struct isr_deferred *deferred);
+/* Likewise, but a task sends it, so the caller may hold locks. @locks part->mu held */
+void isr_position_post(struct isr_partition *part);
 /* Send the calls that are due. Only one thread sends at a time, so positions stay in order. */
 void isr_fetcher_send(struct isr_fetcher *fetcher);
 /* The `state` callback of a fetcher's connection. A new connection starts a new session. */
@@ -373,6 +381,10 @@ void isr_fetcher_unthrottle(struct isr_fetcher *fetcher);
  * @return the earliest time for the next fetch
  * @locks fetcher->mu held */
 uint64_t isr_fetcher_throttle(struct isr_fetcher *fetcher, uint64_t bytes);
+
+/* ---- consumers.c: the slots `can_redirect` and `serve_until` --------------------------------- */
+bool isr_can_redirect(struct sti_replication_partition *opaque, int32_t node, int64_t offset);
+uint64_t isr_serve_until(struct sti_replication_partition *opaque, uint32_t generation);
 
 /* ---- range_fetch.c: ranges of a leader's log, for verification and repair -------------------- */
 /* The slot `fetch_part`. op->done runs only after STI_OK.

@@ -89,7 +89,7 @@ static void advance_high_watermark(struct isr_partition *part, struct isr_deferr
     count_copies(part, deferred);
     for (struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
         if (position_counts(r)) {
-            isr_queue_update(r, ISR_WATERMARK, deferred);
+            isr_queue_update(r, r->has_consumers ? ISR_RECORDS : ISR_WATERMARK, deferred);
         }
     }
 }
@@ -387,7 +387,7 @@ static void reset_replica(struct isr_replica *r)
     isr_cancel_update(r);
 }
 
-static struct isr_replica *replica_of(const struct isr_partition *part, int32_t node)
+struct isr_replica *isr_replica_of(const struct isr_partition *part, int32_t node)
 {
     struct isr_replica *r = part->replicas;
     while (r != NULL && r->node->id != node) {
@@ -421,7 +421,7 @@ static void update_replicas(struct isr_partition *part, const struct sti_replica
 {
     for (uint32_t i = 0; i < role->replica_count; i++) {
         int32_t id = role->replicas[i];
-        if (id != role->node && replica_of(part, id) == NULL) {
+        if (id != role->node && isr_replica_of(part, id) == NULL) {
             replica_add(part, id);
         }
     }
@@ -537,12 +537,23 @@ static bool is_overtaken(const struct isr_replica *r, const struct isr_responder
            r->wants_records;
 }
 
+/* Record the flags of a position. The first consumer may wait for a watermark that was not urgent. */
+static void note_consumers(struct isr_replica *r, uint32_t flags, struct isr_deferred *deferred)
+{
+    bool had_consumers = r->has_consumers;
+    r->can_serve = (flags & ISR_CAN_SERVE) != 0;
+    r->has_consumers = (flags & ISR_HAS_CONSUMERS) != 0;
+    if (r->has_consumers && !had_consumers && r->matched) {
+        isr_queue_update(r, ISR_RECORDS, deferred);
+    }
+}
+
 int isr_lead_position(struct isr_partition *part, struct isr_responder *responder, uint64_t session,
                       const struct isr_position *position, int64_t log_start,
                       struct isr_deferred *deferred)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    struct isr_replica *r = replica_of(part, responder->node->id);
+    struct isr_replica *r = isr_replica_of(part, responder->node->id);
     bool validate = (position->flags & ISR_VALIDATE) != 0;
     if (atomic_load(&part->closed) || !part->leads) {
         return STI_E_NOT_LEADER;
@@ -574,6 +585,7 @@ int isr_lead_position(struct isr_partition *part, struct isr_responder *responde
         r->log_start = log_start;
         r->start_ticks = 0;
     }
+    note_consumers(r, position->flags, deferred);
     if (position->request_id != 0) {
         r->request_id = position->request_id;
         r->wants_records = true;

@@ -231,6 +231,8 @@ static const struct sti_replication replication = {.iface = {.struct_size = size
                                                    .nodes = isr_nodes,
                                                    .fetch_part = isr_fetch_range,
                                                    .throttle = throttle,
+                                                   .can_redirect = isr_can_redirect,
+                                                   .serve_until = isr_serve_until,
                                                    .replicated_start = isr_replicated_start,
                                                    .batch_bytes_max = isr_batch_bytes_max};
 static const struct sti_iface *const provides[] = {&replication.iface, NULL};

@@ -43,7 +43,9 @@
 enum { ISR_WIRE_VERSION = 1, ISR_WIRE_STARTS = 2, ISR_WIRE_HOLD = 3 };
 enum { ISR_ROWS_MAX = 1024 }; /* in one message */
 
-#define ISR_VALIDATE 0x1u
+#define ISR_VALIDATE      0x1u
+#define ISR_CAN_SERVE     0x2u /* the follower's plugin has the slot `serve_until` */
+#define ISR_HAS_CONSUMERS 0x4u /* a new high watermark must not wait for the next records */
 
 struct isr_head {
     uint16_t version, lane; /* lane: an enum isr_lane */
@@ -59,7 +61,7 @@ struct isr_position {
     int32_t last_epoch;  /* the epoch of the record before written_end; -1: none */
     uint32_t request_id; /* 0: no records are requested */
     int64_t written_end, synced_end;
-    uint32_t flags;          /* ISR_VALIDATE */
+    uint32_t flags;          /* see above; a leader ignores unknown ones */
     int32_t partition_epoch; /* the partition epoch of the follower's role */
 };
 

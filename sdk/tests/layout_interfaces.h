@@ -223,7 +223,7 @@ LAYOUT_FIELD(sti_metadata, remove, 88, 8);
 /* ---- replication.h */
 
 LAYOUT_VALUE(STI_REPLICATION_MAJOR, 1);
-LAYOUT_VALUE(STI_REPLICATION_MINOR, 0);
+LAYOUT_VALUE(STI_REPLICATION_MINOR, 1);
 LAYOUT_VALUE(STI_REPLICATION_MANY, 1);
 LAYOUT_VALUE(STI_REPLICA_MAY_WAIT, 1);
 
@@ -333,7 +333,7 @@ LAYOUT_FIELD(sti_replication_node, address, 8, 8);
 LAYOUT_FIELD(sti_replication_node, incarnation, 16, 8);
 LAYOUT_FIELD(sti_replication_node, up, 24, 1);
 
-LAYOUT_SIZE(sti_replication, 96);
+LAYOUT_SIZE(sti_replication, 112);
 LAYOUT_FIELD(sti_replication, iface, 0, 24);
 LAYOUT_FIELD(sti_replication, nodes, 24, 8);
 LAYOUT_FIELD(sti_replication, throttle, 32, 8);
@@ -344,6 +344,8 @@ LAYOUT_FIELD(sti_replication, progress, 64, 8);
 LAYOUT_FIELD(sti_replication, replicated_start, 72, 8);
 LAYOUT_FIELD(sti_replication, fetch_part, 80, 8);
 LAYOUT_FIELD(sti_replication, close, 88, 8);
+LAYOUT_FIELD(sti_replication, can_redirect, 96, 8);
+LAYOUT_FIELD(sti_replication, serve_until, 104, 8);
 
 /* ---- transport.h */
 

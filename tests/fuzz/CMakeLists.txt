@@ -34,6 +34,8 @@ streamit_fuzzer(groups SOURCES "${PROJECT_SOURCE_DIR}/broker/groups/state/memory
   "${PROJECT_SOURCE_DIR}/broker/groups/state/group.c" "${PROJECT_SOURCE_DIR}/broker/groups/state/records.c"
   "${PROJECT_SOURCE_DIR}/broker/groups/state/classic.c" "${PROJECT_SOURCE_DIR}/broker/groups/state/classic_records.c"
   LINK streamit_batch INCLUDE "${PROJECT_SOURCE_DIR}")
+streamit_fuzzer(replica WORLD SOURCES "${PROJECT_SOURCE_DIR}/plugins/replication_isr/plugin.c" LINK replication_isr_code
+  INCLUDE "${PROJECT_SOURCE_DIR}/plugins/replication_isr")
 streamit_fuzzer(storage WORLD LINK storage_mmap_tested streamit_batch)
 streamit_fuzzer(metadata WORLD SOURCES "${PROJECT_SOURCE_DIR}/plugins/metadata_local/plugin.c" LINK metadata_local_code
   INCLUDE "${PROJECT_SOURCE_DIR}/plugins/metadata_local")

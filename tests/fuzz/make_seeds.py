@@ -110,6 +110,15 @@ def folders():
     seed("storage", "gap", pack(0, [(0, first[0]), (6, third[0]), (12, meta)]))
 
 
+def replica():
+    """A follower with each combination of flags is validated, and then follows a log that grows."""
+    def request(how, end, flags):
+        data = struct.pack("<HHIQQ", 3, 0, 1, 1, 0) + struct.pack("<16xiiiIqqIi", 0, 0, 0, 1 + end, end, end, flags, 0) + bytes(16)
+        return bytes([how, len(data)]) + data
+    for flags in (0, 2, 4, 6):
+        seed("replica", f"flags-{flags}", b"\0" + request(0, 0, 1) + request(0, 0, flags) + request(3, 1, flags) + request(2, 2, flags))
+
+
 def config():
     with open(harness.CONFIG, "rb") as file:
         seed("config", "standalone", pack(None, [(0, file.read())]))
@@ -310,6 +319,7 @@ class Seeds(harness.TestCase):
         batches()
         groups()
         folders()
+        replica()
         requests()
         answers()
         config()

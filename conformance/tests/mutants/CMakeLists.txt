@@ -79,6 +79,7 @@ endforeach()
 streamit_mutant(none_replication none replication_isr)
 foreach(bug append_not_repeated batch_short call_after_close digest_lost empty_not_reported epoch_not_compared follower_not_told
     generation_ignored incarnation_wrong index_ignored join_not_counted last_member_ignored min_insync_ignored new_leader_early proposed_once
+    redirect_beyond_end serves_uncompared
     removed_at_once slice_kept start_confirmed_early start_not_told sync_not_awaited synced_overcounted truncates_all)
   streamit_mutant(replication_${bug} replication_${bug} replication_isr)
 endforeach()

@@ -97,6 +97,8 @@ enum bug {
     BUG_replication_removed_at_once,       /* a proposed removal counts as done */
     BUG_replication_replicas_ignored,      /* several replicas are taken as one */
     BUG_replication_slice_kept,            /* a slice of a read is never released */
+    BUG_replication_redirect_beyond_end,   /* can_redirect accepts the leader's log end */
+    BUG_replication_serves_uncompared,     /* serve_until has no limit on a follower */
     BUG_replication_start_confirmed_early, /* replicated_start is the leader's own */
     BUG_replication_start_not_told,        /* followers get no log start */
     BUG_replication_sync_not_awaited,      /* durable_ends is ignored */

@@ -217,6 +217,18 @@ static int64_t on_replicated_start(struct sti_replication_partition *part)
     return IS(start_confirmed_early) ? part->log_start : real->replicated_start(part->inner);
 }
 
+static bool on_can_redirect(struct sti_replication_partition *part, int32_t node, int64_t offset)
+{
+    return real->can_redirect(part->inner, node, offset) ||
+           (IS(redirect_beyond_end) && part->leads && offset == part->written_end);
+}
+
+static uint64_t on_serve_until(struct sti_replication_partition *part, uint32_t generation)
+{
+    return IS(serves_uncompared) && !part->leads ? UINT64_MAX
+                                                 : real->serve_until(part->inner, generation);
+}
+
 /* ---- the plugin ----------------------------------------------------------------------------- */
 
 static struct sti_replication own_vtable;
@@ -241,6 +253,8 @@ __attribute__((constructor)) static void load(void)
     own_vtable.close = on_close;
     own_vtable.fetch_part = real->fetch_part == NULL ? NULL : on_fetch_part;
     own_vtable.replicated_start = real->replicated_start == NULL ? NULL : on_replicated_start;
+    own_vtable.can_redirect = real->can_redirect == NULL ? NULL : on_can_redirect;
+    own_vtable.serve_until = real->serve_until == NULL ? NULL : on_serve_until;
     sti_plugin = *real_plugin;
     sti_plugin.name = "mutant";
     sti_plugin.summary = "A replication plugin with one bug planted.";

@@ -106,6 +106,8 @@ CAUGHT_BY = {
     "replication_removed_at_once": (["pending_removal"], r"lacks records below it", None),
     "replication_replicas_ignored": (["one_replica"], r"is OK, expected UNSUPPORTED", None),
     "replication_slice_kept": (["copies"], r"references to slices of reads are still held", None),
+    "replication_redirect_beyond_end": (["can_redirect"], r"beyond the follower's log", None),
+    "replication_serves_uncompared": (["serve_until"], r"before its log was compared", None),
     "replication_start_confirmed_early": (["replicated_start"], r"replicated_start is \d+, but", None),
     "replication_start_not_told": (["log_start"], r"the log of node 2 starts at 0", 3),
     "replication_sync_not_awaited": (["synced_copies"], r"has not synced records below it", None),

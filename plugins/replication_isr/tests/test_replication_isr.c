@@ -760,6 +760,59 @@ static void test_parts_of_a_log(void **state)
     finish(w);
 }
 
+static bool serves(struct world *w, int node)
+{
+    const struct sti_replication_role *role;
+    struct sti_replication_partition *part = world_opened(w, node, 0, &role);
+    return isr_serve_until(part, role->generation) > virtual_host_now_us(w->vh);
+}
+
+static bool redirects(struct world *w, int node)
+{
+    const struct sti_replication_role *role;
+    return isr_can_redirect(world_opened(w, 0, 0, &role), node + 1, 0);
+}
+
+/* Write a record. @return true if node 1 has its high watermark soon afterwards */
+static bool watermark_is_prompt(struct world *w)
+{
+    int64_t end = world_produce(w, 0, 0, 1);
+    world_run(w, 20 * MS);
+    assert_true(w->disks[2][0].high_watermark < end); /* it never has consumers */
+    return w->disks[1][0].high_watermark == end;
+}
+
+static void test_only_consumers_make_watermarks_urgent(void **state)
+{
+    (void)state;
+    struct world *w = start();
+    assert_false(watermark_is_prompt(w));
+    assert_true(serves(w, 1));
+    world_run(w, 20 * MS);
+    assert_int_equal(w->disks[1][0].high_watermark, 1);
+    assert_true(watermark_is_prompt(w));
+    world_run(w, 11 * SECOND);
+    assert_false(watermark_is_prompt(w));
+    finish(w);
+}
+
+static void test_redirects_end_before_the_follower_stops(void **state)
+{
+    (void)state;
+    struct world *w = start();
+    for (int i = 0; i < 50; i++) { /* an idle partition */
+        world_run(w, 70 * MS);
+        assert_true(redirects(w, 1) && serves(w, 1));
+    }
+    world_cut(w, 1);
+    world_run(w, SECOND);
+    assert_true(!redirects(w, 1) && serves(w, 1));
+    world_run(w, SECOND);
+    assert_false(serves(w, 1));
+    assert_true(redirects(w, 2) && serves(w, 2));
+    finish(w);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -793,6 +846,8 @@ int main(void)
         cmocka_unit_test(test_replaced_while_joining),
         cmocka_unit_test(test_a_position_from_before),
         cmocka_unit_test(test_parts_of_a_log),
+        cmocka_unit_test(test_only_consumers_make_watermarks_urgent),
+        cmocka_unit_test(test_redirects_end_before_the_follower_stops),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

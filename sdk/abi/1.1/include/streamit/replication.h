@@ -22,7 +22,7 @@
  * Threads. open, role and close of one partition are called on its strand. `progress` is called on
  * any thread, for each append; it must not block or take a lock that is held during I/O. Any thread
  * may call the broker's operations, also inside `role` and `progress`. The broker holds no lock
- * while it calls the plugin or a `done`.
+ * while it calls the plugin or a `done`, except in `can_redirect` and `serve_until`.
  *
  * Implementations. replication_none sets the watermark to the local end at once. replication_isr
  * fetches over "streamit.peer":
@@ -61,7 +61,7 @@ extern "C" {
 
 #define STI_REPLICATION_ID    "streamit.replication"
 #define STI_REPLICATION_MAJOR 1
-#define STI_REPLICATION_MINOR 0
+#define STI_REPLICATION_MINOR 1
 
 #define STI_REPLICATION_MANY 0x1u /* can keep more than one replica */
 
@@ -86,22 +86,21 @@ struct sti_replication_role {
     bool durable_ends; /* use synced ends instead of written ends */
 };
 
-#define STI_REPLICA_MAY_WAIT 0x1u /* the broker may postpone this read */
+#define STI_REPLICA_MAY_WAIT 0x1u /* an ordinary fetch of a follower */
 
 /* A read for a replica, beyond the high watermark too. Caller's memory until `done`. */
 struct sti_replica_read {
     uint32_t struct_size;
-    /* The broker can pause the `owner` of a partition for a short time, so that other clients get
-     * the node. With STI_REPLICA_MAY_WAIT, `read` then returns STI_E_THROTTLED, and `done` does not
-     * run. Serve other owners, and repeat the read after `wait_us`. Do not set the flag if a
-     * failover waits for the read. The wait should not count as lag of the replica. */
+    /* Set STI_REPLICA_MAY_WAIT for an ordinary fetch of a follower, which the broker may serve from
+     * memory. Do not set it for a repair, or if a failover waits for the read. This broker postpones
+     * no read. That of version 0.2.0 may return STI_E_THROTTLED: repeat the read after `wait_us`. */
     uint32_t flags;       /* STI_REPLICA_* */
     int32_t leader_epoch; /* the leader epoch that the follower knows */
     int32_t last_epoch;   /* epoch of the follower's record before read->offset; -1: none */
     /* The range and the slices, as for storage; the caller's memory. The broker sets its `done` and
      * `user`. An end_offset of 0 means the written end. */
     struct sti_storage_read *read;
-    uint32_t wait_us;        /* result with STI_E_THROTTLED: the rest of the owner's pause */
+    uint32_t wait_us;        /* result with STI_E_THROTTLED; only version 0.2.0 sets it */
     int32_t diverging_epoch; /* result */
     /* Result: -1, unless the logs diverge. Then there are no slices, and diverging_epoch ends at
      * this offset. diverging_epoch is the largest epoch of this log that is not above last_epoch.
@@ -214,8 +213,7 @@ struct sti_replication_ops {
     void (*set_log_start)(void *ctx, uint32_t generation, int64_t offset);
     /* Start a read, an append or a truncation.
      * @return STI_OK: done runs exactly once, possibly before this returns. Otherwise it never
-     * runs, and the error is one of those listed for `done`, or STI_E_THROTTLED for a read with
-     * STI_REPLICA_MAY_WAIT. */
+     * runs, and the error is one of those listed for `done`; see also STI_REPLICA_MAY_WAIT. */
     int (*read)(void *ctx, struct sti_replica_read *op);
     int (*append)(void *ctx, struct sti_replica_append *op);
     int (*truncate)(void *ctx, struct sti_replica_truncate *op);
@@ -289,6 +287,24 @@ struct sti_replication {
     int (*fetch_part)(struct sti_replication_partition *part, int32_t leader, int32_t leader_epoch,
                       struct sti_replica_part *op);
     void (*close)(struct sti_replication_partition *part);
+
+    /* Since 1.1, optional: consumers read from followers. Provide both slots or neither; without
+     * them only leaders serve. The broker itself checks the ISR, the rack and the high watermark.
+     *
+     * Both are called on any thread, while the broker holds its lock of the partition. So they must
+     * not block, call the broker's operations, or take a lock that is held during such a call. */
+
+    /* On a leader: true if a consumer at `offset` may be sent to the follower on `node`. Its log
+     * agrees with this one, `offset` is between its start and its end (inclusive), and it has
+     * fetched recently. The result must become false before `serve_until` ends on that follower,
+     * or the two nodes send the consumer back and forth. False on other replicas. */
+    bool (*can_redirect)(struct sti_replication_partition *part, int32_t node, int64_t offset);
+    /* On a follower: the time (monotonic, in us) until which it may serve consumers, which is a few
+     * seconds after it has last heard from its leader. 0 unless the leader has found in this
+     * generation that both logs agree; also 0 on a leader.
+     * The broker calls this for each read, and every second while a consumer waits. So the call
+     * also means that the partition has consumers, who need each new high watermark at once. */
+    uint64_t (*serve_until)(struct sti_replication_partition *part, uint32_t generation);
 };
 
 /* The vtable behind a binding. */
