@@ -118,6 +118,9 @@ const struct sti_option *const brk_options[] = {
                "may exceed it, up to about twice."),
     OPTION_INT(CONF, "fetch_wait_max_ms", requests.fetch_wait_max_ms, "300000", 0, 3600000, "ms",
                "Longest time that a fetch request may wait for records."),
+    OPTION_BOOL(CONF, "follower_reads", requests.follower_reads, "true",
+                "As a leader, send a Kafka consumer with client.rack to an in-sync replica in its "
+                "rack. Kafka: replica.selector.class."),
     OPTION_INT(CONF, "group_bytes_max", groups.bytes_max, "-1", -1, INT64_MAX, "bytes",
                "Limit on the memory of the consumer groups that this node coordinates: members, "
                "subscriptions, offsets and their metadata. A member takes about 2 KB, and a "

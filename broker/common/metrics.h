@@ -70,7 +70,7 @@ struct brk_metrics {
     struct sti_metric *denied, *unauthenticated, *logins_throttled, *late;
     struct sti_metric *produce_bytes, *produce_batches, *produce_records, *appends, *appends_inline;
     struct sti_metric *coordinator_writes_delayed;
-    struct sti_metric *fetch_requests, *fetch_bytes;
+    struct sti_metric *fetch_requests, *fetch_bytes, *fetch_follower_bytes, *fetch_redirects;
     _Atomic(struct sti_metric *) failed[BRK_CALLS][BRK_CODES]; /* created at first use */
     struct sti_metric *acks_waiting, *fetches_parked;
     struct sti_metric *topics, *partitions, *partitions_offline, *trimmed_segments, *reopened;

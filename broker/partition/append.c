@@ -162,11 +162,12 @@ static void skip_batch(struct brk_partition *part, struct brk_batch *batch, int 
     }
 }
 
-/* Consumers read from the leader. On a follower, only compaction reads whole segments. */
+/* On a follower without consumers, only compaction reads whole segments. */
 static uint32_t append_hints(const struct brk_partition *part)
 {
     const struct brk_batch *first = part->appending.batches;
-    bool unread = first != NULL && first->replicated && !atomic_load(&part->live.compacts);
+    bool unread = first != NULL && first->replicated && !atomic_load(&part->live.compacts) &&
+                  !brk_readers_use_follower(&part->readers, part->append.started_us);
     uint32_t hints = unread ? STI_APPEND_NO_READERS : 0;
     if (atomic_load(&part->live.acks_need_sync)) {
         const struct cat_image *image = cat_get(part->broker->catalog);

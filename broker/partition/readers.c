@@ -3,6 +3,9 @@
  * The thread that moves a high watermark also replicates other topics, so it checks only
  * BRK_FETCH_CHECKS_MAX readers. If there are more, they move to the list `unchecked`, and come back
  * in turns of that size.
+ *
+ * A follower serves the consumers of its rack (decision 0114). It never judges a position: whatever
+ * it cannot serve gets NOT_LEADER, and the leader then reports a wrong offset or a divergence.
  */
 #include "broker/partition/internal.h"
 
@@ -10,6 +13,71 @@
 static int64_t readable_end(const struct brk_partition *part, const struct brk_reader *reader)
 {
     return reader->committed ? brk_stable_offset(part) : brk_high_watermark(part);
+}
+
+/* The conditions that a leader and its follower both check. Without contact to the controller, a
+ * follower could wait forever for records of a leader that was replaced. */
+static bool allows_follower_reads(const struct brk_partition *part, uint64_t now_us)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    const struct sti_replication *replication = brk_replication(part->broker);
+    return STI_IFACE_HAS(replication, can_redirect) && STI_IFACE_HAS(replication, serve_until) &&
+           part->repl != NULL && part->state == BRK_PART_ONLINE && !part->records_lost &&
+           atomic_load(&part->offsets.high_known) && !brk_start_is_unknown(part) &&
+           !sti_topic_is_internal(part->topic) && !brk_is_cut_off(part->broker, now_us);
+}
+
+/* True if this replica is in the ISR. A hung append delays the next role, so that one counts. */
+static bool is_in_sync(const struct brk_partition *part)
+{
+    const struct brk_role *role = part->next_role != NULL ? part->next_role : part->role;
+    bool found = false;
+    for (uint32_t i = 0; i < role->isr_count; i++) {
+        found = found || role->isr[i] == part->broker->host->node->node_id;
+    }
+    return found && role->leader_epoch == part->role->leader_epoch;
+}
+
+/* As brk_serves_until, on a follower. */
+static uint64_t follower_serves_until(struct brk_partition *part)
+{
+    uint64_t now_us = sti_now_us(part->broker->host);
+    if (!allows_follower_reads(part, now_us) || !is_in_sync(part)) {
+        return 0;
+    }
+    uint64_t until_us =
+        brk_replication(part->broker)->serve_until(part->repl, part->offsets.generation);
+    atomic_store_explicit(&part->readers.served_until_us, until_us, memory_order_relaxed);
+    return now_us < until_us ? until_us : 0;
+}
+
+uint64_t brk_serves_until(struct brk_partition *part, bool in_rack)
+{
+    struct sti_err err;
+    pthread_mutex_lock(&part->mu);
+    uint64_t until_us = in_rack && !part->leads ? follower_serves_until(part)
+                        : brk_role_check_serving(part, -1, &err) == STI_OK ? BRK_NEVER
+                                                                           : 0;
+    pthread_mutex_unlock(&part->mu);
+    return until_us;
+}
+
+uint32_t brk_serving_followers(struct brk_partition *part, int64_t offset, int32_t *nodes)
+{
+    uint32_t count = 0;
+    pthread_mutex_lock(&part->mu);
+    const struct brk_role *role = part->role;
+    /* Each replica trims a tiered log by itself, but none does above the remote end. */
+    bool allowed = part->leads && allows_follower_reads(part, sti_now_us(part->broker->host)) &&
+                   (!brk_has_remote(part) || offset >= brk_remote_row(part)->end);
+    for (uint32_t i = 0; allowed && i < role->isr_count; i++) {
+        if (role->isr[i] != role->leader &&
+            brk_replication(part->broker)->can_redirect(part->repl, role->isr[i], offset)) {
+            nodes[count++] = role->isr[i];
+        }
+    }
+    pthread_mutex_unlock(&part->mu);
+    return count;
 }
 
 int brk_readable_range(struct brk_partition *part, struct brk_reader *reader,
@@ -29,7 +97,11 @@ int brk_readable_range(struct brk_partition *part, struct brk_reader *reader,
     reader->changes = part->readers.changes;
     reader->loads = part->readers.loads;
     row->current_leader_epoch = part->role->leader_epoch;
-    int rc = brk_role_check_serving(part, row->leader_epoch, err);
+    bool may_follow = range->in_rack && !part->leads &&
+                      (row->leader_epoch < 0 || row->leader_epoch == part->role->leader_epoch);
+    range->until_us = may_follow ? follower_serves_until(part) : 0;
+    reader->follows = range->until_us != 0;
+    int rc = reader->follows ? STI_OK : brk_role_check_serving(part, row->leader_epoch, err);
     reader->opening = rc == STI_OK && part->state == BRK_PART_OPENING;
     if (rc == STI_E_NOT_LEADER) {
         row->leader_hint = part->role->leader;
@@ -82,6 +154,9 @@ static enum brk_news news_of(const struct brk_partition *part, struct brk_reader
     }
     if (reader->loading) {
         return reader->loads != part->readers.loads ? BRK_NEWS_STATE : BRK_NEWS_NONE;
+    }
+    if (reader->follows && reader->end >= 0 && readable_end(part, reader) < 0) {
+        return BRK_NEWS_STATE; /* on a follower, only a read loads the last stable offset */
     }
     if (readable_end(part, reader) <= reader->seen) {
         bool trimmed = brk_log_start(part) != reader->row->log_start;

@@ -29,6 +29,8 @@ struct brk_reader {
     bool opening : 1;                /* the partition was being opened */
     bool loading : 1;                /* set by the fetch: the read waits for the object store */
     bool committed : 1;              /* it reads only up to the last stable offset */
+    bool follows : 1;                /* this node has served it as a follower */
+    bool redirected : 1;             /* set by the fetch: it was sent to a follower */
     uint16_t loads;                  /* see struct brk_readers, like the next one */
     uint32_t changes;
     int64_t end;    /* reading stops here; -1 while the last stable offset is needed and unknown */
@@ -40,10 +42,12 @@ struct brk_reader {
 /* The arguments and results of brk_readable_range. */
 struct brk_range {
     bool committed, drops_empty; /* in: STI_READ_COMMITTED, STI_FETCH_NO_EMPTY */
-    bool needs_epochs;           /* brk_epochs_load must run before `diverges` is known */
+    bool in_rack; /* in: the consumer is in the rack of this node, so a follower may serve it */
+    bool needs_epochs; /* brk_epochs_load must run before `diverges` is known */
     bool high_known, diverges;
     int64_t start, stable, high_watermark, written_end;
     int64_t empty_end; /* see brk_compacted_empty_end; 0 without drops_empty */
+    uint64_t until_us; /* with reader->follows: see brk_serves_until */
     int64_t diverging_offset;
     int32_t diverging_epoch;
     uint32_t version; /* see brk_transactions_version */
@@ -54,12 +58,13 @@ struct brk_readers {
     struct list waiters;   /* each linked brk_reader */
     struct list unchecked; /* more of them, which `turn` will check for new records */
     struct fair_task turn;
-    bool checking;           /* `turn` is in use, and holds a reference */
-    uint16_t loads;          /* counts the ends of loads from the object store */
-    uint32_t changes;        /* counts BRK_WAKE_ALL, for rows that were not linked then */
-    uint64_t readable_bytes; /* the part of counts.bytes below the high watermark */
-    int64_t mark;            /* an earlier log end offset */
-    uint64_t mark_bytes;     /* the part of counts.bytes below `mark` */
+    bool checking;                    /* `turn` is in use, and holds a reference */
+    uint16_t loads;                   /* counts the ends of loads from the object store */
+    uint32_t changes;                 /* counts BRK_WAKE_ALL, for rows that were not linked then */
+    uint64_t readable_bytes;          /* the part of counts.bytes below the high watermark */
+    int64_t mark;                     /* an earlier log end offset */
+    uint64_t mark_bytes;              /* the part of counts.bytes below `mark` */
+    _Atomic uint64_t served_until_us; /* on a follower: the last result of brk_serves_until */
 };
 
 /* A turn ends after its fetch has responded, so the broker's stop must wait for it. */
@@ -87,6 +92,13 @@ static inline void brk_fetch_turn_leave(struct broker *broker, struct fair_queue
  * @return STI_OK, an error of brk_role_check_serving or brk_partition_closed_error, or the offline reason */
 int brk_readable_range(struct brk_partition *part, struct brk_reader *reader,
                        struct sti_fetch_row *row, struct brk_range *range, struct sti_err *err);
+/* Return the time (monotonic) at which the caller must check again whether this replica serves a
+ * consumer: 0 if it does not serve now, and BRK_NEVER on a leader that does.
+ * @param in_rack  see struct brk_range */
+uint64_t brk_serves_until(struct brk_partition *part, bool in_rack);
+/* On a leader: list the in-sync followers that can serve a consumer at `offset`.
+ * @param nodes  out: room for CAT_REPLICATION_MAX node IDs  @return their number */
+uint32_t brk_serving_followers(struct brk_partition *part, int64_t offset, int32_t *nodes);
 /* Let a reader wait at its partition. With `check`, it gets the news since its read at once. */
 void brk_reader_link(struct brk_partition *part, struct brk_reader *reader,
                      const struct sti_fetch_row *row, uint64_t owner, bool check);
@@ -110,6 +122,12 @@ bool brk_readers_advance(struct brk_partition *part, int64_t high);
 static inline void brk_readers_rewind(struct brk_readers *readers)
 {
     readers->mark = 0;
+}
+
+/* True if this follower has served a consumer in the last seconds. It needs no lock. */
+static inline bool brk_readers_use_follower(const struct brk_readers *readers, uint64_t now_us)
+{
+    return now_us < atomic_load_explicit(&readers->served_until_us, memory_order_relaxed);
 }
 
 static inline bool brk_readers_wait(const struct brk_readers *readers)

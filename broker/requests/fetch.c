@@ -28,6 +28,9 @@
  * not delayed by that. A row whose records are being loaded from the object store waits in the same
  * way; if other rows answer the request, it is empty, and the load goes on.
  *
+ * Racks. A follower can lose its leader without any event. So the fetch of a consumer in this node's
+ * rack also wakes at recheck_us. fetch_racks.c has the redirects.
+ *
  * Quotas. A request of a client that is over its quota is refused at once, in each row. Otherwise
  * it reads no more than is left of the quota, except for its first batch, and is charged for what
  * it returns.
@@ -94,6 +97,9 @@ static void fetch_count(struct brk_fetch *f)
         if (part != NULL && f->rows[i]->row->slice_count > 0) {
             (void)__atomic_fetch_add(&brk_partition_counts(part)->fetched, f->rows[i]->row->bytes,
                                      __ATOMIC_RELAXED);
+            if (f->rows[i]->reader.follows) {
+                sti_metric_add(f->broker->metrics.fetch_follower_bytes, f->rows[i]->row->bytes);
+            }
         }
     }
     sti_metric_add(f->broker->metrics.fetch_rows_ok, ok);
@@ -127,6 +133,10 @@ static void row_fail(struct brk_fetch_row *row, int status, const struct sti_err
 {
     row->row->status = status;
     row->row->err = *err;
+    if (row->fetch->rack != NULL) {
+        brk_row_refer_to_leader(row);
+        status = row->row->status;
+    }
     row->row->high_watermark = -1;
     row->row->last_stable = -1;
     row->row->retry_after_ms =
@@ -247,7 +257,9 @@ static void fetch_park(struct brk_fetch *f, uint64_t bytes_needed)
         atomic_fetch_add(&f->refs, 1);
         atomic_store(&f->timer_armed, true);
         /* The timeout for records comes first; the longer one for opening follows it. */
-        brk_timeout_start(&f->broker->timeouts, &f->timeout, now < f->due_us ? f->due_us : due);
+        uint64_t wake_us = now < f->due_us ? f->due_us : due;
+        brk_timeout_start(&f->broker->timeouts, &f->timeout,
+                          f->in_rack ? MIN(wake_us, f->recheck_us) : wake_us);
     }
     bool cancelled = fetch_cancelled(f);
     bool ready = brk_rows_park(f);
@@ -347,8 +359,10 @@ static void row_fail_out_of_range(struct brk_fetch_row *row, int64_t log_start, 
                 row->part->topic, row->part->index, (long long)row->row->offset,
                 (long long)log_start, (long long)end);
     row_fail(row, STI_E_OFFSET_OUT_OF_RANGE, &err);
-    row->row->log_start = log_start;
-    row->row->high_watermark = brk_partition_snapshot(row->part).high_known ? end : -1;
+    if (!row->reader.follows) {
+        row->row->log_start = log_start;
+        row->row->high_watermark = brk_partition_snapshot(row->part).high_known ? end : -1;
+    }
 }
 
 enum row_step {
@@ -392,6 +406,10 @@ static enum row_step row_locate(struct brk_fetch_row *row, const struct brk_rang
         return ROW_ANSWERED;
     }
     out->log_start = range->start;
+    if (row->reader.follows && (range->diverges || out->offset < brk_local_start(row->part))) {
+        row_fail_out_of_range(row, range->start, range->high_watermark); /* the leader decides */
+        return ROW_ANSWERED;
+    }
     if (range->diverges) {
         out->diverging_offset = range->diverging_offset;
         out->diverging_epoch = range->diverging_epoch;
@@ -400,6 +418,10 @@ static enum row_step row_locate(struct brk_fetch_row *row, const struct brk_rang
     }
     if (out->offset < range->start || out->offset > range->written_end) {
         row_fail_out_of_range(row, range->start, range->high_watermark);
+        return ROW_ANSWERED;
+    }
+    if (row->fetch->rack != NULL && !row->fetch->in_rack && range->high_known &&
+        brk_row_redirect(row)) {
         return ROW_ANSWERED;
     }
     return row->from < row->reader.end ? ROW_READ : ROW_ANSWERED;
@@ -413,11 +435,15 @@ static enum row_step row_prepare(struct brk_fetch_row *row, bool loaded)
     struct sti_fetch_row *out = row->row;
     struct sti_err err;
     struct brk_range range = {.committed = row->fetch->call->isolation == STI_READ_COMMITTED,
-                              .drops_empty = drops_empty(row)};
+                              .drops_empty = drops_empty(row),
+                              .in_rack = row->fetch->in_rack};
     int rc = brk_readable_range(part, &row->reader, out, &range, &err);
     if (rc == STI_OK && !row->reader.opening &&
         (range.needs_epochs || (range.empty_end < 0 && !loaded))) {
         return ROW_LOAD;
+    }
+    if (row->reader.follows) {
+        row->fetch->recheck_us = MIN(row->fetch->recheck_us, range.until_us);
     }
     row->fetch->version = range.version;
     row->fetch->compacted = range.empty_end < 0 || row->from < range.empty_end;
@@ -473,11 +499,11 @@ static int drop_empty(struct brk_fetch *f, struct brk_fetch_row *row, struct sti
     return at_end ? STI_OK : STI_E_WOULD_BLOCK;
 }
 
-/* True if the next read of a row is inside the log, but below the local one. */
+/* True if the next read of a row is inside the log, but below the local one of a leader. */
 static bool row_is_remote(const struct brk_fetch_row *row)
 {
-    return brk_has_remote(row->part) && row->from >= brk_log_start(row->part) &&
-           row->from < brk_local_start(row->part);
+    return brk_has_remote(row->part) && !row->reader.follows &&
+           row->from >= brk_log_start(row->part) && row->from < brk_local_start(row->part);
 }
 
 /* Fail a row whose read has failed. `err` may be NULL. */
@@ -722,6 +748,9 @@ static void read_begin(struct brk_fetch *f)
     f->next_row = fetch_cancelled(f) ? f->row_count : 0;
     f->copied = f->storage_copied = f->listed = 0;
     f->may_scan = f->is_full = false;
+    if (f->watch == NULL) {
+        f->recheck_us = f->times.mark_us + BRK_RECHECK_US;
+    }
     for (uint32_t i = 0; i < f->row_count; i++) {
         f->rows[i]->from = f->rows[i]->row->offset;
     }
@@ -782,6 +811,7 @@ static void row_open(struct brk_fetch *f, struct brk_fetch_row *row)
     struct sti_err err;
     row->fetch = f;
     row->reader.opening = row->reader.loading = false;
+    row->reader.follows = row->reader.redirected = false;
     row_clear(in);
     int rc = brk_authorize_row(broker, f->call->request, STI_OP_READ, NULL, &topic, in->topic_id,
                                name, &err);
@@ -853,6 +883,7 @@ static struct brk_fetch *fetch_new(struct broker *broker, struct sti_fetch *call
     f->open_due_us = now_us + (uint64_t)broker->partitions->conf->opening_wait_max_ms * 1000u;
     f->open_due_us = MIN(f->open_due_us, deadline);
     f->may_wait = wait_ms > 0;
+    brk_fetch_set_rack(f);
     return f;
 }
 

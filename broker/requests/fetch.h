@@ -8,6 +8,7 @@
 #include "broker/tiering/tiering.h"
 
 enum {
+    BRK_RECHECK_US = 1000000,       /* between two checks of the rows that have no news */
     BRK_FETCH_COPY_MAX = 1 << 20,   /* what one response reads from compacted parts of logs */
     BRK_FETCH_EXCESS_MAX = 16 << 20 /* what storage may copy beyond the size of the response */
 };
@@ -39,6 +40,9 @@ struct brk_fetch {
     bool may_wait, respond_now, parked, may_block, would_block, takes_turns;
     uint32_t row_count, next_row;
     uint64_t started_us, due_us, open_due_us, bytes;
+    const char *rack;    /* of the consumer; NULL if it has none, or on a standalone node */
+    bool in_rack;        /* this node is in that rack */
+    uint64_t recheck_us; /* with in_rack: when a parked fetch must check its followers again */
     struct brk_fetch_times times;
     uint64_t copied;               /* bytes that fetch_copies.c has copied */
     uint64_t storage_copied;       /* bytes that storage may have copied */
@@ -82,6 +86,16 @@ void brk_fetch_throttle(struct broker *broker, struct sti_fetch *call, const str
  * caller reports STI_E_THROTTLED in the rows, and returns other errors. */
 int brk_fetch_enter(struct broker *broker, const struct sti_fetch *call, uint64_t now_us,
                     struct brk_claim *claim, uint32_t *retry_after_ms, struct sti_err *err);
+
+/* ---- fetch_racks.c */
+
+/* Set `rack` and `in_rack` of a new fetch. */
+void brk_fetch_set_rack(struct brk_fetch *f);
+/* On a leader outside the consumer's rack: send a valid row to a follower in that rack.
+ * @return false if this node must serve it */
+bool brk_row_redirect(struct brk_fetch_row *row);
+/* Complete a failed row of a consumer with a rack. The error of a follower may become NOT_LEADER. */
+void brk_row_refer_to_leader(struct brk_fetch_row *row);
 
 /* ---- watch.c */
 
@@ -153,6 +167,9 @@ static inline void row_clear(struct sti_fetch_row *row)
     row->diverging_offset = row->diverging_epoch = -1;
     row->next_offset = row->offset;
     row->next_last_epoch = -1;
+    if (row->struct_size > offsetof(struct sti_fetch_row, preferred_replica)) {
+        row->preferred_replica = -1;
+    }
 }
 
 #endif /* STREAMIT_BROKER_REQUESTS_FETCH_H */

@@ -20,6 +20,7 @@ struct brk_requests_conf {
     int64_t produce_timeout_ms, inflate_bytes_max;
     int64_t fetch_bytes_max, fetch_wait_max_ms;
     int64_t fetch_copy_bytes_max;
+    bool follower_reads;
 };
 
 /* The queued produce requests of the connections that hash to one shard: produce_offload.c. */

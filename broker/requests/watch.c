@@ -15,7 +15,8 @@
  * its first news unlinks it. So a watch that nobody reads costs each partition one check.
  *
  * Permissions and the contact to the cluster can change without an event at a partition. So a fetch
- * checks them for the quiet rows, but only every RECHECK_US, or while the node is impaired.
+ * checks them for the quiet rows, but only every BRK_RECHECK_US, while the node is impaired, or when
+ * a follower has not heard from its leader in time.
  *
  * Locks. part->mu > watch->mu. What they do not protect belongs to the one user of the watch.
  */
@@ -24,7 +25,7 @@
 
 #include "broker/requests/fetch.h"
 
-enum { RECHECK_US = 1000000, CAPACITY_MIN = 4 };
+enum { CAPACITY_MIN = 4 };
 
 struct sti_watch {
     pthread_mutex_t mu;
@@ -160,18 +161,13 @@ static void row_stir(struct sti_watch *watch, struct watch_row *row)
     pthread_mutex_unlock(&watch->mu);
 }
 
-static bool is_served(struct brk_partition *part)
-{
-    struct sti_err err;
-    return brk_partition_check_serving(part, -1, NULL, &err) == STI_OK;
-}
-
 /* Find the quiet rows that would fail if they were read. */
 static void recheck(struct brk_fetch *f)
 {
     struct broker *broker = f->broker;
     const char *topic = "";
     bool allowed = false;
+    uint64_t next_us = sti_now_us(broker->host) + BRK_RECHECK_US;
     LIST_FOR_EACH (row, &f->watch->all, struct watch_row, all_node) {
         struct brk_partition *part = row->base.part;
         if (part != NULL && strcmp(part->topic, topic) != 0) {
@@ -179,11 +175,15 @@ static void recheck(struct brk_fetch *f)
             allowed =
                 brk_is_authorized(broker, f->call->request, STI_OP_READ, STI_RESOURCE_TOPIC, topic);
         }
-        if (part != NULL && (!allowed || (broker->clustered && !is_served(part)))) {
+        uint64_t until_us =
+            part != NULL && broker->clustered ? brk_serves_until(part, f->in_rack) : BRK_NEVER;
+        if (part != NULL && (!allowed || until_us == 0)) {
             row_stir(f->watch, row);
+        } else {
+            next_us = MIN(next_us, until_us);
         }
     }
-    f->watch->recheck_us = sti_now_us(broker->host) + RECHECK_US;
+    f->watch->recheck_us = next_us;
 }
 
 uint32_t brk_watch_count(const struct sti_watch *watch)
@@ -224,6 +224,7 @@ void brk_watch_take(struct brk_fetch *f)
         brk_row_unlink(watch->taken[i]);
         watch->results[i] = watch->taken[i]->row;
     }
+    f->recheck_us = watch->recheck_us;
     f->rows = watch->taken;
     f->call->rows = watch->results;
     f->call->row_count = f->row_count;
@@ -234,7 +235,7 @@ static bool is_settled(const struct brk_fetch_row *row)
 {
     const struct sti_fetch_row *out = row->row;
     return out->status == STI_OK && out->high_watermark >= 0 && out->offset == row->reader.end &&
-           out->diverging_offset < 0;
+           out->diverging_offset < 0 && !row->reader.redirected;
 }
 
 /* Give up the partition of an unlinked row. If the row is read again, it is looked up again. */
@@ -250,6 +251,7 @@ void brk_watch_return(struct brk_fetch *f)
 {
     struct sti_watch *watch = f->watch;
     struct watch_row *first_served = NULL;
+    watch->recheck_us = f->recheck_us; /* the rows of followers may have lowered it */
     pthread_mutex_lock(&watch->mu);
     watch->fetch = NULL;
     for (uint32_t i = f->row_count; i-- > 0;) { /* backwards, so that they keep their order */
@@ -293,7 +295,7 @@ struct sti_watch *brk_watch_open(void *self)
     struct sti_watch *watch = calloc(1, sizeof *watch);
     if (watch != NULL) {
         pthread_mutex_init(&watch->mu, NULL);
-        watch->recheck_us = sti_now_us(broker->host) + RECHECK_US;
+        watch->recheck_us = sti_now_us(broker->host) + BRK_RECHECK_US;
     }
     return watch;
 }

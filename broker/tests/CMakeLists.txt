@@ -8,6 +8,7 @@ foreach(area group groups group_slices classic cluster membership gray elections
   streamit_unit_test(test_broker_${area} test_${area}.c LINK broker_fixture)
 endforeach()
 streamit_unit_test(test_broker_group_limits test_group_limits.c LINK broker_fixture)
+streamit_unit_test(test_broker_racks test_racks.c LINK broker_fixture)
 streamit_unit_test(test_broker_group_quota test_group_quota.c LINK broker_fixture)
 streamit_unit_test(test_broker_group_time test_group_time.c LINK broker_fixture)
 streamit_unit_test(test_broker_heartbeats test_heartbeats.c LINK broker_fixture)

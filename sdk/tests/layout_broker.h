@@ -85,7 +85,7 @@ LAYOUT_FIELD(sti_produce, pause_at_us, 48, 8);
 LAYOUT_FIELD(sti_produce, done, 56, 8);
 LAYOUT_FIELD(sti_produce, user, 64, 8);
 
-LAYOUT_SIZE(sti_fetch_row, 1072);
+LAYOUT_SIZE(sti_fetch_row, 1080);
 LAYOUT_FIELD(sti_fetch_row, struct_size, 0, 4);
 LAYOUT_FIELD(sti_fetch_row, partition, 4, 4);
 LAYOUT_FIELD(sti_fetch_row, topic, 8, 8);
@@ -111,8 +111,10 @@ LAYOUT_FIELD(sti_fetch_row, slices, 128, 640);
 LAYOUT_FIELD(sti_fetch_row, aborted, 768, 40);
 LAYOUT_FIELD(sti_fetch_row, err, 808, 256);
 LAYOUT_FIELD(sti_fetch_row, state, 1064, 8);
+LAYOUT_FIELD(sti_fetch_row, preferred_replica, 1072, 4);
+LAYOUT_FIELD(sti_fetch_row, reserved, 1076, 4);
 
-LAYOUT_SIZE(sti_fetch, 88);
+LAYOUT_SIZE(sti_fetch, 96);
 LAYOUT_FIELD(sti_fetch, struct_size, 0, 4);
 LAYOUT_FIELD(sti_fetch, flags, 4, 4);
 LAYOUT_FIELD(sti_fetch, request, 8, 8);
@@ -127,6 +129,7 @@ LAYOUT_FIELD(sti_fetch, reserved, 52, 4);
 LAYOUT_FIELD(sti_fetch, done, 56, 8);
 LAYOUT_FIELD(sti_fetch, user, 64, 8);
 LAYOUT_FIELD(sti_fetch, state, 72, 16);
+LAYOUT_FIELD(sti_fetch, rack, 88, 8);
 LAYOUT_VALUE(STI_WATCH_ROW_COST, 192);
 
 LAYOUT_SIZE(sti_list_offsets_row, 336);

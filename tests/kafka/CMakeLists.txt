@@ -1,9 +1,11 @@
 # Real daemons and the Kafka protocol.
 streamit_scripts(kafka connections metadata records record_clients topics offsets classic consumer_groups transactions security
   LABELS integration kafka)
+streamit_scripts(kafka racks LABELS integration kafka slow)
 streamit_scripts(kafka variables LABELS integration kafka deploy)
 
 # These download Kafka's jars and other clients.
+streamit_scripts(kafka rack_clients LABELS integration kafka extra TIMEOUT 3600)
 streamit_scripts(kafka tables LABELS kafka extra)
 streamit_scripts(kafka oracle java_clients streams applications exactly_once tools mirror_maker connect librdkafka libraries oauth rsyslog
   LABELS integration kafka extra TIMEOUT 3600)

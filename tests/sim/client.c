@@ -96,6 +96,7 @@ struct call {
     struct sti_err err;
     struct sti_request request;
     bool in_doubt;       /* the leader of a fetch may report too low a high watermark */
+    bool by_follower;    /* a follower may have answered a fetch */
     bool deposed;        /* a batch went to a node that did not know the newest leader epoch */
     int64_t deleted_end; /* the confirmed log start when a fetch was sent */
     int32_t deleted_epoch;
@@ -599,6 +600,7 @@ static void fetch_done(struct sti_fetch *args)
     for (uint32_t i = 0; i < row->slice_count; i++) {
         take_records(call, &row->slices[i]);
     }
+    call->by_follower = sim_racks_check(call->node, row);
     sti_fetch_release(args);
     look_at_isr(call);
     call->err = row->err;
@@ -638,6 +640,7 @@ static void consumer_step(struct client *client)
                                              .max_bytes = bytes,
                                              .min_bytes = 1,
                                              .max_wait_ms = FETCH_WAIT_MS,
+                                             .rack = sim_rack_of(client->sim, client->number),
                                              .done = fetch_done,
                                              .user = call};
     client_send(client, call);
@@ -649,19 +652,24 @@ static void consumer_read(struct client *client, const struct call *call)
     const struct sti_fetch_row *row = &call->of.fetch.row;
     struct sim *sim = client->sim;
     int node_id = (int)call->node->id, partition = (int)client->partition;
-    sim_history_leader(sim, client->partition, row->current_leader_epoch, call->node->id);
+    if (!call->by_follower) {
+        sim_history_leader(sim, client->partition, row->current_leader_epoch, call->node->id);
+    }
+    if (row->preferred_replica > 0) {
+        client->target = (unsigned)row->preferred_replica - 1;
+    }
     if (row->diverging_offset >= 0 && row->diverging_offset < client->offset) {
         sim_fail(sim,
                  "node %d tells a consumer of partition %d at %lld that records are lost from "
                  "%lld on",
                  node_id, partition, (long long)client->offset, (long long)row->diverging_offset);
     }
-    if (row->log_start >= 0 && row->log_start < call->deleted_end &&
+    if (!call->by_follower && row->log_start >= 0 && row->log_start < call->deleted_end &&
         row->current_leader_epoch >= call->deleted_epoch) {
         sim_fail(sim, "node %d serves partition %d from %lld, but records below %lld were deleted",
                  node_id, partition, (long long)row->log_start, (long long)call->deleted_end);
     }
-    bool knows = row->high_watermark >= 0 && !call->in_doubt;
+    bool knows = row->high_watermark >= 0 && !call->in_doubt && !call->by_follower;
     if (knows && row->high_watermark < client->watermark) {
         sim_fail(sim, "the high watermark of partition %d goes back from %lld to %lld at node %d",
                  partition, (long long)client->watermark, (long long)row->high_watermark, node_id);

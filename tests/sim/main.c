@@ -18,6 +18,7 @@
  *     --consumer-protocol  the members of the group send the heartbeats of KIP-848
  *     --full-disks   disks fill up, and get space again
  *     --conditional  producers compete with conditional appends, and two mirrors fill a topic
+ *     --racks        each machine is in a rack, and consumers read from the replica in theirs
  *     --tiered       tier the topics in every seed, and not only in half of them
  *     --replay       run each seed twice, with different heap layouts; fail if the runs differ
  *     --replication FILE.so  run this plugin in place of replication_isr, with its default options
@@ -51,7 +52,7 @@ static bool deletions, classic, transactions, tiered, backups, moves, heartbeats
 int sim_mutant;             /* see mutants.py */
 enum { EXIT_REPORTED = 3 }; /* the child has printed why its seed failed */
 
-static bool conditional, files, controllers, members, gray;
+static bool conditional, files, controllers, members, gray, racks;
 static void (*scenario)(struct sim *sim); /* takes the place of the random faults; may be NULL */
 
 void *sim_alloc(size_t size)
@@ -116,6 +117,7 @@ static void sim_init(struct sim *sim, uint64_t seed)
     sim->seed = seed;
     sim->files = files;
     sim->conditional = conditional;
+    sim->racks = racks;
     sim->classic = classic;
     sim->heartbeats = heartbeats;
     sim->moves = moves;
@@ -273,6 +275,8 @@ static void reached_print(const struct sim *sim)
                                                    "reads",
                                                    "removals",
                                                    "adoptions",
+                                                   [SIM_REDIRECTS] = "redirects",
+                                                   "reads from followers",
                                                    [SIM_MOVES_STARTED] = "started",
                                                    "finished",
                                                    "delays",
@@ -293,7 +297,8 @@ static void reached_print(const struct sim *sim)
         const char *title;
         int first, end;
         bool shown;
-    } parts[] = {{"tiered", SIM_COMMITS, SIM_MOVES_STARTED, sim->tiered},
+    } parts[] = {{"tiered", SIM_COMMITS, SIM_REDIRECTS, sim->tiered},
+                 {"racks", SIM_REDIRECTS, SIM_MOVES_STARTED, sim->racks},
                  {"moves", SIM_MOVES_STARTED, SIM_JOINS, sim->moves},
                  {"group", SIM_JOINS, SIM_FILLS, sim->heartbeats},
                  {"disks", SIM_FILLS, SIM_REACHED, sim->full_disks}};
@@ -375,7 +380,7 @@ static bool run_apart(uint64_t seed, bool scattered, uint64_t *hash)
 static int usage(void)
 {
     fputs("usage: sim_cluster [--seed N | --seeds A-B] [--replication FILE.so] "
-          "[--files] [--controllers] [--replay] "
+          "[--files] [--controllers] [--racks] [--replay] "
           "[--members | --restore | --recover | --tombstones | --mixed | --backups] [--deletions] "
           "[--gray] [--conditional] [--moves] [--full-disks] "
           "[--classic | --consumer-protocol] [--transactions] [--tiered] [--mutant N] [-v]\n",
@@ -398,6 +403,8 @@ static bool set_mode(const char *option)
         deletions = true;
     } else if (strcmp(option, "--conditional") == 0) {
         conditional = true;
+    } else if (strcmp(option, "--racks") == 0) {
+        racks = true;
     } else if (strcmp(option, "--classic") == 0) {
         classic = true;
     } else if (strcmp(option, "--consumer-protocol") == 0) {

@@ -21,6 +21,7 @@ MESSAGES = "plugins/metadata_raft/message.c"
 ISR = "plugins/replication_isr/leader.c"
 ROLES = "broker/partition/replication_ops.c"
 LOG_CHANGE = "broker/partition/log/change.c"
+READERS = "broker/partition/readers.c"
 ROLE = "broker/partition/role.c"
 ELECTIONS = "broker/catalog/elections.c"
 NODES = "broker/catalog/nodes.c"
@@ -240,6 +241,13 @@ MUTANTS = [
     (65, SEQUENCES, "int64_t first = -1;", "int64_t first = -1; if (MUTANT(65) && brk_conditions_check(part, batch, err) != STI_OK) { return BRK_UNWRITTEN; }"),
     # A conflict names only a log end that is committed.
     (66, APPEND, "batch->duplicate = status ==", "batch->acks = MUTANT(66) && batch->conflicts ? STI_ACKS_NONE : batch->acks; batch->duplicate = status =="),
+    # The following need --racks. A follower serves only below its high watermark.
+    (106, READERS, "reader->follows = range->until_us != 0;",
+     "reader->follows = range->until_us != 0; if (MUTANT(106) && reader->follows) { reader->end = range->high_watermark = range->written_end; }"),
+    # It serves only after it has compared its log with that of the present leader. This also needs --transactions.
+    (107, READERS, "if (!allows_follower_reads(part, now_us) || !is_in_sync(part)) {",
+     "if (MUTANT(107) && !part->offsets.high_known && brk_can_append(part) && is_in_sync(part)) { return now_us + 1000000; }"
+     "if (!allows_follower_reads(part, now_us) || !is_in_sync(part)) {"),
     # The following need --moves. The new copy is synced before the switch.
     (110, MOVE, "&& brk_is_durable(&move->to)) {", "&& !MUTANT(110) && brk_is_durable(&move->to)) {"),
     # The old copy is closed after its last read.

@@ -26,7 +26,7 @@ extern const struct sti_plugin sti_plugin_peer_sim, sti_plugin_storage_mmap,
 extern const struct sti_plugin sti_plugin_metadata_raft, sti_plugin_replication_isr;
 #endif
 
-enum { PART_COUNT = 6, SETS_MAX = 16, LATE_EPOCH = 32760 /* a producer soon needs a new ID */ };
+enum { PART_COUNT = 6, SETS_MAX = 18, LATE_EPOCH = 32760 /* a producer soon needs a new ID */ };
 
 struct part {
     const struct sti_plugin *plugin;
@@ -120,6 +120,9 @@ static void boot_run(struct sti_task *task)
                      err.msg);
         }
     }
+    if (node->sim->racks) {
+        sim_racks_started(node->sim, boot->selves[PART_COUNT - 1]);
+    }
     if (node->sim->tiered) {
         sim_tiers_started(node, boot->selves[PART_COUNT - 1]);
     }
@@ -129,14 +132,18 @@ static void boot_run(struct sti_task *task)
     sim_note(node->sim, "node %d serves", (int)node->id);
 }
 
-/* Add the broker's options for tiering and for --transactions. */
-static void set_for_scenario(const struct sim *sim, struct part *broker)
+/* Add the broker's options for racks, for tiering and for --transactions. */
+static void set_for_scenario(struct sim_node *node, struct part *broker)
 {
+    const struct sim *sim = node->sim;
     static const char *const policies[] = {"flush_policy=onroll", "flush_policy=interval",
                                            "flush_policy=commit"};
     const char **set = broker->sets;
     while (*set != NULL) {
         set++;
+    }
+    if (sim->racks) {
+        *set++ = sim_rack_option(node);
     }
     if (sim->tiered) {
         *set++ = sim->delete_delay;
@@ -204,7 +211,7 @@ void sim_node_boot(struct sim_node *node)
          sim->compacts ? "compaction_interval_ms=100" : "compaction_interval_ms=15000",
          "opening_parallel=3", /* the default depends on the number of cores */
          node->id <= sim->controllers ? "controller_only=true" : NULL, NULL}};
-    set_for_scenario(sim, &boot->parts[5]);
+    set_for_scenario(node, &boot->parts[5]);
     if (sim->tiered) {
         sim_store_attach(sim, node->process);
     }

@@ -34,6 +34,9 @@ enum sim_reached {
     SIM_REMOTE_READS,
     SIM_REMOVALS,
     SIM_ADOPTIONS,
+    /* --racks */
+    SIM_REDIRECTS,
+    SIM_FOLLOWER_READS,
     /* --moves */
     SIM_MOVES_STARTED,
     SIM_MOVES_FINISHED,
@@ -101,6 +104,7 @@ struct sim {
     bool full_disks;     /* disks fill up during the random faults */
     bool deletions;      /* a client deletes records, and links may be slow */
     bool conditional;    /* all appends are conditional, and two mirrors fill SIM_COPIES */
+    bool racks;          /* consumers name racks, and read from followers */
     bool compacts;       /* compaction runs often */
     bool transactions;   /* the clients are those of transactions/ */
     bool loses;          /* with them: unclean elections, and power failures that lose records */
@@ -202,6 +206,17 @@ const char *sim_moves_problem(const struct sim *sim, bool tell);
 void sim_space_disturb(struct sim *sim, bool disturbed);
 /* Count the status of a client's call if it reports a low or full disk. */
 void sim_space_count(struct sim *sim, int status);
+
+/* ---- racks.c: consumers that read from followers */
+
+/* The broker's option with the rack of a machine. */
+const char *sim_rack_option(const struct sim_node *node);
+/* Register the listener of the clients with a broker that has started. */
+void sim_racks_started(struct sim *sim, void *broker);
+/* The rack of the client with this number; NULL without sim->racks. */
+const char *sim_rack_of(const struct sim *sim, uint32_t client);
+/* Check a row that still has its slices. @return true if a follower may have served it */
+bool sim_racks_check(const struct sim_node *node, const struct sti_fetch_row *row);
 
 /* ---- store.c: the object store of a tiered run */
 

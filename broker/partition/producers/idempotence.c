@@ -262,10 +262,10 @@ static int load_state(struct brk_partition *part, struct sti_err *err)
     part->producers.behind = load.cost;
     update_metrics(part, before);
     brk_transactions_publish(part, rc == STI_OK ? &load.index : NULL, rc == STI_E_DATA_LOSS);
-    if (rc == STI_E_DATA_LOSS && brk_has_transactions(part->broker)) {
+    if ((rc == STI_OK || rc == STI_E_DATA_LOSS) && brk_has_transactions(part->broker)) {
         brk_wake_fetches(part, BRK_WAKE_ALL);
-    } else if (rc == STI_OK && part->leads && brk_has_transactions(part->broker)) {
-        brk_wake_fetches(part, BRK_WAKE_ALL);
+    }
+    if (rc == STI_OK && part->leads && brk_has_transactions(part->broker)) {
         part->broker->partitions->callbacks->transaction_ended(part, -1);
     }
     return rc;
@@ -621,6 +621,10 @@ static int note_producer(struct brk_partition *part, const struct brk_batch *bat
 static int note_transactional(struct brk_partition *part, const struct brk_batch *batch)
 {
     const struct txnindex_limits limits = txnindex_limits_of(part);
+    if (batch->replicated &&
+        !brk_has_transactions(part->broker)) { /* it came before the metadata */
+        atomic_store(&part->broker->partitions->has_transactions, true);
+    }
     pthread_mutex_lock(&part->mu);
     bool room = txnindex_reserve(brk_transaction_index(&part->transactions), &limits);
     pthread_mutex_unlock(&part->mu);

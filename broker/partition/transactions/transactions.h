@@ -196,8 +196,8 @@ static inline struct txnindex *brk_transaction_index(struct brk_partition_transa
 
 /* Return the last stable offset, or -1 if the producer state is not loaded. @locks part->mu held */
 int64_t brk_stable_offset(const struct brk_partition *part);
-/* Likewise, but -1 also starts the load, on a follower too. When that has ended on a leader,
- * fetches are woken and the callback transaction_ended runs. @locks takes part->mu */
+/* Likewise, but -1 also starts the load, on a follower too. When that has ended, fetches are
+ * woken, and on a leader the callback transaction_ended runs. @locks takes part->mu */
 int64_t brk_stable_offset_load(struct brk_partition *part);
 /* The open transaction at the last stable offset; all zero: none is known. @locks takes part->mu */
 struct brk_open_transaction brk_oldest_transaction(struct brk_partition *part);

@@ -108,6 +108,7 @@ static void respond(struct kfk_request *request)
     for (uint32_t i = 0; i < fetch->call.row_count; i++) {
         struct row *row = &fetch->rows[i];
         row->out->records.slices = row->base.slices; /* empty, never null */
+        row->out->preferred_read_replica = row->base.preferred_replica;
         if (row->base.status != STI_OK || row->base.high_watermark < 0) {
             row_failed(request, row, &leaders);
             continue;
@@ -406,7 +407,8 @@ static bool fetch_new(struct kfk_request *request, struct sti_watch *watch)
         .isolation = body->isolation_level == 1 ? STI_READ_COMMITTED : STI_READ_UNCOMMITTED,
         .done = fetch_done,
         .user = request,
-        .watch = watch};
+        .watch = watch,
+        .rack = body->rack_id};
     fetch->unread.account = pool_ref(request->session->unread);
     request->state = fetch;
     request->release = release;

@@ -264,7 +264,7 @@ bool kfk_fetch_session_report(struct sti_fetch_row *row)
     struct entry *entry = STI_CONTAINER_OF(row, struct entry, row);
     bool failed = row->status != STI_OK || row->high_watermark < 0;
     bool report = failed || row->slice_count > 0 || row->diverging_offset >= 0 ||
-                  row->high_watermark != entry->high_watermark ||
+                  row->preferred_replica >= 0 || row->high_watermark != entry->high_watermark ||
                   row->last_stable != entry->last_stable || row->log_start != entry->log_start;
     entry->high_watermark = failed ? -1 : row->high_watermark;
     entry->last_stable = row->last_stable;

@@ -78,6 +78,7 @@ void kfk_fetch_row_fill(struct sti_fetch_row *row, const struct kfk_fetch_reques
     row->max_bytes = (uint32_t)MAX(in->partition_max_bytes, 0);
     row->leader_epoch = in->current_leader_epoch;
     row->last_epoch = in->last_fetched_epoch;
+    row->preferred_replica = -1;
     row->slice_count = 0;
     row->aborted.len = 0;
 }

@@ -249,6 +249,10 @@ struct sti_fetch_row {
     struct sti_slice aborted;
     struct sti_err err;
     void *state; /* for the broker, while the row is in a watch; NULL before it is added */
+    /* Since 0.21. Result: -1, or the node from which a consumer with a `rack` should fetch next.
+     * With STI_OK it is a follower, and there are no slices. With NOT_LEADER it is the leader. */
+    int32_t preferred_replica;
+    uint32_t reserved;
 };
 
 /* A set of rows that the broker keeps from one fetch to the next. A fetch with a watch reads and
@@ -288,6 +292,10 @@ struct sti_fetch {
     void (*done)(struct sti_fetch *call);
     void *user;     /* for the caller */
     void *state[2]; /* for the broker; zero before the call */
+    /* Since 0.21. The rack of the consumer, valid until `done`; NULL or "": only leaders serve it.
+     * A leader in another rack may answer with preferred_replica. A follower in this rack serves
+     * below its own high watermark, and answers NOT_LEADER whenever it cannot. */
+    const char *rack;
 };
 
 #define STI_FETCH_MEMORY 0x1u /* the transport needs bytes in memory, not file ranges */

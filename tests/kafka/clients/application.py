@@ -12,6 +12,7 @@ HEADERS = [("name", b"value")]
 OPTIONS = {"bootstrap_servers": SERVER}
 if MECHANISM:
     OPTIONS.update(security_protocol="SASL_PLAINTEXT", sasl_mechanism=MECHANISM, sasl_plain_username="admin", sasl_plain_password=PASSWORD)
+RACK = os.environ.get("RACK")
 COPIER = {"group_id": TOPIC, "auto_offset_reset": "earliest", "enable_auto_commit": False, "isolation_level": "read_committed"}
 
 
@@ -52,9 +53,11 @@ class Confluent:
             show(message.partition(), message.offset(), message.key(), message.value())
 
     def read(self, count):
-        consumer = self.lib.Consumer({**self.options, "group.id": "unused", "enable.auto.commit": False, "check.crcs": True})
+        consumer = self.lib.Consumer({**self.options, "group.id": "unused", "enable.auto.commit": False, "check.crcs": True,
+                                      "client.rack": RACK or ""})
         consumer.assign([self.lib.TopicPartition(TOPIC, 0, self.lib.OFFSET_BEGINNING)])
-        self.show(consumer.consume(int(count)))
+        for _ in range(int(count)):
+            self.show(consumer.consume(1))
         consumer.close()
 
     def member(self, mode, name):
@@ -167,7 +170,7 @@ class Aiokafka:
             await asyncio.gather(*[await producer.send(TOPIC, value, key, headers=HEADERS) for key, value in records()])
 
     async def read(self, count):
-        async with self.lib.AIOKafkaConsumer(TOPIC, **OPTIONS, auto_offset_reset="earliest") as consumer:
+        async with self.lib.AIOKafkaConsumer(TOPIC, **OPTIONS, auto_offset_reset="earliest", client_rack=RACK) as consumer:
             for _ in range(int(count)):
                 message = await consumer.getone()
                 show(0, message.offset, message.key, message.value)

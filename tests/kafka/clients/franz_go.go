@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"os"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -39,7 +40,7 @@ func (f franzGo) write(codec string, records [][]string) {
 }
 
 func (f franzGo) read(count int) {
-	client := f.connect(kgo.ConsumeTopics(topic))
+	client := f.connect(kgo.ConsumeTopics(topic), kgo.Rack(os.Getenv("RACK")))
 	for count > 0 {
 		fetches := client.PollRecords(background, count)
 		check(fetches.Err())

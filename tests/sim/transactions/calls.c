@@ -235,6 +235,7 @@ static int call_run(struct tx_link *link)
 void tx_link_init(struct tx_link *link, struct sim *sim, const char *role, unsigned number)
 {
     link->sim = sim;
+    link->rack = sim_rack_of(sim, number);
     link->timer.task.run = on_timeout;
     link->connection = ++connections;
     (void)snprintf(link->name, sizeof link->name, "%s%u", role, number);
@@ -466,6 +467,9 @@ static void fetch_done(struct sti_fetch *args)
         call->fetched.range.to = row->next_offset;
         call->fetched.next = (struct tx_position){row->next_offset, row->next_last_epoch};
     }
+    if (sim_racks_check(call->node, row)) {
+        call->fetched.last_stable = -1; /* it may be below that of the leader */
+    }
     sti_fetch_release(args);
     if (row->status == STI_OK && row->diverging_offset >= 0) {
         call->fetched.next = (struct tx_position){row->diverging_offset, row->diverging_epoch};
@@ -507,10 +511,15 @@ int tx_fetch(struct tx_link *link, enum tx_log log, struct tx_position at,
                                           .min_bytes = 1,
                                           .max_wait_ms = FETCH_WAIT_MS,
                                           .isolation = STI_READ_COMMITTED,
+                                          .rack = link->rack,
                                           .done = fetch_done,
                                           .user = call};
     *out = &call->fetched;
-    return call_run(link);
+    int rc = call_run(link);
+    if (rc == STI_OK && call->fetch.row.preferred_replica > 0) {
+        link->targets[log] = (unsigned)call->fetch.row.preferred_replica - 1;
+    }
+    return rc;
 }
 
 /* ---- the group ------------------------------------------------------------------------------- */

@@ -64,6 +64,7 @@ struct tx_link {
     struct sti_timer timer; /* the timeout of `call` */
     struct sim *sim;
     char name[16];
+    const char *rack;
     unsigned targets[TX_DESTINATIONS]; /* array indexes of the presumed leaders */
     uint64_t connection;               /* changes when the client abandons a call */
     bool breaks;                       /* connections break, and their calls arrive later */

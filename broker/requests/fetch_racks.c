@@ -1,0 +1,76 @@
+/* fetch_racks.c -- sends a consumer to a follower in its rack, and back to the leader (KIP-392).
+ *
+ * partition/readers.c decides which followers can serve. Only leaders look at the option and at the
+ * feature level, so two nodes that disagree on them do not send a consumer back and forth.
+ */
+#include <string.h>
+
+#include "broker/cluster/cluster.h"
+#include "broker/requests/fetch.h"
+
+void brk_fetch_set_rack(struct brk_fetch *f)
+{
+    const struct sti_fetch *call = f->call;
+    if (f->broker->clustered && call->struct_size > offsetof(struct sti_fetch, rack) &&
+        call->rack != NULL && call->rack[0] != '\0') {
+        f->rack = call->rack;
+        f->in_rack = strcmp(f->rack, f->broker->cluster->conf->rack) == 0;
+    }
+}
+
+/* Keep the nodes that are in the consumer's rack, and that it can reach. @return their number */
+static uint32_t keep_near(const struct brk_fetch *f, int32_t *nodes, uint32_t count)
+{
+    const struct cat_image *image = cat_get(f->broker->catalog);
+    uint32_t kept = 0;
+    for (uint32_t i = 0; i < count && cat_level_finalized(image, CAT_LEVEL_FOLLOWER_READS); i++) {
+        const struct cat_node *node = cat_node(image, nodes[i]);
+        if (node != NULL && !node->fenced && !cat_node_avoids_leading(node) &&
+            strcmp(node->rack, f->rack) == 0 && brk_listener_of(node, f->call->request) != NULL) {
+            nodes[kept++] = nodes[i];
+        }
+    }
+    cat_unref(image);
+    return kept;
+}
+
+bool brk_row_redirect(struct brk_fetch_row *row)
+{
+    struct brk_fetch *f = row->fetch;
+    int32_t nodes[CAT_REPLICATION_MAX];
+    if (!f->broker->requests->conf->follower_reads) {
+        return false;
+    }
+    uint32_t count = brk_serving_followers(row->part, row->row->offset, nodes);
+    if (count == 0 || (count = keep_near(f, nodes, count)) == 0) {
+        return false;
+    }
+    /* All consumers of a partition get the same follower, and share its cache. */
+    row->row->preferred_replica = nodes[(uint32_t)row->part->index % count];
+    row->reader.redirected = f->respond_now = true;
+    sti_metric_add(f->broker->metrics.fetch_redirects, 1);
+    return true;
+}
+
+/* True for the errors that the log of another replica may not have. */
+static bool depends_on_replica(int status)
+{
+    return status == STI_E_OFFSET_OUT_OF_RANGE || status == STI_E_DATA_LOSS || status == STI_E_IO ||
+           status == STI_E_UNAVAILABLE;
+}
+
+void brk_row_refer_to_leader(struct brk_fetch_row *row)
+{
+    struct sti_fetch_row *out = row->row;
+    if (row->reader.follows && depends_on_replica(out->status)) {
+        out->leader_hint = brk_partition_snapshot(row->part).leader;
+        out->status =
+            sti_err_set(&out->err, STI_E_NOT_LEADER,
+                        "%s-%d: this follower cannot serve offset %lld: fetch from the leader",
+                        row->part->topic, row->part->index, (long long)out->offset);
+    }
+    /* After the error alone, librdkafka stays at a follower as long as the leader is the same. */
+    bool knows_leader = out->leader_epoch < 0 || out->leader_epoch == out->current_leader_epoch;
+    out->preferred_replica =
+        out->status == STI_E_NOT_LEADER && knows_leader ? out->leader_hint : -1;
+}

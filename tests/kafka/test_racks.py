@@ -1,0 +1,56 @@
+#!/usr/bin/python3
+"""librdkafka with client.rack reads from the follower in its rack."""
+
+import os
+import sys
+
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
+
+import cluster
+import harness
+import racks
+
+
+class Racks(cluster.ClusterCase):
+    def consumer(self, brokers, node):
+        client = racks.consumer(brokers, node)
+        self.addCleanup(client.close)
+        return client
+
+    def relay(self, producer, consumer):
+        """The next record that the consumer gets is one that is written now."""
+        value = os.urandom(8)
+        producer.produce("t", value)
+        self.assertEqual(producer.flush(harness.WAIT_S), 0)
+        self.assertEqual([message.value() for message in consumer.consume(1, harness.WAIT_S)], [value])
+
+    def test_a_follower_serves_until_it_is_cut_off(self):
+        brokers = self.cluster(proxied=True, sets=["plugins.replication_isr.replica_lag_max_ms=2000"])
+        leader, *followers = racks.start(brokers)
+        follower = next(node for node in followers if node.id != brokers.wait_formed()["controller"])
+        producer, consumer = racks.producer(leader), self.consumer(brokers, follower)
+        harness.until("the follower serves", lambda: self.relay(producer, consumer) or follower.metric(racks.FOLLOWER_BYTES))
+        self.assertGreater(leader.metric(racks.REDIRECTS), 0)
+
+        aborter = racks.producer(leader, **{"transactional.id": "a"})
+        aborter.init_transactions(harness.WAIT_S)
+        aborter.begin_transaction()
+        aborter.produce("t", b"aborted")
+        self.assertEqual(aborter.flush(harness.WAIT_S), 0)
+        aborter.abort_transaction(harness.WAIT_S)
+        self.relay(producer, consumer)
+
+        brokers.cut(follower.id)
+        self.relay(producer, consumer)
+
+    def test_a_plugin_for_1_0_never_redirects(self):
+        brokers = self.cluster(sets=[f"plugins.replication_isr.file={os.path.abspath(harness.BUILD)}/tests/plugins/replication_1_0.so"])
+        leader, follower, _ = racks.start(brokers)
+        producer, consumer = racks.producer(leader), self.consumer(brokers, follower)
+        for _ in range(5):
+            self.relay(producer, consumer)
+        self.assertEqual((leader.metric(racks.REDIRECTS), follower.metric(racks.FOLLOWER_BYTES)), (0, 0))
+
+
+if __name__ == "__main__":
+    harness.main()
