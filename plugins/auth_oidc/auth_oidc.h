@@ -87,7 +87,7 @@ struct oidc_cache_set {
 /* One of several locks over the same keys, so that threads rarely contend. */
 struct oidc_shard {
     pthread_mutex_t mu;     /* a leaf */
-    struct oidc_keys *keys; /* has a reference; NULL until there are any */
+    struct oidc_keys *keys; /* has a reference; NULL while there are none */
     char pad[64];
 };
 
@@ -100,7 +100,7 @@ struct oidc {
 
     struct https_worker worker;
     _Atomic uint64_t fetches;   /* that have begun */
-    _Atomic int64_t fetched_ms; /* when the current keys were fetched, since 1970; 0: never */
+    _Atomic int64_t fetched_ms; /* when the current keys were fetched, since 1970; 0: no keys */
     atomic_bool key_missing, reloaded; /* reasons for a fetch */
     /* The time of the next fetch, and its earliest time with key_missing. @thread worker */
     uint64_t due_us, missing_due_us;
@@ -124,7 +124,8 @@ bool oidc_json_has(const json_t *value, const char *text);
 unsigned oidc_algorithm_of(const json_t *value);
 /* Import the usable keys of a key set (RFC 7517), and skip the others. `set` may be NULL.
  * @param out  has one reference; NULL after an error
- * @return STI_OK, STI_E_INVALID_ARGUMENT (no usable key, or too many), STI_E_NO_MEMORY */
+ * @return STI_OK, STI_E_NOT_FOUND (no usable key), STI_E_INVALID_ARGUMENT (not a key set, or too
+ * many keys), STI_E_NO_MEMORY */
 int oidc_keys_parse(const json_t *set, struct oidc_keys **out, struct sti_err *err);
 /* Drop a reference. NULL is allowed. */
 void oidc_keys_unref(struct oidc_keys *keys);

@@ -145,7 +145,7 @@ int oidc_keys_parse(const json_t *set, struct oidc_keys **out, struct sti_err *e
     if (keys->count == 0) {
         free(keys);
         return sti_err_set(
-            err, STI_E_INVALID_ARGUMENT,
+            err, STI_E_NOT_FOUND,
             "the key set has no key for RS256, PS256 (2,048 to 8,192 bits) or ES256");
     }
     *out = keys;

@@ -42,7 +42,8 @@ uint64_t oidc_keys_age_s(const struct oidc *oidc)
     return fetched_ms == 0 || fetched_ms > now_ms ? 0 : (uint64_t)(now_ms - fetched_ms) / 1000;
 }
 
-/* Make a key set the current one. @return as oidc_keys_parse */
+/* Make a key set the current one. A set without a usable key is an error, but it still removes the
+ * old keys: the issuer may have withdrawn a stolen one. @return as oidc_keys_parse */
 static int use_key_set(struct oidc *oidc, const json_t *set, int64_t fetched_ms,
                        struct sti_err *err)
 {
@@ -54,6 +55,10 @@ static int use_key_set(struct oidc *oidc, const json_t *set, int64_t fetched_ms,
         oidc->fetched_ms = MAX(fetched_ms, 1);
         sti_metric_set(oidc->key_count, keys->count);
         oidc_keys_unref(keys);
+    } else if (rc == STI_E_NOT_FOUND) {
+        oidc_keys_install(oidc, NULL);
+        oidc->fetched_ms = 0;
+        sti_metric_set(oidc->key_count, 0);
     }
     return rc;
 }
@@ -193,10 +198,11 @@ static int fetch(struct oidc *oidc, const struct oidc_conf *conf, struct sti_err
     int rc = conf->jwks_file != NULL  ? read_json(conf->jwks_file, &set, err)
              : conf->jwks_url != NULL ? get_json(oidc, conf->jwks_url, &set, err)
                                       : discover(oidc, conf->issuer, &set, err);
-    if (rc == STI_OK) {
-        rc = use_key_set(oidc, set, sti_now_ms(oidc->host), err);
+    if (rc != STI_OK) {
+        return rc;
     }
-    if (rc == STI_OK && conf->jwks_file == NULL) {
+    rc = use_key_set(oidc, set, sti_now_ms(oidc->host), err);
+    if ((rc == STI_OK || rc == STI_E_NOT_FOUND) && conf->jwks_file == NULL) {
         store(oidc, conf->issuer, set);
     }
     json_decref(set);

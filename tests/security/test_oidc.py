@@ -210,6 +210,18 @@ class Keys(Case):
         self.assertEqual(self.results(node.start(), self.token()), RETRY)
         self.assertEqual(node.stop(), 0)  # during the fetch
 
+    def test_the_last_key_can_be_removed(self):
+        node, token = self.started(), self.token(sub="root")
+        wire = self.wire(node)
+        self.assertEqual(wire.login(token), 0)
+        self.provider.publish()
+        self.assertEqual(self.results(node, self.token("next")), RETRY)
+        node.wait_log("oidc_fetch_failed")
+        self.assertEqual((self.results(node, token), wire.is_served()), (RETRY, False))
+        self.assertEqual(node.stop(), 0)
+        self.provider.documents["/keys"] = 503
+        self.assertEqual(self.results(node.start(), token), RETRY)
+
     def test_bad_providers(self):
         good = dict(self.provider.documents)
         for text, source, documents in [
