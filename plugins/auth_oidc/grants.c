@@ -98,7 +98,7 @@ static void cache_add(const struct cache_key *key, const struct oidc_grant *gran
 
 /* ---- JWTs ----------------------------------------------------------------------------------- */
 
-/* Ask for a fetch. The token is refused only if the keys were fetched after it first came: an
+/* A token with an unknown key is refused only if the keys were fetched after it first came: an
  * earlier fetch, however recent, may have been before a rotation.
  * @param fetch  the number of the fetch whose keys lack that of the token */
 static int unknown_key(struct oidc *oidc, const struct cache_key *key, uint64_t fetch,
@@ -112,9 +112,6 @@ static int unknown_key(struct oidc *oidc, const struct cache_key *key, uint64_t 
     }
     bool is_certain = fetch > set->unknown_fetches;
     pthread_mutex_unlock(&key->shard->mu);
-    if (!atomic_exchange(&oidc->key_missing, true)) {
-        https_worker_wake(&oidc->worker);
-    }
     return is_certain
                ? sti_err_set(err, STI_E_UNAUTHENTICATED,
                              "the token is not signed with a key of the issuer (kid)")
@@ -139,6 +136,10 @@ static int verify(struct oidc *oidc, const struct cache_key *key, struct oidc_to
         rc = unknown_key(oidc, key, keys == NULL ? 0 : keys->fetch, err);
     }
     oidc_keys_unref(keys);
+    /* A wrong signature causes a fetch too, because some issuers give a new key the old ID. */
+    if (rc != STI_OK && !atomic_exchange(&oidc->key_missing, true)) {
+        https_worker_wake(&oidc->worker);
+    }
     return rc;
 }
 

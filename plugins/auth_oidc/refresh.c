@@ -1,6 +1,6 @@
 /* refresh.c -- fetches the keys in the background, and stores them for the next start.
  *
- * A fetch runs at the start, every refresh_ms, after a reload, and when a token has an unknown key.
+ * A fetch runs at the start, every refresh_ms, after a reload, and when no key verifies a token.
  * With jwks_file, it reads that file. After a failure the node keeps its keys, however old they
  * are, and tries again after a pause.
  */

@@ -211,6 +211,19 @@ static void test_a_rotation_right_after_a_fetch_refuses_nobody(void **state)
     assert_int_equal(oidc->fetches, 3);
 }
 
+static void test_a_new_key_with_the_old_id_is_fetched(void **state)
+{
+    (void)state;
+    (void)cjose_jwk_release(keys[OLD]);
+    keys[OLD] = cjose_jwk_create_EC_random(CJOSE_JWK_EC_P_256, NULL);
+    assert_true(cjose_jwk_set_kid(keys[OLD], kids[OLD], strlen(kids[OLD]), NULL));
+    publish(OLD);
+    const struct jwt jwt = sign(OLD, VALID);
+    assert_int_equal(bearer(jwt), STI_E_UNAUTHENTICATED);
+    (void)oidc_refresh_run(oidc);
+    assert_int_equal(bearer(jwt), STI_OK);
+}
+
 static void test_a_removed_key_ends_its_grants(void **state)
 {
     const struct jwt jwt = sign(OLD, VALID);
@@ -298,6 +311,7 @@ int main(void)
                                        TEST(test_a_cached_token_and_its_session_end_at_exp),
                                        TEST(test_a_session_cannot_be_changed),
                                        TEST(test_a_rotation_right_after_a_fetch_refuses_nobody),
+                                       TEST(test_a_new_key_with_the_old_id_is_fetched),
                                        TEST(test_a_removed_key_ends_its_grants),
                                        TEST(test_a_failed_fetch_keeps_the_keys_and_refuses_nobody),
                                        TEST(test_a_flood_uses_up_the_time_of_its_address_only),
