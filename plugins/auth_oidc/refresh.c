@@ -9,6 +9,7 @@
 #include <inttypes.h>
 #include <limits.h>
 #include <stdlib.h>
+#include <strings.h>
 #include <sys/param.h>
 #include <sys/stat.h>
 #include <unistd.h>
@@ -17,7 +18,6 @@
 
 #define STORED_FILE    "keys.json"
 #define DISCOVERY_PATH "/.well-known/openid-configuration"
-#define INSECURE_URL   "must be an https:// URL, or http:// with localhost"
 
 enum { DOCUMENT_BYTES_MAX = 1 << 20, TIMEOUT_MS = 10000 };
 
@@ -92,7 +92,13 @@ static int get_json(struct oidc *oidc, const char *url, json_t **out, struct sti
     return rc == STI_OK ? rc : sti_err_wrap(err, rc, "%.120s", url);
 }
 
-/* Get the key set that the issuer's discovery document names. */
+static bool is_https(const char *url)
+{
+    return strncasecmp(url, "https:", sizeof "https:" - 1) == 0;
+}
+
+/* Get the key set that the issuer's discovery document names. An issuer behind a proxy may name its
+ * own http://localhost, where any user of this machine could serve keys. */
 static int discover(struct oidc *oidc, const char *issuer, json_t **out, struct sti_err *err)
 {
     char url[OIDC_URL_MAX + sizeof DISCOVERY_PATH];
@@ -110,8 +116,10 @@ static int discover(struct oidc *oidc, const char *issuer, json_t **out, struct 
     } else if (strcmp(named, issuer) != 0) {
         rc = sti_err_set(err, STI_E_CONFIG, "the discovery document names another issuer: %.150s",
                          named);
-    } else if (!https_url_is_secure(keys_url)) {
-        rc = sti_err_set(err, STI_E_CONFIG, "jwks_uri of the discovery document " INSECURE_URL);
+    } else if (!https_url_is_secure(keys_url) || (is_https(issuer) && !is_https(keys_url))) {
+        rc = sti_err_set(err, STI_E_CONFIG,
+                         "jwks_uri of the discovery document must be an https:// URL: %.120s",
+                         keys_url);
     } else {
         rc = get_json(oidc, keys_url, out, err);
     }
@@ -129,7 +137,8 @@ int oidc_source_check(const struct oidc_conf *conf, struct sti_err *err)
     if (conf->jwks_file == NULL) {
         return https_url_is_secure(has_url ? conf->jwks_url : conf->issuer)
                    ? STI_OK
-                   : sti_err_set(err, STI_E_CONFIG, "%s " INSECURE_URL,
+                   : sti_err_set(err, STI_E_CONFIG,
+                                 "%s must be an https:// URL, or http:// with localhost",
                                  has_url ? "jwks_url" : "issuer");
     }
     if (has_url) {

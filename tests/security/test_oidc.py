@@ -228,6 +228,7 @@ class Keys(Case):
                 ("certificate", "", {}),
                 ("another issuer", None, {oidc.DISCOVERY: {**good[oidc.DISCOVERY], "issuer": "https://other.example"}}),
                 ("must be an https", None, {oidc.DISCOVERY: {**good[oidc.DISCOVERY], "jwks_uri": "file:///etc/passwd"}}),
+                ("must be an https", None, {oidc.DISCOVERY: {**good[oidc.DISCOVERY], "jwks_uri": "http://localhost:1/keys"}}),
                 ("redirects", None, {"/keys": 302}), ("larger than", None, {"/keys": "x" * (1 << 20)}),
                 ("no key for", None, {"/keys": {"keys": [oidc.jwk("oct"), oidc.jwk("ec", x="A" * 43), 1]}})]:
             self.provider.documents = {**good, **documents}
