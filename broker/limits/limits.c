@@ -1,6 +1,8 @@
 /* limits.c -- initializes, starts and destroys the state of this folder. */
 #include "broker/limits/limits.h"
 
+#include <string.h>
+
 static void budgets_register(struct broker *broker)
 {
     static const char produce[] = "Produce requests refused by a limit on requests in flight";
@@ -24,10 +26,21 @@ static void budgets_register(struct broker *broker)
         broker, STI_METRIC_COUNTER, "streamit_fetch_throttled_total", "limit=\"share\"", fetch);
 }
 
-static void remember_name(void *arg, const struct sti_binding *binding)
+/* The auth plugins of this node. */
+struct auth_search {
+    const char *chosen; /* in: broker.auth, or "" */
+    const char *any;    /* the name of one of them, or NULL */
+    const char *oauth;  /* likewise with STI_AUTH_OAUTH; the chosen one if it has that */
+};
+
+static void on_auth(void *arg, const struct sti_binding *binding)
 {
-    const char **name = arg;
-    *name = binding->name;
+    struct auth_search *search = arg;
+    search->any = binding->name;
+    if ((binding->vtable->caps & STI_AUTH_OAUTH) != 0 &&
+        (search->oauth == NULL || strcmp(binding->name, search->chosen) == 0)) {
+        search->oauth = binding->name;
+    }
 }
 
 static bool auth_is_configured(const struct brk_limits_conf *conf)
@@ -71,13 +84,20 @@ bool brk_limits_init(struct broker *broker, const void *options)
 int brk_limits_check(struct broker *broker, struct sti_err *err)
 {
     const struct brk_limits_conf *conf = broker->limits->conf;
-    const char *plugin = NULL;
-    broker->host->each(broker->host->ctx, STI_AUTH_ID, remember_name, (void *)&plugin);
-    if (plugin != NULL && !auth_is_configured(conf)) { /* the plugin would protect nothing */
+    struct auth_search search = {.chosen = auth_is_configured(conf) ? conf->auth : ""};
+    broker->host->each(broker->host->ctx, STI_AUTH_ID, on_auth, &search);
+    /* Listeners would offer OAUTHBEARER, and a superuser with a token could not log in. */
+    if (search.oauth != NULL && strcmp(search.oauth, search.chosen) != 0) {
+        return sti_err_set(
+            err, STI_E_CONFIG,
+            "%s would check no token: set broker.auth = \"%s\", or remove the plugin", search.oauth,
+            search.oauth);
+    }
+    if (search.any != NULL && !auth_is_configured(conf)) { /* the plugin would protect nothing */
         return sti_err_set(err, STI_E_CONFIG,
                            "%s is an auth plugin, and broker.auth is not set: set broker.auth = "
                            "\"%s\", or remove the plugin",
-                           plugin, plugin);
+                           search.any, search.any);
     }
     return quota_set(&broker->limits->quota, &conf->quota, err);
 }

@@ -253,6 +253,8 @@ class Keys(Case):
         for text, options in [("must be an https", {"source": 'jwks_url = "http://localhost@example.com/keys";'}),
                               ("inner must name", {"source": 'inner = "auth_oidc";'}), ("tokens need TLS", {"options": ""})]:
             self.assertIn(text, self.daemon("--config", self.config(**options), "--check").err)
+        unused = self.daemon("--config", self.config(), "--set", "broker.auth=auth_acl", "--check")
+        self.assertIn('set broker.auth = "auth_oidc"', unused.err)
         without = test_authorization.Case.config(self, PLAIN, '"Oidc:root"')
         self.assertIn("needs the plugin auth_oidc", self.daemon("--config", without, "--check").err)
 
