@@ -196,7 +196,7 @@ static int rules_change(const struct acl_job *job, bool add, struct sti_err *err
             acl_user_check(user, NULL) == STI_OK && acl_user_find(job->state, user) == NULL) {
             return sti_err_set(err, STI_E_NOT_FOUND,
                                "user %s does not exist: create it first, or write Cert:NAME for a "
-                               "client certificate",
+                               "client certificate or Oidc:NAME for a JWT",
                                user);
         }
         more += !exists;
