@@ -21,7 +21,7 @@ RUN /tmp/install-deps.sh image \
  && groupadd --gid 10001 streamit \
  && useradd --uid 10001 --gid streamit --no-create-home --home-dir /var/lib/streamit --shell /usr/sbin/nologin streamit \
  && install -d -o streamit -g streamit -m 750 /var/lib/streamit
-COPY --from=build /image/usr/bin/streamit /image/usr/bin/streamitd /usr/bin/
+COPY --from=build /image/usr/bin/streamit /image/usr/bin/streamit-mirror /image/usr/bin/streamitd /usr/bin/
 COPY --from=build /image/usr/lib/ /usr/lib/
 COPY deploy/docker/dev.cfg deploy/docker/streamit.cfg /etc/streamit/
 COPY deploy/docker/entrypoint.sh deploy/docker/streamit.cfg /usr/share/streamit/
@@ -29,7 +29,7 @@ COPY deploy/docker/entrypoint.sh deploy/docker/streamit.cfg /usr/share/streamit/
 # A number, so that Kubernetes can check that it is not root.
 USER 10001:10001
 # The build leaves out a plugin whose library is missing. The image must not lack one that it needs.
-RUN streamitd --config /etc/streamit/dev.cfg --check && streamitd --config /etc/streamit/streamit.cfg --check
+RUN streamitd --config /etc/streamit/dev.cfg --check && streamitd --config /etc/streamit/streamit.cfg --check && streamit-mirror --version
 VOLUME /var/lib/streamit
 EXPOSE 8080 8081 8082 9090 9092 9094 29092
 # From when its listeners accept, a working node touches this file every 2 s. That does not depend on ports, TLS or other nodes.

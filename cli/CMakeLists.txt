@@ -9,8 +9,12 @@ add_custom_command(TARGET streamit POST_BUILD
   COMMAND ${CMAKE_COMMAND} -E create_symlink bin/streamit "${CMAKE_BINARY_DIR}/streamit_cli")
 install(TARGETS streamit RUNTIME DESTINATION "${CMAKE_INSTALL_BINDIR}")
 # Manual pages out of the help of the programs.
-foreach(page "streamit;1;work with a StreamIt node or cluster" "streamitd;8;run a StreamIt node" "streamit-conform;1;test a StreamIt plugin")
+foreach(page "streamit;1;work with a StreamIt node or cluster" "streamitd;8;run a StreamIt node" "streamit-conform;1;test a StreamIt plugin"
+        "streamit-mirror;1;copy topics into StreamIt with their offsets")
   list(GET page 0 program)
+  if(program IN_LIST STREAMIT_LEFT_OUT)
+    continue()
+  endif()
   list(GET page 1 section)
   list(GET page 2 summary)
   set(manual "${CMAKE_CURRENT_BINARY_DIR}/${program}.${section}")

@@ -107,6 +107,9 @@ if(NOT GRPC_HAS_LOG_FUNCTION)
 endif()
 streamit_optional(transport_grpc_core "transport_grpc serves the same API, and all shipped configurations use it.")
 
+streamit_find(RDKAFKA rdkafka>=2.0.2)
+streamit_optional(streamit-mirror "Topics cannot be copied from another cluster with their offsets.")
+
 streamit_find(CMOCKA cmocka)
 streamit_optional("make test" "The programs are complete.")
 if(NOT CMOCKA_FOUND)

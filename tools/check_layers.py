@@ -41,9 +41,10 @@ LAYERS = {
     "daemon": {"sdk/include", "lib/base", "kernel", "broker", "daemon"},
     "client": {"sdk/include", "lib/base", "proto", "client"},
     "cli": {"sdk/include", "lib/base", "lib", "kernel", "proto", "client", "cli"},
+    "mirror": {"sdk/include", "lib/base", "client", "cli", "mirror"},
     "bench": {"sdk/include", "lib/base", "proto", "client", "cli", "bench"},
     "tools": {"sdk/include", "lib/base", "lib/limits", "kernel", "broker", "tools"},
-    "tests": {"sdk/include", "sdk", "lib/base", "lib/limits", "lib", "kernel", "broker", "proto", "proto/internal", "client", "tests"},
+    "tests": {"sdk/include", "sdk", "lib/base", "lib/limits", "lib", "kernel", "broker", "proto", "proto/internal", "client", "mirror", "tests"},
 }
 
 # The order of the folders inside a layer. A folder may include itself and the folders before it. Files that lie
@@ -67,6 +68,8 @@ FILE_ORDER = {
                          "lifecycle/replica_failure", "append", "log/change", "remote/remote retention", "role", "isr", "log/digest",
                          "follower_read_buffer", "replication_ops", "lifecycle/epoch_bump", "lifecycle/open", "lifecycle/reopen",
                          "lifecycle/lifecycle", "manager"],
+
+    "mirror": ["properties", "report", "options", "source", "target", "copy", "settings", "topics", "groups", "main"],
 
     "broker/recovery": ["handover", "hung_disk", "comparison", "repair recovery"],
 
@@ -130,6 +133,7 @@ LIBRARIES = [
     (re.compile(r"^grpc/"), ("plugins/*", "client", "bench", "tests")),  # bench: a bare server, as a limit
     (re.compile(r"^microhttpd\.h|^cjose/"), ("plugins/*",)),
     (re.compile(r"^curl/"), ("lib", "plugins/*", "bench")),
+    (re.compile(r"^librdkafka/"), ("mirror", "bench", "tests")),
     (re.compile(r"^expat\.h"), ("plugins/*", "bench")),
     (re.compile(r"^nghttp2/"), ("lib",)),
     (re.compile(r"^pcre2\.h"), ("broker",)),

@@ -49,7 +49,7 @@ class Unpacked(harness.TestCase):
         plugins = glob.glob(f"{top}/lib/streamit/*.so")
         self.assertCountEqual(map(os.path.basename, plugins), os.listdir(f"{harness.BUILD}/lib/streamit"))
 
-        needed = subprocess.check_output(["ldd", *plugins, *(f"{top}/bin/streamit{end}" for end in ("", "d", "-conform"))], text=True)
+        needed = subprocess.check_output(["ldd", *plugins, *(f"{top}/bin/streamit{end}" for end in ("", "d", "-conform", "-mirror"))], text=True)
         paths = {name: path for name, path in re.findall(r"(\S+) => (.*)", needed) if not GLIBC.match(name)}
         self.assertEqual([path for path in paths.values() if not path.startswith(top)], [])
         packages = dict(line.split("\t")[:2] for line in harness.read(f"{top}/licenses/libraries.tsv").decode().splitlines())

@@ -105,7 +105,8 @@ class Packages(harness.TestCase):
         shutil.copy("/etc/resolv.conf", f"{self.root}/etc/resolv.conf")
         self.make_packages()
         containers.run_inside(self.root, f"apt-get update; cd /packages; {commands()}")
-        containers.run_inside(self.root, "apt-get install -y --no-install-recommends systemd-sysv /packages/streamit-s3_*.deb /packages/streamit-oidc_*.deb")
+        containers.run_inside(self.root, "apt-get install -y --no-install-recommends systemd-sysv /packages/streamit-s3_*.deb /packages/streamit-oidc_*.deb "
+                                         "/packages/streamit-mirror_*.deb")
         self.write("steps", STEPS)
         self.write("etc/hosts", "127.0.0.1 localhost\n")
         self.write("etc/systemd/system/steps.service", SERVICE)

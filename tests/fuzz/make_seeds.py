@@ -120,6 +120,8 @@ def replica():
 
 
 def config():
+    seed("properties", "line", b" sasl.password = a=b#c\n")
+    seed("properties", "comment", b"# a=b\n")
     with open(harness.CONFIG, "rb") as file:
         seed("config", "standalone", pack(None, [(0, file.read())]))
     with open(os.path.join(harness.ROOT, "etc", "reference.cfg"), "rb") as file:

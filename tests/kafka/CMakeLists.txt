@@ -3,9 +3,11 @@ streamit_scripts(kafka connections metadata records record_clients topics offset
   LABELS integration kafka)
 streamit_scripts(kafka racks LABELS integration kafka slow)
 streamit_scripts(kafka variables LABELS integration kafka deploy)
+streamit_test(kafka_mirror_move LABELS integration kafka COMMAND test_mirror.py Move)
+streamit_test(kafka_mirror_faults LABELS integration kafka COMMAND test_mirror.py Follow Stops Crashes)
 
 # These download Kafka's jars and other clients.
 streamit_scripts(kafka rack_clients LABELS integration kafka extra TIMEOUT 3600)
 streamit_scripts(kafka tables LABELS kafka extra)
-streamit_scripts(kafka oracle java_clients streams applications exactly_once tools mirror_maker connect librdkafka libraries oauth rsyslog
+streamit_scripts(kafka oracle java_clients streams applications exactly_once tools mirror_maker moving connect librdkafka libraries oauth rsyslog
   LABELS integration kafka extra TIMEOUT 3600)

@@ -1,8 +1,7 @@
 #!/usr/bin/python3
-"""The steps of docs/guides/moving-from-kafka.md, read from that page: MirrorMaker 2 copies a running Kafka into three nodes."""
+"""MirrorMaker 2 copies a running Kafka into three nodes."""
 
 import json
-import os
 import re
 import shlex
 import signal
@@ -19,6 +18,32 @@ CLASSES = {"kafka-topics.sh": "TopicCommand", "kafka-consumer-groups.sh": "consu
 TOPICS = {"orders": ["retention.ms=864000000", "compression.type=lz4", "min.insync.replicas=1", "segment.jitter.ms=1000"],
           "orders-state": ["cleanup.policy=compact", "min.cleanable.dirty.ratio=0.25", "flush.messages=1", "max.message.bytes=2000000"]}
 PARTITIONS = [kafka.TopicPartition(topic, partition) for topic in TOPICS for partition in range(2)]
+PROPERTIES = r"""
+clusters = kafka, streamit
+kafka.bootstrap.servers = {old}
+streamit.bootstrap.servers = {new}
+kafka->streamit.enabled = true
+kafka->streamit.topics = orders.*
+kafka->streamit.groups = shop
+
+# Keep the names of the topics, and write nothing to Kafka.
+replication.policy.class = org.apache.kafka.connect.mirror.IdentityReplicationPolicy
+offset-syncs.topic.location = target
+emit.heartbeats.enabled = false
+replication.factor = 3
+
+# Also copy min.insync.replicas and the timestamp settings, which are left out by default.
+config.properties.exclude = .*\\.replication\\.throttled\\.replicas
+sync.topic.acls.enabled = false
+
+# Translate the offsets of groups often, and as exactly as possible.
+sync.group.offsets.enabled = true
+offset.lag.max = 0
+offset.flush.interval.ms = 5000
+emit.checkpoints.interval.seconds = 5
+sync.group.offsets.interval.seconds = 5
+refresh.groups.interval.seconds = 5
+"""
 
 
 def produce(servers, numbers):
@@ -65,19 +90,20 @@ class MirrorMaker(java_case.Case):
         self.main("org.apache.kafka.tools.DeleteRecordsCommand", "--bootstrap-server", old, "--offset-json-file", deletion)
         consume(old, "shop")
 
-    @java_case.judged("MirrorMaker 2", "docs/guides/moving-from-kafka.md: records, settings and group offsets from Kafka 4.4", VERSION)
-    def test_the_guide(self):
+    @java_case.judged("MirrorMaker 2", "records, settings and group offsets from Kafka 4.4", VERSION)
+    def test_a_move(self):
         libs = kafka_java.fetched(f"org.apache.kafka:connect-mirror:{VERSION}")
         old = self.enterContext(kafka_java.Kafka(self.folder)).kafka
         new = self.three_nodes().kafka
         self.fill(old)
-        guide = harness.read(os.path.join(harness.ROOT, "docs", "guides", "moving-from-kafka.md")).decode()
-        for name, address in zip(("old", "alpha", "beta", "gamma"), (old, *new.split(","))):
-            guide = guide.replace(f"{name}:9092", address)
-        properties, start, describe, old_lag, copied, new_lag = re.findall(r"```\w+\n(.*?)```", guide, re.S)
+        describe = f"kafka-topics.sh --bootstrap-server {new} --describe --topic 'orders.*'"
+        old_lag, new_lag = (f"kafka-consumer-groups.sh --bootstrap-server {servers} --describe --group shop" for servers in (old, new))
+        ends_line = f"kafka-get-offsets.sh --bootstrap-server {old} --topic 'orders.*'"
+        progress_line = (f"kafka-console-consumer.sh --bootstrap-server {new} --topic mm2-offsets.kafka.internal --from-beginning "
+                         "--timeout-ms 5000 --formatter-property print.key=true")
 
-        self.write(start.split()[1], properties)
-        mirror = self.java("mirror", "org.apache.kafka.connect.mirror.MirrorMaker", *start.split()[1:], libs=libs)
+        properties = self.write("mm2.properties", PROPERTIES.format(old=old, new=new))
+        mirror = self.java("mirror", "org.apache.kafka.connect.mirror.MirrorMaker", properties, libs=libs)
         mirror.until("the topics exist", lambda: all(self.brokers.ask("describe-topic", topic) for topic in TOPICS))
         described = self.step(describe)
         for topic, settings in TOPICS.items():
@@ -87,7 +113,6 @@ class MirrorMaker(java_case.Case):
         produce(old, range(100, 200))
         consume(old, "shop")
         self.assertEqual(self.lags(old_lag), ["0"] * len(PARTITIONS))
-        ends_line, progress_line = copied.splitlines()
         ends = dict(row.rsplit(":", 1) for row in self.step(ends_line).split())
         mirror.until("all is copied", lambda: self.progress(progress_line) == ends)
         mirror.until("the group has no lag", lambda: self.lags(new_lag) == ["0"] * len(PARTITIONS))

@@ -49,11 +49,11 @@ def libs():
     return folder
 
 
-def fetched(coordinates):
-    """A folder with the jar of GROUP:ARTIFACT:VERSION and those that it needs."""
+def fetched(coordinates, *more):
+    """A folder with the jar of GROUP:ARTIFACT:VERSION, those of `more`, and those that they need."""
     folder = os.path.join(harness.BUILD, coordinates.replace(":", "-"))
     if not os.path.isdir(folder):
-        _fetch(folder, [coordinates])
+        _fetch(folder, [coordinates, *more])
     return folder
 
 

@@ -41,7 +41,7 @@ class Systems(unittest.TestCase):
         raft = self.modules / "raft.pc"
         current = raft.read_text()
         raft.write_text(re.sub(r"(?m)^Version:.*", "Version: 0.22.0", current))
-        self.hide("libcurl", "libmicrohttpd", "cmocka")
+        self.hide("libcurl", "libmicrohttpd", "cmocka", "rdkafka")
         out = self.configure("-DGRPC_HAS_LOG_FUNCTION=")
         self.assertIn("metadata_raft is left out, because this system lacks raft>=0.22.1. A single node works.", out)
         commands = self.call("ninja", "-C", self.build, "-t", "commands", "programs")
@@ -49,6 +49,7 @@ class Systems(unittest.TestCase):
         for plugin in ("metadata_raft", "objects_s3", "auth_oidc", "metrics_prom", "transport_grpc_core"):
             self.assertIn(f"{plugin} is left out", out)
             self.assertNotIn(f"{plugin}.so", commands)
+        self.assertNotIn("streamit-mirror", commands)
         raft.write_text(current)
         self.assertNotIn("metadata_raft", self.configure())
         self.assertIn("STREAMIT_STRICT needs all parts", self.configure("-DSTREAMIT_STRICT=ON", status=1))

@@ -1,0 +1,9 @@
+# The program streamit-mirror. No other program links librdkafka (docs/internals/decisions/0112).
+if(streamit-mirror IN_LIST STREAMIT_LEFT_OUT)
+  return()
+endif()
+
+add_executable(streamit-mirror main.c options.c groups.c topics.c settings.c copy.c target.c source.c report.c properties.c ../cli/credentials.c)
+target_compile_definitions(streamit-mirror PRIVATE STREAMIT_VERSION="${PROJECT_VERSION}")
+target_link_libraries(streamit-mirror PRIVATE streamit_flags lib_base streamit_client PkgConfig::RDKAFKA PkgConfig::APR PkgConfig::JANSSON)
+install(TARGETS streamit-mirror RUNTIME DESTINATION "${CMAKE_INSTALL_BINDIR}")

@@ -1,0 +1,200 @@
+/* settings.c -- creates a topic in the target, and copies its partition count and its settings.
+ *
+ * The settings that decide which records exist are copied even where they are defaults of the source,
+ * and the target must accept them. Others are copied if the topic overrides them, and may be left out.
+ */
+#include "mirror.h"
+
+static const char *const essential[] = {"cleanup.policy",        "retention.ms",
+                                        "retention.bytes",       "delete.retention.ms",
+                                        "min.compaction.lag.ms", "message.timestamp.type"};
+
+enum { ESSENTIAL = sizeof essential / sizeof *essential };
+
+struct entries {
+    const rd_kafka_ConfigEntry_t **rows;
+    size_t count;
+};
+
+static bool is_essential(const char *key)
+{
+    for (size_t i = 0; i < ESSENTIAL; i++) {
+        if (strcmp(key, essential[i]) == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* True if a setting refers to the disks, the object store or the nodes of the source. */
+static bool is_local(const char *key)
+{
+    return strcmp(key, "storage") == 0 || strncmp(key, "remote.", 7) == 0 ||
+           strncmp(key, "local.", 6) == 0 || strstr(key, ".throttled.") != NULL;
+}
+
+static struct sti_admin_setting setting_of(const rd_kafka_ConfigEntry_t *entry)
+{
+    const char *key = rd_kafka_ConfigEntry_name(entry), *value = rd_kafka_ConfigEntry_value(entry);
+    /* In Kafka, every negative retention means no limit. */
+    bool unlimited = value != NULL && value[0] == '-' && strncmp(key, "retention.", 10) == 0;
+    return (struct sti_admin_setting){key, unlimited ? "-1" : value != NULL ? value : ""};
+}
+
+/* Return the value that a topic of the target has itself, or "". */
+static const char *own_value(const struct sti_admin_description *target, const char *key)
+{
+    for (size_t i = 0; i < target->config_count; i++) {
+        if (strcmp(target->config[i].key, key) == 0 &&
+            strcmp(target->config[i].source, "topic") == 0) {
+            return target->config[i].value;
+        }
+    }
+    return "";
+}
+
+/* @param event  out: it owns the entries; the caller destroys it, also after an error */
+static int entries_read(struct mirror *m, const struct topic *topic, rd_kafka_event_t **event,
+                        struct entries *out, struct sti_err *err)
+{
+    rd_kafka_queue_t *queue = rd_kafka_queue_new(m->source.admin);
+    rd_kafka_ConfigResource_t *resource =
+        rd_kafka_ConfigResource_new(RD_KAFKA_RESOURCE_TOPIC, topic->name);
+    size_t count = 0;
+    rd_kafka_DescribeConfigs(m->source.admin, &resource, 1, NULL, queue);
+    rd_kafka_ConfigResource_destroy(resource);
+    int rc = source_await(m, queue, topic->name, event, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    const rd_kafka_ConfigResource_t **results = rd_kafka_DescribeConfigs_result_resources(
+        rd_kafka_event_DescribeConfigs_result(*event), &count);
+    if (count != 1) {
+        return source_error(RD_KAFKA_RESP_ERR__PARTIAL, topic->name, err);
+    }
+    out->rows = rd_kafka_ConfigResource_configs(results[0], &out->count);
+    return source_error(rd_kafka_ConfigResource_error(results[0]), topic->name, err);
+}
+
+static int topic_create(struct mirror *m, const struct topic *topic, const struct entries *entries,
+                        struct sti_err *err)
+{
+    struct sti_admin_setting settings[1 + ESSENTIAL] = {{"append.mode", "mirror"}};
+    size_t count = 1;
+    for (size_t i = 0; i < entries->count && count <= ESSENTIAL; i++) {
+        settings[count] = setting_of(entries->rows[i]);
+        count += is_essential(settings[count].key);
+    }
+    int32_t replication =
+        m->options.replication > 0 ? (int32_t)m->options.replication : topic->replication;
+    int rc = sti_admin_create_topic(m->target, topic->name, topic->partition_count, replication,
+                                    settings, count, NULL, err);
+    if (rc != STI_OK && rc != STI_E_ALREADY_EXISTS) {
+        return sti_err_wrap(err, rc, "create %.60s with --replication %d", topic->name,
+                            replication);
+    }
+    for (int32_t i = 0; i < topic->partition_count; i++) {
+        copy_stop(topic->partitions[i]);
+        topic->partitions[i]->has_run = false;
+    }
+    return STI_OK;
+}
+
+/* Accept a topic that --finish has opened, unless it is shorter than its source. */
+static int finished_check(struct topic *topic, const struct sti_admin_description *target,
+                          struct sti_err *err)
+{
+    bool complete = own_value(target, "append.mode")[0] != '\0' &&
+                    target->partition_count >= (size_t)topic->partition_count;
+    for (int32_t i = 0; complete && i < topic->partition_count; i++) {
+        if (target->partitions[i].log_end < 0 || topic->partitions[i]->leader < 0) {
+            return sti_err_set(err, STI_E_UNAVAILABLE, "%.80s-%d has no leader", topic->name, i);
+        }
+        complete = target->partitions[i].log_end >= topic->partitions[i]->source_end;
+    }
+    if (!complete) {
+        return sti_err_set(err, STI_E_ALREADY_EXISTS,
+                           "the target has a topic %.60s that is not a complete copy, and does not "
+                           "have append.mode=mirror: delete it, set that mode, or change --topics",
+                           topic->name);
+    }
+    report_line("%s: skipped, because its copy was finished", topic->name);
+    topic->finished = true;
+    return STI_OK;
+}
+
+static int setting_copy(struct mirror *m, struct topic *topic, const rd_kafka_ConfigEntry_t *entry,
+                        const struct sti_admin_description *target, struct sti_err *err)
+{
+    const struct sti_admin_setting setting = setting_of(entry);
+    bool required = is_essential(setting.key);
+    if (strcmp(setting.key, "append.mode") == 0) {
+        topic->conditional = strcmp(setting.value, "conditional") == 0;
+        return STI_OK;
+    }
+    if (strcmp(setting.key, "cleanup.policy") == 0) {
+        topic->compacts = strstr(setting.value, "compact") != NULL;
+    }
+    if ((!required &&
+         rd_kafka_ConfigEntry_source(entry) != RD_KAFKA_CONFIG_SOURCE_DYNAMIC_TOPIC_CONFIG) ||
+        strcmp(own_value(target, setting.key), setting.value) == 0) {
+        return STI_OK;
+    }
+    int rc = is_local(setting.key)
+                 ? sti_err_set(err, STI_E_UNSUPPORTED, "it applies only to the source")
+                 : sti_admin_alter_topic(m->target, topic->name, 0, &setting, 1, err);
+    if (required ||
+        (rc != STI_E_INVALID_ARGUMENT && rc != STI_E_UNSUPPORTED && rc != STI_E_NOT_FOUND)) {
+        return rc == STI_OK ? rc : sti_err_wrap(err, rc, "alter %.80s", topic->name);
+    }
+    if (!topic->reported) {
+        report_line("%s: %s=%s is left out: %s", topic->name, setting.key, setting.value, err->msg);
+    }
+    return STI_OK;
+}
+
+static int topic_update(struct mirror *m, struct topic *topic, const struct entries *entries,
+                        const struct sti_admin_description *target, struct sti_err *err)
+{
+    int rc = STI_OK;
+    if (strcmp(own_value(target, "append.mode"), "mirror") != 0) {
+        return finished_check(topic, target, err);
+    }
+    if (target->partition_count > (size_t)topic->partition_count) {
+        return sti_err_set(err, STI_E_ALREADY_EXISTS,
+                           "%.80s has %zu partitions in the target, but only %d in the source: "
+                           "delete it in the target to copy it again",
+                           topic->name, target->partition_count, topic->partition_count);
+    }
+    if (target->partition_count < (size_t)topic->partition_count) {
+        rc = sti_admin_alter_topic(m->target, topic->name, topic->partition_count, NULL, 0, err);
+    }
+    for (size_t i = 0; rc == STI_OK && i < entries->count; i++) {
+        rc = setting_copy(m, topic, entries->rows[i], target, err);
+    }
+    topic->reported = topic->reported || rc == STI_OK;
+    return rc;
+}
+
+int settings_sync(struct mirror *m, struct topic *topic, struct sti_err *err)
+{
+    struct sti_admin_description *target = NULL;
+    rd_kafka_event_t *event = NULL;
+    struct entries entries = {0};
+    int rc = entries_read(m, topic, &event, &entries, err);
+    if (rc == STI_OK) {
+        rc = sti_admin_describe_topic(m->target, topic->name, &target, err);
+    }
+    if (rc == STI_E_UNKNOWN_TOPIC && (rc = topic_create(m, topic, &entries, err)) == STI_OK) {
+        rc = sti_admin_describe_topic(m->target, topic->name, &target, err);
+    }
+    if (rc == STI_OK) {
+        rc = topic_update(m, topic, &entries, target, err);
+    }
+    if (rc == STI_E_PRECONDITION) { /* a concurrent change, for example by another mirror */
+        err->traits |= STI_TRAIT_RETRIABLE;
+    }
+    sti_admin_description_free(target);
+    rd_kafka_event_destroy(event);
+    return rc;
+}

@@ -1,0 +1,292 @@
+/* source.c -- the clients of the source, on librdkafka.
+ *
+ * The consumer has no group, and commits nothing. All partitions deliver to one queue of limited size.
+ */
+#include <errno.h>
+
+#include "mirror.h"
+#include "properties.h"
+
+enum {
+    QUEUE_BYTES = 4000000, /* as in `fixed` */
+    QUEUE_RECORDS = 20000,
+    TIMEOUT_MAX_MS = 10000, /* no records are copied during a request */
+    WAKE_MS = 1000
+};
+
+/* --from-config can change these. */
+static const char *const defaults[][2] = {{"client.id", "streamit-mirror"},
+                                          {"fetch.max.bytes", "4000000"},
+                                          {"fetch.wait.max.ms", "100"},
+                                          {"reconnect.backoff.max.ms", "1000"},
+                                          {"check.crcs", "true"},
+                                          {"log_level", "0"},
+                                          {"receive.message.max.bytes", "200000000"},
+                                          {NULL, NULL}};
+
+/* The copy depends on these. */
+static const char *const fixed[][2] = {{"group.id", NULL},
+                                       {"enable.auto.commit", "false"},
+                                       {"enable.partition.eof", "true"},
+                                       {"auto.offset.reset", "error"},
+                                       {"allow.auto.create.topics", "false"},
+                                       {"isolation.level", "read_committed"},
+                                       {"log.connection.close", "true"},
+                                       {"queued.max.messages.kbytes", "4000"},
+                                       {"queued.min.messages", "20000"},
+                                       {NULL, NULL}};
+
+int source_error(rd_kafka_resp_err_t code, const char *what, struct sti_err *err)
+{
+    int rc = STI_E_UNAVAILABLE;
+    switch (code) {
+    case RD_KAFKA_RESP_ERR_NO_ERROR:
+        return STI_OK;
+    case RD_KAFKA_RESP_ERR_TOPIC_AUTHORIZATION_FAILED:
+    case RD_KAFKA_RESP_ERR_GROUP_AUTHORIZATION_FAILED:
+    case RD_KAFKA_RESP_ERR_CLUSTER_AUTHORIZATION_FAILED:
+        rc = STI_E_PERMISSION_DENIED;
+        break;
+    case RD_KAFKA_RESP_ERR__BAD_MSG:
+    case RD_KAFKA_RESP_ERR__BAD_COMPRESSION:
+        rc = STI_E_CORRUPT_BATCH;
+        break;
+    case RD_KAFKA_RESP_ERR__NOT_IMPLEMENTED:
+    case RD_KAFKA_RESP_ERR__UNSUPPORTED_FEATURE:
+        rc = STI_E_UNSUPPORTED;
+        break;
+    default:
+        break;
+    }
+    return sti_err_set(err, rc, "source: %.160s: %s", what, rd_kafka_err2str(code));
+}
+
+int source_timeout_ms(const struct mirror *m)
+{
+    return (int)MIN(m->options.timeout_ms, TIMEOUT_MAX_MS);
+}
+
+/* @thread the caller of rd_kafka_poll */
+static void on_error(rd_kafka_t *client, int code, const char *reason, void *arg)
+{
+    struct mirror *m = arg;
+    struct sti_err err;
+    m->source.has_failed = m->source.has_failed || client == m->source.consumer;
+    if (code != RD_KAFKA_RESP_ERR__ALL_BROKERS_DOWN) { /* each broker has a more exact error */
+        report_error(m, sti_err_set(&err, STI_E_UNAVAILABLE, "source: %s", reason), &err);
+    }
+}
+
+static int conf_set(rd_kafka_conf_t *conf, const char *key, const char *value, struct sti_err *err)
+{
+    char reason[200];
+    return rd_kafka_conf_set(conf, key, value, reason, sizeof reason) == RD_KAFKA_CONF_OK
+               ? STI_OK
+               : sti_err_set(err, STI_E_CONFIG, "%s", reason);
+}
+
+static int conf_set_all(rd_kafka_conf_t *conf, const char *const (*rows)[2], struct sti_err *err)
+{
+    int rc = STI_OK;
+    for (size_t i = 0; rc == STI_OK && rows[i][0] != NULL; i++) {
+        rc = conf_set(conf, rows[i][0], rows[i][1], err);
+    }
+    return rc;
+}
+
+static int conf_read(rd_kafka_conf_t *conf, const char *path, struct sti_err *err)
+{
+    char line[1 << 16], *key, *value;
+    int rc = STI_OK, number = 0;
+    FILE *file = fopen(path, "re");
+    if (file == NULL) {
+        return sti_err_set(err, STI_E_CONFIG, "cannot open %s: %s", path, strerror(errno));
+    }
+    while (rc == STI_OK && fgets(line, sizeof line, file) != NULL) {
+        number++;
+        if ((strchr(line, '\n') == NULL && !feof(file)) || !properties_split(line, &key, &value)) {
+            rc = sti_err_set(err, STI_E_CONFIG, "expected KEY=VALUE, in at most 64 KiB");
+        } else if (key != NULL) {
+            rc = conf_set(conf, key, value, err);
+        }
+    }
+    if (ferror(file)) {
+        rc = sti_err_set(err, STI_E_CONFIG, "%s", strerror(errno));
+    }
+    explicit_bzero(line, sizeof line);
+    (void)fclose(file);
+    return rc == STI_OK ? rc : sti_err_wrap(err, rc, "%.100s:%d", path, number);
+}
+
+static int client_new(const rd_kafka_conf_t *conf, rd_kafka_t **out, struct sti_err *err)
+{
+    char reason[200];
+    rd_kafka_conf_t *copy = rd_kafka_conf_dup(conf);
+    if ((*out = rd_kafka_new(RD_KAFKA_CONSUMER, copy, reason, sizeof reason)) == NULL) {
+        rd_kafka_conf_destroy(copy);
+        return sti_err_set(err, STI_E_CONFIG, "source: %s", reason);
+    }
+    return STI_OK;
+}
+
+int source_open(struct mirror *m, struct sti_err *err)
+{
+    struct source *source = &m->source;
+    const char *path = m->options.from_config;
+    rd_kafka_conf_t *conf = rd_kafka_conf_new();
+    rd_kafka_conf_set_opaque(conf, m);
+    rd_kafka_conf_set_error_cb(conf, on_error);
+    source->needs_wake = conf_set(conf, "fetch.queue.backoff.ms", "5", NULL) != STI_OK;
+    int rc;
+    if ((rc = conf_set_all(conf, defaults, err)) == STI_OK &&
+        (path == NULL || (rc = conf_read(conf, path, err)) == STI_OK) &&
+        (rc = conf_set_all(conf, fixed, err)) == STI_OK &&
+        (rc = conf_set(conf, "bootstrap.servers", m->options.from, err)) == STI_OK &&
+        (rc = client_new(conf, &source->consumer, err)) == STI_OK &&
+        /* The end of a partition includes its open transactions. */
+        (rc = conf_set(conf, "isolation.level", "read_uncommitted", err)) == STI_OK) {
+        source->records = rd_kafka_queue_new(source->consumer);
+        rc = client_new(conf, &source->admin, err);
+    }
+    rd_kafka_conf_destroy(conf);
+    return rc;
+}
+
+void source_close(struct source *source)
+{
+    if (source->records != NULL) {
+        rd_kafka_queue_destroy(source->records);
+    }
+    if (source->consumer != NULL) {
+        rd_kafka_destroy(source->consumer);
+    }
+    if (source->admin != NULL) {
+        rd_kafka_destroy(source->admin);
+    }
+}
+
+int source_await(const struct mirror *m, rd_kafka_queue_t *queue, const char *what,
+                 rd_kafka_event_t **out, struct sti_err *err)
+{
+    *out = rd_kafka_queue_poll(queue, source_timeout_ms(m));
+    rd_kafka_queue_destroy(queue);
+    return source_error(*out == NULL ? RD_KAFKA_RESP_ERR__TIMED_OUT : rd_kafka_event_error(*out),
+                        what, err);
+}
+
+/* @param which  RD_KAFKA_OFFSET_BEGINNING or RD_KAFKA_OFFSET_END */
+static int offsets_update(struct mirror *m, int64_t which, struct sti_err *err)
+{
+    rd_kafka_topic_partition_list_t *list = rd_kafka_topic_partition_list_new(0);
+    HASH_FOR_EACH (topic, &m->topics, struct topic, node) {
+        for (int32_t i = 0; topic->present && i < topic->partition_count; i++) {
+            if (topic->partitions[i]->leader >= 0) {
+                rd_kafka_topic_partition_list_add(list, topic->name, i)->offset = which;
+            }
+        }
+    }
+    int rc =
+        list->cnt == 0
+            ? STI_OK
+            : source_error(rd_kafka_offsets_for_times(m->source.admin, list, source_timeout_ms(m)),
+                           "list offsets", err);
+    for (int i = 0; rc == STI_OK && i < list->cnt; i++) {
+        const rd_kafka_topic_partition_t *row = &list->elems[i];
+        struct partition *part = partition_find(m, row->topic, row->partition);
+        STI_ASSERT(part != NULL);
+        if (row->err != RD_KAFKA_RESP_ERR_NO_ERROR || row->offset < 0) {
+            part->leader = -1;
+        } else if (which == RD_KAFKA_OFFSET_BEGINNING) {
+            part->source_start = row->offset;
+        } else {
+            part->source_end = row->offset;
+            part->first_end = part->first_end < 0 ? row->offset : part->first_end;
+        }
+    }
+    rd_kafka_topic_partition_list_destroy(list);
+    return rc;
+}
+
+int source_offsets_update(struct mirror *m, struct sti_err *err)
+{
+    int rc = offsets_update(m, RD_KAFKA_OFFSET_BEGINNING, err);
+    return rc == STI_OK ? offsets_update(m, RD_KAFKA_OFFSET_END, err) : rc;
+}
+
+static bool has_leader(const rd_kafka_topic_partition_list_t *list, int32_t leader)
+{
+    for (int i = 0; i < list->cnt; i++) {
+        if (((const struct partition *)list->elems[i].opaque)->leader == leader) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Before version 2.2, a thread of librdkafka that finds the queue full sleeps for a second, unless it
+ * gets a request. So after half a queue, each leader with a backlog gets a cheap request. */
+void source_consumed(struct mirror *m, const rd_kafka_message_t *message)
+{
+    struct source *source = &m->source;
+    source->consumed_bytes += message->len;
+    source->consumed_records++;
+    if (!source->needs_wake || (source->consumed_bytes < QUEUE_BYTES / 2 &&
+                                source->consumed_records < QUEUE_RECORDS / 2)) {
+        return;
+    }
+    source->consumed_bytes = source->consumed_records = 0;
+    rd_kafka_topic_partition_list_t *list = rd_kafka_topic_partition_list_new(0);
+    HASH_FOR_EACH (topic, &m->topics, struct topic, node) {
+        for (int32_t i = 0; i < topic->partition_count; i++) {
+            struct partition *part = topic->partitions[i];
+            if (part->running && part->eof < 0 && part->leader >= 0 &&
+                !has_leader(list, part->leader)) {
+                rd_kafka_topic_partition_t *row =
+                    rd_kafka_topic_partition_list_add(list, topic->name, i);
+                row->offset = RD_KAFKA_OFFSET_END;
+                row->opaque = part;
+            }
+        }
+    }
+    (void)rd_kafka_offsets_for_times(source->consumer, list, WAKE_MS);
+    rd_kafka_topic_partition_list_destroy(list);
+}
+
+/* Append a length and the bytes, as in a record. NULL has the length -1. */
+static void bytes_put(struct buffer *to, const void *data, size_t len)
+{
+    uint8_t number[10];
+    buffer_put(to, number, sti_varint_put(number, data == NULL ? -1 : (int64_t)len));
+    buffer_put(to, data, data == NULL ? 0 : len);
+}
+
+int source_record(struct mirror *m, const rd_kafka_message_t *message, struct sti_record *out,
+                  struct sti_err *err)
+{
+    rd_kafka_headers_t *headers = NULL;
+    const char *name;
+    const void *value;
+    size_t len;
+    uint32_t count = 0;
+    rd_kafka_resp_err_t code = rd_kafka_message_headers(message, &headers);
+    m->headers.len = 0;
+    while (code == RD_KAFKA_RESP_ERR_NO_ERROR &&
+           (code = rd_kafka_header_get_all(headers, count, &name, &value, &len)) ==
+               RD_KAFKA_RESP_ERR_NO_ERROR) {
+        bytes_put(&m->headers, name, strlen(name));
+        bytes_put(&m->headers, value, len);
+        count++;
+    }
+    *out = (struct sti_record){.offset = message->offset,
+                               .timestamp = rd_kafka_message_timestamp(message, NULL),
+                               .key = message->key,
+                               .key_len = (uint32_t)message->key_len,
+                               .value = message->payload,
+                               .value_len = (uint32_t)message->len,
+                               .headers = m->headers.failed ? must(NULL) : m->headers.data,
+                               .headers_len = (uint32_t)m->headers.len,
+                               .header_count = count};
+    return code == RD_KAFKA_RESP_ERR__NOENT
+               ? STI_OK
+               : source_error(code, rd_kafka_topic_name(message->rkt), err);
+}

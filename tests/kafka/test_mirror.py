@@ -1,0 +1,270 @@
+#!/usr/bin/python3
+"""streamit-mirror from StreamIt to StreamIt (decision 0112)."""
+
+import os
+import sys
+import threading
+import time
+
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
+
+import certificates
+import confluent_kafka
+import grpc_client
+import harness
+import kafka_transactions
+import kafka_wire
+import mirrors
+import record_batch
+from mirrors import commit, committed, create, offset, produce, read
+from record_batch import Record
+
+
+class Case(mirrors.Case):
+    def one_node(self, name, *sets, **options):
+        node = self.node(name, [harness.fixed_port(), "broker.offsets_partitions=1", *sets], **options)
+        node.kafka_options["port"] = harness.reserve_port()
+        return node.start()
+
+    def start(self, *sets):
+        self.source, self.target = self.one_node("source", "broker.retention_ms=400d", *sets), self.one_node("target", *sets)
+        self.old, self.new = self.source.kafka, self.target.kafka
+
+    def mirror(self, *args):
+        return self.mirror_with("--from", self.old, "--server", self.target.server, "--topics", "t|t-.*", "--groups", "g.*", *args)
+
+    def settings(self, topic):
+        answer = mirrors.call(self.new, "DescribeConfigs", 1, resources=[{"resource_type": 2, "resource_name": topic, "configuration_keys": None}])
+        return {row["name"]: row["value"] for row in answer["results"][0]["configs"]}
+
+
+class Move(Case):
+    def test_records_settings_and_groups(self):
+        self.start()
+        create(self.old, "t", 2, {"segment.ms": 123456, "local.retention.ms": 5000})
+        create(self.old, "other-t")
+        mirrors.fill(self.old, "t")
+        for group, at in ("g-end", 23), ("g-middle", 7), ("other", 7):
+            commit(self.old, group, "t", at)
+        result = self.mirror("--until-end").end()
+        self.assertLessEqual({"records": 15, "lag": 0, "partitions": 2}.items(), result.json_lines[-1].items())
+        self.assertIn("t: local.retention.ms=5000 is left out", result.err)
+        self.assert_same(self.old, self.new, "t", 2)
+        self.assertEqual((offset(self.new, "t", 0, -2), offset(self.new, "t")), (2, 23))
+        self.assertEqual([committed(self.new, group, "t") for group in ("g-end", "g-middle", "other")], [(23, 0), (7, 0), (-1, -1)])
+        self.assertLessEqual({"retention.ms": str(400 * 86400000), "segment.ms": "123456"}.items(), self.settings("t").items())
+        self.assertNotIn("other-t", self.cli(self.target, "list-topics").out)
+        self.assertIn("--finish", self.error(self.cli(self.target, "produce", "t", data=b"early", status=1), "INVALID_ARGUMENT"))
+
+        produce(self.old, "t", [b"last"])
+        self.assertEqual(self.mirror("--finish", "--idle-ms", 1).end().json_lines[-1]["records"], 1)
+        produce(self.new, "t", [b"first"])
+        self.assertEqual([(row[0], row[3]) for row in read(self.new, "t")[-3:-1]], [(23, b"last"), (24, b"first")])
+        self.assertIn("its copy was finished", self.mirror("--finish", "--idle-ms", 1).end().err)
+
+
+class Follow(Case):
+    def test_new_topics_partitions_and_commits(self):
+        self.start()
+        create(self.old, "t", 1, {"message.timestamp.type": "LogAppendTime"})
+        produce(self.old, "t", [b"a", b"b", b"c"])
+        for group in "g-classic", "g-grpc", "g-stays":
+            commit(self.old, group, "t", 1)
+        mirror = self.mirror()
+        mirror.shows(records=3, lag=0)
+        self.cli(self.source, "alter-topic", "t", "--partitions", 2, "--config", "retention.ms=-1")
+        create(self.old, "t-new")
+        produce(self.old, "t", [b"d"], 1)
+        produce(self.old, "t-new", [bytes(5 << 20)], codec=4)
+        mirror.shows(records=5, lag=0, partitions=3)
+        self.assertEqual(self.settings("t")["retention.ms"], "-1")
+        self.assert_same(self.old, self.new, "t", 2)
+        self.assert_same(self.old, self.new, "t-new")
+
+        mirror.until("the groups", lambda: all(committed(self.new, group, "t")[0] == 1 for group in ("g-classic", "g-grpc", "g-stays")))
+        self.assertEqual(self.cli(self.target, "consume", "t", "--group", "g-grpc", "--count", 2).out, "b\nc\n")
+        consumer = confluent_kafka.Consumer({"bootstrap.servers": self.new, "group.id": "g-classic"})
+        consumer.subscribe(["t"])
+        self.assertEqual([consumer.poll(harness.WAIT_S).value() for _ in range(2)], [b"b", b"c"])
+        consumer.close()
+        mirror.kill()
+        self.target.restart()
+        commit(self.old, "g-stays", "t", 2)
+        self.assertIn("group g-classic: skipped", self.mirror("--until-end").end().err)
+        self.assertEqual([committed(self.new, group, "t")[0] for group in ("g-classic", "g-grpc", "g-stays")], [3, 3, 2])
+
+    def test_high_offsets_and_compaction(self):
+        self.start("broker.compaction_interval_ms=100")
+        start, now = 3 << 31, int(time.time() * 1000)
+        with grpc_client.Client(self.source) as client:
+            for topic, policy in ("t", "delete"), ("t-keys", "compact"):
+                create(self.old, topic, 1, {"append.mode": "mirror", "cleanup.policy": policy, "segment.bytes": 16384, "min.cleanable.dirty.ratio": 0})
+                gaps = [{"topic": topic, "batch": record_batch.encode([], last_offset_delta=2**31 - 1, max_timestamp=now), "keep_offsets": True,
+                         "expected_offset": at} for at in range(0, start, 2**31)]
+                client.api.Produce(grpc_client.pb.ProduceRequest(partitions=gaps))
+                self.cli(self.source, "alter-topic", topic, "--config", "append.mode=any")
+        mirrors.delete_records(self.old, "t", start)
+        produce(self.old, "t", [b"high"])
+
+        def write(*keys):
+            produce(self.old, "t-keys", [Record(os.urandom(9000), key, timestamp=now) for key in keys])
+
+        def offsets(server):
+            return [row[0] - start for row in read(server, "t-keys")[:-1]]
+        write(b"a", b"b", b"a", b"c", b"a")
+        write(b"d", b"e")
+        harness.until("the source is compacted", lambda: offsets(self.old) == [1, 3, 4, 5, 6])
+        self.mirror("--until-end").end()
+        self.assert_same(self.old, self.new, "t-keys")
+        write(b"e", b"b")
+        write(b"f", b"g")
+        harness.until("the source lacks the last copied record", lambda: 6 not in offsets(self.old))
+        self.mirror("--until-end").end()
+        write(b"h", b"i")
+        self.mirror("--until-end").end()
+        harness.until("the target is compacted too", lambda: read(self.new, "t-keys") == read(self.old, "t-keys"))
+        self.target.kill()
+        self.target.start()
+        self.assertEqual(offset(self.new, "t", 0, -2), start)
+        self.assert_same(self.old, self.new, "t")
+
+    def test_finish_waits_for_an_open_transaction(self):
+        self.start()
+        create(self.old, "t")
+        with kafka_wire.Connection(self.old) as wire:
+            producer = kafka_transactions.Producer(wire, "a", new=True).start()
+            producer.write("t", 0, b"open")
+            mirror = self.mirror("--finish", "--idle-ms", 1)
+            mirror.shows(records=0, lag=1, waiting=0)
+            producer.end(True)
+        mirror.end()
+        self.assert_same(self.old, self.new, "t")
+
+    def test_tls_and_logins_on_both_sides(self):
+        ca, password, config, properties = certificates.Authority(self.path("ca")), self.path("password"), self.path("node.cfg"), self.path("from")
+        plugin = f'auth_acl: {{ superusers = [ "admin" ]; superuser_password_file = "{password}"; password_iterations = 4096; }};'
+        for path, text in ((password, "a-long-secret"), (config, harness.read(harness.CONFIG).decode().replace("plugins: {", "plugins: { " + plugin, 1)),
+                           (properties, f"# the source\n\nsecurity.protocol = sasl_ssl\r\nssl.ca.location={ca.file}\nsasl.mechanism=PLAIN\n"
+                                        "ssl.endpoint.identification.algorithm=none\nsasl.username=admin\nsasl.password=a-long-secret")):
+            with open(path, "w", encoding="utf-8") as file:
+                file.write(text)
+        sets = ["broker.auth=auth_acl", *ca.sets("transport_grpc", "transport_kafka")]
+        source, self.target = (self.one_node(name, *sets, config=config) for name in ("source", "target"))
+        self.old, login = source.kafka, ["--tls-ca", ca.file, "--user", "admin", "--password-file", password]
+        self.cli(source, "create-topic", "t", options=login)
+        self.cli(source, "produce", "t", data=b"secret", options=login)
+        self.mirror("--until-end", "--from-config", properties, *login).end()
+        self.assertEqual(self.cli(self.target, "consume", "t", "--from", "beginning", "--until-end", options=login).out, "secret\n")
+
+
+class Stops(Case):
+    def setUp(self):
+        super().setUp()
+        self.start()
+        create(self.old, "t")
+        produce(self.old, "t", [b"a", b"b", b"c"])
+
+    def stops(self, code, text, *args):
+        self.assertIn(text, self.error(self.mirror("--until-end", *args).end(1), code))
+
+    def test_a_source_that_was_created_again(self):
+        self.mirror("--until-end").end()
+        self.cli(self.source, "delete-topic", "t")
+        create(self.old, "t")
+        produce(self.old, "t", [b"x", b"y"])
+        self.stops("DATA_LOSS", "t-0: the source ends at offset 2, but the target at 3")
+        produce(self.old, "t", [b"z", b"more"])
+        self.stops("DATA_LOSS", "t-0: the records differ at offset 2")
+        self.assertEqual(offset(self.new, "t"), 3)
+
+    def test_a_source_that_comes_back_with_other_records(self):
+        other = self.one_node("other")
+        create(other.kafka, "t")
+        produce(other.kafka, "t", [b"a", b"b", b"x", b"y"])
+        other.stop()
+        mirror = self.mirror()
+        mirror.shows(records=3)
+        self.source.kill()
+        other.kafka_options = self.source.kafka_options
+        other.start()
+        self.assertIn("the records differ at offset 2", self.error(mirror.end(1), "DATA_LOSS"))
+        self.assertEqual(offset(self.new, "t"), 3)
+
+    def test_topics_that_are_deleted_while_it_runs(self):
+        mirror = self.mirror()
+        mirror.shows(records=3)
+        self.cli(self.target, "delete-topic", "t")
+        produce(self.old, "t", [b"d"])
+        mirror.shows(records=7)
+        self.assert_same(self.old, self.new, "t")
+        self.cli(self.source, "delete-topic", "t")
+        mirror.shows(partitions=0)
+        create(self.old, "t")
+        produce(self.old, "t", [b"x"] * 5)
+        self.assertIn("The source was created again", self.error(mirror.end(1), "DATA_LOSS"))
+        self.assertEqual(offset(self.new, "t"), 4)
+
+    def test_deleted_records(self):
+        self.mirror("--until-end").end()
+        produce(self.old, "t", [b"d", b"e", b"f"])
+        mirrors.delete_records(self.old, "t", 5)
+        self.stops("DATA_LOSS", "deleted the offsets 3 to 4 before they were copied: use --allow-gaps")
+        self.assertIn("deleted the offsets 3 to 4", self.mirror("--until-end", "--allow-gaps").end().err)
+        self.assertEqual([row[0] for row in read(self.new, "t")[:-1]], [0, 1, 2, 5])
+
+    def test_wrong_arguments(self):
+        nobody = f"127.0.0.1:{harness.reserve_port()}"
+        self.stops("NOT_FOUND", "no topic of the source matches", "--topics", "x")
+        self.stops("CONFIG", ":2: expected KEY=VALUE", "--from-config", __file__)
+        self.stops("UNAVAILABLE", f"source: {nobody}", "--from", nobody, "--timeout-ms", 100)
+        self.stops("UNSUPPORTED", "--replication 3", "--replication", 3)
+        create(self.new, "t")
+        self.stops("ALREADY_EXISTS", "does not have append.mode=mirror")
+        for args in ["--topics", "("], ["--compression", "zip"], ["--idle-ms", "soon"], ["--password", "x"], ["--nothing"], ["extra"]:
+            self.assertIn("try: streamit-mirror --help", self.mirror(*args).end(2).err)
+
+
+class Crashes(Case):
+    def test_two_mirrors_and_kill_9_of_every_side(self):
+        target = self.cluster()
+        self.nodes = list(self.nodes)
+        target.start().wait_formed()
+        source, stopped = self.one_node("source"), threading.Event()
+        old = source.kafka
+        create(old, "t", 3)
+
+        def load():
+            producer = confluent_kafka.Producer({"bootstrap.servers": old, "enable.idempotence": True, "log_level": 0})
+            while not stopped.wait(0.01):
+                for partition in range(3):
+                    producer.produce("t", os.urandom(100), partition=partition)
+                producer.poll(0)
+            producer.flush(harness.WAIT_S)
+
+        def catch_up():
+            for partition in range(3):
+                end = offset(old, "t", partition)
+                for mirror in both:
+                    mirror.until("newer records arrive", lambda: offset(",".join(node.kafka for node in target.running), "t", partition) > end)
+        writer = threading.Thread(target=load)
+        writer.start()
+        self.addCleanup(writer.join)
+        self.addCleanup(stopped.set)
+        args = "--from", old, "--server", target.servers, "--topics", "t", "--replication", 3
+        both = [self.mirror_with(*args) for _ in range(2)]
+        for number, node in enumerate([target[1], source, target[2]]):
+            catch_up()
+            node.kill()
+            node.start()
+            catch_up()
+            both[number % 2].kill()
+            both[number % 2] = self.mirror_with(*args)
+            target.wait_in_sync("t")
+        stopped.set()
+        writer.join()
+        self.mirror_with(*args, "--finish", "--idle-ms", 1).end()
+        self.assert_same(old, target.kafka, "t", 3)
+
+
+if __name__ == "__main__":
+    harness.main()
