@@ -116,11 +116,15 @@ int https_get(struct https_worker *worker, const struct https_request *request, 
     if (curl != NULL && https_connection_set(curl, request->ca_file, request->timeout_ms) &&
         SET(URL, request->url) && SET(PROTOCOLS_STR, "http,https") &&
         SET(TIMEOUT_MS, (long)request->timeout_ms) && SET(ERRORBUFFER, response.error) &&
+        (request->credentials == NULL || SET(USERPWD, request->credentials)) &&
         SET(WRITEFUNCTION, on_write) && SET(WRITEDATA, &response)) {
         code = transfer(worker, curl);
         (void)curl_easy_getinfo(curl, CURLINFO_RESPONSE_CODE, &response.status);
     }
     curl_easy_cleanup(curl);
+    if (response.status == 404 && request->accepts_404) {
+        response.status = 200;
+    }
     int rc = explain(&response, code, err);
     *body = rc == STI_OK ? response.body : (struct buffer){0};
     if (rc != STI_OK) {

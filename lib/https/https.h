@@ -25,10 +25,12 @@ struct https_worker {
 };
 
 struct https_request {
-    const char *url;     /* https:// or http:// */
-    const char *ca_file; /* NULL: the CA certificates of the system */
-    size_t bytes_max;    /* of the body */
-    uint32_t timeout_ms; /* for the whole request */
+    const char *url;         /* https:// or http:// */
+    const char *ca_file;     /* NULL: the CA certificates of the system */
+    size_t bytes_max;        /* of the body */
+    uint32_t timeout_ms;     /* for the whole request */
+    const char *credentials; /* USER:PASSWORD for basic authentication, or NULL */
+    bool accepts_404;        /* HTTP 404 counts as 200, so that the caller gets its body */
 };
 
 /* Start the thread. `run` returns the milliseconds until its next call, which may come earlier.
