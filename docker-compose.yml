@@ -80,6 +80,21 @@ services:
       - --set=plugins.transport_host.advertised_host=localhost
       - --set=plugins.transport_host.advertised_port=8083
 
+  registry:                   # only with `docker compose --profile registry up`; see docs/guides/validators.md
+    image: confluentinc/cp-schema-registry:7.7.1
+    container_name: streamit-registry
+    profiles: [ registry ]
+    restart: unless-stopped
+    depends_on:
+      broker1: { condition: service_healthy }
+      broker2: { condition: service_healthy }
+      broker3: { condition: service_healthy }
+    ports: [ "127.0.0.1:8085:8081" ]
+    environment:
+      SCHEMA_REGISTRY_HOST_NAME: registry
+      SCHEMA_REGISTRY_LISTENERS: http://0.0.0.0:8081
+      SCHEMA_REGISTRY_KAFKASTORE_BOOTSTRAP_SERVERS: broker1:9092,broker2:9092,broker3:9092
+
   prometheus:
     image: prom/prometheus:v2.53.2
     container_name: streamit-prometheus

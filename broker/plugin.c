@@ -25,6 +25,7 @@
 #include "broker/reload.h"
 #include "broker/storage_moves/storage_moves.h"
 #include "broker/users/users.h"
+#include "streamit/validator.h"
 
 enum {
     PEER_METHODS_MAX = 4,                /* of one module */
@@ -519,9 +520,10 @@ NEED(auth, STI_AUTH, STI_AUTH_MINOR_MIN, STI_NEED_OPTIONAL);
 NEED(peer, STI_PEER, 0, STI_NEED_OPTIONAL);
 NEED(assignment, STI_ASSIGNMENT, 0, STI_NEED_OPTIONAL);
 NEED(objects, STI_OBJECTS, 0, STI_NEED_OPTIONAL);
+NEED(validator, STI_VALIDATOR, 0, STI_NEED_OPTIONAL);
 static const struct sti_requirement *const needs[] = {
-    &need_storage, &need_metadata,   &need_replication, &need_auth,
-    &need_peer,    &need_assignment, &need_objects,     NULL};
+    &need_storage,    &need_metadata, &need_replication, &need_auth, &need_peer,
+    &need_assignment, &need_objects,  &need_validator,   NULL};
 
 static const struct sti_lifecycle life = {
     .struct_size = sizeof(struct sti_lifecycle),

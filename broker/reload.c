@@ -10,6 +10,7 @@
 #include "broker/cluster/cluster.h"
 #include "broker/options.h"
 #include "broker/storage_moves/storage_moves.h"
+#include "broker/topics/validators.h"
 #include "lib/base/address.h"
 #include "streamit/assignment.h"
 #include "streamit/objects.h"
@@ -191,6 +192,9 @@ static int prepare(void *self, const void *options, struct reload_bindings plann
     if (rc == STI_OK) {
         rc = assignment_check(broker, conf->groups.assignment, planned, err);
     }
+    if (rc == STI_OK) {
+        rc = brk_validators_check_reload(broker, planned, err);
+    }
     return rc == STI_OK ? objects_check(broker, conf->tiering.objects, planned, err) : rc;
 }
 
@@ -201,6 +205,7 @@ static void commit(void *self, const void *options)
     struct broker *broker = self;
     const struct brk_conf *conf = options;
     struct sti_err err;
+    brk_validators_schedule_report(broker);
     int rc = brk_disks_bind(broker, &err);
     if (rc == STI_OK) {
         broker->defaults = &conf->defaults;

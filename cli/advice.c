@@ -52,6 +52,12 @@ const struct advice advice[] = {
      "Clients of this listener get no address of that node, and may fail with NOT_LEADER.",
      "Give each transport instance the same name on all nodes. To swap its plugin, change only "
      "`file`. See docs/guides/swapping-plugins.md."},
+    {"validator_missing", true,
+     "Producers cannot write to the partitions of this topic that the node leads.",
+     "Add the instance to the configuration of the node, and run `streamit reload` there."},
+    {"schema_registry", true,
+     "Records with a schema id that the node has not cached cannot be written.",
+     "Check that the registry runs, and check url, ca_file and credentials of the validator."},
     {"reload_failed", true, "The node uses its old options, and may not start again.",
      "Correct the configuration, and run `streamit reload`, which shows the error."},
     {"plugin_not_stopped", true, "The old instance keeps its memory, threads and files.",

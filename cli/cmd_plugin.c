@@ -15,7 +15,7 @@
 
 static const char *const interfaces[] = {"storage",     "transport",  "metrics", "metadata",
                                          "replication", "assignment", "auth",    "peer",
-                                         "objects",     NULL};
+                                         "objects",     "validator",  NULL};
 static const char *const languages[] = {"c", "c++", NULL};
 
 /* A placeholder in a template, and its replacement. */
@@ -113,8 +113,13 @@ static int make_plugin(const char *interface, const char *name, bool cpp, struct
     } else if (strcmp(interface, "transport") == 0) {
         (void)snprintf(conform, sizeof conform, " --set port=0 --request produce.request");
     }
+    /* A validator whose source was replaced must also build without Jansson. */
+    const char *libs = strcmp(interface, "validator") == 0
+                           ? " $(shell pkg-config --silence-errors --libs jansson)"
+                           : "";
     const struct word words[] = {
-        {"myplugin", name},         {"@FOLDER@", folder},   {"@PREFIX@", prefix}, {"@LIBDIR@", lib},
+        {"validator_json", name},   {"@LIBS@", libs},       {"myplugin", name},
+        {"@FOLDER@", folder},       {"@PREFIX@", prefix},   {"@LIBDIR@", lib},
         {"@INTERFACE@", interface}, {"@CONFORM@", conform}, {NULL, NULL}};
     const struct {
         const char *stem, *ending, *to;
@@ -189,8 +194,8 @@ static int run_new(struct cli *cli, int argc, char **argv)
 
 static const struct cli_option plugin_new_options[] = {
     {"interface", "I", INTERFACE,
-     "what it provides: storage, transport, metrics, metadata, replication, assignment, auth, peer "
-     "or objects"},
+     "what it provides: storage, transport, metrics, metadata, replication, assignment, auth, "
+     "peer, objects or validator"},
     {"name", "N", NAME, "name of the plugin and of its new folder"},
     {"language", "c|c++", LANGUAGE, "language of the source (default c)"},
     {0},

@@ -7,6 +7,9 @@
  *
  * The first failed record or an interrupt stops the sending. The command then waits for the records
  * that were already sent. With --transactional-id it aborts instead.
+ *
+ * With --skip-refused, each record has a batch of its own, because a refusal fails a whole batch.
+ * `opaque` then points to a struct numbered.
  */
 #include <stdatomic.h>
 #include <stdlib.h>
@@ -15,6 +18,8 @@
 
 #include "cli.h"
 #include "input.h"
+#include "lib/base/assert.h"
+#include "lib/base/escape.h"
 #include "load_generator.h"
 
 enum {
@@ -37,6 +42,7 @@ enum {
     OPT_KEEP_PARTITIONS,
     OPT_TRANSACTIONAL_ID,
     OPT_TRANSACTION_TIMEOUT,
+    OPT_SKIP_REFUSED,
     FLUSH_MS = 100
 };
 
@@ -44,7 +50,7 @@ struct produce {
     struct cli *cli;
     const char *topic;
     struct input_options input; /* its path is NULL if --file is not given */
-    bool whole_file;
+    bool whole_file, skip_refused;
     int64_t partition, rate, size, count, duration_s;
     struct sti_producer_config config;
     struct sti_producer *producer;
@@ -64,6 +70,11 @@ struct produce {
  * microseconds, modulo 4.7 hours, so ages up to half of that are correct. */
 enum { SIZE_BITS = 30 };
 #define SIZE_MASK ((UINT64_C(1) << SIZE_BITS) - 1)
+
+struct numbered {
+    void *opaque;
+    uint64_t number; /* of the record in the input, from 1 */
+};
 
 static void *opaque_of(uint64_t due_us, size_t size)
 {
@@ -115,6 +126,42 @@ static void on_delivery(void *arg, const struct sti_delivery *delivery)
     __atomic_fetch_add(&p->acked, delivery->count, __ATOMIC_RELAXED);
 }
 
+static void on_numbered_delivery(void *arg, const struct sti_delivery *delivery)
+{
+    struct produce *p = arg;
+    struct numbered *record = delivery->opaques[0];
+    struct sti_delivery plain = *delivery;
+    STI_ASSERT(delivery->count == 1);
+    if (delivery->refused_record == 0) {
+        char reason[sizeof delivery->err->msg];
+        (void)escape_text(reason, sizeof reason, delivery->err->msg, strlen(delivery->err->msg));
+        fprintf(stderr, "%swarning: skipped input record %llu: %s\n",
+                isatty(STDERR_FILENO) ? "\r\033[K" : "", (unsigned long long)record->number,
+                reason);
+        p->failed++;
+    } else {
+        plain.opaques = &record->opaque;
+        on_delivery(p, &plain);
+    }
+    free(record);
+}
+
+static int send_numbered(const struct produce *p, struct sti_producer_record record,
+                         struct sti_err *err)
+{
+    struct numbered *numbered = malloc(sizeof *numbered);
+    if (numbered == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+    *numbered = (struct numbered){record.opaque, p->sent + 1};
+    record.opaque = numbered;
+    int rc = sti_producer_send(p->handle, &record, err);
+    if (rc != STI_OK) {
+        free(numbered);
+    }
+    return rc;
+}
+
 /* Send one record, and record a failure. */
 static int send_one(struct produce *p, struct sti_producer_record *record, uint64_t due_us)
 {
@@ -123,7 +170,8 @@ static int send_one(struct produce *p, struct sti_producer_record *record, uint6
     if (p->first_due_us == 0) {
         p->first_due_us = due_us;
     }
-    int rc = sti_producer_send(p->handle, record, &err);
+    int rc = p->skip_refused ? send_numbered(p, *record, &err)
+                             : sti_producer_send(p->handle, record, &err);
     if (rc == STI_OK) {
         p->sent++;
     } else {
@@ -234,10 +282,12 @@ static void produce_input(struct produce *p)
 static int producer_open(struct produce *p, struct sti_err *err)
 {
     p->config.delivery_timeout_ms = p->cli->timeout_ms;
-    if (p->config.transactional_id == NULL) {
+    if (p->skip_refused) {
+        p->config.batch_bytes = 1;
+    } else if (p->config.transactional_id == NULL) {
         p->config.flags = STI_PRODUCER_STOP_AT_FAILURE; /* store only a prefix of the input */
     }
-    p->config.on_delivery = on_delivery;
+    p->config.on_delivery = p->skip_refused ? on_numbered_delivery : on_delivery;
     p->config.arg = p;
     int rc = sti_producer_new(&p->producer, p->cli->client, &p->config, err);
     if (rc == STI_OK) {
@@ -437,6 +487,9 @@ static bool take_option(struct produce *p, int option, char *value)
         ok = cli_quantity(cli, "transaction-timeout", "ms", value, 1, INT32_MAX, &number);
         p->config.transaction_timeout_ms = (uint32_t)number;
         break;
+    case OPT_SKIP_REFUSED:
+        p->skip_refused = true;
+        break;
     case OPT_NO_IDEMPOTENCE:
         p->config.idempotence = STI_IDEMPOTENCE_OFF;
         break;
@@ -469,8 +522,9 @@ static const char *conflict_of(const struct produce *p)
                    : NULL;
     }
     if (p->config.acks != STI_PRODUCER_ACKS_QUORUM ||
-        p->config.idempotence == STI_IDEMPOTENCE_OFF) {
-        return "--transactional-id needs --acks quorum, and cannot be used with --no-idempotence";
+        p->config.idempotence == STI_IDEMPOTENCE_OFF || p->skip_refused) {
+        return "--transactional-id needs --acks quorum, and cannot be used with --no-idempotence "
+               "or --skip-refused";
     }
     return NULL;
 }
@@ -539,6 +593,9 @@ static const struct cli_option produce_options[] = {
     {"no-idempotence", NULL, OPT_NO_IDEMPOTENCE,
      "do not retry when a record may already be stored. By default, with acks quorum, a retry does "
      "not store a record twice"},
+    {"skip-refused", NULL, OPT_SKIP_REFUSED,
+     "warn and continue if the topic's validator refuses a record. This is slower: each record is "
+     "a batch"},
     {"transactional-id", "ID", OPT_TRANSACTIONAL_ID,
      "send all input as one transaction; an error or an interrupt aborts it. A running producer "
      "with the same ID is fenced"},

@@ -129,7 +129,7 @@ static struct batch *batch_get(struct partition *part, struct sti_err *err)
     b->sent_us = 0;
     b->state = BATCH_OPEN;
     b->reported = b->in_doubt = false;
-    b->epoch = -1;
+    b->epoch = b->refused_record = -1;
     b->data = NULL;
     b->len = 0;
     b->finish_status = STI_OK;
@@ -234,7 +234,8 @@ void producer_batch_report(struct batch *b, const Streamit__V1__ProduceResult *r
                                     .leader_epoch = result == NULL ? -1 : result->leader_epoch,
                                     .replicas = result == NULL ? 0 : result->replicas,
                                     .replicas_synced = result == NULL ? 0 : result->replicas_synced,
-                                    .lost_end = result == NULL ? -1 : producer_lost_end(b, result)};
+                                    .lost_end = result == NULL ? -1 : producer_lost_end(b, result),
+                                    .refused_record = b->refused_record};
     bool last = stop_on_failure(producer, err);
     if (producer->config.on_delivery != NULL) {
         producer->busy++;

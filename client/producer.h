@@ -45,12 +45,13 @@ struct batch {
     enum batch_state state;
     bool reported; /* already reported, for example at a timeout in flight */
     int finish_status;
-    uint64_t id;       /* id of the latest request */
-    int32_t epoch;     /* producer epoch of `sequence`; -1: no sequence number yet */
-    int32_t sequence;  /* of its first record */
-    uint32_t ordinal;  /* counts the partition's batches that have a sequence number */
-    bool in_doubt;     /* an earlier attempt may have been stored: see producer_in_doubt */
-    int64_t acked_end; /* part->acked_end and part->losses when it was first sent */
+    int32_t refused_record; /* see struct sti_delivery */
+    uint64_t id;            /* id of the latest request */
+    int32_t epoch;          /* producer epoch of `sequence`; -1: no sequence number yet */
+    int32_t sequence;       /* of its first record */
+    uint32_t ordinal;       /* counts the partition's batches that have a sequence number */
+    bool in_doubt;          /* an earlier attempt may have been stored: see producer_in_doubt */
+    int64_t acked_end;      /* part->acked_end and part->losses when it was first sent */
     uint32_t losses;
     _Atomic uint32_t refs; /* the producer's reference, and one for each gRPC slice */
     struct sti_err last;   /* error of the latest attempt */

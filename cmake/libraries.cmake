@@ -99,6 +99,9 @@ streamit_find(CURL libcurl>=7.88)
 streamit_find(CJOSE cjose>=0.6.2)
 streamit_optional(auth_oidc "Clients can log in with passwords and certificates, but not with OAuth.")
 
+streamit_find(CURL libcurl>=7.88)
+streamit_optional(validator_schema_id "Clients can use a schema registry, but nodes cannot check their schema ids.")
+
 streamit_find(MICROHTTPD libmicrohttpd>=0.9.75)
 streamit_optional(metrics_prom "A node has no web console, /metrics or /ready. Remove this plugin from its configuration file.")
 

@@ -3,7 +3,7 @@
 add_library(streamit_conform_suites STATIC storage/suite.c storage/support.c storage/calls.c storage/batches.c
   storage/log_rules.c storage/partition_rules.c storage/random_runs.c storage/crash.c storage/faults.c storage/threads.c
   metrics/metrics_suite.c peer/peer_suite.c peer/support.c peer/calls.c peer/failures.c peer/limits.c metadata/metadata_suite.c metadata/fsm.c
-  assignment/assignment_suite.c auth/auth_suite.c objects/objects_suite.c objects/support.c
+  assignment/assignment_suite.c auth/auth_suite.c objects/objects_suite.c objects/support.c validator/validator_suite.c
   replication/replication_suite.c replication/replicas.c replication/cluster.c replication/broker.c
   transport/transport_suite.c transport/broker.c transport/clients.c)
 # Nettle computes the client side of SCRAM.
@@ -40,6 +40,8 @@ conformance_test(metrics_log ARGS --set interval_ms=100)
 conformance_test(auth_acl ARGS --set superusers=Cert:admin)
 conformance_test(coordinator_sticky FULL)
 conformance_test(coordinator_range FULL)
+conformance_test(validator_json LABELS threads ARGS --validator-config "fields=id headers=id")
+conformance_test(validator_schema_id LABELS threads ARGS --set url=http://127.0.0.1:1 --validator-config key=topic)
 conformance_test(peer_sim FULL LABELS threads QUICK_ARGS ${small_messages})
 conformance_test(peer_grpc FULL ARGS --set host=127.0.0.1 --set port=0 QUICK_ARGS ${small_messages})
 conformance_test(metadata_local FULL ARGS --set snapshot_log_commands=500)

@@ -44,6 +44,7 @@ struct cfm {
     const char *const *outages; /* the values of --outage, NULL-terminated; or NULL */
     const uint8_t *request;     /* the content of the file of --request; or NULL */
     size_t request_len;
+    const char *validator_config; /* the text of --validator-config, or "" */
     struct cfm_host *node;
 
     /* A case may set these two for the next cfm_start or cfm_try_start. If the plugin refuses one
@@ -83,7 +84,7 @@ struct cfm_suite {
 extern const struct cfm_suite *const cfm_suites[];
 extern const struct cfm_suite cfm_storage_suite, cfm_metrics_suite, cfm_peer_suite,
     cfm_metadata_suite, cfm_assignment_suite, cfm_auth_suite, cfm_objects_suite,
-    cfm_replication_suite, cfm_transport_suite;
+    cfm_replication_suite, cfm_transport_suite, cfm_validator_suite;
 
 /* Start a node in data_dir, and stop it. An error fails the case. No thread remains after cfm_stop,
  * so the case may fork. */

@@ -15,11 +15,17 @@
 
 enum { EXIT_USAGE = 2 };
 
-const struct cfm_suite *const cfm_suites[] = {&cfm_storage_suite,    &cfm_metrics_suite,
-                                              &cfm_peer_suite,       &cfm_metadata_suite,
-                                              &cfm_assignment_suite, &cfm_auth_suite,
-                                              &cfm_objects_suite,    &cfm_replication_suite,
-                                              &cfm_transport_suite,  NULL};
+const struct cfm_suite *const cfm_suites[] = {&cfm_storage_suite,
+                                              &cfm_metrics_suite,
+                                              &cfm_peer_suite,
+                                              &cfm_metadata_suite,
+                                              &cfm_assignment_suite,
+                                              &cfm_auth_suite,
+                                              &cfm_objects_suite,
+                                              &cfm_replication_suite,
+                                              &cfm_transport_suite,
+                                              &cfm_validator_suite,
+                                              NULL};
 
 static void print_help(void)
 {
@@ -37,6 +43,8 @@ static void print_help(void)
         "  --outage KEY=VALUE\n"
         "                    an option with which an object store cannot be reached; repeatable\n"
         "  --request FILE    for a transport: the bytes with which a new client produces a record\n"
+        "  --validator-config TEXT\n"
+        "                    for a validator: the topic setting validator.config (default: empty)\n"
         "  --with FILE.so    load another plugin that this one needs, with its defaults; "
         "repeatable\n"
         "  --seed N          seed of the random runs (default: random; it is printed)\n"
@@ -116,25 +124,28 @@ enum {
     TIMEOUT,
     WITH,
     OUTAGE,
+    VALIDATOR_CONFIG,
     REQUEST
 };
-static const struct option options[] = {{"set", required_argument, NULL, SET},
-                                        {"with", required_argument, NULL, WITH},
-                                        {"outage", required_argument, NULL, OUTAGE},
-                                        {"request", required_argument, NULL, REQUEST},
-                                        {"seed", required_argument, NULL, SEED},
-                                        {"suite", required_argument, NULL, SUITE},
-                                        {"case", required_argument, NULL, CASE},
-                                        {"full", no_argument, NULL, FULL},
-                                        {"fail-fast", no_argument, NULL, FAIL_FAST},
-                                        {"json", no_argument, NULL, JSON},
-                                        {"log", no_argument, NULL, LOG},
-                                        {"repeat", required_argument, NULL, REPEAT},
-                                        {"dir", required_argument, NULL, DIR_},
-                                        {"timeout-s", required_argument, NULL, TIMEOUT},
-                                        {"list", no_argument, NULL, LIST},
-                                        {"help", no_argument, NULL, 'h'},
-                                        {NULL, 0, NULL, 0}};
+static const struct option options[] = {
+    {"set", required_argument, NULL, SET},
+    {"with", required_argument, NULL, WITH},
+    {"outage", required_argument, NULL, OUTAGE},
+    {"request", required_argument, NULL, REQUEST},
+    {"validator-config", required_argument, NULL, VALIDATOR_CONFIG},
+    {"seed", required_argument, NULL, SEED},
+    {"suite", required_argument, NULL, SUITE},
+    {"case", required_argument, NULL, CASE},
+    {"full", no_argument, NULL, FULL},
+    {"fail-fast", no_argument, NULL, FAIL_FAST},
+    {"json", no_argument, NULL, JSON},
+    {"log", no_argument, NULL, LOG},
+    {"repeat", required_argument, NULL, REPEAT},
+    {"dir", required_argument, NULL, DIR_},
+    {"timeout-s", required_argument, NULL, TIMEOUT},
+    {"list", no_argument, NULL, LIST},
+    {"help", no_argument, NULL, 'h'},
+    {NULL, 0, NULL, 0}};
 
 /* @return -1 to continue, or an exit status */
 static int take_outage(struct cfm_args *args)
@@ -184,6 +195,9 @@ static int take_value(struct cfm_args *args, int opt, const char **sets, const c
         args->extras = extras;
         return extras[count] != NULL ? -1 : usage("--with: cannot be loaded: ", optarg);
     }
+    case VALIDATOR_CONFIG:
+        args->validator_config = optarg;
+        return -1;
     case OUTAGE:
         return take_outage(args);
     case REQUEST:

@@ -253,6 +253,8 @@ static void run_case(const struct cfm_args *args, const struct cfm_suite *suite,
                        .caps = caps,
                        .answer_s = args->timeout_s,
                        .outages = args->outages,
+                       .validator_config =
+                           args->validator_config != NULL ? args->validator_config : "",
                        .request = args->request,
                        .request_len = args->request_len,
                        .rounds = args->full ? ROUNDS_FULL : 1};

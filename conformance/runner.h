@@ -14,8 +14,9 @@ struct cfm_args {
     const char *const *outages; /* options that break the store, NULL-terminated; or NULL */
     const uint8_t *request;     /* the content of --request; or NULL */
     size_t request_len;
-    const char *suite;        /* the suite to run; NULL: all suites that apply to the plugin */
-    const char *const *cases; /* names of the cases to run; if there are none, all cases run */
+    const char *validator_config; /* or NULL */
+    const char *suite;            /* the suite to run; NULL: all suites that apply to the plugin */
+    const char *const *cases;     /* names of the cases to run; if there are none, all cases run */
     size_t case_count;
     uint64_t seed;
     uint64_t repeat;    /* number of runs, each with the next seed */

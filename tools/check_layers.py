@@ -86,7 +86,7 @@ FILE_ORDER = {
         "kind_server_driven", "kind_classic", "writer", "timeouts", "coordinator", "offsets", "consumer_heartbeat", "describe", "requests",
         "classic_requests", "groups"],
 
-    "broker/topics": ["limits", "validate", "settings", "metrics", "admin", "applied_index", "create", "alter", "delete", "autocreate", "declared",
+    "broker/topics": ["limits", "validate", "validators", "settings", "metrics", "admin", "applied_index", "create", "alter", "delete", "autocreate", "declared",
                       "describe", "apply", "orphans", "topics"],
 
     "broker/requests": ["timings", "await", "produce_offload", "produce_checks", "produce", "watch", "fetch_checks", "fetch_copies", "fetch_racks", "fetch",

@@ -267,6 +267,10 @@ static void markdown_settings(FILE *out)
 #undef UNUSED
 #undef TOPIC
 #undef RATIO
+#define ROW(key, kind, def, min, max, help)                                                        \
+    fprintf(out, "| `%s` | none | up to %d characters | %s |\n", key, max, help);
+    TOPIC_CONFIG_VALIDATOR_ROWS(ROW)
+#undef ROW
     fputs("\nThese settings exist because Kafka has them. `describe-topic` shows them only if they "
           "are set.\n\n| setting | meaning |\n| --- | --- |\n",
           out);
@@ -381,7 +385,8 @@ static void section(struct doc *doc, const char *name, const char *text,
 static bool is_standalone(const char *name)
 {
     static const char *const others[] = {"auth_",         "objects_",        "peer_",
-                                         "metadata_raft", "replication_isr", "coordinator_range"};
+                                         "metadata_raft", "replication_isr", "coordinator_range",
+                                         "validator_"};
     for (size_t i = 0; i < sizeof others / sizeof others[0]; i++) {
         if (strncmp(name, others[i], strlen(others[i])) == 0) {
             return false;

@@ -37,6 +37,7 @@ enum {
     CAT_LEVEL_VOLATILE_MOVES = 5,  /* coordinators store that a partition has moved to memory */
     CAT_LEVEL_KAFKA_RULES = 5,     /* rules with Kafka's meaning, or a subject (decision 0079) */
     CAT_LEVEL_CONDITIONS = 5,      /* conditional appends, and append.mode (decision 0112) */
+    CAT_LEVEL_VALIDATORS = 5,      /* the topic setting validator (decision 0115) */
     CAT_LEVEL_FOLLOWER_READS = 5,  /* followers serve consumers (decision 0114) */
     CAT_LEVEL_KEPT_OBJECTS = 5,    /* manifests are set aside, and uploads can be stopped */
     CAT_LEVEL_FOUR_QUOTAS = 5,     /* stored quotas of time and of topic changes */

@@ -32,6 +32,7 @@ enum config_type {
     TOPIC_CONFIG_FIXED,
     TOPIC_CONFIG_RATIO,
     TOPIC_CONFIG_BOOL,
+    TOPIC_CONFIG_TEXT,
     TOPIC_CONFIG_REPLICAS
 };
 
@@ -59,7 +60,7 @@ struct config_row {
     {key, TOPIC_CONFIG_NAME, AT(field), NODE_AT(field), def, 0, 0, NULL, NULL, help},
 #define ROW_UNUSED(key, words, def, help)                                                          \
     {key, TOPIC_CONFIG_WORD, NO_FIELD, NO_OPTION, def, 0, 0, NULL, words, help},
-#define ROW_KAFKA(key, kind, def, min, max, help)                                                  \
+#define ROW_NO_FIELD(key, kind, def, min, max, help)                                               \
     {key, TOPIC_CONFIG_##kind, NO_FIELD, NO_OPTION, def, min, max, NULL, topic_config_bools, help},
 #define ROW_RATIO(key, field, def, help)                                                           \
     {key, TOPIC_CONFIG_RATIO, AT(field), NO_OPTION, def, 0, 0, NULL, NULL, help},
@@ -72,7 +73,7 @@ struct config_row {
 
 static const struct config_row rows[TOPIC_CONFIG_TOTAL] = {
     TOPIC_CONFIG_ROWS(ROW_INT, ROW_WORD, ROW_NAME, ROW_UNUSED, ROW_TOPIC, ROW_RATIO)
-        TOPIC_CONFIG_KAFKA_ROWS(ROW_KAFKA)};
+        TOPIC_CONFIG_KAFKA_ROWS(ROW_NO_FIELD) TOPIC_CONFIG_VALIDATOR_ROWS(ROW_NO_FIELD)};
 
 static const struct config_row *row_find(const char *key)
 {
@@ -132,13 +133,13 @@ static bool parse_ratio(const char *value, int64_t *out)
 }
 
 /* True for a short text of printable ASCII. Other bytes could make a description undecodable. */
-static bool is_name(const char *value)
+static bool is_text(const char *value, int64_t len_max)
 {
     size_t len = 0;
     while (value[len] >= ' ' && value[len] <= '~') {
         len++;
     }
-    return value[len] == '\0' && len > 0 && len <= TOPIC_CONFIG_STORAGE_MAX;
+    return value[len] == '\0' && (int64_t)len <= len_max;
 }
 
 static int check_word(const struct config_row *row, const char *value, struct sti_err *err)
@@ -176,6 +177,12 @@ bool topic_config_is_cluster_wide(const char *key)
     return strcmp(key, TOPIC_CONFIG_FOLLOWER_RATE) == 0 ||
            strcmp(key, TOPIC_CONFIG_LEADER_RATE) == 0 ||
            strcmp(key, TOPIC_CONFIG_LOG_DIR_RATE) == 0;
+}
+
+bool topic_config_is_of_validator(const char *key)
+{
+    return strcmp(key, TOPIC_CONFIG_VALIDATOR) == 0 ||
+           strcmp(key, TOPIC_CONFIG_VALIDATOR_CONFIG) == 0;
 }
 
 bool topic_config_is_list(const char *key)
@@ -256,11 +263,17 @@ int topic_config_check(const char *key, const char *value, struct sti_err *err)
                    : sti_err_set(err, STI_E_INVALID_ARGUMENT,
                                  "%s: expected a number from 0 to 1, found \"%.40s\"", key, value);
     case TOPIC_CONFIG_NAME:
-        if (!is_name(value)) {
+        if (value[0] == '\0' || !is_text(value, TOPIC_CONFIG_STORAGE_MAX)) {
             return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                                "%s: expected the name of an instance, found \"%.80s\"", key, value);
         }
         return STI_OK;
+    case TOPIC_CONFIG_TEXT:
+        return is_text(value, row->max)
+                   ? STI_OK
+                   : sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                                 "%s: expected at most %lld printable ASCII characters", key,
+                                 (long long)row->max);
     case TOPIC_CONFIG_REPLICAS:
         return is_replica_list(value)
                    ? STI_OK
@@ -398,7 +411,9 @@ static void values_as_set(const struct topic_config_defaults *d, const struct ca
 void topic_config_of(const struct topic_config_defaults *d, const struct cat_topic *topic,
                      struct topic_config *out)
 {
+    const char *validator = cat_setting(topic, TOPIC_CONFIG_VALIDATOR, NULL);
     values_as_set(d, topic, out);
+    out->validated = validator != NULL && validator[0] != '\0';
     out->min_insync_replicas = cat_min_insync(topic, (uint32_t)topic->replication);
     apply_flush_limits(topic, out);
     if (topic->remotes != NULL && out->tiered != 0) { /* a default may have changed since */

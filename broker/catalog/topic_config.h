@@ -16,7 +16,9 @@
 
 enum { TOPIC_CONFIG_STORAGE_MAX = 64, TOPIC_CONFIG_VALUE_MAX = 1024 };
 
-#define TOPIC_CONFIG_APPEND_MODE "append.mode"
+#define TOPIC_CONFIG_APPEND_MODE      "append.mode"
+#define TOPIC_CONFIG_VALIDATOR        "validator"
+#define TOPIC_CONFIG_VALIDATOR_CONFIG "validator.config"
 
 /* These settings exist only among the cluster's defaults; a topic cannot have them. */
 #define TOPIC_CONFIG_FOLLOWER_RATE "follower.replication.throttled.rate"
@@ -158,14 +160,25 @@ enum { TOPIC_CONFIG_STORAGE_MAX = 64, TOPIC_CONFIG_VALUE_MAX = 1024 };
     ROW("segment.index.bytes", INT, "10485760", 4, INT32_MAX, TOPIC_CONFIG_NO_EFFECT)              \
     ROW("segment.jitter.ms", INT, "0", 0, INT64_MAX, TOPIC_CONFIG_NO_EFFECT)
 
+/* These rows have the same form, and need CAT_LEVEL_VALIDATORS. TEXT is printable ASCII of up to
+ * `max` characters. */
+#define TOPIC_CONFIG_VALIDATOR_ROWS(ROW)                                                           \
+    ROW(TOPIC_CONFIG_VALIDATOR, TEXT, "", 0, TOPIC_CONFIG_STORAGE_MAX,                             \
+        "Validator instance that accepts or refuses each produced record. Empty: none. Only for "  \
+        "a single topic.")                                                                         \
+    ROW(TOPIC_CONFIG_VALIDATOR_CONFIG, TEXT, "", 0, TOPIC_CONFIG_VALUE_MAX,                        \
+        "Text with the rules for this topic, which its validator defines. Only for a single "      \
+        "topic.")
+
 #define TOPIC_CONFIG_ROW_ONE(...) +1
 #define TOPIC_CONFIG_ROW_NONE(...)
 enum {
     TOPIC_CONFIG_COUNT =
         0 TOPIC_CONFIG_ROWS(TOPIC_CONFIG_ROW_ONE, TOPIC_CONFIG_ROW_ONE, TOPIC_CONFIG_ROW_ONE,
                             TOPIC_CONFIG_ROW_ONE, TOPIC_CONFIG_ROW_ONE, TOPIC_CONFIG_ROW_ONE),
-    /* Kafka's settings have the numbers from TOPIC_CONFIG_COUNT on. */
+    /* The settings from TOPIC_CONFIG_COUNT on are shown only if they are set. */
     TOPIC_CONFIG_TOTAL = TOPIC_CONFIG_COUNT TOPIC_CONFIG_KAFKA_ROWS(TOPIC_CONFIG_ROW_ONE)
+        TOPIC_CONFIG_VALIDATOR_ROWS(TOPIC_CONFIG_ROW_ONE)
 };
 
 /* The effective values of a topic's settings. */
@@ -176,6 +189,7 @@ struct topic_config {
                       TOPIC_CONFIG_INT, TOPIC_CONFIG_INT)
 #undef TOPIC_CONFIG_INT
 #undef TOPIC_CONFIG_NAME
+    bool validated; /* the topic names a validator */
 };
 
 /* The node's defaults, which are options in the section `broker`. */
@@ -224,6 +238,8 @@ void topic_config_fallbacks(int i, const struct topic_config_defaults *defaults,
 bool topic_config_is_cluster_wide(const char *key);
 /* True if the values of this key are lists, separated by commas. */
 bool topic_config_is_list(const char *key);
+/* True for the keys of TOPIC_CONFIG_VALIDATOR_ROWS. */
+bool topic_config_is_of_validator(const char *key);
 /* True for the lists of throttled replicas, which have no effect. */
 bool topic_config_is_throttle_list(const char *key);
 /* True if this checked setting needs CAT_LEVEL_TIERING. */

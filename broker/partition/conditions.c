@@ -36,14 +36,29 @@ static bool is_needless_marker(struct brk_partition *part, const struct brk_batc
                NULL;
 }
 
+/* Count and log the refusal of a new batch. */
+__attribute__((noinline)) static int
+refusal_error(struct brk_partition *part, const struct brk_batch *batch, struct sti_err *err)
+{
+    char client[CLIENT_NAME_SIZE];
+    if (brk_row_has_conditions(batch->row)) {
+        batch->row->refused_record = batch->refused_record;
+    }
+    *err = batch->row->err;
+    client_name_of(batch->request, client);
+    (void)__atomic_fetch_add(&part->counts.refused, 1, __ATOMIC_RELAXED);
+    sti_log(part->broker->host, STI_LOG_WARN, "record_refused",
+            "a batch breaks a rule of its topic", STI_F_STR("topic", part->topic),
+            STI_F_STR("client", client),
+            STI_F_STR("client_id", batch->request != NULL ? batch->request->client_id : ""),
+            STI_F_STR("reason", err->msg));
+    return STI_E_INVALID_ARGUMENT;
+}
+
 int brk_conditions_check(struct brk_partition *part, struct brk_batch *batch, struct sti_err *err)
 {
     if (batch->refused) {
-        if (brk_row_has_conditions(batch->row)) {
-            batch->row->refused_record = batch->refused_record;
-        }
-        *err = batch->row->err;
-        return STI_E_INVALID_ARGUMENT;
+        return refusal_error(part, batch, err);
     }
     batch->conflicts = batch->conditional && batch->expected_offset != batch->entry.base_offset;
     if (!batch->conflicts && !is_needless_marker(part, batch)) {

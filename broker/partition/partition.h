@@ -50,6 +50,7 @@ struct brk_partitions_conf {
 struct brk_counts {
     uint64_t records, bytes; /* appended records and bytes; only the active append writes them */
     uint64_t fetched;        /* bytes returned to consumers */
+    uint64_t refused;        /* batches that a rule of the topic has refused */
 };
 
 struct brk_table_shard {
@@ -164,6 +165,7 @@ struct brk_role {
 struct brk_live_config {
     _Atomic bool acks_need_sync; /* acknowledgements wait for a sync */
     _Atomic bool compacts;       /* the topic is compacted, so records need keys */
+    _Atomic bool validated;      /* the topic names a validator */
     _Atomic uint8_t append_mode; /* enum topic_append_mode */
     _Atomic int64_t max_message_bytes, timestamp_type, timestamp_before, timestamp_after;
     _Atomic uint32_t producers_max, producer_idle_max_s;

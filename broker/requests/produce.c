@@ -15,6 +15,9 @@
  * that use it (limits/diskspace.c). With STI_REQUEST_DELAY, a throttled row does not fail: its
  * request pauses in the queue of its connection, so that no later batch overtakes it.
  *
+ * Validators run only in a turn, so a request moves to the executor at its first row that needs one.
+ * A validator that has no result yet pauses the request in the same way, with any transport.
+ *
  * Lifetime. A request has one block of memory. `pending` counts the rows without a result, plus one
  * while rows are being queued, so that the request is not answered too early. `refs` keeps the
  * memory until the timeout, which may fire late, has ended too.
@@ -237,6 +240,16 @@ static bool may_pause(const struct brk_produce *p)
            sti_now_us(p->broker->host) < MIN(produce_due_us(p), limit_us);
 }
 
+/* Decide whether a row waits for its validator. The wait ends after half of the timeout, so that the
+ * client gets the reason. The pauses grow, because each check decompresses the batch again. */
+static bool awaits_validator(const struct brk_produce *p, struct sti_produce_row *row)
+{
+    uint64_t now = sti_now_us(p->broker->host), waited_us = now - p->started_us;
+    uint64_t timeout_us = (uint64_t)p->broker->requests->conf->produce_timeout_ms * 1000u;
+    row->retry_after_ms = MAX(row->retry_after_ms, (uint32_t)(waited_us / 1000u / 2));
+    return now + waited_us < MIN(produce_due_us(p), p->started_us + timeout_us);
+}
+
 static struct fair_queue *turns_of(const struct brk_produce *p)
 {
     return p->large ? &p->broker->queues.large : &p->broker->queues.cpu;
@@ -255,18 +268,26 @@ static void produce_pause(struct brk_produce *p)
     struct brk_batch *batch = &p->rows[p->next_row].batch;
     uint32_t asked_ms = batch->row->retry_after_ms;
     uint64_t pause_ms = asked_ms == 0 ? PAUSE_MAX_MS : MIN(asked_ms, PAUSE_MAX_MS);
-    if (batch->part != NULL) {
-        brk_partition_unref(batch->part);
-        batch->part = NULL;
-    }
+    p->inflated = 0;
     batch->row->retry_after_ms = 0;
     p->pause.task.run = pause_ended;
     host->timer_arm(host->ctx, &p->pause, sti_now_us(host) + pause_ms * 1000u);
 }
 
-/* Check the next row, and queue it at its partition, unless it turns out to be large.
- * Returns false if the request must pause. */
-static bool row_submit(struct brk_produce *p, bool queued)
+enum next_step { STEP_CONTINUE, STEP_PAUSE, STEP_TURN };
+
+/* Let the request check a row again, after a pause or in another turn. */
+static enum next_step row_repeat(struct brk_batch *batch, enum next_step step)
+{
+    if (batch->part != NULL) {
+        brk_partition_unref(batch->part);
+        batch->part = NULL;
+    }
+    return step;
+}
+
+/* Check the next row, and queue it at its partition, unless it must be checked again. */
+static enum next_step row_submit(struct brk_produce *p, bool queued)
 {
     struct brk_batch *batch = &p->rows[p->next_row].batch;
     struct sti_err err;
@@ -275,22 +296,30 @@ static bool row_submit(struct brk_produce *p, bool queued)
     if (rc == STI_OK) {
         rc = batch_submit(p, batch, queued, &err);
     }
-    if (rc == BRK_FOUND_LARGE) {
-        brk_partition_unref(batch->part);
-        batch->part = NULL;
-        p->large = true;
-        return true;
+    if (rc == BRK_FOUND_LARGE || rc == BRK_NEEDS_TURN) {
+        p->large = rc == BRK_FOUND_LARGE;
+        return row_repeat(batch, STEP_TURN);
     }
-    if (rc == STI_E_THROTTLED && may_pause(p)) {
-        p->inflated = 0;
-        return false;
+    if ((rc == STI_E_THROTTLED && may_pause(p)) ||
+        (rc == BRK_VALIDATOR_WAITS && awaits_validator(p, batch->row))) {
+        return row_repeat(batch, STEP_PAUSE);
     }
     p->next_row++;
     p->large = false;
     if (rc != STI_OK) {
-        row_done(batch, rc, &err);
+        row_done(batch, rc == BRK_VALIDATOR_WAITS ? STI_E_UNAVAILABLE : rc, &err);
     }
-    return true;
+    return STEP_CONTINUE;
+}
+
+/* Go on with a queued request later. The caller must not use it any more. */
+static void produce_defer(struct brk_produce *p, enum next_step step)
+{
+    if (step == STEP_PAUSE) {
+        produce_pause(p);
+    } else {
+        fair_queue_enter(turns_of(p), &p->turn);
+    }
 }
 
 /* Wait for the acks, after the last row was submitted. The caller must not use `p` afterwards. */
@@ -310,19 +339,17 @@ static void on_turn(struct sti_task *task)
     struct brk_produce *p = STI_CONTAINER_OF(task, struct brk_produce, turn.task);
     struct fair_queue *turns = turns_of(p);
     uint64_t ends_us = sti_now_us(p->broker->host) + FAIR_SLICE_US;
-    bool submitted;
+    enum next_step step;
     struct quota_timer timer;
     quota_timer_start(&timer, &p->broker->limits->quota, p->call->request);
     do {
-        submitted = row_submit(p, true);
-    } while (submitted && p->next_row < p->row_count && turns_of(p) == turns &&
+        step = row_submit(p, true);
+    } while (step == STEP_CONTINUE && p->next_row < p->row_count && turns_of(p) == turns &&
              sti_now_us(p->broker->host) < ends_us);
     quota_timer_stop(&timer);
     fair_queue_leave(turns, p->turn.owner);
-    if (!submitted) {
-        produce_pause(p);
-    } else if (p->next_row < p->row_count) {
-        fair_queue_enter(turns_of(p), &p->turn);
+    if (p->next_row < p->row_count) {
+        produce_defer(p, step);
     } else {
         brk_produce_dequeue(p);
         produce_submitted(p);
@@ -475,9 +502,10 @@ int brk_produce(void *self, struct sti_produce *call, struct sti_err *err)
         return STI_OK;
     }
     while (p->next_row < p->row_count) {
-        if (!row_submit(p, false)) {
+        enum next_step step = row_submit(p, false);
+        if (step != STEP_CONTINUE) {
             brk_produce_hold(p);
-            produce_pause(p);
+            produce_defer(p, step);
             return STI_OK;
         }
     }

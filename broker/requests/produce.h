@@ -22,18 +22,23 @@ struct brk_produce {
     uint64_t inflated;      /* bytes that its batches have decompressed to */
     struct brk_claim claim; /* the request's part of the produce budget */
     struct fair_task turn;
-    struct sti_timer pause; /* after a throttled row */
+    struct sti_timer pause; /* after a throttled row, or one that its validator delays */
     struct list_node node;  /* in a queue. @locks its mu */
     struct list later;      /* the requests that wait behind this one. @locks mu of its queue */
     struct sti_slice *slices;
     struct brk_produce_row rows[];
 };
 
-enum { BRK_FOUND_LARGE = 1 };
+/* The reasons to check a row again. */
+enum {
+    BRK_FOUND_LARGE = 1, /* with `large` set */
+    BRK_NEEDS_TURN,      /* in a fair queue, because its topic has a validator */
+    BRK_VALIDATOR_WAITS  /* after its retry_after_ms; `err` has STI_E_UNAVAILABLE */
+};
 
 /* Check a batch whose partition is set. This fills in its header, its condition and its refusal.
  * @param queued  the request has its turn in a fair queue
- * @return STI_OK (append it); BRK_FOUND_LARGE (repeat the row with `large` set); the error of the row */
+ * @return STI_OK (append it); one of the reasons above; the error of the row */
 int brk_produce_check_batch(struct brk_produce *p, struct brk_batch *batch, bool queued,
                             struct sti_err *err);
 /* Queue a request if it has a compressed batch or very many rows, or if its connection has a queued

@@ -1,6 +1,6 @@
 /* produce_checks.c -- checks a produced batch, before it is queued at its partition.
  *
- *     the condition of the row -> the size -> the format -> the rules of the topic
+ *     the condition of the row -> the size -> the format -> the rules of the topic -> its validator
  *
  * The check of the format decompresses and decodes all records, once. A rule that needs the records
  * gets a copy of that iterator, so a topic without such a rule does not read them again. With
@@ -13,6 +13,7 @@
 
 #include "broker/compaction/compaction.h"
 #include "broker/requests/produce.h"
+#include "broker/topics/validators.h"
 
 /* A mirror can skip offsets quickly. This leaves enough of them for all later appends. */
 #define EXPECTED_OFFSET_MAX (INT64_C(1) << 62)
@@ -192,6 +193,12 @@ int brk_produce_check_batch(struct brk_produce *p, struct brk_batch *batch, bool
     batch->conditional = (row->flags & STI_PRODUCE_CONDITIONAL) != 0;
     batch->mirrored = (row->flags & STI_PRODUCE_KEEP_OFFSETS) != 0;
     batch->refused = false; /* a paused row is checked again */
+    bool validated =
+        atomic_load_explicit(&brk_live_config(batch->part)->validated, memory_order_relaxed) &&
+        !batch->mirrored;
+    if (validated && !queued) {
+        return BRK_NEEDS_TURN;
+    }
     int rc = batch->conditional || batch->mirrored ? condition_check(batch, err) : STI_OK;
     if (rc == STI_OK) {
         rc = size_check(batch, len, err);
@@ -201,6 +208,10 @@ int brk_produce_check_batch(struct brk_produce *p, struct brk_batch *batch, bool
     }
     if (rc == STI_OK) {
         rc = rules_check(batch, &records, err);
+    }
+    if (validated && rc == STI_OK && !batch->refused) {
+        rc = brk_validator_check_batch(batch, &records, &batch->row->retry_after_ms, err);
+        rc = row->retry_after_ms > 0 ? BRK_VALIDATOR_WAITS : rc;
     }
     sti_batch_iter_fini(&records);
     return rc;

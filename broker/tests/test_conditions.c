@@ -187,6 +187,7 @@ static void test_an_old_feature_level(void **state)
 {
     struct fixture *fix = *state;
     assert_int_equal(fix_create(fix, "t", 1, "append.mode", "conditional"), STI_E_UNSUPPORTED);
+    assert_int_equal(fix_create(fix, "t", 1, "validator", "v"), STI_E_UNSUPPORTED);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(SEND(.flags = STI_PRODUCE_CONDITIONAL).status, STI_E_UNSUPPORTED);
 }

@@ -24,6 +24,7 @@
 #include "broker/partition/remote/remote.h"
 #include "broker/recovery/recovery.h"
 #include "broker/topics/admin.h"
+#include "broker/topics/validators.h"
 #include "broker/users/users.h"
 #include "lib/limits/client_key.h"
 
@@ -378,6 +379,14 @@ static void partition_alter(struct brk_topic *topic, const struct cat_topic *aft
 
 /* ---- what a command changes ----------------------------------------------------------------- */
 
+/* Look for missing validators again, if a new, altered or deleted topic names one. */
+static void validator_note(struct broker *broker, const struct cat_topic *topic)
+{
+    if (cat_setting(topic, TOPIC_CONFIG_VALIDATOR, NULL) != NULL) {
+        brk_validators_schedule_report(broker);
+    }
+}
+
 /* @param undone  the tail of topics->undone that contains all deleted topics */
 static void topic_add_local(struct broker *broker, const struct cat_topic *from,
                             const struct brk_topic *undone, bool urgent)
@@ -386,6 +395,7 @@ static void topic_add_local(struct broker *broker, const struct cat_topic *from,
     brk_local_of(topic)->held = name_is_closing(undone, from->name);
     topic_extend(topic, from, broker->topics->booted && has_backlog(broker, topic->owner));
     brk_topic_metrics_add(broker, topic, from->owner);
+    validator_note(broker, from);
     topic_open(topic, 0, urgent);
     for (int32_t i = 0; !urgent && i < topic->partition_count; i++) {
         open_if_needed(topic->partitions[i], &from->partitions[i]);
@@ -411,6 +421,8 @@ static void topic_alter(struct broker *broker, const struct cat_topic *before,
         }
     }
     if (before->altered != after->altered || before->replication != after->replication) {
+        validator_note(broker, before);
+        validator_note(broker, after);
         topic_config_of(broker->defaults, after, &values);
         for (int32_t i = 0; i < old_count; i++) {
             if (topic->partitions[i] != NULL) {
@@ -433,6 +445,7 @@ static void topic_drop(struct broker *broker, const struct cat_topic *from)
     topic_set_postponed(topic, 0);
     sti_err_clear(&topic->first_failure);
     brk_topic_metrics_remove(broker, topic);
+    validator_note(broker, from);
     topic_close(topic, true);
     if (topic->pending > 0) {
         brk_applied_index_track(topic);
@@ -749,6 +762,7 @@ void brk_topics_drain(struct broker *broker)
     brk_ticker_stop(&broker->topics->declared_ticker);
     brk_ticker_stop(&broker->topics->recheck);
     brk_ticker_stop(&broker->topics->note_ticker);
+    brk_ticker_stop(&broker->topics->validators_ticker);
     drain_partitions(broker);
 }
 

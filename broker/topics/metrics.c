@@ -31,6 +31,7 @@ static void counts_add(struct brk_counts *to, const struct brk_counts *from)
     to->records += __atomic_load_n(&from->records, __ATOMIC_RELAXED);
     to->bytes += __atomic_load_n(&from->bytes, __ATOMIC_RELAXED);
     to->fetched += __atomic_load_n(&from->fetched, __ATOMIC_RELAXED);
+    to->refused += __atomic_load_n(&from->refused, __ATOMIC_RELAXED);
 }
 
 static void partition_add(struct sums *to, struct brk_partition *part)
@@ -75,6 +76,7 @@ static void make_room(struct brk_topic_series *series, uint64_t held)
             series->gone.records -= past.counts.records;
             series->gone.bytes -= past.counts.bytes;
             series->gone.fetched -= past.counts.fetched;
+            series->gone.refused -= past.counts.refused;
             row_remove(series, i);
             return;
         }
@@ -149,6 +151,9 @@ static void rows_report(const struct sums *rows, size_t count,
         {STI_METRIC_COUNTER, offsetof(struct sums, counts.fetched),
          "streamit_topic_fetched_bytes_total",
          "Bytes of record batches returned by fetch requests, by topic"},
+        {STI_METRIC_COUNTER, offsetof(struct sums, counts.refused),
+         "streamit_topic_refused_batches_total",
+         "Batches that a validator or append.mode has refused, by topic"},
         {STI_METRIC_GAUGE, offsetof(struct sums, bytes), "streamit_topic_log_bytes",
          "Bytes of a topic's log on this node, without indexes"},
         {STI_METRIC_GAUGE, offsetof(struct sums, partitions), "streamit_topic_partitions",

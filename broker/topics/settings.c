@@ -12,6 +12,7 @@
 #include <sys/param.h>
 
 #include "broker/topics/admin.h"
+#include "broker/topics/validators.h"
 
 enum { TEXT_SIZE = TOPIC_CONFIG_VALUE_MAX + 1 };
 
@@ -24,6 +25,9 @@ static int given_twice(const char *key, struct sti_err *err)
 
 static bool is_for_one_topic(const struct sti_config_entry *entry)
 {
+    if (topic_config_is_of_validator(entry->key)) {
+        return entry->value[0] != '\0';
+    }
     if (strcmp(entry->key, TOPIC_CONFIG_APPEND_MODE) == 0) {
         return strcmp(entry->value, "any") != 0;
     }
@@ -155,7 +159,7 @@ static int value_rewrite(const struct broker *broker, const struct cat_topic *to
                                ? "the value is too long"
                                : "cannot append or subtract, because it is not a list");
     }
-    size_t sign = value[0] == '+';
+    size_t sign = value[0] == '+' && !topic_config_is_of_validator(entry->key);
     memcpy(out, value + sign, len - sign);
     topic_config_respell(entry->key, out);
     return STI_OK;
@@ -171,6 +175,9 @@ static bool changes_nothing(const struct broker *broker, const struct cat_topic 
     }
     if (strcmp(entry->key, TOPIC_CONFIG_APPEND_MODE) == 0) {
         return strcmp(entry->value, "any") == 0 && cat_setting(topic, entry->key, NULL) == NULL;
+    }
+    if (topic_config_is_of_validator(entry->key)) {
+        return entry->value[0] == '\0' && cat_setting(topic, entry->key, NULL) == NULL;
     }
     const char *storage = cat_setting(topic, "storage", NULL);
     return strcmp(entry->key, "storage") == 0 &&
@@ -254,6 +261,8 @@ static int cluster_check(const struct broker *broker, const struct cat_image *im
         rc = cat_level_require(image, CAT_LEVEL_KEPT_OBJECTS, "stopped uploads", err);
     } else if (row->value != NULL && strcmp(row->key, TOPIC_CONFIG_APPEND_MODE) == 0) {
         rc = cat_level_require(image, CAT_LEVEL_CONDITIONS, "conditional appends", err);
+    } else if (row->value != NULL && topic_config_is_of_validator(row->key)) {
+        rc = cat_level_require(image, CAT_LEVEL_VALIDATORS, "validators", err);
     } else if (topic_config_is_tiering(row->key, row->value)) {
         rc = cat_level_require(image, CAT_LEVEL_TIERING, "tiered topics", err);
     } else if (topic_config_is_kafka_only(row->key, row->value)) {
@@ -312,6 +321,10 @@ int brk_topic_settings_prepare(struct broker *broker, const struct cat_image *im
     }
     if (rc == STI_OK) {
         rc = brk_owner_settings_check(broker, caller, settings->rows, settings->count, err);
+    }
+    if (rc == STI_OK) {
+        rc = brk_validator_check_settings(broker, alter ? cat_find(image, call->name) : NULL,
+                                          settings->rows, settings->count, err);
     }
     return brk_topic_blame(call, STI_TOPIC_PART_CONFIG, rc);
 }

@@ -1,5 +1,6 @@
 /* topics.c -- initializes and destroys the state of this folder. */
 #include "broker/topics/admin.h"
+#include "broker/topics/validators.h"
 
 bool brk_topics_init(struct broker *broker, const void *conf)
 {
@@ -10,6 +11,7 @@ bool brk_topics_init(struct broker *broker, const void *conf)
     brk_ticker_init(&topics->declared_ticker, broker->host, brk_declared_run, broker);
     brk_ticker_init(&topics->recheck, broker->host, brk_recheck_run, broker);
     brk_ticker_init(&topics->note_ticker, broker->host, brk_applied_index_run, broker);
+    brk_ticker_init(&topics->validators_ticker, broker->host, brk_validators_report, broker);
     brk_owners_init(broker);
     return true;
 }
@@ -20,6 +22,7 @@ void brk_topics_fini(struct broker *broker)
     brk_ticker_fini(&broker->topics->declared_ticker);
     brk_ticker_fini(&broker->topics->recheck);
     brk_ticker_fini(&broker->topics->note_ticker);
+    brk_ticker_fini(&broker->topics->validators_ticker);
     brk_topic_metrics_fini(&broker->topics->series);
     brk_owners_fini(broker);
 }

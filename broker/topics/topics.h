@@ -82,6 +82,7 @@ struct brk_topics {
     struct brk_topic *undone;
     bool note_needed;
     struct brk_ticker note_ticker;
+    struct brk_ticker validators_ticker; /* reports missing validators: validators.c */
     struct brk_ticker recheck; /* retries the removal of files, and replaces unusable replicas */
     struct brk_ticker declared_ticker; /* creates declared topics in a cluster: declared.c */
     size_t declared;                   /* the number of declarations that are finished */

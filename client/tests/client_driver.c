@@ -35,6 +35,7 @@
  * resend=1 a report sends one more record from within the callback, once; with spread=1 a
  * partitioner of our own takes the value's last digit. Changes of a group come as "assigned",
  * "revoked" or "removed" TOPIC PARTITION OFFSET, the end of a commitstart as "committed CODE".
+ * "refused SEQUENCE" names a record that a validator has refused.
  */
 #include <dlfcn.h>
 #include <pthread.h>
@@ -139,6 +140,10 @@ static void on_delivery(void *arg, const struct sti_delivery *delivery)
             sti_status_name(delivery->status), delivery->err == NULL ? 0 : delivery->err->traits,
             (unsigned long long)(uintptr_t)delivery->opaques[i],
             delivery->err == NULL ? "" : delivery->err->msg);
+    }
+    if (delivery->refused_record >= 0) {
+        say("refused %llu",
+            (unsigned long long)(uintptr_t)delivery->opaques[delivery->refused_record]);
     }
     if (delivery->lost_end >= 0) {
         say("gone %s %d %lld", delivery->topic, delivery->partition, (long long)delivery->lost_end);

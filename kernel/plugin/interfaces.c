@@ -13,6 +13,7 @@
 #include "streamit/replication.h"
 #include "streamit/storage.h"
 #include "streamit/transport.h"
+#include "streamit/validator.h"
 
 enum { ID_MAX = 64 };
 
@@ -88,6 +89,7 @@ static const struct krn_slot transport_slots[] = {SLOT(sti_transport, endpoint),
                                                   SLOT(sti_transport, offers)};
 static const struct krn_slot metrics_slots[] = {SLOT(sti_metrics, export_now)};
 static const struct krn_slot assignment_slots[] = {SLOT(sti_assignment, assign)};
+static const struct krn_slot validator_slots[] = {SLOT(sti_validator, check)};
 static const struct krn_slot auth_slots[] = {SLOT(sti_auth, authenticate),
                                              SLOT(sti_auth, authorize),
                                              SLOT_WITH(sti_auth, load, STI_AUTH_MANAGED),
@@ -116,6 +118,7 @@ static const struct krn_interface interfaces[] = {
     ROW(ASSIGNMENT, assignment, 0, assign, true, ALL),
     ROW(AUTH, auth, STI_AUTH_MINOR_MIN, exchange, false, NEVER),
     ROW(OBJECTS, objects, 0, location, true, ADD_REMOVE),
+    ROW(VALIDATOR, validator, 0, check, false, ALL),
 };
 
 const struct krn_interface *krn_interface_at(size_t index)

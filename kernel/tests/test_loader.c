@@ -362,7 +362,7 @@ static void test_every_sdk_interface_is_known(void **state)
             assert_true(known->slots[i].offset + sizeof(void *) <= known->size_min);
         }
     }
-    assert_int_equal(count, 10);
+    assert_int_equal(count, 11);
     assert_null(krn_interface_find("streamit.nothing"));
 }
 

@@ -9,13 +9,14 @@ SOURCES  = $(wildcard *.c *.cc)
 OBJECTS  = $(addsuffix .o,$(basename $(SOURCES)))
 CFLAGS   = -std=c11 -O2 -g -Wall -Wextra
 CXXFLAGS = -std=c++20 -O2 -g -Wall -Wextra -Wno-missing-field-initializers
+LDLIBS   =@LIBS@
 LINK     = $(if $(filter %.cc,$(SOURCES)),$(CXX),$(CC))
 override CPPFLAGS += -D_GNU_SOURCE -fPIC -fvisibility=hidden $(shell $(SDK) --cflags)
 
 # -z,defs reports a missing function at link time instead of load time.
 # chmod: the daemon refuses to load a file if other users can write to it or to its folder.
 $(NAME).so: $(OBJECTS)
-	$(LINK) -shared -pthread -Wl,-z,defs -Wl,-z,now -Wl,--as-needed -o $@ $^ $(shell $(SDK) streamit-batch --libs)
+	$(LINK) -shared -pthread -Wl,-z,defs -Wl,-z,now -Wl,--as-needed -o $@ $^ $(shell $(SDK) streamit-batch --libs) $(LDLIBS)
 	chmod go-w $@ .
 
 $(OBJECTS): Makefile

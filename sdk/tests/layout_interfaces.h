@@ -18,6 +18,7 @@
 #include "streamit/replication.h"
 #include "streamit/storage.h"
 #include "streamit/transport.h"
+#include "streamit/validator.h"
 
 /* ---- storage.h */
 
@@ -588,6 +589,28 @@ LAYOUT_SIZE(sti_auth_change, 24);
 LAYOUT_FIELD(sti_auth_change, version, 0, 8);
 LAYOUT_FIELD(sti_auth_change, add, 8, 8);
 LAYOUT_FIELD(sti_auth_change, remove, 16, 8);
+
+/* ---- validator.h */
+
+LAYOUT_VALUE(STI_VALIDATOR_MAJOR, 1);
+LAYOUT_VALUE(STI_VALIDATOR_MINOR, 0);
+
+LAYOUT_SIZE(sti_validation, 64);
+LAYOUT_FIELD(sti_validation, struct_size, 0, 4);
+LAYOUT_FIELD(sti_validation, partition, 4, 4);
+LAYOUT_FIELD(sti_validation, topic, 8, 8);
+LAYOUT_FIELD(sti_validation, config, 16, 8);
+LAYOUT_FIELD(sti_validation, principal, 24, 8);
+LAYOUT_FIELD(sti_validation, client, 32, 8);
+LAYOUT_FIELD(sti_validation, received_us, 40, 8);
+LAYOUT_FIELD(sti_validation, records, 48, 8);
+LAYOUT_FIELD(sti_validation, record, 56, 4);
+LAYOUT_FIELD(sti_validation, retry_after_ms, 60, 4);
+
+LAYOUT_SIZE(sti_validator, 40);
+LAYOUT_FIELD(sti_validator, iface, 0, 24);
+LAYOUT_FIELD(sti_validator, configure, 24, 8);
+LAYOUT_FIELD(sti_validator, check, 32, 8);
 
 /* ---- assignment.h */
 

@@ -13,7 +13,7 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 
 import harness  # noqa: E402
 
-INTERFACES = ["storage", "transport", "metrics", "metadata", "assignment", "auth", "replication", "peer", "objects"]
+INTERFACES = ["storage", "transport", "metrics", "metadata", "assignment", "auth", "replication", "peer", "objects", "validator"]
 STRICT = "-Wall -Wextra -Wshadow -Wconversion -Werror"
 
 

@@ -59,7 +59,7 @@ class File(unittest.TestCase):
         self.assertEqual({name: service["container_name"] for name, service in found.items()}, {name: f"streamit-{name}" for name in found})
         ports = {name: [port.split(":")[1] for port in service["ports"]] for name, service in found.items()}
         self.assertEqual(ports, {"broker1": ["8080", "9092", "9101"], "broker2": ["8081", "9192", "9102"], "broker3": ["8082", "9292", "9103"],
-                                 "controller1": ["8083", "9090"], "prometheus": ["9091"], "grafana": ["3000"]})
+                                 "controller1": ["8083", "9090"], "registry": ["8085"], "prometheus": ["9091"], "grafana": ["3000"]})
         self.assertEqual({port.split(":")[0] for service in found.values() for port in service["ports"]}, {"127.0.0.1"})
 
 
@@ -244,7 +244,7 @@ class Compose(Case):
         self.assertIn(("localhost", 8081), [(node["host"], node["port"]) for node in nodes])
 
     def test_the_guide(self):
-        self.start_project(services())
+        self.start_project({name: service for name, service in services().items() if "profiles" not in service})
         self.start_all()
         harness.until("Kafka clients are told the published ports", lambda: kafka_brokers() == {f"localhost:{port}" for port in (9092, 9192, 9292)})
         if shutil.which("prometheus"):

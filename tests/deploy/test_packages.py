@@ -48,9 +48,10 @@ streamitd --config /usr/share/doc/streamit/examples/broker1.cfg --check
 : the plugin for S3
 streamit plugin check /usr/lib/streamit/objects_s3.so
 streamit plugin check /usr/lib/streamit/auth_oidc.so
+streamit plugin check /usr/lib/streamit/validator_schema_id.so
 
 : removal and purge keep the data
-dpkg -r streamit-oidc streamit-raft streamit-s3 streamit
+dpkg -r streamit-oidc streamit-raft streamit-s3 streamit-schema-id streamit
 ! systemctl is-active streamit
 dpkg -P streamit
 test ! -e /etc/streamit/streamit.cfg
@@ -105,7 +106,7 @@ class Packages(harness.TestCase):
         shutil.copy("/etc/resolv.conf", f"{self.root}/etc/resolv.conf")
         self.make_packages()
         containers.run_inside(self.root, f"apt-get update; cd /packages; {commands()}")
-        containers.run_inside(self.root, "apt-get install -y --no-install-recommends systemd-sysv /packages/streamit-s3_*.deb /packages/streamit-oidc_*.deb "
+        containers.run_inside(self.root, "apt-get install -y --no-install-recommends systemd-sysv /packages/streamit-s3_*.deb /packages/streamit-oidc_*.deb /packages/streamit-schema-id_*.deb "
                                          "/packages/streamit-mirror_*.deb")
         self.write("steps", STEPS)
         self.write("etc/hosts", "127.0.0.1 localhost\n")

@@ -255,6 +255,13 @@ def tokens():
     seed("oidc", "sasl", oidc.sasl_message(oidc.token("i") + "\1key=value", "a=2Cb"))
 
 
+def validators():
+    seed("validators", "json", b'fields=a,b headers=h\n{"a":[1e3,null],"b":"\\u00e9"}')
+    seed("validators", "id", b'key=topic value=none\n\x00\x00\x00\x00\x01x')
+    seed("validators", "versions", b'\n[{"subject":"t-value","version":1}]')
+    seed("validators", "unknown", b'\n{"error_code":40403}')
+
+
 def auth():
     user, key = b"\1\0\0a|password|", b"0" * 64
     seed("auth", "tokens", user + b"\10\0\0a|password|\10\3\1a|password|\10\0\0a|a~9~" + key + b"|\2\0\0a|password2|\4\0\0||\12\0\0app||")
@@ -327,6 +334,7 @@ class Seeds(harness.TestCase):
         config()
         auth()
         tokens()
+        validators()
         kafka()
 
 

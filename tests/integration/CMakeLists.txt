@@ -5,7 +5,7 @@ streamit_scripts(integration conditional storage_move swaps LABELS integration)
 streamit_scripts(integration client_recovery compaction recovery LABELS integration)
 streamit_test(integration_console LABELS integration COMMAND test_console.py Data)
 streamit_test(integration_console_browser LABELS integration COMMAND test_console.py Page OfACluster)
-streamit_scripts(integration client client_transactions flow forwarding grpc_streams hostile limits reload roundtrip scrapes LABELS integration threads)
+streamit_scripts(integration client client_transactions flow forwarding grpc_streams hostile limits reload roundtrip scrapes validators LABELS integration threads)
 streamit_scripts(integration large LABELS integration full TIMEOUT 3600 SERIAL)
 
 streamit_release_cases(integration cli_transactions LABELS integration)

@@ -60,9 +60,22 @@ class Guides(harness.TestCase):
         faults = ("kill", "hang") + ("kill",) * (5 if harness.FULL else 0)
         check_producer_and_members(self, *([sys.executable, "-c", text] for text in programs), faults, cwd=self.folder)
 
+    def test_the_first_validator(self):
+        """It uses only an installation. The node gets a free port, and ends with the shell."""
+        subprocess.run(["cmake", "--install", harness.BUILD, "--prefix", self.path("usr")], check=True, capture_output=True)
+        source, port = block("plugins.md", "c"), harness.reserve_port()
+        self.assertLessEqual(source.count("\n"), 40)
+        create, run, replace = (block("plugins.md", "sh", index) for index in range(3))
+        run = run.replace("streamitd", "setpriv --pdeathsig KILL streamitd")
+        script = f"{create}cat > order_rules.c << 'END'\n{source}END\nsed -i 's/= 8080/= {port}/' node.cfg\n{run}{replace}wait $!\n"
+        env = {**os.environ, "PATH": f"{self.path('usr/bin')}:{os.environ['PATH']}", "STREAMIT_SERVER": f"127.0.0.1:{port}", "CPPFLAGS": "-Werror"}
+        done = subprocess.run(["sh", "-c", script], cwd=self.folder, env=env, capture_output=True, text=True, timeout=harness.WAIT_S, check=False)
+        self.assertEqual((done.returncode, re.findall(r"^error: .*\n", done.stderr, re.M)), (0, [block("plugins.md", "text")]), done.stderr)
+        self.assertRegex(done.stdout, r"(?s) 0 failed.*one record went through.*order_rules +replaced.*\ntea\nmilk\n")
+
     def test_the_smallest_plugin(self):
         with open(self.path("hello.c"), "w", encoding="utf-8") as file:
-            file.write(block("plugins.md", "c"))
+            file.write(block("plugins.md", "c", 1))
         so = self.path("hello.so")
         subprocess.run(["gcc", "-std=gnu11", "-Wall", "-Wextra", "-Wconversion", "-Wshadow", "-Werror", "-shared", "-fPIC",
                         "-fvisibility=hidden", "-Wl,-z,defs", "-I", os.path.join(harness.ROOT, "sdk", "include"), "-o", so,

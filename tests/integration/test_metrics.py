@@ -76,6 +76,7 @@ class Case(harness.TestCase):
 
 def live_families(case):
     config = case.config("  metrics_log: { };\n  peer_sim: { };\n  metadata_raft: { };\n  replication_isr: { };\n"
+                         '  validator_schema_id: { url = "http://127.0.0.1:1"; };\n'
                          '  auth_acl: { superusers = [ "Cert:admin" ]; anonymous = "allow"; };\n'
                          f'  auth_oidc: {{ issuer = "http://127.0.0.1:{harness.reserve_port()}"; audience = "a"; }};\n')
     tls = certificates.Authority(case.path("ca")).sets("transport_grpc", tls="accept", client_certificate="accept") + ["broker.auth=auth_oidc"]

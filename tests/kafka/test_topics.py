@@ -152,7 +152,7 @@ class OneNode(harness.TestCase):
         self.assertEqual((rows["flush.policy"]["value"], rows["flush.interval.ms"]["value"]), ("interval", "500"))
         self.assertEqual({key for key, row in rows.items() if row["read_only"]},
                          {"storage", "flush.policy", "flush.interval.ms", "producer.id.expiration.ms", "producers.per.partition.max",
-                          "remote.upload.ms", "append.mode"})
+                          "remote.upload.ms", "append.mode", "validator", "validator.config"})
 
         self.assertEqual(wire.replace("t", wire.values("t", source=None)), 0)  # a tool sends back all that it has read
         self.assertEqual(wire.replace("t", {"retention.ms": "5"}), 0)

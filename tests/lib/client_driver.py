@@ -26,7 +26,7 @@ class Driver:
             with self.changed:
                 words = line.rstrip("\n").split(" ")
                 if words[0] in ("report", "record", "callback", "position", "topic", "lost", "epoch", "gone", "assigned", "revoked",
-                                "removed", "committed", "group", "transaction"):
+                                "removed", "refused", "committed", "group", "transaction"):
                     self.lines.append(words)
                     self.times.append(time.monotonic())
                 else:

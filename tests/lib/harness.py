@@ -131,6 +131,14 @@ def with_store(folder, config=CONFIG, plugin=None):
     return path
 
 
+def with_plugins(folder, instances, config=CONFIG):
+    """A copy of a configuration, in `folder`, that has further instances. Another call replaces the copy."""
+    path = os.path.join(folder, f"plugins-{os.path.basename(config)}")
+    with open(path, "w", encoding="utf-8") as file:
+        file.write(read(config).decode().replace("plugins: {", "plugins: { " + instances, 1))
+    return path
+
+
 def can_mount():
     """May this machine give a test mounts of its own? Root may, but not in every container or chroot."""
     probe = ["unshare", "--mount", "--propagation", "private", "mount", "-t", "tmpfs", "streamit-test", "/mnt"]

@@ -46,7 +46,7 @@ class Systems(unittest.TestCase):
         self.assertIn("metadata_raft is left out, because this system lacks raft>=0.22.1. A single node works.", out)
         commands = self.call("ninja", "-C", self.build, "-t", "commands", "programs")
         self.assertIn("transport_kafka.so", commands)
-        for plugin in ("metadata_raft", "objects_s3", "auth_oidc", "metrics_prom", "transport_grpc_core"):
+        for plugin in ("metadata_raft", "objects_s3", "auth_oidc", "validator_schema_id", "metrics_prom", "transport_grpc_core"):
             self.assertIn(f"{plugin} is left out", out)
             self.assertNotIn(f"{plugin}.so", commands)
         self.assertNotIn("streamit-mirror", commands)

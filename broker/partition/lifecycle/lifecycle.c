@@ -39,6 +39,7 @@ static void publish_config(struct brk_partition *part, const struct topic_config
 {
     atomic_store(&part->live.max_message_bytes, values->max_message_bytes);
     atomic_store(&part->live.compacts, topic_config_compacts(values));
+    atomic_store(&part->live.validated, values->validated);
     atomic_store(&part->live.append_mode, (uint8_t)values->append_mode);
     atomic_store(&part->live.timestamp_type, values->message_timestamp_type);
     atomic_store(&part->live.timestamp_before, values->message_timestamp_before_max_ms);

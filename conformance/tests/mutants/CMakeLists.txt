@@ -20,7 +20,7 @@ endif()
 set(bugs none answer_lost_on_error answer_twice blob_not_replaced blob_put_in_two_steps close_loses_tail configure_ignored epoch_stays event_after_close gap_accepted headers_skip_batch list_visits_twice lock_across_done next_offset_short no_wait_waits opened_not_synced read_skips_batch recovery_cuts_more refusal_appends_part remove_by_name remove_keeps_data replace_keeps_old reset_keeps_start segment_too_long short_read slice_reused state_ignores_size status_undocumented sync_answers_old_end synced_too_far time_one_batch_late topic_id_ignored trim_too_much truncate_leaves_batch would_block_always)
 
 function(streamit_mutant name bug engine)
-  if(engine MATCHES "^(peer|metadata|objects|replication|transport)_")
+  if(engine MATCHES "^(peer|metadata|objects|replication|transport|validator)_")
     streamit_module(mutant_${name} ${CMAKE_MATCH_1}_mutant.c)
   elseif(engine MATCHES "^coordinator_")
     streamit_module(mutant_${name} assignment_mutant.c)
@@ -90,6 +90,12 @@ streamit_mutant(none_transport none transport_kafka)
 foreach(bug blocks call_after_stop connection_same descriptor_kept drain_cuts drain_ignored not_announced not_registered offer_ignored
     port_error_untyped principal_ignored refusal_ignored request_reused socket_not_shared stop_early stop_ignored stop_late thread_kept time_missing)
   streamit_mutant(transport_${bug} transport_${bug} transport_kafka)
+endforeach()
+
+# The same of streamit.validator. These wrap no other plugin.
+streamit_mutant(none_validator none validator_none)
+foreach(bug blocks config_stored first_only index_wrong reason_missing record_changed record_quoted status_wrong)
+  streamit_mutant(validator_${bug} validator_${bug} validator_none)
 endforeach()
 
 # In make test-full each mutant meets the whole suite, which takes 13 minutes.

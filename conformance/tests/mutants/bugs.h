@@ -74,6 +74,15 @@ enum bug {
     BUG_peer_timeout_ignored,     /* a call never times out */
     BUG_peer_withdraw_early,      /* withdraw does not wait for the handler that runs */
 
+    BUG_validator_blocks,         /* check sleeps */
+    BUG_validator_config_stored,  /* check uses what configure has seen last */
+    BUG_validator_first_only,     /* only the first record is checked */
+    BUG_validator_index_wrong,    /* a refusal always names record 0 */
+    BUG_validator_reason_missing, /* a refusal has no reason */
+    BUG_validator_record_changed, /* check writes to a value */
+    BUG_validator_record_quoted,  /* a reason contains the value */
+    BUG_validator_status_wrong,   /* a refusal is CORRUPT_BATCH */
+
     BUG_objects_list_incomplete,     /* a list ends after its first 100 objects */
     BUG_objects_outage_as_not_found, /* a get says NOT_FOUND while the store is down */
     BUG_objects_partial,             /* a put hangs, and a part of its object is visible */

@@ -88,6 +88,14 @@ CAUGHT_BY = {
     "objects_outage_as_not_found": (["outage"], r"is NOT_FOUND, expected UNAVAILABLE", None),
     "objects_partial": (["whole"], r"(object has|is listed with) \d+ bytes, expected \d+", None),
     "objects_short_read": (["put_and_get"], r"byte \d+ of a get of \d+ bytes at 0 is wrong", None),
+    "validator_blocks": (["no_blocking"], r"has blocked in", None),
+    "validator_config_stored": (["configure"], r"was refused alone", None),
+    "validator_first_only": (["batches"], r"was refused alone", None),
+    "validator_index_wrong": (["batches"], r"was accepted alone", None),
+    "validator_reason_missing": (["batches"], r"has no reason", None),
+    "validator_record_changed": (["batches"], r"was changed", None),
+    "validator_record_quoted": (["batches"], r"quotes the record", None),
+    "validator_status_wrong": (["batches"], r"returned CORRUPT_BATCH", None),
     "replication_append_not_repeated": (["retries"], r"node 2 does not get the leader's log", 3),
     "replication_batch_short": (["copies"], r"the records end inside a batch", None),
     "replication_call_after_close": (["close"], r"was called after close had returned", None),
@@ -171,7 +179,7 @@ class Mutants(unittest.TestCase):
 
     def test_control(self):
         for name in ("none", "none_memory", "none_peer", "none_metadata", "none_assignment", "none_objects", "none_replication",
-                     "none_transport"):
+                     "none_transport", "none_validator"):
             done = run(name)
             self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
             self.assertRegex(done.stdout, r"\n\d+ passed, 0 failed, \d+ skipped\n$")

@@ -39,6 +39,13 @@ func (f franzGo) write(codec string, records [][]string) {
 	check(client.ProduceSync(background, messages...).FirstErr())
 }
 
+func (f franzGo) each(values []string) {
+	client := f.connect()
+	for _, value := range values {
+		fmt.Println(client.ProduceSync(background, &kgo.Record{Topic: topic, Value: []byte(value)}).FirstErr())
+	}
+}
+
 func (f franzGo) read(count int) {
 	client := f.connect(kgo.ConsumeTopics(topic), kgo.Rack(os.Getenv("RACK")))
 	for count > 0 {

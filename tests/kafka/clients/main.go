@@ -59,6 +59,8 @@ func main() {
 		client.member(ctx, os.Args[5], os.Args[6])
 	case "copy":
 		client.(interface{ copy(count int) }).copy(must(strconv.Atoi(os.Args[5])))
+	case "each":
+		franzGo{}.each(os.Args[5:])
 	case "admin":
 		client.admin()
 	}

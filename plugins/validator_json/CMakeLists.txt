@@ -1,0 +1,1 @@
+streamit_plugin(validator_json plugin.c LINK streamit_batch PkgConfig::JANSSON)

@@ -1,0 +1,1 @@
+../../sdk/template/validator.c

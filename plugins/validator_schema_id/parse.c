@@ -1,0 +1,46 @@
+/* parse.c -- the parsers of validator.config and of the registry's responses. */
+#include <jansson.h>
+
+#include "schema_id.h"
+
+enum { SCHEMA_NOT_FOUND = 40403 }; /* an error_code of the registry's API */
+
+static bool word_is(const char *at, const char *word)
+{
+    size_t len = strcspn(at, " ");
+    return len == strlen(word) && memcmp(at, word, len) == 0;
+}
+
+int schema_rules_parse(const char *config, struct schema_rules *rules, struct sti_err *err)
+{
+    *rules = (struct schema_rules){.value = true};
+    for (const char *at = config + strspn(config, " "); *at != '\0'; at += strspn(at, " ")) {
+        if (word_is(at, "key=topic") || word_is(at, "key=none")) {
+            rules->key = word_is(at, "key=topic");
+        } else if (word_is(at, "value=topic") || word_is(at, "value=none")) {
+            rules->value = word_is(at, "value=topic");
+        } else {
+            return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                               "expected value=topic|none or key=topic|none, found \"%.40s\"", at);
+        }
+        at += strcspn(at, " ");
+    }
+    return STI_OK;
+}
+
+enum schema_result schema_response_parse(const void *body, size_t len, const char *subject)
+{
+    json_t *root = json_loadb(body, len, 0, NULL);
+    /* A proxy may answer 404 while the registry restarts, so the HTTP status is not enough. */
+    bool answered = json_is_array(root) ||
+                    json_integer_value(json_object_get(root, "error_code")) == SCHEMA_NOT_FOUND;
+    enum schema_result result = answered ? SCHEMA_UNKNOWN : SCHEMA_FAILED;
+    for (size_t i = 0; result == SCHEMA_UNKNOWN && i < json_array_size(root); i++) {
+        const char *listed = json_string_value(json_object_get(json_array_get(root, i), "subject"));
+        result = listed == NULL                 ? SCHEMA_FAILED
+                 : strcmp(listed, subject) == 0 ? SCHEMA_ACCEPTED
+                                                : SCHEMA_UNKNOWN;
+    }
+    json_decref(root);
+    return result;
+}

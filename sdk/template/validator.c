@@ -1,0 +1,161 @@
+/* validator_json: accepts records whose values are JSON, and that have required fields and headers.
+ *
+ *     validator.config=fields=id,amount headers=source
+ *
+ * Both lists are optional. A tombstone needs only the headers. Rules of your own for a parsed value
+ * belong in document_check. streamit/validator.h has the contract. The parser is Jansson, from
+ * Debian's package libjansson-dev. It limits nesting to 2,048 levels.
+ */
+#include <jansson.h>
+
+#include "streamit/validator.h"
+
+/* A parsed element can take 80 times its length. These limits keep a value below about 40 MB. */
+enum { VALUE_BYTES_MAX = 4 << 20, ELEMENTS_MAX = 100000, NAME_MAX_LEN = 255 };
+
+/* Each list points into the text of validator.config, and ends at a space or with that text. */
+struct rules {
+    const char *fields, *headers;
+};
+
+/* Copy the next name of a list, and advance the list.
+ * @return false at its end, or at a name that is empty or too long */
+static bool name_next(const char **list, char name[NAME_MAX_LEN + 1])
+{
+    size_t len = strcspn(*list, ", ");
+    if (len == 0 || len > NAME_MAX_LEN) {
+        return false;
+    }
+    memcpy(name, *list, len);
+    name[len] = '\0';
+    *list += (*list)[len] == ',' ? len + 1 : len;
+    return true;
+}
+
+static int rules_parse(const char *config, struct rules *rules, struct sti_err *err)
+{
+    char name[NAME_MAX_LEN + 1];
+    rules->fields = rules->headers = "";
+    for (const char *at = config + strspn(config, " "); *at != '\0'; at += strspn(at, " ")) {
+        const char **list = strncmp(at, "fields=", 7) == 0    ? &rules->fields
+                            : strncmp(at, "headers=", 8) == 0 ? &rules->headers
+                                                              : NULL;
+        if (list == NULL || **list != '\0') {
+            return sti_err_set(
+                err, STI_E_INVALID_ARGUMENT,
+                "expected fields=NAME,... or headers=NAME,..., each once; found \"%.40s\"", at);
+        }
+        at += strcspn(at, "=") + 1;
+        *list = at;
+        do {
+            if (!name_next(&at, name)) {
+                return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                                   "a name must have 1 to %d characters", NAME_MAX_LEN);
+            }
+        } while (at[-1] == ',');
+    }
+    return STI_OK;
+}
+
+static bool has_header(const struct sti_record *record, const char *wanted)
+{
+    const uint8_t *pos = record->headers, *end = pos + record->headers_len, *value;
+    const char *name;
+    uint32_t len;
+    int64_t value_len;
+    while (sti_record_header_next(&pos, end, &name, &len, &value, &value_len) == STI_OK) {
+        if (len == strlen(wanted) && memcmp(name, wanted, len) == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* This also counts inside strings, because it runs before the parser. */
+static bool is_too_large(const uint8_t *value, uint32_t len)
+{
+    uint32_t elements = 0;
+    if (len <= ELEMENTS_MAX || len > VALUE_BYTES_MAX) {
+        return len > VALUE_BYTES_MAX;
+    }
+    for (uint32_t i = 0; i < len; i++) {
+        elements += value[i] == ',' || value[i] == '[' || value[i] == '{';
+    }
+    return elements > ELEMENTS_MAX;
+}
+
+static int document_check(const struct rules *rules, const json_t *document, struct sti_err *err)
+{
+    char name[NAME_MAX_LEN + 1];
+    for (const char *list = rules->fields; name_next(&list, name);) {
+        if (json_object_get(document, name) == NULL) {
+            return sti_err_set(err, STI_E_INVALID_ARGUMENT, "the value has no field \"%.100s\"",
+                               name);
+        }
+    }
+    return STI_OK;
+}
+
+static int value_check(const struct rules *rules, const uint8_t *value, uint32_t len,
+                       struct sti_err *err)
+{
+    json_error_t error;
+    if (is_too_large(value, len)) {
+        return sti_err_set(
+            err, STI_E_INVALID_ARGUMENT,
+            "the value has more than %d bytes, or more than %d commas and opening brackets",
+            VALUE_BYTES_MAX, ELEMENTS_MAX);
+    }
+    /* Jansson overlooks a zero byte that follows a number or a word. */
+    if (memchr(value, 0, len) != NULL) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "the value is not JSON: it has a zero byte");
+    }
+    /* All numbers become reals, because JSON allows integers of more than 64 bits. */
+    json_t *document =
+        json_loadb((const char *)value, len,
+                   JSON_DECODE_ANY | JSON_DECODE_INT_AS_REAL | JSON_ALLOW_NUL, &error);
+    if (document == NULL && error.text[0] == '\0') {
+        return sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
+    }
+    if (document == NULL) { /* error.text would quote the record */
+        return sti_err_set(
+            err, STI_E_INVALID_ARGUMENT, "the value is %s (at byte %d)",
+            json_error_code(&error) == json_error_stack_overflow ? "nested too deeply" : "not JSON",
+            error.position);
+    }
+    int rc = document_check(rules, document, err);
+    json_decref(document);
+    return rc;
+}
+
+static int configure(void *self, const char *config, struct sti_err *err)
+{
+    struct rules rules;
+    (void)self;
+    return rules_parse(config, &rules, err);
+}
+
+static int check(void *self, struct sti_validation *batch, struct sti_err *err)
+{
+    struct rules rules;
+    struct sti_record record;
+    char name[NAME_MAX_LEN + 1];
+    (void)self;
+    int rc = rules_parse(batch->config, &rules, err) == STI_OK ? STI_OK : STI_E_UNAVAILABLE;
+    while (rc == STI_OK && sti_validation_next(batch, &record)) {
+        for (const char *list = rules.headers; name_next(&list, name);) {
+            if (!has_header(&record, name)) {
+                return sti_err_set(err, STI_E_INVALID_ARGUMENT, "the header \"%.100s\" is missing",
+                                   name);
+            }
+        }
+        rc = record.value == NULL ? STI_OK
+                                  : value_check(&rules, record.value, record.value_len, err);
+    }
+    return rc;
+}
+
+STI_VALIDATOR_PLUGIN("validator_json", "0.2.0", "Apache-2.0",
+                     "Accepts records that are JSON, with required fields and headers.", configure,
+                     check);

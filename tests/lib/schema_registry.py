@@ -1,0 +1,68 @@
+"""A stand-in for a schema registry, with the few calls of Confluent's API that validator_schema_id and a serializer use."""
+
+import contextlib
+import http.server
+import json
+import re
+import ssl
+import threading
+
+
+def framed(schema_id, payload=b"payload"):
+    return b"\0" + schema_id.to_bytes(4, "big") + payload
+
+
+class _Handler(http.server.BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+
+    def answer(self, status, document):
+        body = json.dumps(document).encode()
+        self.wfile.write(b"HTTP/1.1 %d X\r\nContent-Length: %d\r\n\r\n%s" % (status, len(body), body))
+
+    def handle(self):
+        with contextlib.suppress(OSError):  # the node has gone
+            super().handle()
+
+    def do_GET(self):
+        schema_id = int(re.fullmatch(r"/schemas/ids/(\d+)/versions", self.path)[1])
+        subject = self.server.subjects.get(schema_id)
+        self.server.lookups.append(schema_id)
+        self.server.answering.wait()
+        if self.headers["Authorization"] != self.server.authorization:
+            self.answer(401, {"error_code": 401})
+        elif self.server.outage:
+            self.answer(self.server.outage, "this is a proxy")
+        elif subject is None:
+            self.answer(404, {"error_code": 40403})
+        else:
+            self.answer(200, [{"subject": name, "version": 1} for name in ("another", subject)])
+
+    def do_POST(self):
+        schema = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        self.answer(200, {**schema, "id": self.server.register(re.match(r"/subjects/([^/]+)/versions", self.path)[1])})
+
+
+class Registry(http.server.ThreadingHTTPServer):
+    """Lookups wait while `answering` is clear, and get the HTTP status `outage` while that is set. With a certificate and key it has TLS."""
+
+    def __init__(self, pair=None, authorization=None):
+        super().__init__(("127.0.0.1", 0), _Handler)
+        if pair:
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+            context.load_cert_chain(*pair)
+            self.socket = context.wrap_socket(self.socket, server_side=True)
+        self.url = f"{'https' if pair else 'http'}://127.0.0.1:{self.server_port}"
+        self.subjects, self.lookups, self.outage, self.authorization = {}, [], None, authorization
+        self.answering = threading.Event()
+        self.answering.set()
+        threading.Thread(target=self.serve_forever, args=(0.02,), daemon=True).start()
+
+    def register(self, subject):
+        """Returns the id of a new schema. Ids count from 1."""
+        self.subjects[len(self.subjects) + 1] = subject
+        return len(self.subjects)
+
+    def __exit__(self, *_):
+        self.answering.set()
+        self.shutdown()
+        self.server_close()
