@@ -106,7 +106,7 @@ struct call {
         struct {
             struct sti_topic_change args;
             enum topic_operation operation;
-            const struct sti_config_entry *config[3 + SIM_TIER_SETTINGS];
+            const struct sti_config_entry *config[4 + SIM_TIER_SETTINGS];
         } topic;
         struct sti_init_producer init;
         struct {
@@ -277,6 +277,9 @@ static uint32_t topic_settings(const struct sim *sim, const struct sti_config_en
     }
     if (operation == CREATE && sim->conditional) {
         config[count++] = &mode;
+    }
+    if (operation == CREATE && sim->validated) {
+        config[count++] = &sim_validator_setting;
     }
     if (operation == CREATE && sim->tiered) {
         config[count++] = &small;
@@ -538,6 +541,10 @@ static void producer_answered(struct client *client, struct call *call)
         client->count = 0;
         /* A tiered run has fewer outages, and must not take longer. */
         client_later(client, 1 + sim_random(sim, (sim->tiered ? 3 : 1) * THINK_US_MAX));
+        return;
+    }
+    if (sim->validated && call->status == STI_E_INVALID_ARGUMENT) {
+        client_later(client, 1); /* validator.c has registered the schema */
         return;
     }
     /* A leader that does not know yet that it was replaced lacks the newer batches. */

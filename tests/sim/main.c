@@ -20,6 +20,7 @@
  *     --conditional  producers compete with conditional appends, and two mirrors fill a topic
  *     --racks        each machine is in a rack, and consumers read from the replica in theirs
  *     --tiered       tier the topics in every seed, and not only in half of them
+ *     --validator    a validator delays and refuses batches, and is missing on some nodes
  *     --replay       run each seed twice, with different heap layouts; fail if the runs differ
  *     --replication FILE.so  run this plugin in place of replication_isr, with its default options
  *     -v             log every event to stderr
@@ -52,7 +53,7 @@ static bool deletions, classic, transactions, tiered, backups, moves, heartbeats
 int sim_mutant;             /* see mutants.py */
 enum { EXIT_REPORTED = 3 }; /* the child has printed why its seed failed */
 
-static bool conditional, files, controllers, members, gray, racks;
+static bool validated, conditional, files, controllers, members, gray, racks;
 static void (*scenario)(struct sim *sim); /* takes the place of the random faults; may be NULL */
 
 void *sim_alloc(size_t size)
@@ -123,6 +124,7 @@ static void sim_init(struct sim *sim, uint64_t seed)
     sim->moves = moves;
     sim->full_disks = full_disks;
     sim->compacts = scenario == sim_faults_tombstones;
+    sim->validated = validated;
     sim->deletions = deletions || (scenario == sim_faults_mixed && seed % 2 == 1) ||
                      ((moves || heartbeats || full_disks) && seed % 3 == 2);
     sim->vh = virtual_host_new(seed);
@@ -289,6 +291,9 @@ static void reached_print(const struct sim *sim)
                                                    "evictions",
                                                    "assignments",
                                                    "revocations",
+                                                   [SIM_VALIDATOR_WAITS] = "waits",
+                                                   "refusals",
+                                                   "spared retries",
                                                    [SIM_FILLS] = "fills",
                                                    "failed writes",
                                                    "refusals",
@@ -300,7 +305,8 @@ static void reached_print(const struct sim *sim)
     } parts[] = {{"tiered", SIM_COMMITS, SIM_REDIRECTS, sim->tiered},
                  {"racks", SIM_REDIRECTS, SIM_MOVES_STARTED, sim->racks},
                  {"moves", SIM_MOVES_STARTED, SIM_JOINS, sim->moves},
-                 {"group", SIM_JOINS, SIM_FILLS, sim->heartbeats},
+                 {"group", SIM_JOINS, SIM_VALIDATOR_WAITS, sim->heartbeats},
+                 {"validator", SIM_VALIDATOR_WAITS, SIM_FILLS, sim->validated},
                  {"disks", SIM_FILLS, SIM_REACHED, sim->full_disks}};
     for (size_t k = 0; k < sizeof parts / sizeof *parts; k++) {
         if (!parts[k].shown) {
@@ -382,7 +388,7 @@ static int usage(void)
     fputs("usage: sim_cluster [--seed N | --seeds A-B] [--replication FILE.so] "
           "[--files] [--controllers] [--racks] [--replay] "
           "[--members | --restore | --recover | --tombstones | --mixed | --backups] [--deletions] "
-          "[--gray] [--conditional] [--moves] [--full-disks] "
+          "[--gray] [--conditional] [--validator] [--moves] [--full-disks] "
           "[--classic | --consumer-protocol] [--transactions] [--tiered] [--mutant N] [-v]\n",
           stderr);
     return 2;
@@ -415,6 +421,8 @@ static bool set_mode(const char *option)
         full_disks = true;
     } else if (strcmp(option, "--transactions") == 0) {
         transactions = true;
+    } else if (strcmp(option, "--validator") == 0) {
+        validated = true;
     } else if (strcmp(option, "--tiered") == 0) {
         tiered = true;
     } else if (strcmp(option, "--backups") == 0) {
@@ -439,6 +447,10 @@ static const char *modes_conflict(void)
     if ((moves || full_disks) &&
         (files || controllers || members || gray || backups || scenario != NULL)) {
         return "--moves and --full-disks need simulated disks and the random faults";
+    }
+    if (validated &&
+        (conditional || backups || controllers || members || gray || scenario != NULL)) {
+        return "--validator needs the random faults, and excludes --conditional";
     }
     if (conditional &&
         (transactions || backups || controllers || members || gray || scenario != NULL)) {

@@ -264,6 +264,17 @@ MUTANTS = [
     (120, APPEND, "brk_sequence_failed(part, batches);", "if (!MUTANT(120) || status != STI_E_DISK_FULL) { brk_sequence_failed(part, batches); }"),
     # Appends resume when the disk has space again.
     (121, DISKSPACE, "&& free_bytes < limits->refuse_until)", "&& (MUTANT(121) || free_bytes < limits->refuse_until))"),
+    # The following need --validator. A refusal takes effect after the check for duplicates.
+    (125, SEQUENCES, "rc = producers_check(producers, header, &first);",
+     "rc = MUTANT(125) && batch->refused ? STI_OK : producers_check(producers, header, &first);"),
+    # A leader without the validator accepts nothing.
+    (126, "broker/topics/validators.c", "} else if (rc != STI_OK) {", "} else if (rc != STI_OK && (call.found || !MUTANT(126))) {"),
+    # No batch overtakes one of its connection that waits for the validator.
+    (127, "broker/requests/produce.c", "p->pause.task.run = pause_ended;",
+     "if (MUTANT(127)) { brk_produce_dequeue(p); brk_produce_hold(p); } p->pause.task.run = pause_ended;"),
+    # An unknown schema id is not refused from the cache.
+    (128, "plugins/validator_schema_id/cache.c", "entry->began_us > batch->received_us",
+     "(entry->began_us > batch->received_us || (MUTANT(128) && entry->result == SCHEMA_UNKNOWN))"),
 ]
 
 

@@ -216,6 +216,9 @@ void sim_node_boot(struct sim_node *node)
         sim_store_attach(sim, node->process);
     }
     sim_broker = (const struct sti_broker *)(const void *)sti_broker_plugin.provides[0];
+    if (sim->validated) {
+        sim_validator_attach(node);
+    }
     sim_note(sim, "node %d starts", (int)node->id);
     const struct sti_host *host = virtual_node_host(node->process, "main");
     host->post(host->ctx, &boot->task);

@@ -51,6 +51,10 @@ enum sim_reached {
     SIM_EVICTIONS,
     SIM_ASSIGNMENTS,
     SIM_REVOCATIONS,
+    /* --validator */
+    SIM_VALIDATOR_WAITS,
+    SIM_VALIDATOR_REFUSALS,
+    SIM_VALIDATOR_RETRIES,
     /* --full-disks */
     SIM_FILLS,
     SIM_FAILED_WRITES,
@@ -106,6 +110,7 @@ struct sim {
     bool conditional;    /* all appends are conditional, and two mirrors fill SIM_COPIES */
     bool racks;          /* consumers name racks, and read from followers */
     bool compacts;       /* compaction runs often */
+    bool validated;      /* SIM_TOPIC has a validator */
     bool transactions;   /* the clients are those of transactions/ */
     bool loses;          /* with them: unclean elections, and power failures that lose records */
     bool tight;          /* with them: small limits, and producer epochs that run out */
@@ -381,6 +386,12 @@ int64_t sim_transactions_check(struct sim *sim);
 void sim_mirrors_start(struct sim *sim);
 /* After the last fault: let them end, and compare each replica with the source. */
 void sim_mirrors_check(struct sim *sim);
+
+/* ---- validator.c */
+
+extern const struct sti_config_entry sim_validator_setting;
+/* Give a new process the validator, and make sim_broker check the result of each produce call. */
+void sim_validator_attach(struct sim_node *node);
 
 /* ---- members.c */
 

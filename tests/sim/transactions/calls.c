@@ -223,8 +223,10 @@ static int call_run(struct tx_link *link)
     }
     sim_note(sim, "%s: node %d: %s %s", link->name, (int)call->node->id,
              sti_status_name(call->status), call->err.msg);
-    if (call->status == STI_E_INVALID_ARGUMENT || call->status == STI_E_CORRUPT_BATCH ||
-        call->status == STI_E_UNSUPPORTED || call->status == STI_E_INTERNAL) {
+    bool is_validated = sim->validated && call->builder != NULL && call->destination < TX_COPIES;
+    if ((call->status == STI_E_INVALID_ARGUMENT && !is_validated) ||
+        call->status == STI_E_CORRUPT_BATCH || call->status == STI_E_UNSUPPORTED ||
+        call->status == STI_E_INTERNAL) {
         sim_fail(sim, "node %d refuses a call of %s: %s", (int)call->node->id, link->name,
                  call->err.msg);
     }
@@ -276,6 +278,9 @@ int tx_create_topic(struct tx_link *link, const char *topic, int32_t partitions,
     }
     for (int i = 0; sim_is_tiered(link->sim, topic) && i < SIM_TIER_SETTINGS; i++) {
         call->topic.config[count++] = &link->sim->tier_settings[i];
+    }
+    if (link->sim->validated && strcmp(topic, SIM_TOPIC) == 0) {
+        call->topic.config[count++] = &sim_validator_setting;
     }
     call->topic.args = (struct sti_topic_change){.struct_size = sizeof call->topic.args,
                                                  .partitions = partitions,
