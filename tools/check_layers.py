@@ -89,7 +89,8 @@ FILE_ORDER = {
     "broker/topics": ["limits", "validate", "validators", "settings", "metrics", "admin", "applied_index", "create", "alter", "delete", "autocreate", "declared",
                       "describe", "apply", "orphans", "topics"],
 
-    "broker/requests": ["timings", "await", "produce_offload", "produce_checks", "produce", "watch", "fetch_checks", "fetch_copies", "fetch_racks", "fetch",
+    "broker/requests": ["timings", "await", "offset_header",
+                        "produce_offload", "produce_checks", "produce", "watch", "fetch_checks", "fetch_copies", "fetch_racks", "fetch",
                         "list_offsets", "metadata", "requests"],
 
     "broker/tiering": ["format", "store", "cache", "read", "compare_listing", "commit", "upload", "publish", "sweep", "scan", "restore", "inspect", "tiering"],

@@ -12,6 +12,7 @@
 #include <string.h>
 
 #include "broker/compaction/compaction.h"
+#include "broker/requests/offset_header.h"
 #include "broker/requests/produce.h"
 #include "broker/topics/validators.h"
 
@@ -105,29 +106,6 @@ __attribute__((noinline)) static int64_t oldest_timestamp(struct sti_batch_iter 
     return oldest;
 }
 
-/* Return the offset in the last STI_EXPECTED_OFFSET_HEADER of a record; -1 if that is missing or invalid. */
-static int64_t expected_offset_of(const struct sti_record *record)
-{
-    const uint8_t *pos = record->headers, *end = pos + record->headers_len, *value;
-    const char *name;
-    uint32_t name_len;
-    int64_t len, offset = -1;
-    while (sti_record_header_next(&pos, end, &name, &name_len, &value, &len) == STI_OK) {
-        if (name_len != strlen(STI_EXPECTED_OFFSET_HEADER) ||
-            memcmp(name, STI_EXPECTED_OFFSET_HEADER, name_len) != 0) {
-            continue;
-        }
-        char text[sizeof "9223372036854775807"] = "";
-        if (len > 0 && len < (int64_t)sizeof text) {
-            memcpy(text, value, (size_t)len);
-        }
-        if ((int64_t)strspn(text, "0123456789") != len || !units_parse(NULL, text, &offset)) {
-            offset = -1;
-        }
-    }
-    return offset;
-}
-
 /* Take the condition of a batch from the headers of its records, which must count up. */
 __attribute__((noinline)) static void condition_read(struct brk_batch *batch,
                                                      struct sti_batch_iter records)
@@ -136,7 +114,7 @@ __attribute__((noinline)) static void condition_read(struct brk_batch *batch,
     batch->conditional = true;
     for (int32_t i = 0; !batch->refused && sti_batch_iter_next(&records, &record, NULL) == STI_OK;
          i++) {
-        int64_t offset = expected_offset_of(&record);
+        int64_t offset = brk_offset_header_parse(&record);
         if (offset < 0) {
             brk_batch_refuse(batch, i,
                              "append.mode=conditional needs the header %s with a decimal offset",

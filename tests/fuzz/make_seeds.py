@@ -120,6 +120,11 @@ def replica():
 
 
 def config():
+    seed("offset_header", "largest", b"9223372036854775807")
+    seed("offset_header", "overflow", b"9223372036854775808")
+    seed("offset_header", "zeros", b"0089")
+    seed("offset_header", "suffix", b"1k")
+    seed("offset_header", "null", b"0streamit-expected-offset\x01")
     seed("properties", "line", b" sasl.password = a=b#c\n")
     seed("properties", "comment", b"# a=b\n")
     with open(harness.CONFIG, "rb") as file:
