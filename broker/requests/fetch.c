@@ -489,7 +489,8 @@ static int drop_empty(struct brk_fetch *f, struct brk_fetch_row *row, struct sti
     struct sti_storage_read *op = &f->read;
     uint64_t cost = MAX(op->bytes, (uint64_t)SKIP_BYTES_MIN);
     bool at_end = op->next_offset >= op->end_offset;
-    int rc = brk_fetch_drop_empty(f, at_end && (f->call->flags & STI_FETCH_NO_EMPTY_END) == 0, err);
+    int rc =
+        brk_fetch_drop_empty(row, at_end && (f->call->flags & STI_FETCH_NO_EMPTY_END) == 0, err);
     if (rc != STI_OK || op->bytes > 0) {
         f->copied += op->bytes;
         return rc;

@@ -131,7 +131,7 @@ uint64_t brk_fetch_copy_room(const struct brk_fetch *f, uint64_t wanted);
  * no batch is left and `keeps_last` is set, the last one stays, with codec 0.
  * @param err  set only with STI_E_THROTTLED
  * @return STI_OK; STI_E_THROTTLED, STI_E_NO_MEMORY, STI_E_DATA_LOSS: the slices were released */
-int brk_fetch_drop_empty(struct brk_fetch *f, bool keeps_last, struct sti_err *err);
+int brk_fetch_drop_empty(struct brk_fetch_row *row, bool keeps_last, struct sti_err *err);
 
 /* Charge the slices of a completed read that storage may have copied, or the part of the remote
  * cache that they hold, until they are released.

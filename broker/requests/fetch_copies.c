@@ -129,22 +129,35 @@ static void copy_take(struct copy *copy, struct sti_storage_read *read)
     read->bytes = 0;
 }
 
-/* Write a batch without records that has the header `header`, but codec 0. Older versions kept the
- * codec of the removed records. */
-static void put_empty(uint8_t *to, const uint8_t *from, const struct sti_batch_header *header)
+/* Write the batch that takes a reader past the gap at the end of a log. `to` has room for a marker.
+ *
+ * A growing copy ends with a gap after each transaction of its source, and librdkafka reports an error
+ * after ten responses with only an empty batch. So there the reader gets a marker, as from the source.
+ * That marker has no producer, and ends no transaction.
+ * @return the length of the batch */
+static size_t put_end_gap(const struct brk_partition *part, uint8_t *to, const uint8_t *from,
+                          const struct sti_batch_header *header)
 {
+    if (atomic_load(&brk_live_config(part)->append_mode) == TOPIC_APPEND_MIRROR) {
+        sti_batch_marker(to, -1, -1, true, 0, header->max_timestamp);
+        sti_batch_patch(to, sti_batch_last_offset(header), STI_MARKER_LEN, header->leader_epoch);
+        return STI_MARKER_LEN;
+    }
     memmove(to, from, STI_BATCH_HEADER_LEN);
+    /* Older versions kept the codec of the removed records. */
     if ((to[CODEC_POS] & STI_BATCH_CODEC_MASK) != 0) {
         sti_batch_gap(to, header->base_offset, sti_batch_last_offset(header), header->leader_epoch);
     }
+    return STI_BATCH_HEADER_LEN;
 }
 
-int brk_fetch_drop_empty(struct brk_fetch *f, bool keeps_last, struct sti_err *err)
+int brk_fetch_drop_empty(struct brk_fetch_row *row, bool keeps_last, struct sti_err *err)
 {
+    struct brk_fetch *f = row->fetch;
     struct sti_storage_read *read = &f->read;
-    size_t len = read->bytes, kept = 0;
+    size_t len = read->bytes, capacity = MAX(len, STI_MARKER_LEN), kept = 0;
     int rc = STI_OK;
-    struct copy *copy = copy_new(f, len, len, &rc, err);
+    struct copy *copy = copy_new(f, capacity, capacity, &rc, err);
     copy_take(copy, read);
     if (copy == NULL) {
         return rc;
@@ -162,8 +175,7 @@ int brk_fetch_drop_empty(struct brk_fetch *f, bool keeps_last, struct sti_err *e
             memmove(copy->bytes + kept, batch, header.total_len);
             kept += header.total_len;
         } else if (kept == 0 && pos == len && keeps_last) {
-            put_empty(copy->bytes, batch, &header);
-            kept = STI_BATCH_HEADER_LEN;
+            kept = put_end_gap(row->part, copy->bytes, batch, &header);
         }
     }
     if (kept == 0) {

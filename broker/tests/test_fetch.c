@@ -781,6 +781,8 @@ static void test_only_empty_batches(void **state)
     const struct fixture *fix = *state;
     struct sti_fetch call = {.request = NULL};
     struct brk_fetch f = {.broker = fix->self, .call = &call};
+    struct brk_partition part = {.broker = fix->self};
+    struct brk_fetch_row row = {.fetch = &f, .part = &part};
     sti_batch_gap(log[0], 0, 4, 1);
     sti_batch_gap(log[1], 5, 9, 2);
     log[1][22] |= STI_CODEC_GZIP;
@@ -792,7 +794,7 @@ static void test_only_empty_batches(void **state)
                                            .bytes = sizeof log,
                                            .next_offset = 10,
                                            .end_offset = end};
-        assert_int_equal(brk_fetch_drop_empty(&f, end == 10, NULL), STI_OK);
+        assert_int_equal(brk_fetch_drop_empty(&row, end == 10, NULL), STI_OK);
         assert_int_equal(f.read.slice_count, end == 10 ? 1 : 0);
         assert_int_equal(atomic_load(&f.broker->requests->copies.used), f.read.bytes);
         if (f.read.slice_count > 0) {

@@ -128,6 +128,20 @@ class Follow(Case):
         self.assertEqual(offset(self.new, "t", 0, -2), start)
         self.assert_same(self.old, self.new, "t")
 
+    def test_librdkafka_tails_a_copy_that_often_ends_with_a_gap(self):
+        node = self.one_node("target")
+        create(node.kafka, "t", 1, {"append.mode": "mirror"})
+        consumer = confluent_kafka.Consumer({"bootstrap.servers": node.kafka, "group.id": "g", "enable.auto.commit": False,
+                                             "enable.partition.eof": True, "check.crcs": True, "fetch.wait.max.ms": 10})
+        self.addCleanup(consumer.close)
+        consumer.assign([confluent_kafka.TopicPartition("t", 0, 0)])
+        gap = {"topic": "t", "batch": record_batch.encode([], last_offset_delta=2, max_timestamp=-1), "keep_offsets": True}
+        with grpc_client.Client(node) as client:
+            for end in range(0, 45, 3):
+                event = consumer.poll(harness.WAIT_S)
+                self.assertEqual((event.error().name(), event.offset()), ("_PARTITION_EOF", end))
+                client.api.Produce(grpc_client.pb.ProduceRequest(partitions=[{**gap, "expected_offset": end}]))
+
     def test_finish_waits_for_an_open_transaction(self):
         self.start()
         create(self.old, "t")
