@@ -5,6 +5,9 @@
  * Every error stops the partition, and a failed connection to the source stops all of them. A start
  * trusts nothing from before: it reads the target's last record, and fetches the source from there. So a
  * source that was created again, or has lost its tail, is noticed before another record is appended.
+ *
+ * A topic can also be created again and outgrow its copy between two fetches, without any error. The copy
+ * then has old records before new ones. So the first start also compares the oldest record.
  */
 #include "mirror.h"
 
@@ -62,6 +65,14 @@ static int deleted_records_skip(struct mirror *m, struct partition *part, struct
     return target_skip(m, part, part->source_start, err);
 }
 
+static int fetch_start(struct mirror *m, struct partition *part, int64_t from, struct sti_err *err)
+{
+    part->eof = -1;
+    part->running = rd_kafka_consume_start_queue(part->topic->handle, part->index, from,
+                                                 m->source.records) == 0;
+    return part->running ? STI_OK : source_error(rd_kafka_last_error(), part->topic->name, err);
+}
+
 int copy_start(struct mirror *m, struct partition *part, struct sti_err *err)
 {
     int64_t start = 0;
@@ -69,25 +80,25 @@ int copy_start(struct mirror *m, struct partition *part, struct sti_err *err)
     if (rc != STI_OK || (rc = length_check(m, part, err)) != STI_OK) {
         return rc;
     }
-    bool is_new = !part->has_run && start == 0 && part->last_offset < 0;
+    bool is_new = !part->has_run && start == 0 && part->last.offset < 0;
     if (is_new && part->source_start > 0) {
         rc = log_start_copy(m, part, err);
     } else if (part->source_start > part->end) {
         rc = deleted_records_skip(m, part, err);
     }
+    start = MAX(start, part->source_start);
+    part->first.offset = -1;
+    if (rc == STI_OK && !part->first_matches) {
+        rc = target_read_first(m, part, start, err);
+    }
     if (rc != STI_OK) {
         return rc;
     }
     /* The source must also have no record where the target has its last gap. */
-    int64_t from = MAX(MAX(part->last_offset, start), part->source_start);
-    if (rd_kafka_consume_start_queue(part->topic->handle, part->index, from, m->source.records) !=
-        0) {
-        return source_error(rd_kafka_last_error(), part->topic->name, err);
-    }
-    part->last_offset = part->last_offset == from ? from : -1;
-    part->eof = -1;
-    part->running = part->has_run = part->comparing = true;
-    return STI_OK;
+    int64_t from = MAX(part->last.offset, start);
+    part->last.offset = part->last.offset == from ? from : -1;
+    part->has_run = part->comparing = true;
+    return fetch_start(m, part, part->first.offset >= 0 ? part->first.offset : from, err);
 }
 
 void copy_stop(struct partition *part)
@@ -127,31 +138,52 @@ static void connections_check(struct mirror *m)
 
 /* ---- comparing ------------------------------------------------------------------------------- */
 
-/* Compare a record of the source with the end of the target. With compaction, either side may lack it.
- * @param record  NULL: the source ends at `offset` */
-static int compare(struct partition *part, int64_t offset, const struct sti_record *record,
-                   struct sti_err *err)
+static int difference_error(const struct partition *part, const char *difference, int64_t offset,
+                            struct sti_err *err)
 {
-    const char *difference = NULL;
-    int64_t last = part->last_offset;
+    return sti_err_set(err, STI_E_DATA_LOSS,
+                       "%.50s-%d: %s at offset %lld. The source was created "
+                       "again or has lost records: " START_OVER,
+                       part->topic->name, part->index, difference, (long long)offset);
+}
+
+/* Compare a sample with the first record that a fetch from its offset has returned, or with NULL. */
+static int sample_compare(const struct partition *part, struct sample *sample,
+                          const struct sti_record *record, struct sti_err *err)
+{
+    int64_t offset = sample->offset;
+    sample->offset = -1;
+    if (record != NULL && record->offset == offset) {
+        return record_digest(record) == sample->digest
+                   ? STI_OK
+                   : difference_error(part, "the records differ", offset, err);
+    }
+    return part->topic->compacts
+               ? STI_OK
+               : difference_error(part, "only the target has a record", offset, err);
+}
+
+/* Compare a record of the source with the target. With compaction, either side may lack it.
+ * @param record  NULL: the source ends at `offset` */
+static int compare(struct mirror *m, struct partition *part, int64_t offset,
+                   const struct sti_record *record, struct sti_err *err)
+{
     if (record == NULL && offset < part->end) { /* an open transaction hides the rest */
         return STI_OK;
     }
-    if (record != NULL && offset == last) {
-        difference = record_digest(record) == part->last_digest ? NULL : "the records differ";
-    } else if (!part->topic->compacts && last >= 0) {
-        difference = "only the target has a record";
-    } else if (!part->topic->compacts && offset < part->end) {
-        difference = "only the source has a record";
+    if (part->first.offset >= 0) {
+        int rc = sample_compare(part, &part->first, record, err);
+        part->first_matches = rc == STI_OK;
+        copy_stop(part);
+        return rc == STI_OK ? fetch_start(m, part, part->last.offset, err) : rc;
     }
-    part->last_offset = -1;
     part->comparing = offset < part->end;
-    return difference == NULL ? STI_OK
-                              : sti_err_set(err, STI_E_DATA_LOSS,
-                                            "%.50s-%d: %s at offset %lld. The source was created "
-                                            "again or has lost records: " START_OVER,
-                                            part->topic->name, part->index, difference,
-                                            (long long)(last >= 0 ? last : offset));
+    if (part->last.offset >= 0) {
+        return sample_compare(part, &part->last, record, err);
+    }
+    return part->comparing && !part->topic->compacts
+               ? difference_error(part, "only the source has a record", offset, err)
+               : STI_OK;
 }
 
 /* ---- copying --------------------------------------------------------------------------------- */
@@ -195,7 +227,7 @@ static bool on_record(struct mirror *m, struct partition *part, rd_kafka_message
     struct sti_err err;
     int rc = source_record(m, message, &record, &err);
     if (rc == STI_OK && part->comparing) {
-        rc = compare(part, record.offset, &record, &err);
+        rc = compare(m, part, record.offset, &record, &err);
     }
     bool continues = run->count > 0 && run->part == part;
     if (rc == STI_OK && !part->comparing &&
@@ -227,7 +259,7 @@ static void on_event(struct mirror *m, struct partition *part, const rd_kafka_me
     int rc = STI_OK;
     if (message->err == RD_KAFKA_RESP_ERR__PARTITION_EOF) {
         part->eof = message->offset;
-        rc = part->comparing ? compare(part, message->offset, NULL, &err) : STI_OK;
+        rc = part->comparing ? compare(m, part, message->offset, NULL, &err) : STI_OK;
     } else if (message->err != RD_KAFKA_RESP_ERR_MSG_SIZE_TOO_LARGE) {
         /* librdkafka reports that error for batches without records, and skips nothing. */
         rc = source_error(message->err, rd_kafka_message_errstr(message), &err);

@@ -33,6 +33,12 @@ struct options {
     bool until_end, finish, allow_gaps, json;
 };
 
+/* A record of the target that must be compared with the source. */
+struct sample {
+    int64_t offset; /* -1: there is none, or it has been compared */
+    uint32_t digest;
+};
+
 struct partition {
     struct topic *topic;
     int32_t index;
@@ -41,11 +47,12 @@ struct partition {
     int64_t source_start, source_end; /* log start and high watermark; -1: not known yet */
     int64_t first_end;                /* the first known source_end, for --until-end */
     /* The copy. */
-    bool running;        /* librdkafka fetches the partition */
-    bool has_run;        /* it has been running before */
-    bool comparing;      /* the source has not yet been read up to `end` */
-    int64_t last_offset; /* of the target's last record, until it is compared; else -1 */
-    uint32_t last_digest;
+    bool running;       /* librdkafka fetches the partition */
+    bool has_run;       /* it has been running before */
+    bool comparing;     /* the source has not yet been read up to `end` */
+    bool first_matches; /* `first` has been compared; later starts compare only `last` */
+    struct sample first,
+        last;    /* the oldest record that the source should still have, and the newest */
     int64_t eof; /* the source has no more records below this offset; -1 after a record */
     int64_t end; /* the log end of the target, with the append in flight */
     struct sti_appender *appender;
@@ -173,8 +180,10 @@ int source_record(struct mirror *m, const rd_kafka_message_t *message, struct st
 
 /* A checksum of the timestamp, key, value and headers. */
 uint32_t record_digest(const struct sti_record *record);
-/* Read `end`, last_offset and last_digest of a partition from the target. @param start  out: its log start */
+/* Read `end` and `last` of a partition from the target. @param start  out: its log start */
 int target_read_end(struct mirror *m, struct partition *part, int64_t *start, struct sti_err *err);
+/* Read `first`: the first record from the offset `from` on, if that is before `last`. */
+int target_read_first(struct mirror *m, struct partition *part, int64_t from, struct sti_err *err);
 /* Start the append of the offsets from part->end to `end`, after waiting for the previous one. `run` has
  * their records, or is NULL. There are at most 2^31 such offsets. */
 int target_send(struct mirror *m, struct partition *part, const struct run *run, int64_t end,

@@ -118,7 +118,9 @@ static int finished_check(struct topic *topic, const struct sti_admin_descriptio
                            "have append.mode=mirror: delete it, set that mode, or change --topics",
                            topic->name);
     }
-    report_line("%s: skipped, because its copy was finished", topic->name);
+    report_line("%s: skipped, because it is open for producers in the target; its records were not "
+                "compared",
+                topic->name);
     topic->finished = true;
     return STI_OK;
 }

@@ -23,12 +23,13 @@ uint32_t record_digest(const struct sti_record *record)
                       record->headers_len);
 }
 
-/* Read the offsets from `from` to `end`, and note the last record among them. */
-static int last_record_find(struct mirror *m, struct partition *part, int64_t from, int64_t end,
-                            struct sti_err *err)
+/* Read the offsets from `from` to `end`, and note the first or the last record among them. */
+static int sample_read(struct mirror *m, struct partition *part, int64_t from, int64_t end,
+                       bool first, struct sti_err *err)
 {
     const struct sti_assigned at = {
         .topic = part->topic->name, .partition = part->index, .offset = from, .timestamp_ms = -1};
+    struct sample *sample = first ? &part->first : &part->last;
     struct sti_consumer_config config;
     struct sti_consumer *consumer = NULL;
     int64_t due_ms = now_ms() + m->options.timeout_ms;
@@ -38,15 +39,15 @@ static int last_record_find(struct mirror *m, struct partition *part, int64_t fr
         struct sti_records got = {.struct_size = sizeof got};
         rc = sti_consumer_poll(consumer, POLL_MS, &got, err);
         for (size_t i = 0; rc == STI_OK && i < got.count && got.records[i].offset < end; i++) {
-            part->last_offset = got.records[i].offset;
-            part->last_digest = record_digest(&got.records[i]);
+            *sample = (struct sample){got.records[i].offset, record_digest(&got.records[i])};
+            end = first ? sample->offset : end;
         }
         due_ms = rc == STI_OK ? now_ms() + m->options.timeout_ms : due_ms;
         /* Retention may have moved the log start meanwhile. */
         if (rc == STI_E_OFFSET_OUT_OF_RANGE || (rc == STI_E_WOULD_BLOCK && now_ms() > due_ms)) {
             rc = sti_err_set(err, STI_E_UNAVAILABLE,
-                             "%.80s-%d: cannot read the target's last record", at.topic,
-                             at.partition);
+                             "%.80s-%d: cannot read offset %lld of the target", at.topic,
+                             at.partition, (long long)from);
         } else if (rc == STI_OK || rc == STI_E_WOULD_BLOCK) {
             rc = sti_consumer_position(consumer, at.topic, at.partition, &from, err);
         }
@@ -71,14 +72,20 @@ int target_read_end(struct mirror *m, struct partition *part, int64_t *start, st
         return rc;
     }
     part->end = end;
-    part->last_offset = -1;
+    part->last.offset = -1;
     /* The log can end with a gap, so go back in steps that double. */
-    while (rc == STI_OK && part->last_offset < 0 && end > *start) {
+    while (rc == STI_OK && part->last.offset < 0 && end > *start) {
         int64_t from = MAX(end - (part->end - end) - 2, *start);
-        rc = last_record_find(m, part, from, end, err);
+        rc = sample_read(m, part, from, end, false, err);
         end = from;
     }
     return rc;
+}
+
+int target_read_first(struct mirror *m, struct partition *part, int64_t from, struct sti_err *err)
+{
+    return from < part->last.offset ? sample_read(m, part, from, part->last.offset, true, err)
+                                    : STI_OK;
 }
 
 int target_wait(struct mirror *m, struct partition *part, struct sti_err *err)

@@ -60,7 +60,7 @@ class Move(Case):
         self.assertEqual(self.mirror("--finish", "--idle-ms", 1).end().json_lines[-1]["records"], 1)
         produce(self.new, "t", [b"first"])
         self.assertEqual([(row[0], row[3]) for row in read(self.new, "t")[-3:-1]], [(23, b"last"), (24, b"first")])
-        self.assertIn("its copy was finished", self.mirror("--finish", "--idle-ms", 1).end().err)
+        self.assertIn("t: skipped, because it is open for producers", self.mirror("--finish", "--idle-ms", 1).end().err)
 
 
 class Follow(Case):
@@ -176,7 +176,8 @@ class Stops(Case):
         super().setUp()
         self.start()
         create(self.old, "t")
-        produce(self.old, "t", [b"a", b"b", b"c"])
+        self.records = [Record(value, timestamp=int(time.time() * 1000)) for value in (b"a", b"b", b"c")]
+        produce(self.old, "t", self.records)
 
     def stops(self, code, text, *args):
         self.assertIn(text, self.error(self.mirror("--until-end", *args).end(1), code))
@@ -185,16 +186,24 @@ class Stops(Case):
         self.mirror("--until-end").end()
         self.cli(self.source, "delete-topic", "t")
         create(self.old, "t")
-        produce(self.old, "t", [b"x", b"y"])
+        produce(self.old, "t", self.records[:2])
         self.stops("DATA_LOSS", "t-0: the source ends at offset 2, but the target at 3")
         produce(self.old, "t", [b"z", b"more"])
         self.stops("DATA_LOSS", "t-0: the records differ at offset 2")
         self.assertEqual(offset(self.new, "t"), 3)
 
+    def test_finish_refuses_a_copy_whose_older_records_are_from_another_topic(self):
+        self.mirror("--until-end").end()
+        self.cli(self.source, "delete-topic", "t")
+        create(self.old, "t")
+        produce(self.old, "t", [b"x", b"y", self.records[2]])
+        self.stops("DATA_LOSS", "t-0: the records differ at offset 0", "--finish", "--idle-ms", 1)
+        self.assertEqual(self.settings("t")["append.mode"], "mirror")
+
     def test_a_source_that_comes_back_with_other_records(self):
         other = self.one_node("other")
         create(other.kafka, "t")
-        produce(other.kafka, "t", [b"a", b"b", b"x", b"y"])
+        produce(other.kafka, "t", [*self.records[:2], b"x", b"y"])
         other.stop()
         mirror = self.mirror()
         mirror.shows(records=3)
