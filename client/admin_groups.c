@@ -3,6 +3,7 @@
  */
 #include "internal.h"
 #include "streamit/lag.h"
+#include "streamit/offsets.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -213,15 +214,26 @@ void sti_admin_group_description_free(struct sti_admin_group_description *descri
     cl_result_free(description);
 }
 
-static int reset_parse(struct cl_request *req)
+/* Fail a request with the first error among the rows of its response. */
+static int rows_check(struct cl_request *req, Streamit__V1__GroupPartition *const *rows,
+                      size_t count)
 {
-    const Streamit__V1__ResetOffsetsResponse *m = req->response;
-    for (size_t i = 0; i < m->n_partitions; i++) {
-        const Streamit__V1__Error *error = m->partitions[i]->error;
+    for (size_t i = 0; i < count; i++) {
+        const Streamit__V1__Error *error = rows[i]->error;
         if (error != NULL && error->code != STREAMIT__V1__ERROR_CODE__OK) {
             cl_failure_from_error(&req->failure, error);
             return req->failure.err.code;
         }
+    }
+    return STI_OK;
+}
+
+static int reset_parse(struct cl_request *req)
+{
+    const Streamit__V1__ResetOffsetsResponse *m = req->response;
+    int rc = rows_check(req, m->partitions, m->n_partitions);
+    if (rc != STI_OK) {
+        return rc;
     }
     struct group_block *block = group_block_new(req, 0, m->n_partitions, 0);
     if (block == NULL) {
@@ -263,6 +275,49 @@ int sti_admin_reset_offsets(struct sti_client *client, const char *group,
     } else {
         cl_result_free(req.result);
     }
+    return rc;
+}
+
+/* ---- commit -------------------------------------------------------------------------------- */
+
+static int commit_parse(struct cl_request *req)
+{
+    const Streamit__V1__CommitOffsetsResponse *m = req->response;
+    return rows_check(req, m->partitions, m->n_partitions);
+}
+
+int sti_admin_commit_offsets(struct sti_client *client, const char *group,
+                             const struct sti_admin_commit *rows, size_t count, struct sti_err *err)
+{
+    Streamit__V1__CommitOffsetsRequest request = STREAMIT__V1__COMMIT_OFFSETS_REQUEST__INIT;
+    struct cl_coordinator coordinator = {.conn = NULL};
+    struct cl_request req = {.method = CL_COMMIT_OFFSETS,
+                             .message = &request.base,
+                             .idempotent = true,
+                             .coordinator = &coordinator,
+                             .parse = commit_parse};
+    if (count == 0) {
+        return STI_OK;
+    }
+    /* The pointers follow the partitions. */
+    Streamit__V1__GroupPartition *partitions = calloc(count, sizeof *partitions + sizeof(void *));
+    if (partitions == NULL) {
+        return cl_no_memory(err);
+    }
+    request.group = (char *)(uintptr_t)group;
+    request.partitions = (void *)(partitions + count);
+    request.n_partitions = count;
+    for (size_t i = 0; i < count; i++) {
+        Streamit__V1__GroupPartition *to = request.partitions[i] = &partitions[i];
+        streamit__v1__group_partition__init(to);
+        to->topic = (char *)(uintptr_t)rows[i].topic;
+        to->partition = rows[i].partition;
+        to->known_offset_case = STREAMIT__V1__GROUP_PARTITION__KNOWN_OFFSET_OFFSET;
+        to->offset = rows[i].offset;
+        to->metadata = (char *)(uintptr_t)(rows[i].metadata != NULL ? rows[i].metadata : "");
+    }
+    int rc = cl_request_run(client, &req, err);
+    free(partitions);
     return rc;
 }
 

@@ -215,7 +215,7 @@ void topics_start(struct mirror *m, bool sync_all);
 void topics_finish(struct mirror *m);
 void topics_free(struct mirror *m);
 /* Copy the offsets of the groups that match --groups. No append may be in flight.
- * @param is_last  name the groups that are left out */
+ * @param is_last  store all offsets, and name what is left out */
 void groups_copy(struct mirror *m, bool is_last);
 
 #endif /* STREAMIT_MIRROR_H */

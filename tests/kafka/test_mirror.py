@@ -44,20 +44,24 @@ class Move(Case):
         create(self.old, "t", 2, {"segment.ms": 123456, "local.retention.ms": 5000})
         create(self.old, "other-t")
         mirrors.fill(self.old, "t")
-        for group, at in ("g-end", 23), ("g-middle", 7), ("other", 7):
-            commit(self.old, group, "t", at)
+        for group, at, metadata in ("g-end", 23, "AgAAAZ=="), ("g-middle", 7, "\x01"), ("other", 7, ""):
+            commit(self.old, group, "t", at, metadata)
         result = self.mirror("--until-end").end()
         self.assertLessEqual({"records": 15, "lag": 0, "partitions": 2}.items(), result.json_lines[-1].items())
         self.assertIn("t: local.retention.ms=5000 is left out", result.err)
         self.assert_same(self.old, self.new, "t", 2)
         self.assertEqual((offset(self.new, "t", 0, -2), offset(self.new, "t")), (2, 23))
-        self.assertEqual([committed(self.new, group, "t") for group in ("g-end", "g-middle", "other")], [(23, 0), (7, 0), (-1, -1)])
+        self.assertEqual([committed(self.new, group, "t") for group in ("g-end", "g-middle", "other")],
+                         [(23, -1, "AgAAAZ=="), (7, -1, ""), (-1, -1, "")])
+        self.assertIn("group g-middle: the metadata of t-0 is left out", result.err)
         self.assertLessEqual({"retention.ms": str(400 * 86400000), "segment.ms": "123456"}.items(), self.settings("t").items())
         self.assertNotIn("other-t", self.cli(self.target, "list-topics").out)
         self.assertIn("--finish", self.error(self.cli(self.target, "produce", "t", data=b"early", status=1), "INVALID_ARGUMENT"))
 
         produce(self.old, "t", [b"last"])
+        commit(self.old, "g-end", "t", 23, "später")
         self.assertEqual(self.mirror("--finish", "--idle-ms", 1).end().json_lines[-1]["records"], 1)
+        self.assertEqual(committed(self.new, "g-end", "t"), (23, -1, "später"))
         produce(self.new, "t", [b"first"])
         self.assertEqual([(row[0], row[3]) for row in read(self.new, "t")[-3:-1]], [(23, b"last"), (24, b"first")])
         self.assertIn("t: skipped, because it is open for producers", self.mirror("--finish", "--idle-ms", 1).end().err)

@@ -58,17 +58,18 @@ def delete_records(servers, topic, before):
     call(servers, "DeleteRecords", 1, timeout_ms=60000, topics=[{"name": topic, "partitions": [{"partition_index": 0, "offset": before}]}])
 
 
-def commit(servers, group, topic, at):
+def commit(servers, group, topic, at, metadata=""):
     call(servers, "FindCoordinator", 2, key=group)
-    rows = [{"name": topic, "partitions": [{"partition_index": 0, "committed_offset": at, "committed_leader_epoch": FOREIGN_EPOCH}]}]
+    rows = [{"name": topic, "partitions": [{"partition_index": 0, "committed_offset": at, "committed_leader_epoch": FOREIGN_EPOCH,
+                                            "committed_metadata": metadata}]}]
     call(servers, "OffsetCommit", 7, group_id=group, generation_id_or_member_epoch=-1, topics=rows)
 
 
 def committed(servers, group, topic):
-    """The offset and the leader epoch of partition 0."""
+    """The offset, the leader epoch and the metadata of partition 0."""
     call(servers, "FindCoordinator", 2, key=group)
     row = call(servers, "OffsetFetch", 5, group_id=group, topics=[{"name": topic, "partition_indexes": [0]}])["topics"][0]["partitions"][0]
-    return row["committed_offset"], row["committed_leader_epoch"]
+    return row["committed_offset"], row["committed_leader_epoch"], row["metadata"]
 
 
 def read(servers, topic, partition=0):
