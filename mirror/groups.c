@@ -125,9 +125,7 @@ void groups_copy(struct mirror *m, bool is_last)
     if (m->options.groups == NULL || m->failure.code != STI_OK) {
         return;
     }
-    rd_kafka_queue_t *queue = rd_kafka_queue_new(m->source.admin);
-    rd_kafka_ListConsumerGroups(m->source.admin, NULL, queue);
-    int rc = source_await(m, queue, "list groups", &event, &err);
+    int rc = source_groups_list(m, &event, &err);
     if (rc == STI_OK) {
         const rd_kafka_ListConsumerGroups_result_t *result =
             rd_kafka_event_ListConsumerGroups_result(event);
@@ -138,6 +136,7 @@ void groups_copy(struct mirror *m, bool is_last)
                               : source_error(rd_kafka_error_code(errors[0]), "list groups", &err);
     }
     report_error(m, rc, &err);
+    bool is_complete = rc == STI_OK;
     for (size_t i = 0; i < count && m->failure.code == STI_OK; i++) {
         const char *name = rd_kafka_ConsumerGroupListing_group_id(groups[i]);
         rc = options_match(&m->options.groups_regex, name) ? group_copy(m, name, is_last, &err)
@@ -149,4 +148,7 @@ void groups_copy(struct mirror *m, bool is_last)
         }
     }
     rd_kafka_event_destroy(event);
+    if (!is_complete) {
+        source_lister_close(&m->source);
+    }
 }

@@ -75,8 +75,10 @@ struct topic {
 };
 
 struct source {
+    rd_kafka_conf_t *conf;
     rd_kafka_t *consumer;
-    rd_kafka_t *admin; /* has its own connections, so that no request waits behind a fetch */
+    rd_kafka_t *admin;  /* has its own connections, so that no request waits behind a fetch */
+    rd_kafka_t *lister; /* lists the groups; NULL until it is needed */
     rd_kafka_queue_t *records;
     bool needs_wake; /* see source_consumed */
     size_t consumed_records, consumed_bytes;
@@ -168,6 +170,11 @@ int source_timeout_ms(const struct mirror *m);
  * an error. */
 int source_await(const struct mirror *m, rd_kafka_queue_t *queue, const char *what,
                  rd_kafka_event_t **out, struct sti_err *err);
+/* Ask all brokers for their groups. The caller destroys *out, also after an error. */
+int source_groups_list(struct mirror *m, rd_kafka_event_t **out, struct sti_err *err);
+/* Call this after a failed or incomplete list. librdkafka asks every broker that a client has ever known,
+ * so only a new client stops waiting for one that has left the cluster. */
+void source_lister_close(struct source *source);
 /* Update the source offsets of all partitions that have a leader. */
 int source_offsets_update(struct mirror *m, struct sti_err *err);
 /* Count a message that was taken from the queue. */

@@ -148,12 +148,24 @@ int source_open(struct mirror *m, struct sti_err *err)
         source->records = rd_kafka_queue_new(source->consumer);
         rc = client_new(conf, &source->admin, err);
     }
-    rd_kafka_conf_destroy(conf);
+    source->conf = conf;
     return rc;
+}
+
+void source_lister_close(struct source *source)
+{
+    if (source->lister != NULL) {
+        rd_kafka_destroy(source->lister);
+        source->lister = NULL;
+    }
 }
 
 void source_close(struct source *source)
 {
+    source_lister_close(source);
+    if (source->conf != NULL) {
+        rd_kafka_conf_destroy(source->conf);
+    }
     if (source->records != NULL) {
         rd_kafka_queue_destroy(source->records);
     }
@@ -172,6 +184,33 @@ int source_await(const struct mirror *m, rd_kafka_queue_t *queue, const char *wh
     rd_kafka_queue_destroy(queue);
     return source_error(*out == NULL ? RD_KAFKA_RESP_ERR__TIMED_OUT : rd_kafka_event_error(*out),
                         what, err);
+}
+
+int source_groups_list(struct mirror *m, rd_kafka_event_t **out, struct sti_err *err)
+{
+    struct source *source = &m->source;
+    const rd_kafka_metadata_t *brokers = NULL;
+    char reason[200];
+    int rc = source->lister != NULL ? STI_OK : client_new(source->conf, &source->lister, err);
+    if (rc == STI_OK) {
+        (void)rd_kafka_poll(source->lister, 0);
+        rc =
+            source_error(rd_kafka_metadata(source->lister, 0, NULL, &brokers, source_timeout_ms(m)),
+                         "list brokers", err);
+    }
+    if (rc != STI_OK) {
+        return rc;
+    }
+    rd_kafka_metadata_destroy(brokers);
+    /* The request ends before source_await gives up, and has the groups of the brokers that answer. */
+    rd_kafka_AdminOptions_t *options =
+        rd_kafka_AdminOptions_new(source->lister, RD_KAFKA_ADMIN_OP_LISTCONSUMERGROUPS);
+    (void)rd_kafka_AdminOptions_set_request_timeout(options, source_timeout_ms(m) / 2, reason,
+                                                    sizeof reason);
+    rd_kafka_queue_t *queue = rd_kafka_queue_new(source->lister);
+    rd_kafka_ListConsumerGroups(source->lister, options, queue);
+    rd_kafka_AdminOptions_destroy(options);
+    return source_await(m, queue, "list groups", out, err);
 }
 
 /* @param which  RD_KAFKA_OFFSET_BEGINNING or RD_KAFKA_OFFSET_END */

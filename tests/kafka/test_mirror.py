@@ -252,6 +252,21 @@ class Stops(Case):
 
 
 class Crashes(Case):
+    def test_groups_are_copied_while_a_node_of_the_source_stays_down(self):
+        source = self.cluster(["broker.offsets_partitions=1"], patient=False)
+        self.nodes = list(self.nodes)
+        source.start().wait_formed()
+        self.old, self.target = source.kafka, self.one_node("target")
+        create(self.old, "t", 3, replication=3)
+        produce(self.old, "t", [b"a", b"b"])
+        commit(self.old, "g", "t", 1)
+        mirror = self.mirror("--replication", 1)
+        mirror.until("the first commit", lambda: committed(self.target.kafka, "g", "t")[0] == 1)
+        source[2].kill()
+        for at in 2, 0:
+            commit(",".join(node.kafka for node in source.running), "g", "t", at)
+            mirror.until("a later commit", lambda: committed(self.target.kafka, "g", "t")[0] == at)
+
     def test_two_mirrors_and_kill_9_of_every_side(self):
         target = self.cluster()
         self.nodes = list(self.nodes)
