@@ -15,7 +15,7 @@
  * that use it (limits/diskspace.c). With STI_REQUEST_DELAY, a throttled row does not fail: its
  * request pauses in the queue of its connection, so that no later batch overtakes it.
  *
- * Validators run only in a turn, so a request moves to the executor at its first row that needs one.
+ * Validators have their own fair queue, so that a slow one takes no turns from other topics.
  * A validator that has no result yet pauses the request in the same way, with any transport.
  *
  * Lifetime. A request has one block of memory. `pending` counts the rows without a result, plus one
@@ -250,15 +250,10 @@ static bool awaits_validator(const struct brk_produce *p, struct sti_produce_row
     return now + waited_us < MIN(produce_due_us(p), p->started_us + timeout_us);
 }
 
-static struct fair_queue *turns_of(const struct brk_produce *p)
-{
-    return p->large ? &p->broker->queues.large : &p->broker->queues.cpu;
-}
-
 static void pause_ended(struct sti_task *task)
 {
     struct brk_produce *p = STI_CONTAINER_OF(task, struct brk_produce, pause.task);
-    fair_queue_enter(turns_of(p), &p->turn);
+    fair_queue_enter(brk_produce_turns(p), &p->turn);
 }
 
 /* Repeat the next row later. The request must be queued, and the caller must not use it any more. */
@@ -318,7 +313,7 @@ static void produce_defer(struct brk_produce *p, enum next_step step)
     if (step == STEP_PAUSE) {
         produce_pause(p);
     } else {
-        fair_queue_enter(turns_of(p), &p->turn);
+        fair_queue_enter(brk_produce_turns(p), &p->turn);
     }
 }
 
@@ -337,14 +332,14 @@ static void produce_submitted(struct brk_produce *p)
 static void on_turn(struct sti_task *task)
 {
     struct brk_produce *p = STI_CONTAINER_OF(task, struct brk_produce, turn.task);
-    struct fair_queue *turns = turns_of(p);
+    struct fair_queue *turns = brk_produce_turns(p);
     uint64_t ends_us = sti_now_us(p->broker->host) + FAIR_SLICE_US;
     enum next_step step;
     struct quota_timer timer;
     quota_timer_start(&timer, &p->broker->limits->quota, p->call->request);
     do {
         step = row_submit(p, true);
-    } while (step == STEP_CONTINUE && p->next_row < p->row_count && turns_of(p) == turns &&
+    } while (step == STEP_CONTINUE && p->next_row < p->row_count && brk_produce_turns(p) == turns &&
              sti_now_us(p->broker->host) < ends_us);
     quota_timer_stop(&timer);
     fair_queue_leave(turns, p->turn.owner);

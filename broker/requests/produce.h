@@ -16,7 +16,8 @@ struct brk_produce {
     _Atomic uint32_t refs;
     struct brk_timeout timeout;
     bool timer_armed, may_inline;
-    bool large; /* the next row decompresses to more than STI_BATCH_SMALL_MAX */
+    bool large;     /* the next row decompresses to more than STI_BATCH_SMALL_MAX */
+    bool validated; /* the topic of the row that was checked last has a validator */
     uint32_t row_count, next_row;
     uint64_t started_us, bytes;
     uint64_t inflated;      /* bytes that its batches have decompressed to */
@@ -32,9 +33,18 @@ struct brk_produce {
 /* The reasons to check a row again. */
 enum {
     BRK_FOUND_LARGE = 1, /* with `large` set */
-    BRK_NEEDS_TURN,      /* in a fair queue, because its topic has a validator */
+    BRK_NEEDS_TURN,      /* in the fair queue for validators */
     BRK_VALIDATOR_WAITS  /* after its retry_after_ms; `err` has STI_E_UNAVAILABLE */
 };
+
+/* Return the fair queue for the next turn of a request. */
+static inline struct fair_queue *brk_produce_turns(const struct brk_produce *p)
+{
+    if (p->large) {
+        return &p->broker->queues.large;
+    }
+    return p->validated ? &p->broker->requests->validations : &p->broker->queues.cpu;
+}
 
 /* Check a batch whose partition is set. This fills in its header, its condition and its refusal.
  * @param queued  the request has its turn in a fair queue

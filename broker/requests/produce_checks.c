@@ -170,11 +170,12 @@ int brk_produce_check_batch(struct brk_produce *p, struct brk_batch *batch, bool
     uint64_t len = sti_slices_len(row->slices, row->slice_count);
     batch->conditional = (row->flags & STI_PRODUCE_CONDITIONAL) != 0;
     batch->mirrored = (row->flags & STI_PRODUCE_KEEP_OFFSETS) != 0;
-    batch->refused = false; /* a paused row is checked again */
-    bool validated =
+    batch->refused = false;           /* a paused row is checked again */
+    bool may_validate = p->validated; /* the request has the right kind of turn */
+    p->validated =
         atomic_load_explicit(&brk_live_config(batch->part)->validated, memory_order_relaxed) &&
         !batch->mirrored;
-    if (validated && !queued) {
+    if (p->validated && !may_validate) {
         return BRK_NEEDS_TURN;
     }
     int rc = batch->conditional || batch->mirrored ? condition_check(batch, err) : STI_OK;
@@ -187,7 +188,7 @@ int brk_produce_check_batch(struct brk_produce *p, struct brk_batch *batch, bool
     if (rc == STI_OK) {
         rc = rules_check(batch, &records, err);
     }
-    if (validated && rc == STI_OK && !batch->refused) {
+    if (p->validated && rc == STI_OK && !batch->refused) {
         rc = brk_validator_check_batch(batch, &records, &batch->row->retry_after_ms, err);
         rc = row->retry_after_ms > 0 ? BRK_VALIDATOR_WAITS : rc;
     }

@@ -99,6 +99,7 @@ void brk_produce_dequeue(struct brk_produce *p)
     }
     pthread_mutex_unlock(&queue->mu);
     if (next != NULL) {
-        fair_queue_enter(&p->broker->queues.cpu, &next->turn);
+        next->validated = p->validated; /* it is probably for the same topic, which saves a turn */
+        fair_queue_enter(brk_produce_turns(next), &next->turn);
     }
 }

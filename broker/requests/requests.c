@@ -6,6 +6,7 @@ bool brk_requests_init(struct broker *broker, const void *options)
     const struct brk_requests_conf *conf = options;
     struct brk_requests *requests = broker->requests;
     requests->conf = conf;
+    fair_queue_init_cpu(&requests->validations, broker->host);
     pool_init_shared(&requests->copies, broker->host,
                      &(struct pool_limits){.resource = "fetch_copy_bytes",
                                            .what = "bytes that fetches have copied",
@@ -33,6 +34,7 @@ void brk_requests_fini(struct broker *broker)
 {
     struct brk_requests *requests = broker->requests;
     pool_fini(&requests->copies);
+    fair_queue_fini(&requests->validations);
     for (int i = 0; i < BRK_SHARDS; i++) {
         pthread_mutex_destroy(&requests->parked_mu[i]);
         pthread_mutex_destroy(&requests->queues[i].mu);

@@ -35,7 +35,8 @@ struct brk_requests {
     /* For cancelling fetches; chosen by the call's address. */
     pthread_mutex_t parked_mu[BRK_SHARDS];
     struct brk_produce_queue queues[BRK_SHARDS];
-    struct resource_pool copies; /* fetch_copies.c */
+    struct fair_queue validations; /* the turns of produce requests that call a validator */
+    struct resource_pool copies;   /* fetch_copies.c */
     /* await.c: for each client, the number of its requests that wait for their next check. */
     _Atomic uint64_t paused_owners[BRK_AWAIT_SLOTS];
     _Atomic uint32_t paused_counts[BRK_AWAIT_SLOTS];

@@ -11,7 +11,8 @@
 
 enum {
     REASON_SIZE = 136, /* it fits behind every prefix, so that no UTF-8 character is cut */
-    REPORT_DELAY_US = 100000
+    REPORT_DELAY_US = 100000,
+    SLOW_MS = 500 /* a longer check is logged, because its producer may see only a timeout */
 };
 
 /* One call of `check`, or of `configure` if there is no batch. */
@@ -96,7 +97,15 @@ static int batch_check(struct brk_batch *batch, const struct cat_topic *topic,
         .records = &records,
         .record = -1};
     call.batch = &validation;
+    const struct sti_host *host = part->broker->host;
+    uint64_t began_us = sti_now_us(host);
     int rc = call_run(part->broker, &call);
+    int64_t duration_ms = (int64_t)((sti_now_us(host) - began_us) / 1000u);
+    if (duration_ms >= SLOW_MS) {
+        sti_log(host, STI_LOG_WARN, "validator_slow", "a validator has taken long to check a batch",
+                STI_F_STR("instance", call.instance), STI_F_STR("topic", part->topic),
+                STI_F_STR("client", client), STI_F_INT("duration_ms", duration_ms));
+    }
     if (rc == STI_E_INVALID_ARGUMENT) {
         bool exists = validation.record >= 0 && validation.record < batch->header.record_count;
         brk_batch_refuse(batch, exists ? validation.record : -1, "%s", call.reason);

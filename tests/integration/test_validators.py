@@ -19,6 +19,7 @@ from schema_registry import Registry, framed  # noqa: E402
 
 INVALID_RECORD = 87
 JSON = 'file = "validator_json.so";'
+GATE = f'file = "{os.path.join(harness.BUILD, "tests", "plugins", "validator_gate.so")}";'
 
 
 class Case(harness.TestCase):
@@ -119,6 +120,21 @@ class Broker(Case):
         self.alter("validator=")
         self.configure(None)
         self.assertRegex(self.cli(self.host, "reload").out, r"\nv +removed")
+
+    def test_a_blocked_validator_does_not_stop_other_topics(self):
+        gate = Path(self.path("gate"))
+        gate.touch()
+        self.begin(GATE, gate)
+        wires = [self.enterContext(kafka_wire.Connection(self.host.kafka)) for _ in os.sched_getaffinity(0)]  # all turns of a client
+        for self.wire in wires:
+            self.send(b"1", codec=ZSTD)
+        self.host.wait_log("gate_closed")
+        self.cli(self.host, "create-topic", "plain")
+        self.cli(self.host, "produce", "plain", "--compression", "zstd", data=b"a" * 1000)
+        gate.unlink()
+        for self.wire in wires:
+            self.assertEqual(self.result()["error_code"], 0)
+        self.host.wait_log("validator_slow", instance="v", topic="t")
 
     def test_libstreamit_names_the_record_and_continues(self):
         self.begin(JSON)
