@@ -66,7 +66,8 @@ static int id_check(struct validator *v, struct sti_validation *batch, struct fi
         sti_limit_reached(v->host, "unknown_ids_per_s", batch->client);
         batch->retry_after_ms = WAIT_MS;
         return sti_err_set(err, STI_E_UNAVAILABLE,
-                           "this client has sent too many unknown schema ids (unknown_ids_per_s)");
+                           "too many lookups of this client in the schema registry have failed or "
+                           "found nothing (unknown_ids_per_s)");
     default:
         return STI_OK;
     }

@@ -225,6 +225,11 @@ class SchemaIds(Case):
         harness.until("the lookup has begun", lambda: 7 in self.registry.lookups)
         self.assertEqual(self.host.stop(), 0)
 
+    def test_the_limit_on_lookups_does_not_hide_an_outage(self):
+        value = self.with_registry("unknown_ids_per_s = 1;")
+        self.registry.outage = 503
+        harness.until("the limit is reached", lambda: "registry have failed or found nothing" in self.produce(value, timeout_ms=100)["error_message"])
+
     def test_an_outage_and_a_deleted_schema(self):
         known = self.with_registry("refresh_ms = 1;")
         self.accepted(known)
