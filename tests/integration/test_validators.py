@@ -3,6 +3,7 @@
 
 import base64
 import os
+import subprocess
 import sys
 from pathlib import Path
 
@@ -200,6 +201,14 @@ class SchemaIds(Case):
         self.accepted(Record(b"any", key=key))
         self.refused("under the subject t-key", Record(value, key=value))
         self.alter("validator.config=key=record", status=1)
+
+    def test_the_image_loads_libcurl_only_on_request(self):
+        for name, enabled in ("dev.cfg", False), ("streamit.cfg", False), ("streamit.cfg", True):
+            text = Path(harness.ROOT, "deploy", "docker", name).read_text()
+            Path(self.path(name)).write_text(text.replace("# validator_schema_id:", "validator_schema_id:") if enabled else text)
+            done = subprocess.run([harness.DAEMON, "--config", self.path(name), "--check", f"--set=node.data_dir={self.path('data')}"],
+                                  env={**os.environ, "LD_DEBUG": "files"}, capture_output=True, check=True)
+            self.assertEqual(b"libcurl" in done.stderr, enabled, name)
 
     def test_register_and_produce_at_once(self):
         self.with_registry("unknown_ids_per_s = 1000000; cache_entries_max = 100;")
