@@ -48,6 +48,7 @@ class Author(harness.TestCase):
                      "streamit-conform.1", "libstreamit.3", "streamit-sdk.pc", "streamit-sdk-config.cmake", "engine.h"):
             self.one(name)
         self.assertEqual(sorted(os.listdir(os.path.join(self.prefix, "share/streamit/examples"))), ["README.md", "wrapper.c"])
+        self.assertLessEqual({"broker1.cfg", "broker2.cfg", "broker3.cfg"}, set(os.listdir(os.path.join(self.prefix, "share/streamit/etc"))))
 
     def test_plugins_in_c(self):
         for interface in INTERFACES:
