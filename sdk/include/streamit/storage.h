@@ -90,7 +90,7 @@ extern "C" {
 #define STI_STORAGE_MINOR 0
 
 #define STI_STORAGE_DURABLE 0x1u /* data survives a restart; needs `sync` */
-#define STI_STORAGE_FILES   0x2u /* slices carry file descriptors */
+#define STI_STORAGE_FILES   0x2u /* slices carry file descriptors: see STI_READ_COPY_MAX */
 #define STI_STORAGE_BLOBS   0x4u /* keeps sidecar blobs: needs blob_put and blob_get */
 #define STI_STORAGE_NO_WAIT 0x8u /* append supports STI_APPEND_NO_WAIT */
 
@@ -244,7 +244,8 @@ struct sti_storage_append {
 #define STI_READ_NO_WAIT 0x2u /* fail with STI_E_WOULD_BLOCK rather than wait for I/O */
 
 /* A slice with a file may be a copy in memory only up to this many bytes. The broker relies on that
- * when it charges the memory of a fetch. */
+ * when it charges the memory of a fetch. An engine with STI_STORAGE_FILES may return a copy without
+ * a descriptor (`fd` -1) up to this size, and a larger one while it lacks descriptors or maps. */
 #define STI_READ_COPY_MAX (32u << 10)
 
 /* A read of whole batches, starting with the batch that contains `offset`. The caller keeps it
