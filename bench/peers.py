@@ -98,6 +98,8 @@ SERVERS = {"redis": redis, "nats": nats}  # by their names in raw_peer
 class Servers:
     """What Kafka and StreamIt have in common. `addresses` and `pids` are by node ID."""
 
+    CREATED_AT_ONCE = 1 << 30
+
     @property
     def bootstrap(self):
         return ",".join(self.addresses.values())
@@ -118,13 +120,15 @@ class Servers:
         """A topic with a replica on every node."""
         nodes = len(self.addresses)
         config = {"min.insync.replicas": min(nodes, 2), **self.TOPIC_CONFIG, **(config or {})}
-        row = {"name": topic, "num_partitions": partitions, "replication_factor": nodes,
+        row = {"name": topic, "num_partitions": min(partitions, self.CREATED_AT_ONCE), "replication_factor": nodes,
                "configs": [{"name": name, "value": str(value)} for name, value in config.items()]}
         answer = self.call("CreateTopics", 4, topics=[row], timeout_ms=60000)["topics"][0]
+        if partitions > self.CREATED_AT_ONCE and not answer["error_code"]:
+            answer = self.call("CreatePartitions", 1, topics=[{"name": topic, "count": partitions, "assignments": None}], timeout_ms=60000)["results"][0]
         if answer["error_code"]:
             raise measure.Failure(f"{self.name}: {answer}")
         for node in self.addresses:
-            self.partitions(topic, node)
+            harness.until(f"{self.name}: all partitions of {topic} exist", lambda node=node: len(self.partitions(topic, node)) == partitions)
 
     @contextlib.contextmanager
     def topic(self, topic, partitions, config=None):
@@ -194,6 +198,7 @@ class Kafka(Servers):
 
     name = "Kafka"
     LOG_FOLDERS, TOPIC_CONFIG = "kafka*", {"max.message.bytes": 2 * measure.MIB, "file.delete.delay.ms": 0}
+    CREATED_AT_ONCE = 5000  # partitions; its controller refuses a request that writes more than 10,000 records
     SYNC_CONFIG = {"flush.messages": 1}
 
     def __init__(self, folder, count):
