@@ -88,7 +88,8 @@ and a group of four consumers reads them. Latency runs from the scheduled send u
 
 The client is franz-go for both systems. It shares the cores with the servers, and its own work grows with the number of partitions.
 With 10,000 partitions it needs most of two cores. Those bars show mostly its latency, and the servers get fewer, larger requests.
-Kafka gets 15 s of load to compile its code, which may not be enough. A missing bar was not measured.
+Kafka gets 15 s of load to compile its code. A star means that it was still compiling, so a Kafka that has run longer does better.
+A latency of seconds means that the cores were too few for the load, and says nothing about larger machines. A missing bar was not measured.
 `bench/applications.py build --write` repeats this. Measured on {when:.10}, at commit {commit}.
 
 """
