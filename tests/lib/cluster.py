@@ -154,6 +154,8 @@ class Proxy:
 class ClusterNode(harness.Node):
     """A node with an id and an address."""
 
+    HTTP_HOST_OPTION = "host"
+
     def __init__(self, cluster, node_id, config):
         number = next(_hosts)
         self.id = node_id
@@ -171,7 +173,7 @@ class ClusterNode(harness.Node):
                      f"plugins.peer_grpc.advertised_host={self.host}", f"plugins.peer_grpc.advertised_port={PEERS}",
                      f"plugins.transport_grpc.host={self.host}", f"plugins.transport_grpc.port={CLIENTS}",
                      f"plugins.transport_grpc.advertised_host={self.host}",
-                     f"plugins.metrics_prom.host={self.host}", f"plugins.metrics_prom.port={HTTP}", *sets]
+                     f"plugins.metrics_prom.{self.HTTP_HOST_OPTION}={self.host}", f"plugins.metrics_prom.port={HTTP}", *sets]
 
     @property
     def server(self):

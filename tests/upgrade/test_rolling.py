@@ -2,11 +2,10 @@
 """A rolling upgrade under load: nodes of two versions work together, each can go back, and after finalize-upgrade none can.
 
 The new version is the build with fault points, which takes its feature level from STREAMIT_FEATURE_LEVEL. The old one is the release build, or
-that of an earlier version: STREAMIT_OLD_BUILD is its build folder.
+that of an earlier version: STREAMIT_OLD_BUILD is the build folder in its source tree. All nodes keep the configuration of the old version.
 """
 
 import os
-import re
 import sys
 from unittest import mock
 
@@ -17,20 +16,15 @@ import harness  # noqa: E402
 from cluster_load import LoadCase  # noqa: E402
 
 OLD_DAEMON = os.path.join(os.path.abspath(os.environ.get("STREAMIT_OLD_BUILD") or harness.BUILD), "bin", "streamitd")
+OLD_ETC = os.path.join(os.path.dirname(os.path.abspath(os.environ["STREAMIT_OLD_BUILD"])) if os.environ.get("STREAMIT_OLD_BUILD") else harness.ROOT, "etc")
 
 
 class Upgrade(LoadCase):
     def setUp(self):
         super().setUp()
         self.enterContext(mock.patch.object(harness, "DAEMON", OLD_DAEMON))  # what nodes run at first
-        if not os.path.exists(os.path.join(os.path.dirname(OLD_DAEMON), "..", "lib", "streamit", "transport_kafka.so")):
-            self.enterContext(mock.patch.object(cluster, "_config", self.config_without_kafka))
-
-    def config_without_kafka(self, name):
-        """A copy of a file of etc/, for an old version that lacks the plugin."""
-        with open(self.path(name), "wb") as file:
-            file.write(re.sub(rb"transport_kafka: \{.*?\};", b"", harness.read(os.path.join(harness.ROOT, "etc", name)), flags=re.S))
-        return self.path(name)
+        self.enterContext(mock.patch.object(cluster, "_config", lambda name: os.path.join(OLD_ETC, name)))
+        self.enterContext(mock.patch.object(cluster.ClusterNode, "HTTP_HOST_OPTION", "address"))  # its name in 0.2.0
 
     def install(self, node, level):
         """Stop a node in order. The other version starts next. @param level  None: the old version"""
@@ -81,7 +75,7 @@ class Upgrade(LoadCase):
         self.assertEqual(self.level(nodes[3]), 8)
 
     def test_standalone(self):
-        node = self.node().start()
+        node = self.node(config=os.path.join(OLD_ETC, "standalone.cfg")).start()
         old = self.level(node)
         for level in (old + 1, None, old + 1):
             self.install(node, level).start()
