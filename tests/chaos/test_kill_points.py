@@ -11,6 +11,7 @@ reach fails the test, unless it is named below with the reason. Points come firs
 """
 
 import collections
+import glob
 import os
 import random
 import shutil
@@ -229,6 +230,9 @@ class KillPoints(harness.TestCase):
                 file.truncate(pos)
             else:
                 file.truncate(at)
+        # The copies in the journal must go too. Otherwise they follow a hole of synced bytes, which is corruption and no unfinished write.
+        for marker in glob.glob(os.path.join(os.path.dirname(path), "*.journal")):
+            os.unlink(marker)
         kept = [p for p in places if p[1] <= at]
         part.forget_from(kept[-1][3] if kept else places[0][2])
         self.cuts += 1
