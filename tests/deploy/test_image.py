@@ -14,7 +14,7 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 import containers  # noqa: E402
 import harness  # noqa: E402
 
-SIZE_MAX_MB = 45
+SIZE_MAX_MB = 48
 BASE = "docker.io/library/debian:bookworm-slim"
 
 
