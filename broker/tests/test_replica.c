@@ -548,6 +548,20 @@ static void test_no_truncation_without_the_cleaner_checkpoint(void **state)
     assert_int_equal(truncate_to(&follower, 10, 1), STI_OK);
 }
 
+/* After two unclean elections, the leader's epoch can end inside a batch of this log. */
+static void test_truncation_inside_a_batch(void **state)
+{
+    struct fixture *fix = *state;
+    elect(fix, 0);
+    fix_produce(fix, "t", 0, 10);
+    fix_produce(fix, "t", 0, 10);
+    elect(fix, 1);
+    struct fr_partition follower = part_of(fix, 0);
+    assert_int_equal(follower.role.high_watermark, 0);
+    assert_int_equal(truncate_to(&follower, 13, 1), STI_OK);
+    assert_int_equal(fs_check_dense(fix->fs, "t", 0), 10);
+}
+
 static void test_a_failed_truncation_publishes_its_effect(void **state)
 {
     struct fixture *fix = *state;
@@ -945,6 +959,7 @@ int main(void)
         TEST(an_epoch_of_its_own),
         TEST(acknowledged_records_stay),
         TEST(no_truncation_without_the_cleaner_checkpoint),
+        TEST(truncation_inside_a_batch),
         TEST(a_failed_truncation_publishes_its_effect),
         TEST(truncation_beside_appends),
         TEST(late_events),

@@ -60,8 +60,8 @@ static void report_discarded(struct brk_partition *part, int64_t offset)
             STI_F_INT("offset", offset), STI_F_INT("end_offset", end));
 }
 
-/* Step 2. Compaction may have merged committed batches, so a truncation among them moves *offset down
- * to the start of a batch. */
+/* Step 2. A truncation for the leader moves *offset down to the start of a batch: compaction may have
+ * merged batches, or the logs differ earlier, which the next fetch finds. */
 static int lower_checkpoints(struct brk_partition *part, const struct brk_log_change *change,
                              int64_t *offset, struct sti_err *err)
 {
@@ -69,14 +69,15 @@ static int lower_checkpoints(struct brk_partition *part, const struct brk_log_ch
     struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
     struct sti_batch_header header = {.base_offset = *offset};
     int rc = STI_OK;
+    if (change->kind == BRK_TRUNCATE && change->reason == BRK_CHANGE_LEADER &&
+        *offset < snapshot.written_end) {
+        rc = brk_read_header(part->log, *offset, &header, err);
+        *offset = MIN(header.base_offset, *offset);
+    }
     /* After a restart, the watermark can be below what was compacted. */
     if (when == NEVER ||
         (when == IF_NEEDED && *offset >= MAX(snapshot.high_watermark, snapshot.compacted.end))) {
         return STI_OK;
-    }
-    if (change->kind == BRK_TRUNCATE && change->reason == BRK_CHANGE_LEADER) {
-        rc = brk_read_header(part->log, *offset, &header, err);
-        *offset = MIN(header.base_offset, *offset);
     }
     return rc == STI_OK || rc == STI_E_DATA_LOSS ? brk_committed_change(part, *offset, err) : rc;
 }
