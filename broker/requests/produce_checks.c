@@ -7,7 +7,7 @@
  * brk_batch_refuse a rule names a record and a reason, and spares the retry of a stored batch.
  *
  * The records of a mirror were accepted by their source, perhaps under other settings. A refusal would
- * stop the copy for good. So only the limits of replication and compaction apply to them.
+ * stop the copy forever. So only the limits of replication and compaction apply to them.
  */
 #include <string.h>
 
