@@ -281,7 +281,7 @@ static void broker_destroy(void *self)
     pthread_mutex_destroy(&broker->catalog->mu);
     pthread_mutex_destroy(&broker->admin_mu);
     sti_work_free(broker->pending);
-    brk_queues_fini(&broker->queues);
+    brk_fair_queues_fini(&broker->fair_queues);
     brk_timeouts_fini(&broker->timeouts);
     free(broker);
 }
@@ -298,7 +298,7 @@ static int broker_create(const struct sti_host *host, const void *options, void 
     }
     broker->host = host;
     broker->defaults = &conf->defaults;
-    brk_queues_init(&broker->queues, host);
+    brk_fair_queues_init(&broker->fair_queues, host);
     brk_timeouts_init(&broker->timeouts, host);
     broker->pending = sti_work_new();
     pthread_mutex_init(&broker->admin_mu, NULL);
@@ -495,7 +495,7 @@ static const struct sti_broker vtable = {
 
 static struct fair_queue *large_queue(void *self)
 {
-    return &((struct broker *)self)->queues.large;
+    return &((struct broker *)self)->fair_queues.large;
 }
 
 static const struct large_batches large_vtable = {.iface = {.struct_size = sizeof large_vtable,

@@ -9,7 +9,7 @@
 
 enum { CORES_MIN = 8 }; /* the executor has two threads for each core, and for at least this many */
 
-void brk_queues_init(struct brk_queues *queues, const struct sti_host *host)
+void brk_fair_queues_init(struct brk_fair_queues *queues, const struct sti_host *host)
 {
     uint32_t cores = (uint32_t)MAX(cores_available(), CORES_MIN);
     uint32_t reads = MIN(cores * 3 / 2, (uint32_t)FAIR_SLOTS_MAX);
@@ -19,7 +19,7 @@ void brk_queues_init(struct brk_queues *queues, const struct sti_host *host)
     fair_queue_init(&queues->large, host, 1, 1);
 }
 
-void brk_queues_fini(struct brk_queues *queues)
+void brk_fair_queues_fini(struct brk_fair_queues *queues)
 {
     fair_queue_fini(&queues->cpu);
     fair_queue_fini(&queues->reads);

@@ -26,7 +26,7 @@ enum { BRK_SHARDS = 64, BRK_RETRY_AFTER_MS = 20 };
 enum brk_state { BRK_CREATED = 0, BRK_SERVING = 1, BRK_DRAINING = 2, BRK_STOPPED = 3 };
 
 /* The fair queues in front of the executor. A task in one of them never waits for another slot. */
-struct brk_queues {
+struct brk_fair_queues {
     struct fair_queue cpu;   /* decompression, and requests with many rows */
     struct fair_queue reads; /* fetches, searches and scans that may wait for the disk */
     struct fair_queue syncs; /* deletions of records and snapshots of producers, which sync files */
@@ -64,12 +64,13 @@ struct broker {
     struct brk_requests *requests;
     struct brk_groups *groups;
     struct brk_transactions *transactions;
-    struct brk_queues queues;
+    struct brk_queues *queues;
+    struct brk_fair_queues fair_queues;
 };
 
 /* Size the queues by the cores. At their end, no task may wait or run. */
-void brk_queues_init(struct brk_queues *queues, const struct sti_host *host);
-void brk_queues_fini(struct brk_queues *queues);
+void brk_fair_queues_init(struct brk_fair_queues *queues, const struct sti_host *host);
+void brk_fair_queues_fini(struct brk_fair_queues *queues);
 
 /* Log the reason, and end the process at once with exit status 1. This is for a committed command
  * that this node cannot follow: its state would differ from the rest of the cluster. */

@@ -344,7 +344,7 @@ static void list_end(struct sti_task *task)
     free(list->groups);
     grp_charge_end(&list->charge);
     quota_timer_stop(&timer);
-    fair_queue_leave(&list->broker->queues.cpu, list->turn.owner);
+    fair_queue_leave(&list->broker->fair_queues.cpu, list->turn.owner);
     fair_queue_leave(&list->broker->groups->listing, list->turn.owner);
     sti_work_end(list->broker->groups->coordinator.pending);
     free(list);
@@ -500,7 +500,7 @@ static void listing_next(struct listing *list)
     pthread_mutex_unlock(&groups->coordinator.mu);
     if (shard == NULL) { /* the calls of the last shard must not wait for the response */
         list->turn.task.run = list_end;
-        fair_queue_enter(&list->broker->queues.cpu, &list->turn);
+        fair_queue_enter(&list->broker->fair_queues.cpu, &list->turn);
     }
 }
 

@@ -224,7 +224,7 @@ static void check_later(struct brk_partition *part)
     if (reader != NULL && !part->readers.checking) {
         part->readers.checking = true;
         brk_partition_ref(part);
-        brk_fetch_turn_enter(part->broker, &part->broker->queues.cpu, &part->readers.turn,
+        brk_fetch_turn_enter(part->broker, &part->broker->fair_queues.cpu, &part->readers.turn,
                              reader->owner, check_turn_run);
     }
 }
@@ -245,7 +245,7 @@ static void check_turn_run(struct sti_task *task)
     check_later(part);
     pthread_mutex_unlock(&part->mu);
     brk_partition_unref(part);
-    brk_fetch_turn_leave(broker, &broker->queues.cpu, owner);
+    brk_fetch_turn_leave(broker, &broker->fair_queues.cpu, owner);
 }
 
 void brk_wake_fetches(struct brk_partition *part, enum brk_wake reason)

@@ -29,7 +29,7 @@ static void turn_run(struct sti_task *task)
     uint64_t owner = await->turn.owner;
     (void)atomic_fetch_sub(await->paused_count, 1);
     await->resume(await);
-    fair_queue_leave(&broker->queues.cpu, owner);
+    fair_queue_leave(&broker->fair_queues.cpu, owner);
     sti_work_end(broker->pending);
 }
 
@@ -37,7 +37,7 @@ static void timer_run(struct sti_task *task)
 {
     struct brk_await *await = STI_CONTAINER_OF(task, struct brk_await, timer.task);
     sti_work_begin(await->broker->pending); /* the turn may end after the response */
-    fair_queue_enter(&await->broker->queues.cpu, &await->turn);
+    fair_queue_enter(&await->broker->fair_queues.cpu, &await->turn);
 }
 
 void brk_await_init(struct brk_await *await, struct broker *broker,

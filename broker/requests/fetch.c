@@ -208,7 +208,7 @@ static void fetch_turn_run(struct sti_task *task)
         fetch_begin_in_turn(f);
     }
     quota_timer_stop(&timer);
-    brk_fetch_turn_leave(broker, &broker->queues.cpu, owner);
+    brk_fetch_turn_leave(broker, &broker->fair_queues.cpu, owner);
 }
 
 /* Continue a claimed fetch on another thread. */
@@ -216,7 +216,8 @@ static void fetch_resume(struct brk_fetch *f)
 {
     struct broker *broker = f->broker;
     if (f->takes_turns) {
-        brk_fetch_turn_enter(broker, &broker->queues.cpu, &f->turn, f->claim.owner, fetch_turn_run);
+        brk_fetch_turn_enter(broker, &broker->fair_queues.cpu, &f->turn, f->claim.owner,
+                             fetch_turn_run);
     } else {
         f->turn.task.run = fetch_task_run;
         broker->host->post(broker->host->ctx, &f->turn.task);
@@ -733,12 +734,12 @@ static void read_turn_run(struct sti_task *task)
     f->next_row = fetch_cancelled(f) ? f->row_count : f->next_row;
     read_rows(f);
     quota_timer_stop(&timer);
-    brk_fetch_turn_leave(broker, &broker->queues.reads, owner);
+    brk_fetch_turn_leave(broker, &broker->fair_queues.reads, owner);
 }
 
 void brk_fetch_post_read(struct brk_fetch *f)
 {
-    brk_fetch_turn_enter(f->broker, &f->broker->queues.reads, &f->turn, f->claim.owner,
+    brk_fetch_turn_enter(f->broker, &f->broker->fair_queues.reads, &f->turn, f->claim.owner,
                          read_turn_run);
 }
 

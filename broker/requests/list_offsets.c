@@ -78,7 +78,7 @@ static void turn_enter(struct brk_list_offsets *o)
 {
     if (o->turns != NULL) {
         /* A search decompresses, so more of them than cores would only take memory. */
-        fair_queue_enter_limited(o->turns, &o->turn, o->broker->queues.cpu.per_owner_max);
+        fair_queue_enter_limited(o->turns, &o->turn, o->broker->fair_queues.cpu.per_owner_max);
     } else {
         o->broker->host->post(o->broker->host->ctx, &o->turn.task);
     }
@@ -95,7 +95,7 @@ static void turn_leave(struct fair_queue *turns, uint64_t owner)
  * Returns true if so; `o` must then not be used. */
 static bool turn_yield(struct brk_list_offsets *o)
 {
-    struct brk_queues *queues = &o->broker->queues;
+    struct brk_fair_queues *queues = &o->broker->fair_queues;
     bool moves = o->large != (o->turns == &queues->large);
     if (o->turns == NULL || (!moves && sti_now_us(o->broker->host) < o->turn_ends_us)) {
         return false;
@@ -331,7 +331,7 @@ static int batch_find(const struct brk_list_offsets *o, bool markers, struct sti
         rc = sti_batch_check(read->slices, read->slice_count, STI_CHECK_CRC, read->bytes, &header,
                              err);
     }
-    if (rc == STI_OK && o->turns == &o->broker->queues.large) {
+    if (rc == STI_OK && o->turns == &o->broker->fair_queues.large) {
         rc = sti_batch_iter_init_slices(&iter, read->slices, read->slice_count,
                                         STI_BATCH_INFLATED_MAX, err);
     } else if (rc == STI_OK) {
@@ -776,13 +776,13 @@ static struct fair_queue *turns_of(struct broker *broker, const struct sti_list_
                                    bool deletes)
 {
     if (deletes) {
-        return &broker->queues.syncs;
+        return &broker->fair_queues.syncs;
     }
     bool slow = call->row_count > BRK_QUICK_ROWS_MAX;
     for (uint32_t i = 0; i < call->row_count && !slow; i++) {
         slow = is_search(call->rows[i]) || reads_headers(call->rows[i]);
     }
-    return slow ? &broker->queues.reads : NULL;
+    return slow ? &broker->fair_queues.reads : NULL;
 }
 
 static void offsets_throttle(struct sti_list_offsets *call, const struct sti_err *reason,

@@ -429,11 +429,11 @@ static void run(struct sti_task *task)
     } else {
         m->in_turn = true;
         sti_work_begin(broker->pending);
-        fair_queue_enter(&broker->queues.cpu, &m->turn);
+        fair_queue_enter(&broker->fair_queues.cpu, &m->turn);
     }
     if (had_turn) {
         quota_timer_stop(&timer);
-        fair_queue_leave(&broker->queues.cpu, owner);
+        fair_queue_leave(&broker->fair_queues.cpu, owner);
         sti_work_end(broker->pending);
     }
 }

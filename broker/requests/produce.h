@@ -41,9 +41,9 @@ enum {
 static inline struct fair_queue *brk_produce_turns(const struct brk_produce *p)
 {
     if (p->large) {
-        return &p->broker->queues.large;
+        return &p->broker->fair_queues.large;
     }
-    return p->validated ? &p->broker->requests->validations : &p->broker->queues.cpu;
+    return p->validated ? &p->broker->requests->validations : &p->broker->fair_queues.cpu;
 }
 
 /* Check a batch whose partition is set. This fills in its header, its condition and its refusal.

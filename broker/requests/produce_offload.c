@@ -71,7 +71,7 @@ bool brk_produce_enqueue(struct brk_produce *p)
     }
     pthread_mutex_unlock(&queue->mu);
     if (first == NULL && slow) {
-        fair_queue_enter(&p->broker->queues.cpu, &p->turn);
+        fair_queue_enter(&p->broker->fair_queues.cpu, &p->turn);
     }
     return first != NULL || slow;
 }

@@ -568,7 +568,7 @@ static void turns_hold_of(struct fair_queue *turns, bool hold)
 
 static void turns_hold(struct fixture *fix, bool hold)
 {
-    turns_hold_of(&((struct broker *)fix->self)->queues.cpu, hold);
+    turns_hold_of(&((struct broker *)fix->self)->fair_queues.cpu, hold);
 }
 
 /* Send fetches for partition 0 of "t", and wait until they are parked. */
@@ -605,7 +605,7 @@ static const struct sti_request bob = {.struct_size = sizeof bob,
 static void test_reads_from_disk_take_turns(void **state)
 {
     struct fixture *fix = with_topic(state, 1);
-    struct fair_queue *reading = &((struct broker *)fix->self)->queues.reads;
+    struct fair_queue *reading = &((struct broker *)fix->self)->fair_queues.reads;
     struct fetch_call f[2];
     fix_produce(fix, "t", 0, 1);
     turns_hold_of(reading, true);
@@ -669,7 +669,7 @@ static void test_copies_of_storage_have_a_share(void **state)
 static void test_a_woken_fetch_waits_for_the_disk_in_a_turn(void **state)
 {
     struct fixture *fix = with_topic(state, 1);
-    struct fair_queue *reading = &((struct broker *)fix->self)->queues.reads;
+    struct fair_queue *reading = &((struct broker *)fix->self)->fair_queues.reads;
     struct fetch_call *f = park_many(fix, 2);
     turns_hold_of(reading, true);
     FAKE_SET(fix->fs, would_block, 2);

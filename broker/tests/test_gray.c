@@ -370,7 +370,7 @@ static void test_searches_for_other_nodes_take_the_turns_of_their_clients(void *
     struct positions slow, other;
     (void)state;
     cl_start(fix);
-    struct fair_queue *turns = &((struct broker *)fix->self)->queues.reads;
+    struct fair_queue *turns = &((struct broker *)fix->self)->fair_queues.reads;
     turns->per_owner_max = 1;
     fix->fp->vtable.respond = on_positions;
     fair_queue_enter(turns, &turn);

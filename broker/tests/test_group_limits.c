@@ -403,7 +403,7 @@ static void keep_turn(struct sti_task *task)
 static void a_search_takes_the_turns_of_its_client_until_its_deadline(void **state)
 {
     struct fixture *fix = *state;
-    struct fair_queue *turns = &((struct broker *)fix->self)->queues.reads;
+    struct fair_queue *turns = &((struct broker *)fix->self)->fair_queues.reads;
     turns->per_owner_max = 1;
     struct fair_task turn = {.task.run = keep_turn, .owner = client_key_of(&eve)};
     struct sti_request hurried = eve;
@@ -432,7 +432,7 @@ static void a_search_takes_the_turns_of_its_client_until_its_deadline(void **sta
 static void the_start_offsets_of_a_deleted_group_do_not_reach_its_successor(void **state)
 {
     struct fixture *fix = *state;
-    struct fair_queue *turns = &((struct broker *)fix->self)->queues.cpu;
+    struct fair_queue *turns = &((struct broker *)fix->self)->fair_queues.cpu;
     struct fair_task turn = {.task.run = keep_turn, .owner = client_key_of(&eve)};
     struct reader r;
     turns->per_owner_max = 1;

@@ -67,7 +67,7 @@ static void test_a_busy_client_delays_only_its_connection(void **state)
 {
     enum { BUSY = 3 };
     struct fixture *fix = *state;
-    struct fair_queue *turns = &((struct broker *)fix->self)->queues.cpu;
+    struct fair_queue *turns = &((struct broker *)fix->self)->fair_queues.cpu;
     struct sti_request heavy = from("User:heavy", 1), gone = heavy, second = from("User:heavy", 2);
     struct sti_request other = from("User:other", 1 + BRK_SHARDS);
     static struct produce_call first, cancelled, behind, plain, polite;
@@ -159,7 +159,7 @@ static struct sti_list_offsets search_of(const struct sti_request *r,
 static void test_only_large_batches_wait_for_the_single_slot(void **state)
 {
     struct fixture *fix = *state;
-    struct fair_queue *queue = &((struct broker *)fix->self)->queues.large;
+    struct fair_queue *queue = &((struct broker *)fix->self)->fair_queues.large;
     static struct busy held = {.turn.task.run = on_busy};
     struct sti_request heavy = from("User:heavy", 1), other = from("User:other", 2);
     struct sti_request second = from("User:heavy", 3);
@@ -168,7 +168,7 @@ static void test_only_large_batches_wait_for_the_single_slot(void **state)
     struct sti_list_offsets_row row = row_of_time(1), *rows[] = {&row};
     struct sti_list_offsets search = search_of(&other, rows, &found);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
-    ((struct broker *)fix->self)->queues.cpu.per_owner_max = 1;
+    ((struct broker *)fix->self)->fair_queues.cpu.per_owner_max = 1;
     send_zeros(fix, &large, &heavy, STI_CODEC_ZSTD, 1, STI_BATCH_SMALL_MAX);
     produce_fini(&large);
     fair_queue_enter(queue, &held.turn);
@@ -205,7 +205,7 @@ static struct waiting_search *search_behind_a_turn(struct fixture *fix)
 {
     static struct produce_call large;
     static struct waiting_search s;
-    s = (struct waiting_search){.turns = &((struct broker *)fix->self)->queues.large,
+    s = (struct waiting_search){.turns = &((struct broker *)fix->self)->fair_queues.large,
                                 .request = from("User:heavy", 1),
                                 .row = row_of_time(1),
                                 .rows = {&s.row},
@@ -249,7 +249,7 @@ static void test_a_search_that_was_cancelled_while_it_waited_reads_nothing(void 
 static void test_a_request_without_a_deadline_does_not_wait_forever(void **state)
 {
     struct fixture *fix = *state;
-    struct fair_queue *turns = &((struct broker *)fix->self)->queues.cpu;
+    struct fair_queue *turns = &((struct broker *)fix->self)->fair_queues.cpu;
     struct sti_request r = from("User:heavy", 1);
     struct busy held = {.turn = {.task.run = on_busy, .owner = client_key_of(&r)}};
     struct produce_call p;

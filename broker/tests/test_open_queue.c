@@ -635,7 +635,7 @@ static void test_many_waits_of_a_client_are_checked_less_often(void **state)
     }
     holds_timers = false;
     eve.cancelled = bob.cancelled = 1;
-    struct fair_queue *turns = &((struct broker *)fix->self)->queues.cpu;
+    struct fair_queue *turns = &((struct broker *)fix->self)->fair_queues.cpu;
     static struct fair_task kept[FAIR_SLOTS_MAX]; /* all turns that eve can get */
     for (uint32_t i = 0; i < turns->per_owner_max; i++) {
         kept[i] = (struct fair_task){.task.run = keep_turn, .owner = client_key_of(&eve)};

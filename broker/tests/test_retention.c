@@ -441,7 +441,7 @@ static void test_deletions_take_turns(void **state)
 {
     struct fixture *fix = *state;
     struct brk_partition *part = filled_partition(fix);
-    struct fair_queue *turns = &part->broker->queues.syncs;
+    struct fair_queue *turns = &part->broker->fair_queues.syncs;
     static struct offsets_call calls[BACKLOG];
     struct blocker blocker;
     block_strand(fix, part, &blocker);

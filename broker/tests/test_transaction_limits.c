@@ -740,7 +740,7 @@ static void scans_for_aborted_transactions_wait_for_their_turn(void **state)
     fix->conf.partitions.transactions_aborted_max = 2;
     struct producer eve = start_as(fix, "User:eve", "a");
     struct broker *broker = fix->self;
-    struct fair_queue *scanning = &broker->queues.reads;
+    struct fair_queue *scanning = &broker->fair_queues.reads;
     struct fetch_call f;
     for (int i = 0; i < 3; i++) { /* the first two are merged */
         SEND(&eve, 0);

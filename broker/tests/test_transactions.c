@@ -502,7 +502,7 @@ static void snapshots_wait_for_their_turn(void **state)
 {
     struct fixture *fix = *state;
     struct broker *broker = fix->self;
-    struct fair_queue *syncs = &broker->queues.syncs;
+    struct fair_queue *syncs = &broker->fair_queues.syncs;
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     struct brk_partition *part = partition_of(fix, 0);
     syncs->owners[syncs->running++] = 0; /* takes the only slot */

@@ -161,7 +161,7 @@ static bool needs_search(const struct grp_log_offset *row)
 static void lookup_searched(struct sti_list_offsets *list)
 {
     struct lookup *lookup = list->user;
-    fair_queue_enter(&lookup->broker->queues.cpu, &lookup->turn);
+    fair_queue_enter(&lookup->broker->fair_queues.cpu, &lookup->turn);
 }
 
 static void lookup_run(struct sti_task *task)
@@ -177,7 +177,7 @@ static void lookup_run(struct sti_task *task)
         now = sti_now_us(host);
     }
     quota_timer_stop(&timer);
-    fair_queue_leave(&lookup->broker->queues.cpu, lookup->turn.owner);
+    fair_queue_leave(&lookup->broker->fair_queues.cpu, lookup->turn.owner);
     if (lookup->resolved < lookup->count) {
         lookup_searched(&lookup->list);
     } else {

@@ -375,7 +375,7 @@ static void snapshot_run(struct sti_task *task)
     struct brk_log *log = s->log;
     write_snapshot(s);
     atomic_fetch_sub(&part->broker->partitions->snapshot_bytes, s->len);
-    fair_queue_leave(&part->broker->queues.syncs, s->turn.owner);
+    fair_queue_leave(&part->broker->fair_queues.syncs, s->turn.owner);
     free(s);
     atomic_store(&part->producers.saving, false);
     brk_log_put(log); /* the broker may be freed after this */
@@ -443,7 +443,7 @@ void brk_producers_save(struct brk_partition *part)
     atomic_fetch_add(&part->broker->partitions->snapshot_bytes, s->len);
     brk_partition_ref(part);
     (void)brk_log_ref(s->log);
-    fair_queue_enter(&part->broker->queues.syncs, &s->turn);
+    fair_queue_enter(&part->broker->fair_queues.syncs, &s->turn);
 }
 
 void brk_producers_close(struct brk_partition *part, struct brk_log *log)
