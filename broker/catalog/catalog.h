@@ -42,6 +42,7 @@ enum {
     CAT_LEVEL_KEPT_OBJECTS = 5,    /* manifests are set aside, and uploads can be stopped */
     CAT_LEVEL_FOUR_QUOTAS = 5,     /* stored quotas of time and of topic changes */
     CAT_LEVEL_SHARED_JOURNAL = 5,  /* partitions share the sync of a journal (decision 0110) */
+    CAT_LEVEL_QUEUES = 5,          /* queue groups, and the settings of groups (decision 0116) */
     CAT_LEVEL = 5                  /* the highest level that this release supports */
 };
 

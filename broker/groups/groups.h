@@ -55,6 +55,9 @@ struct brk_groups {
     struct brk_ticker polling; /* refreshes them, only on a node without partitions */
     struct sti_metric *rebalances, *commits, *skipped;
     struct sti_histogram *rebalance_us;
+    /* Make this node, as a leader, forget all its state for a queue group, after a reset or a
+     * deletion. No delivery uses that state after the return. Any thread; it does not block. */
+    void (*drop_queue)(struct broker *broker, const char *group);
 };
 
 /* The lifecycle of this folder: see struct brk_module in plugin.c. */

@@ -623,6 +623,9 @@ struct sti_cluster_change {
 };
 
 struct sti_group_classic; /* broker_classic.h */
+struct sti_queue_session; /* broker_queues.h, like the next two */
+struct sti_queue_call;
+struct sti_group_settings;
 
 /* ---- users and rules */
 
@@ -956,6 +959,22 @@ struct sti_broker {
      * client of `request`. It may be 0. This does not block. Any thread.
      * @return the time for which the client is now over that quota, in ms; 0 if it is not */
     uint32_t (*charge_time)(void *self, const struct sti_request *request, uint64_t time_us);
+
+    /* Queue groups, since 0.21: see broker_queues.h. Any thread. This one opens an empty session.
+     * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_PERMISSION_DENIED, STI_E_RESOURCE_EXHAUSTED,
+     * STI_E_UNSUPPORTED (feature level), STI_E_UNAVAILABLE, STI_E_NO_MEMORY */
+    int (*queue_open)(void *self, const struct sti_request *request, const char *group,
+                      struct sti_queue_session **out, struct sti_err *err);
+    /* @return STI_OK; STI_E_THROTTLED, STI_E_UNAVAILABLE, STI_E_TIMED_OUT: done never runs */
+    int (*queue_call)(void *self, struct sti_queue_call *call, struct sti_err *err);
+    /* End the wait for records, as fetch_cancel does. The acknowledgements stay applied. */
+    void (*queue_cancel)(void *self, struct sti_queue_call *call);
+    /* Unlock delivery `index` of the last call, which could not be sent. It does not count. */
+    void (*queue_return)(void *self, struct sti_queue_session *session, uint32_t index);
+    /* End the locks of a session without a call, and free it. The rules of watch_close apply. */
+    void (*queue_close)(void *self, struct sti_queue_session *session);
+    /* @return STI_OK; STI_E_UNAVAILABLE (starting or draining): done never runs */
+    int (*group_settings)(void *self, struct sti_group_settings *call, struct sti_err *err);
 };
 
 /* The vtable behind a binding. */

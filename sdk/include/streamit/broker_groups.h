@@ -37,6 +37,12 @@ struct sti_group_row {
     int64_t end;         /* high watermark; -1: not known */
     int64_t lag_ms; /* age of the first record that is not committed, by its timestamp; 0: there
                        is none; -1: not known */
+    /* Since 0.21, in the description of a queue group, as last stored. Its `offset` is the first
+     * record that is not finished. */
+    int64_t delivered_end; /* no record from here on was delivered */
+    int64_t unfinished;    /* the records before it that are not finished */
+    int64_t dead_waiting;  /* those of them that wait for their dead letters */
+    int64_t dead; /* the records that have ended as dead letters, or were dropped instead */
 };
 
 /* Where a group begins to read. Frozen. */
@@ -67,7 +73,14 @@ struct sti_group_heartbeat {
     const char *assignor; /* "uniform" or "range" */
     const char *rack;     /* only shown in descriptions */
     bool topic_denied;    /* result: PERMISSION_DENIED is about a topic, not the group */
+    uint64_t flags;       /* since 0.21: STI_HEARTBEAT_* */
 };
+
+/* The member belongs to a queue group (broker_queues.h). It gets all partitions of its topics, and
+ * needs READ of them. `owned`, `regex`, `assignor`, the instance id and the timeouts are ignored.
+ * Members are not stored, so a new coordinator answers UNKNOWN_MEMBER. PRECONDITION also means that
+ * the name is that of a consumer group, and UNSUPPORTED that the feature level is too low. */
+#define STI_HEARTBEAT_QUEUE 0x1u
 
 /* A member of a group polls for its assignment. The first call joins the group. The member calls
  * again right after each response; this is its heartbeat. A call waits for a change, at most for a
@@ -152,7 +165,8 @@ struct sti_group_member {
 enum sti_group_kind {
     STI_GROUP_SERVER_DRIVEN = 0, /* the broker; the members poll */
     /* A member: see broker_classic.h. As in Kafka, also a group that only ever had offsets. */
-    STI_GROUP_CLASSIC = 1
+    STI_GROUP_CLASSIC = 1,
+    STI_GROUP_QUEUE = 2 /* since 0.21. Nobody: each member has all partitions */
 };
 
 /* How an open transaction delays a group. */
@@ -227,6 +241,11 @@ struct sti_group_info {
 /* For LIST, since 0.21: report each group's lag in the topics that the caller may describe. If there
  * is a row, only its topic counts, and only the groups that use this topic are listed. */
 #define STI_GROUP_WITH_LAG 0x8u
+/* Since 0.21. The call is about a queue group, and a consumer group gets NOT_FOUND. Without this flag,
+ * a queue group gets NOT_FOUND from COMMIT and OFFSETS, and from DELETE_OFFSETS with STI_GROUP_KAFKA.
+ * COMMIT: each row's partition starts again at its offset. This creates a missing group.
+ * DELETE_OFFSETS: each row is a whole topic. Both get PRECONDITION while the group has members. */
+#define STI_GROUP_OF_QUEUE 0x10u
 
 /* All other operations on groups. Caller's memory until `done`. */
 struct sti_group_call {
