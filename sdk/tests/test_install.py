@@ -72,7 +72,7 @@ class Author(harness.TestCase):
     def test_cmake(self):
         self.new("metrics", "figures")
         with open(self.path("figures/CMakeLists.txt"), "w", encoding="utf-8") as file:
-            file.write("cmake_minimum_required(VERSION 3.16)\nproject(figures C)\nfind_package(streamit-sdk 0.2 REQUIRED)\n"
+            file.write("cmake_minimum_required(VERSION 3.16)\nproject(figures C)\nfind_package(streamit-sdk 0.3 REQUIRED)\n"
                        "streamit_add_plugin(figures figures.c)\n")
         self.run_in("figures", "cmake", "-B", "out", f"-DCMAKE_PREFIX_PATH={self.prefix}")
         self.run_in("figures", "cmake", "--build", "out")
