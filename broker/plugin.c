@@ -19,6 +19,7 @@
 #include "broker/broker_plugin.h"
 #include "broker/cluster/cluster.h"
 #include "broker/compaction/compaction.h"
+#include "broker/groups/settings.h"
 #include "broker/locate.h"
 #include "broker/options.h"
 #include "broker/recovery/recovery.h"
@@ -477,6 +478,7 @@ static const struct sti_broker vtable = {
     .group_classic = brk_group_classic,
     .group_classic_cancel = brk_group_classic_cancel,
     .group_call = brk_group_call,
+    .group_settings = brk_group_settings,
     .authorize = brk_authorize_resource,
     .login = brk_login,
     .access = brk_access,

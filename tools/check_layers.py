@@ -58,7 +58,8 @@ FOLDER_ORDER = {
 # The order of the C files inside a folder. A file may use the functions of the files before it. Names in one string
 # may use each other: they form one state machine. Every C file of the folder and its subfolders must be listed.
 FILE_ORDER = {
-    "broker/catalog": ["image", "command", "draft", "access", "remote_logs", "elections", "nodes", "placement", "topic_limits", "topic_config", "catalog"],
+    "broker/catalog": ["image", "command", "draft", "access", "remote_logs", "elections", "nodes", "placement", "topic_limits", "topic_config",
+                       "group_config", "group_entries", "catalog"],
 
     "broker/partition": ["partition", "table", "log/log", "log/job", "lifecycle/health", "log/log_locations", "clock",
                          "producers/producer_id", "producers/producer_state", "remote/remote_frame", "remote/remote_state",
@@ -84,7 +85,7 @@ FILE_ORDER = {
         "state/classic_records", "state/records", "shard", "admission", "reply", "subscriptions/topic_changes", "subscriptions/matching",
         "eviction", "commits", "transactional_offsets", "refresh", "lag/log_offsets", "lag/offset_reset", "lag/lag", "lag/cluster_lag",
         "kind_server_driven", "kind_classic", "writer", "timeouts", "coordinator", "offsets", "consumer_heartbeat", "describe", "requests",
-        "classic_requests", "groups"],
+        "classic_requests", "settings", "groups"],
 
     "broker/topics": ["limits", "validate", "validators", "settings", "metrics", "admin", "applied_index", "create", "alter", "delete", "autocreate", "declared",
                       "describe", "apply", "orphans", "topics"],

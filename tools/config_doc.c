@@ -15,6 +15,7 @@
 #include <string.h>
 
 #include "broker/broker_plugin.h"
+#include "broker/catalog/group_config.h"
 #include "broker/catalog/topic_config.h"
 #include "kernel/node.h"
 #include "kernel/plugin/interfaces.h"
@@ -280,6 +281,29 @@ static void markdown_settings(FILE *out)
     fputc('\n', out);
 }
 
+static void markdown_group_settings(FILE *out)
+{
+    fprintf(out,
+            "## Settings of a group\n\n"
+            "They apply to queue groups. Set them with `streamit alter-group --name GROUP --config "
+            "KEY=VALUE`, also before the group exists.\n"
+            "They stay when the group is deleted. A cluster can have settings for %d groups, and a "
+            "client that may not alter the cluster for %d.\n\n"
+            "| setting | default | range | meaning |\n| --- | --- | --- | --- |\n",
+            CAT_GROUPS_MAX, CAT_GROUPS_PER_OWNER_MAX);
+    for (int i = 0; i < GROUP_SETTING_COUNT; i++) {
+        const struct group_setting *row = &group_settings[i];
+        if (row->forms == NULL) {
+            setting_int(out, row->key, row->def, row->min, row->max, row->unit, row->help);
+        } else if (row->def[0] == '\0') {
+            fprintf(out, "| `%s` | none | %s | %s |\n", row->key, row->forms, row->help);
+        } else {
+            fprintf(out, "| `%s` | `%s` | %s | %s |\n", row->key, row->def, row->forms, row->help);
+        }
+    }
+    fputc('\n', out);
+}
+
 /* ---- reference.cfg ------------------------------------------------------------------------- */
 
 static bool is_number(const char *text)
@@ -472,6 +496,7 @@ static int generate(struct doc *doc, const char *dir)
     if (!doc->reference) {
         markdown_pools(doc->out);
         markdown_settings(doc->out);
+        markdown_group_settings(doc->out);
     } else {
         reference_roots(doc->out, sti_broker_plugin.options);
         fputs("plugins: {\n", doc->out);

@@ -390,6 +390,8 @@ static int apply(const struct cat_image *image, struct cat_image *next,
         return cat_apply_commit(next, c->commit_remote, err);
     case STREAMIT__INTERNAL__COMMAND__COMMAND_CHANGE_STORE:
         return cat_apply_store(next, c->change_store, err);
+    case STREAMIT__INTERNAL__COMMAND__COMMAND_ALTER_GROUP:
+        return cat_apply_group(next, c->alter_group, true, err);
     default: /* cat_apply has rejected unknown commands */
         return STI_OK;
     }
@@ -557,6 +559,28 @@ static int node_write(const struct cat_node *node, const struct sti_metadata_sin
     return rc;
 }
 
+static int group_write(const struct cat_group *group, const struct sti_metadata_sink *sink,
+                       struct sti_err *err)
+{
+    Streamit__Internal__Snapshot piece = STREAMIT__INTERNAL__SNAPSHOT__INIT;
+    Streamit__Internal__GroupSettings m, *row = &m;
+    struct cat_group_change all = {.name = group->name,
+                                   .owner = group->owner,
+                                   .principal = group->config.dead_letter_principal};
+    for (int i = 0; i < GROUP_SETTING_COUNT; i++) {
+        if (group->values[i] != NULL) {
+            all.settings[all.setting_count++] =
+                (struct cat_setting){.key = group_settings[i].key, .value = group->values[i]};
+        }
+    }
+    cat_group_message(&all, &m);
+    piece.n_groups = 1;
+    piece.groups = &row;
+    int rc = m.settings != NULL ? piece_write(&piece, sink, err) : cat_no_memory(err);
+    free(m.settings);
+    return rc;
+}
+
 int cat_snapshot(const struct cat_image *image, const struct sti_metadata_sink *sink,
                  struct sti_err *err)
 {
@@ -595,6 +619,11 @@ int cat_snapshot(const struct cat_image *image, const struct sti_metadata_sink *
     }
     for (uint32_t i = 0; rc == STI_OK && image->deleted != NULL && i < image->deleted->count; i++) {
         rc = topic_write(image->deleted->slots[i].topic, sink, err);
+    }
+    at = (struct cat_cursor){0};
+    for (const struct cat_group *group;
+         rc == STI_OK && (group = cat_group_next(image, &at)) != NULL;) {
+        rc = group_write(group, sink, err);
     }
     return rc;
 }
@@ -715,6 +744,13 @@ int cat_restore(uint64_t index, const void *data, size_t len, struct cat_image *
         if (rc != STI_OK) {
             (void)sti_err_set(err, rc, "topic %s of a cluster snapshot is malformed",
                               m->topics[i]->name);
+        }
+    }
+    for (size_t i = 0; rc == STI_OK && i < m->n_groups; i++) {
+        rc = cat_apply_group(image, m->groups[i], false, err);
+        if (rc != STI_OK && rc != STI_E_NO_MEMORY) {
+            rc = sti_err_set(err, STI_E_DATA_LOSS, "group %s of a cluster snapshot is malformed",
+                             m->groups[i]->name);
         }
     }
     streamit__internal__snapshot__free_unpacked(m, NULL);

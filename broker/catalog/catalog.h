@@ -80,6 +80,7 @@ uint32_t cat_level(void);
  *     STI_OK, STI_E_ALREADY_EXISTS, STI_E_UNKNOWN_TOPIC, STI_E_UNKNOWN_PARTITION
  *     STI_E_INVALID_ARGUMENT  malformed, fewer partitions than before, or an invalid ISR
  *     STI_E_RESOURCE_EXHAUSTED  the command would exceed a limit that it carries
+ *     STI_E_CONFIG            the settings of a group would be invalid
  *     STI_E_PRECONDITION      the state is not what the command expects
  *     STI_E_STALE_EPOCH       the command names an old epoch, incarnation or version
  *     STI_E_UNSUPPORTED       its feature level is not finalized, or a node is too old

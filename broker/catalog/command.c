@@ -22,7 +22,9 @@ static uint8_t *pack(Streamit__Internal__Command__CommandCase kind, void *messag
 {
     Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
     bool tiers = kind == KIND(COMMIT_REMOTE) || kind == KIND(CHANGE_STORE);
-    command.version = tiers ? CAT_LEVEL_TIERING : CAT_LEVEL_FIRST;
+    command.version = kind == KIND(ALTER_GROUP) ? CAT_LEVEL_QUEUES
+                      : tiers                   ? CAT_LEVEL_TIERING
+                                                : CAT_LEVEL_FIRST;
     command.term = term;
     command.command_case = kind;
     command.create_topic = message; /* all members of this union are pointers to messages */
@@ -358,6 +360,25 @@ uint8_t *cat_encode_access(uint64_t version, const struct cat_strings *remove,
     m.n_add = add->count;
     m.add = add->items;
     return pack(KIND(CHANGE_ACCESS), &m, 0, len);
+}
+
+void cat_group_message(const struct cat_group_change *change, Streamit__Internal__GroupSettings *m)
+{
+    streamit__internal__group_settings__init(m);
+    m->name = (char *)(uintptr_t)change->name;
+    m->owner = (char *)(uintptr_t)change->owner;
+    m->principal = (char *)(uintptr_t)change->principal;
+    m->n_settings = change->setting_count;
+    m->settings = cat_setting_rows(change->settings, change->setting_count);
+}
+
+uint8_t *cat_encode_group(const struct cat_group_change *change, size_t *len)
+{
+    Streamit__Internal__GroupSettings m;
+    cat_group_message(change, &m);
+    uint8_t *data = m.settings == NULL ? NULL : pack(KIND(ALTER_GROUP), &m, 0, len);
+    free(m.settings);
+    return data;
 }
 
 uint8_t *cat_encode_producer_ids(int64_t first, int32_t count, size_t *len)

@@ -3,6 +3,8 @@
 #define STREAMIT_BROKER_CATALOG_GROUP_CONFIG_H
 
 #include "broker/catalog/image.h"
+#include "lib/base/units.h"
+#include "streamit/plugin.h"
 
 enum group_offset_reset { GROUP_RESET_LATEST, GROUP_RESET_EARLIEST, GROUP_RESET_BY_DURATION };
 
@@ -19,6 +21,73 @@ struct group_config {
     const char *dead_letter_principal; /* who has last changed one of these two settings */
 };
 
+/* ---- group_config.c ------------------------------------------------------------------------- */
+
+/* The indexes of the settings, in the order of their keys. They are not stored. */
+enum {
+    GROUP_DEAD_LETTER_COPIES,
+    GROUP_DEAD_LETTER_TOPIC,
+    GROUP_OFFSET_RESET,
+    GROUP_DELIVERY_COUNT_LIMIT,
+    GROUP_HEARTBEAT_INTERVAL,
+    GROUP_ISOLATION_LEVEL,
+    GROUP_UNFINISHED_MAX,
+    GROUP_LOCK_DURATION,
+    GROUP_MAY_RENEW,
+    GROUP_RETRY_BACKOFF,
+    GROUP_SESSION_TIMEOUT,
+    GROUP_SETTING_COUNT
+};
+
+struct group_setting {
+    const char *key, *def, *help;
+    const char *forms; /* the valid values in words; NULL for a number, which has the next fields */
+    int64_t min, max;
+    const char *unit; /* see lib/base/units.h */
+};
+
+extern const struct group_setting group_settings[GROUP_SETTING_COUNT];
+extern const struct group_config group_config_defaults; /* the defaults of that table, parsed */
+
+/* Returns the index of a key, or -1 with STI_E_CONFIG in `err`. */
+int group_setting_find(const char *key, struct sti_err *err);
+/* Returns a value in its stored form: a number without a unit, which is written to `number`, or a
+ * boolean in lower case. Other values, also invalid ones, are returned unchanged. */
+const char *group_setting_stored(int index, const char *value, char number[UNITS_TEXT_MAX]);
+/* Parse the values of a group, where NULL means the default. `out` borrows from them.
+ * @return STI_OK, STI_E_CONFIG */
+int group_config_parse(const char *const values[GROUP_SETTING_COUNT], struct group_config *out,
+                       struct sti_err *err);
+
+/* ---- group_entries.c, and the encoder in command.c ------------------------------------------ */
+
+enum { CAT_GROUPS_MAX = 20000, CAT_GROUPS_PER_OWNER_MAX = 1000 };
+
+/* A group for which at least one value is set. It is allocated in one block with its strings. */
+struct cat_group {
+    struct cat_block block; /* must be first */
+    const char *name;
+    const char *owner; /* the client that set the first value; "": it is not limited */
+    const char *values[GROUP_SETTING_COUNT]; /* NULL: not set */
+    struct group_config config;
+};
+
+struct cat_group_change {
+    const char *name;
+    const char *owner, *principal;                    /* of the client that makes the change */
+    struct cat_setting settings[GROUP_SETTING_COUNT]; /* a NULL value restores the default */
+    uint32_t setting_count;
+};
+
+/* Returns the entry of a group, which lives as long as the image, or NULL. */
+const struct cat_group *cat_group_find(const struct cat_image *image, const char *name);
+/* Iterate over the entries, as cat_next does over topics. */
+const struct cat_group *cat_group_next(const struct cat_image *image, struct cat_cursor *at);
+/* Returns the verdict that a change would get: STI_OK, STI_E_CONFIG, STI_E_RESOURCE_EXHAUSTED. */
+int cat_check_group(const struct cat_image *image, const struct cat_group_change *change,
+                    struct sti_err *err);
+/* Encode a change. Returns bytes that the caller frees, or NULL if out of memory. */
+uint8_t *cat_encode_group(const struct cat_group_change *change, size_t *len);
 /* Get the settings of a group, or the defaults. It allocates nothing. Any thread. */
 void group_config_get(const struct cat_image *image, const char *group, struct group_config *out);
 

@@ -241,6 +241,12 @@ static void free_all(struct cat_image *image)
         free(image->by_name[i]);
     }
     free_topics(image->deleted);
+    for (int i = 0; i < CAT_GROUP_PAGES; i++) {
+        for (uint32_t k = 0; image->groups[i] != NULL && k < image->groups[i]->count; k++) {
+            free((void *)(uintptr_t)image->groups[i]->rows[k]);
+        }
+        free(image->groups[i]);
+    }
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
         free((void *)(uintptr_t)image->nodes->rows[i]);
     }
@@ -448,6 +454,8 @@ struct cat_image *cat_image_copy(const struct cat_image *from, uint64_t index)
         memcpy(image->by_id, from->by_id, sizeof image->by_id);
         memcpy(image->listed, from->listed, sizeof image->listed);
         image->deleted = from->deleted;
+        memcpy(image->groups, from->groups, sizeof image->groups);
+        image->group_count = from->group_count;
         image->term = from->term;
         image->recovered = from->recovered;
         image->nodes = from->nodes;
@@ -544,6 +552,36 @@ bool cat_image_put(struct cat_image *image, const struct cat_topic *old,
     return page_put(image, &image->by_name[name % CAT_PAGES], name, old, topic) &&
            page_put(image, &image->by_id[id % CAT_PAGES], id, old, topic) &&
            page_put(image, &image->listed[any->id[0] % CAT_PAGES], 0, old, topic);
+}
+
+bool cat_image_put_group(struct cat_image *image, struct cat_cursor at, const struct cat_group *old,
+                         struct cat_group *group)
+{
+    struct cat_group_page *from = image->groups[at.page];
+    uint32_t count = from == NULL ? 0 : from->count, removed = old != NULL, added = group != NULL;
+    struct cat_group_page *page = malloc(sizeof *page + (count + added) * sizeof page->rows[0]);
+    if (page == NULL) {
+        return false;
+    }
+    page->index = image->index;
+    page->count = count + added - removed;
+    if (from != NULL) {
+        memcpy(page->rows, from->rows, at.slot * sizeof page->rows[0]);
+        memcpy(&page->rows[at.slot + added], &from->rows[at.slot + removed],
+               (count - at.slot - removed) * sizeof page->rows[0]);
+    }
+    if (group != NULL) {
+        page->rows[at.slot] = group;
+    }
+    if (from != NULL && from->index == image->index) {
+        free(from); /* no reader has seen it */
+    } else {
+        retire(image, from);
+    }
+    retire(image, old);
+    image->groups[at.page] = page;
+    image->group_count = image->group_count + added - removed;
+    return true;
 }
 
 bool cat_image_defaults(struct cat_image *image, const struct cat_topic *value)

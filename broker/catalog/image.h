@@ -23,6 +23,7 @@
 enum {
     CAT_REPLICATION_MAX = 32, /* the most replicas of a partition */
     CAT_PAGES = 256,
+    CAT_GROUP_PAGES = 64,
     CAT_DELETED_MAX = 1000,
     CAT_DELETED_PARTITIONS_MAX = 50000,
     CAT_LEVEL_FIRST = 2,          /* the feature level of an empty metadata log */
@@ -157,6 +158,14 @@ struct cat_page {
     } slots[];
 };
 
+/* Groups that have settings (group_config.h), sorted by name. */
+struct cat_group_page {
+    struct cat_block block; /* must be first */
+    uint64_t index;         /* index of the image that this copy was made for */
+    uint32_t count;
+    const struct cat_group *rows[];
+};
+
 /* A list of strings, allocated in one block. */
 struct cat_entries {
     struct cat_block block; /* must be first */
@@ -197,6 +206,8 @@ struct cat_image {
      * delete its files. It reports and keeps the files of older deleted topics. Those that are
      * beyond the newest CAT_DELETED_PARTITIONS_MAX partitions have only their first partition. */
     struct cat_page *deleted;
+    struct cat_group_page *groups[CAT_GROUP_PAGES];
+    uint32_t group_count;
     const struct cat_image *base; /* the predecessor; not a reference */
     struct cat_block *replaced;   /* blocks of `base` that this image has replaced */
     struct cat_image *after;      /* the successor, with a reference; NULL if there is none yet */
@@ -297,6 +308,10 @@ void cat_image_set(struct cat_image *image, const struct cat_topic *topic, int32
 /* Replace a node with a deep copy of `value`. `old` NULL adds a node; `value` NULL removes one. */
 bool cat_image_put_node(struct cat_image *image, const struct cat_node *old,
                         const struct cat_node *value);
+/* Replace the entry of a group at its place. `old` NULL adds an entry; `group` NULL removes one.
+ * `group` is given, unless this fails. */
+bool cat_image_put_group(struct cat_image *image, struct cat_cursor at, const struct cat_group *old,
+                         struct cat_group *group);
 /* Replace the cluster's default settings. The caller must then replace every topic. */
 bool cat_image_defaults(struct cat_image *image, const struct cat_topic *value);
 /* Replace a list of the image with a copy of `entries`. */

@@ -3,6 +3,7 @@
 #define STREAMIT_BROKER_CATALOG_INTERNAL_H
 
 #include "broker/catalog/catalog.h"
+#include "broker/catalog/group_config.h"
 #include "streamit/internal/cluster.pb-c.h"
 
 /* ---- draft.c -------------------------------------------------------------------------------- */
@@ -44,6 +45,8 @@ bool cat_change_all(const struct cat_image *image, struct cat_image *next, cat_c
 /* Fill `m` from a node. Returns m->listeners, which the caller frees, or NULL if out of memory. */
 Streamit__Internal__Listener **cat_node_message(const struct cat_node *node,
                                                 Streamit__Internal__Node *m);
+/* Fill `m` from a change. The caller frees m->settings, which is NULL if out of memory. */
+void cat_group_message(const struct cat_group_change *change, Streamit__Internal__GroupSettings *m);
 /* Convert settings to a repeated field, which the caller frees. Returns NULL if out of memory. */
 Streamit__Internal__Setting **cat_setting_rows(const struct cat_setting *settings, size_t count);
 
@@ -115,6 +118,9 @@ int cat_apply_access(struct cat_image *next, Streamit__Internal__ChangeAccess *c
  * memory. */
 bool cat_access_change(struct cat_image *image, uint64_t version,
                        Streamit__Internal__ChangeAccess *c);
+/* @param limited  false for an entry of a snapshot, to which the limits do not apply */
+int cat_apply_group(struct cat_image *next, const Streamit__Internal__GroupSettings *c,
+                    bool limited, struct sti_err *err);
 int cat_apply_level(struct cat_image *next, const Streamit__Internal__FinalizeLevel *c,
                     struct sti_err *err);
 /* Add a node from a snapshot to an image. @return STI_OK, STI_E_DATA_LOSS, STI_E_NO_MEMORY */

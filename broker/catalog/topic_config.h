@@ -17,6 +17,7 @@
 enum { TOPIC_CONFIG_STORAGE_MAX = 64, TOPIC_CONFIG_VALUE_MAX = 1024 };
 
 #define TOPIC_CONFIG_APPEND_MODE      "append.mode"
+#define TOPIC_CONFIG_DEAD_LETTERS     "errors.deadletterqueue.group.enable" /* CAT_LEVEL_QUEUES */
 #define TOPIC_CONFIG_VALIDATOR        "validator"
 #define TOPIC_CONFIG_VALIDATOR_CONFIG "validator.config"
 
@@ -135,6 +136,7 @@ enum { TOPIC_CONFIG_STORAGE_MAX = 64, TOPIC_CONFIG_VALUE_MAX = 1024 };
     ROW("compression.gzip.level", INT, "-1", -1, 9, TOPIC_CONFIG_NO_EFFECT)                        \
     ROW("compression.lz4.level", INT, "9", 1, 17, TOPIC_CONFIG_NO_EFFECT)                          \
     ROW("compression.zstd.level", INT, "3", -131072, 22, TOPIC_CONFIG_NO_EFFECT)                   \
+    ROW(TOPIC_CONFIG_DEAD_LETTERS, BOOL, "false", 0, 0, TOPIC_CONFIG_NO_EFFECT)                    \
     ROW("file.delete.delay.ms", INT, "60000", 0, INT64_MAX, TOPIC_CONFIG_NO_EFFECT)                \
     ROW("flush.messages", INT, TOPIC_CONFIG_UNLIMITED, 1, INT64_MAX,                               \
         "Any value but the default has the effect of flush.policy=commit.")                        \

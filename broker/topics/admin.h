@@ -98,9 +98,6 @@ struct cat_limits brk_topic_limits(const struct broker *broker, const struct cat
 
 void brk_owners_init(struct broker *broker);
 void brk_owners_fini(struct broker *broker);
-/* Write the owner of a request, or "" if its client may alter the cluster. */
-void brk_owner_of(struct broker *broker, const struct sti_request *request,
-                  char owner[CLIENT_NAME_SIZE]);
 /* Callback of cat_diff that charges the change of a topic. `ctx` is the broker.
  * @locks admin_mu held */
 void brk_owner_recount(void *ctx, const struct cat_topic *before, const struct cat_topic *after);

@@ -179,6 +179,9 @@ static bool changes_nothing(const struct broker *broker, const struct cat_topic 
     if (topic_config_is_of_validator(entry->key)) {
         return entry->value[0] == '\0' && cat_setting(topic, entry->key, NULL) == NULL;
     }
+    if (strcmp(entry->key, TOPIC_CONFIG_DEAD_LETTERS) == 0) {
+        return strcmp(entry->value, "false") == 0 && cat_setting(topic, entry->key, NULL) == NULL;
+    }
     const char *storage = cat_setting(topic, "storage", NULL);
     return strcmp(entry->key, "storage") == 0 &&
            strcmp(entry->value, storage != NULL ? storage : broker->defaults->storage) == 0;
@@ -263,6 +266,8 @@ static int cluster_check(const struct broker *broker, const struct cat_image *im
         rc = cat_level_require(image, CAT_LEVEL_CONDITIONS, "conditional appends", err);
     } else if (row->value != NULL && topic_config_is_of_validator(row->key)) {
         rc = cat_level_require(image, CAT_LEVEL_VALIDATORS, "validators", err);
+    } else if (row->value != NULL && strcmp(row->key, TOPIC_CONFIG_DEAD_LETTERS) == 0) {
+        rc = cat_level_require(image, CAT_LEVEL_QUEUES, "dead letters", err);
     } else if (topic_config_is_tiering(row->key, row->value)) {
         rc = cat_level_require(image, CAT_LEVEL_TIERING, "tiered topics", err);
     } else if (topic_config_is_kafka_only(row->key, row->value)) {

@@ -128,6 +128,9 @@ int32_t brk_topic_replication(const struct broker *broker, const struct cat_imag
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
 int brk_topic_check_not_reserved(const char *name, struct sti_err *err);
 
+/* Write the owner of a request, or "" if its client may alter the cluster. */
+void brk_owner_of(struct broker *broker, const struct sti_request *request,
+                  char owner[CLIENT_NAME_SIZE]);
 /* Write a new random topic ID. */
 void brk_topic_id_new(const struct broker *broker, uint8_t id[16]);
 

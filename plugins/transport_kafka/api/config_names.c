@@ -12,6 +12,7 @@ const struct kfk_config_name kfk_config_names[] = {
     {"compression.type", "compression.type", KFK_CONFIG_STRING, 0},
     {"compression.zstd.level", "compression.zstd.level", KFK_CONFIG_INT, 0},
     {"delete.retention.ms", "log.cleaner.delete.retention.ms", KFK_CONFIG_LONG, 0},
+    {"errors.deadletterqueue.group.enable", NULL, KFK_CONFIG_BOOLEAN, 0},
     {"file.delete.delay.ms", "log.segment.delete.delay.ms", KFK_CONFIG_LONG, 0},
     {"flush.messages", "log.flush.interval.messages", KFK_CONFIG_LONG, 0},
     {"flush.ms", "log.flush.interval.ms", KFK_CONFIG_LONG, 0},

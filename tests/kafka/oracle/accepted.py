@@ -33,7 +33,6 @@ ACCEPTED = [
     ("DescribeConfigs", OWN_DEFAULTS, "Defaults and documentation are StreamIt's"),
     ("DescribeConfigs", r"synonyms: .*\[log.retention.ms\]: Kafka nothing", "Defaults and documentation are StreamIt's"),
     ("DescribeConfigs", r"all: .*\[(storage|flush.policy|flush.interval.ms|remote.upload.ms|producers?\.[a-z.]+)\]: Kafka nothing", "Its own settings"),
-    ("DescribeConfigs", r"all: .*\[errors.deadletterqueue.group.enable\]: Kafka an item", "share groups"),
     ("IncrementalAlterConfigs", r"unknown operation: .*error_code: Kafka -1, StreamIt 42", SPECIFIC),
     ("IncrementalAlterConfigs", r"one broker: .*error_code: Kafka 0, StreamIt 42", "A single broker accepts only the rates"),
 
