@@ -12,10 +12,7 @@
 
 enum { LEADERS_WAIT_MS = 2000 };
 
-/* Convert settings to protobuf rows, in one block that the caller frees. Returns NULL if memory
- * runs out. */
-static Streamit__V1__ConfigEntry **settings_rows(const struct sti_admin_setting *settings,
-                                                 size_t count)
+Streamit__V1__ConfigEntry **cl_settings_rows(const struct sti_admin_setting *settings, size_t count)
 {
     static char empty[] = "";
     Streamit__V1__ConfigEntry **rows =
@@ -29,6 +26,16 @@ static Streamit__V1__ConfigEntry **settings_rows(const struct sti_admin_setting 
         rows[i] = &entries[i];
     }
     return rows;
+}
+
+struct sti_admin_config cl_config_of(const Streamit__V1__TopicConfig *config)
+{
+    static const char *const sources[] = {"default", "node", "topic", "cluster", "group"};
+    unsigned source = (unsigned)config->source;
+    return (struct sti_admin_config){.key = config->key,
+                                     .value = config->value,
+                                     .source = sources[source > 4 ? 0 : source],
+                                     .help = config->help};
 }
 
 /* ---- create, alter, delete ----------------------------------------------------------------- */
@@ -68,7 +75,7 @@ int sti_admin_create_topic(struct sti_client *client, const char *name, int32_t 
     request.replication = replication;
     request.timeout_ms = client->config.timeout_ms;
     request.n_config = count;
-    request.config = settings_rows(settings, count);
+    request.config = cl_settings_rows(settings, count);
     int rc = request.config == NULL ? cl_no_memory(err) : cl_request_run(client, &req, err);
     free(request.config);
     return rc;
@@ -96,7 +103,7 @@ int sti_admin_alter_topic_with(struct sti_client *client, const char *name, int3
     request.partitions = partitions;
     request.timeout_ms = client->config.timeout_ms;
     request.n_config = count;
-    request.config = settings_rows(settings, count);
+    request.config = cl_settings_rows(settings, count);
     int rc = request.config == NULL ? cl_no_memory(err) : cl_request_run(client, &req, err);
     free(request.config);
     return rc;
@@ -197,7 +204,6 @@ static void partition_fill(struct sti_admin_partition *out, struct sti_admin_tie
 
 static int describe_parse(struct cl_request *req)
 {
-    static const char *const sources[] = {"default", "node", "topic", "cluster"};
     const Streamit__V1__DescribeTopicResponse *m = req->response;
     const Streamit__V1__TopicDescription *t = m->topic;
     if (t == NULL) {
@@ -216,11 +222,7 @@ static int describe_parse(struct cl_request *req)
         partition_fill(&block->partitions[i], &block->tiers[i], t->partitions[i]);
     }
     for (size_t i = 0; i < t->n_config; i++) {
-        unsigned source = (unsigned)t->config[i]->source;
-        block->config[i] = (struct sti_admin_config){.key = t->config[i]->key,
-                                                     .value = t->config[i]->value,
-                                                     .source = sources[source > 3 ? 0 : source],
-                                                     .help = t->config[i]->help};
+        block->config[i] = cl_config_of(t->config[i]);
     }
     block->description = (struct sti_admin_description){.name = t->name,
                                                         .replication = t->replication,

@@ -1,12 +1,14 @@
-/* admin_groups.c -- administrative calls for consumer groups. A call about one group goes to its
+/* admin_groups.c -- administrative calls for groups. A call about one group goes to its
  * coordinator; the list of groups is collected from all nodes.
  */
 #include "internal.h"
 #include "streamit/lag.h"
 #include "streamit/offsets.h"
+#include "streamit/queues.h"
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 static const char *state_word(Streamit__V1__GroupState state)
 {
@@ -47,7 +49,10 @@ static struct groups_block *groups_gather(struct cl_reply *replies)
         for (size_t i = 0; i < m->n_groups; i++) {
             const Streamit__V1__GroupSummary *g = m->groups[i];
             block->rows[count++] = (struct sti_admin_group){
-                .name = g->group, .state = state_word(g->state), .members = g->members};
+                .name = g->group,
+                .state = state_word(g->state),
+                .members = g->members,
+                .is_queue = g->type == STREAMIT__V1__GROUP_TYPE__GROUP_QUEUE};
         }
     }
     qsort(block->rows, count, sizeof block->rows[0], by_name);
@@ -87,24 +92,30 @@ void sti_admin_groups_free(struct sti_admin_groups *groups)
 
 /* ---- describe, reset ----------------------------------------------------------------------- */
 
-/* The offsets follow the waits, and the members follow the offsets. */
+/* After the waits come the offsets, their progress, the members and the settings. */
 struct group_block {
     struct sti_admin_group_description group; /* first */
     struct sti_admin_member *members;
     struct sti_admin_group_offset *offsets;
+    struct sti_admin_queue_partition *progress;
+    struct sti_admin_config *config;
+    struct sti_admin_queue queue; /* all zero for a consumer group */
     struct sti_admin_lag_causes causes;
     struct sti_admin_wait waits[];
 };
 
 static struct group_block *group_block_new(struct cl_request *req, size_t members, size_t offsets,
-                                           size_t waits)
+                                           size_t waits, size_t settings)
 {
     struct group_block *block =
         cl_result_new(req, sizeof *block + waits * sizeof *block->waits +
-                               offsets * sizeof *block->offsets + members * sizeof *block->members);
+                               offsets * (sizeof *block->offsets + sizeof *block->progress) +
+                               members * sizeof *block->members + settings * sizeof *block->config);
     if (block != NULL) {
         block->offsets = (void *)(block->waits + waits);
-        block->members = (void *)(block->offsets + offsets);
+        block->progress = (void *)(block->offsets + offsets);
+        block->members = (void *)(block->progress + offsets);
+        block->config = (void *)(block->members + members);
         block->group.members = block->members;
         block->group.offsets = block->offsets;
         block->group.member_count = members;
@@ -149,6 +160,35 @@ static void causes_fill(struct group_block *block, const Streamit__V1__DescribeG
     }
 }
 
+static void queue_fill(struct group_block *block, const Streamit__V1__DescribeGroupResponse *m)
+{
+    for (size_t i = 0; i < m->n_partitions; i++) {
+        const Streamit__V1__QueueProgress *from = m->partitions[i]->queue;
+        if (from != NULL) {
+            block->progress[i] =
+                (struct sti_admin_queue_partition){.unfinished = from->unfinished,
+                                                   .dead_waiting = from->dead_waiting,
+                                                   .dead = from->dead};
+        }
+    }
+    for (size_t i = 0; i < m->n_config; i++) {
+        block->config[i] = cl_config_of(m->config[i]);
+    }
+    block->queue = (struct sti_admin_queue){.partitions = block->progress,
+                                            .config_count = m->n_config,
+                                            .config = block->config,
+                                            .settings_only = m->settings_only != 0};
+}
+
+/* Count the records that a group has yet to finish. Records before the log start are gone. */
+static int64_t lag_of(const Streamit__V1__GroupOffset *p, int64_t committed)
+{
+    int64_t first = MAX(committed, p->log_start);
+    int64_t next = p->queue == NULL ? first : MAX(first, p->queue->delivered_end);
+    int64_t unfinished = p->queue == NULL ? 0 : MIN(p->queue->unfinished, next - first);
+    return unfinished + MAX(p->end - next, 0);
+}
+
 static int describe_parse(struct cl_request *req)
 {
     const Streamit__V1__DescribeGroupResponse *m = req->response;
@@ -157,7 +197,8 @@ static int describe_parse(struct cl_request *req)
             return cl_malformed(req);
         }
     }
-    struct group_block *block = group_block_new(req, m->n_members, m->n_partitions, m->n_waits);
+    struct group_block *block =
+        group_block_new(req, m->n_members, m->n_partitions, m->n_waits, m->n_config);
     if (block == NULL) {
         return STI_E_NO_MEMORY;
     }
@@ -165,6 +206,9 @@ static int describe_parse(struct cl_request *req)
     block->group.state = state_word(m->state);
     block->group.epoch = m->epoch;
     causes_fill(block, m);
+    if (m->type == STREAMIT__V1__GROUP_TYPE__GROUP_QUEUE) {
+        queue_fill(block, m);
+    }
     for (size_t i = 0; i < m->n_members; i++) {
         block->members[i] = (struct sti_admin_member){.id = m->members[i]->member_id,
                                                       .instance_id = m->members[i]->instance_id,
@@ -179,9 +223,7 @@ static int describe_parse(struct cl_request *req)
         row->read_status = -(int)m->partitions[i]->read_error;
         row->lag_ms = m->partitions[i]->lag_ms;
         if (row->end >= 0 && row->committed >= 0) {
-            int64_t start = m->partitions[i]->log_start;
-            int64_t next = row->committed > start ? row->committed : start;
-            row->lag = row->end > next ? row->end - next : 0;
+            row->lag = lag_of(m->partitions[i], row->committed);
         }
     }
     return STI_OK;
@@ -207,6 +249,13 @@ const struct sti_admin_lag_causes *
 sti_admin_group_lag_causes(const struct sti_admin_group_description *description)
 {
     return &((const struct group_block *)(const void *)description)->causes;
+}
+
+const struct sti_admin_queue *
+sti_admin_group_queue(const struct sti_admin_group_description *description)
+{
+    const struct group_block *block = (const void *)description;
+    return block->queue.partitions == NULL ? NULL : &block->queue;
 }
 
 void sti_admin_group_description_free(struct sti_admin_group_description *description)
@@ -235,7 +284,7 @@ static int reset_parse(struct cl_request *req)
     if (rc != STI_OK) {
         return rc;
     }
-    struct group_block *block = group_block_new(req, 0, m->n_partitions, 0);
+    struct group_block *block = group_block_new(req, 0, m->n_partitions, 0, 0);
     if (block == NULL) {
         return STI_E_NO_MEMORY;
     }
@@ -275,6 +324,23 @@ int sti_admin_reset_offsets(struct sti_client *client, const char *group,
     } else {
         cl_result_free(req.result);
     }
+    return rc;
+}
+
+/* ---- alter --------------------------------------------------------------------------------- */
+
+int sti_admin_alter_group(struct sti_client *client, const char *group,
+                          const struct sti_admin_setting *settings, size_t count,
+                          struct sti_err *err)
+{
+    Streamit__V1__AlterGroupRequest request = STREAMIT__V1__ALTER_GROUP_REQUEST__INIT;
+    struct cl_request req = {
+        .method = CL_ALTER_GROUP, .message = &request.base, .idempotent = true};
+    request.group = (char *)(uintptr_t)group;
+    request.n_config = count;
+    request.config = cl_settings_rows(settings, count);
+    int rc = request.config == NULL ? cl_no_memory(err) : cl_request_run(client, &req, err);
+    free(request.config);
     return rc;
 }
 

@@ -131,6 +131,7 @@ static const char *const method_names[CL_METHOD_COUNT] = {
     [CL_LEAVE_GROUP] = "/streamit.v1.StreamIt/LeaveGroup",
     [CL_LIST_GROUPS] = "/streamit.v1.StreamIt/ListGroups",
     [CL_DESCRIBE_GROUP] = "/streamit.v1.StreamIt/DescribeGroup",
+    [CL_ALTER_GROUP] = "/streamit.v1.StreamIt/AlterGroup",
     [CL_RESET_OFFSETS] = "/streamit.v1.StreamIt/ResetOffsets",
     [CL_DELETE_GROUP] = "/streamit.v1.StreamIt/DeleteGroup",
     [CL_DELETE_OFFSETS] = "/streamit.v1.StreamIt/DeleteOffsets",

@@ -132,6 +132,7 @@ enum cl_method {
     CL_LEAVE_GROUP,
     CL_LIST_GROUPS,
     CL_DESCRIBE_GROUP,
+    CL_ALTER_GROUP,
     CL_RESET_OFFSETS,
     CL_DELETE_GROUP,
     CL_DELETE_OFFSETS,
@@ -439,7 +440,14 @@ int cl_request_all_nodes(struct sti_client *client, enum cl_method method,
                          const ProtobufCMessage *message, struct cl_reply **out,
                          struct sti_err *err);
 
-/* ---- offsets (admin.c) ---- */
+/* ---- settings and offsets (admin.c) ---- */
+
+/* Convert settings to protobuf rows, in one block that the caller frees. Returns NULL if memory
+ * runs out. */
+Streamit__V1__ConfigEntry **cl_settings_rows(const struct sti_admin_setting *settings,
+                                             size_t count);
+/* Convert a setting of a response. The strings stay in the response. */
+struct sti_admin_config cl_config_of(const Streamit__V1__TopicConfig *config);
 
 /* sti_admin_list_stable_offset if `stable` is set, else sti_admin_list_offset. */
 int cl_list_offset(struct sti_client *client, const char *topic, int32_t partition,

@@ -81,7 +81,7 @@ class Install(harness.TestCase):
     def declared(self):
         """The functions of the library's headers."""
         text = b"".join(harness.read(self.find(name)) for name in ("client.h", "access.h", "transactions.h", "remote.h", "reload.h", "move.h", "lag.h",
-                                                                   "appender.h", "offsets.h")).decode()
+                                                                   "appender.h", "offsets.h", "queues.h")).decode()
         return set(re.findall(r"^STI_CLIENT_API[^;(]*?\b(sti_\w+)\(", text, re.M))
 
     def wait_read(self, node):

@@ -64,6 +64,7 @@ CALLS = {
     "FetchOffsets": ({"group": "own", "partitions": ROW}, "describe", "secret"),
     "LeaveGroup": ({"group": "theirs", "member_id": "m"}, "read", "theirs"),
     "DescribeGroup": ({"group": "theirs"}, "describe", "theirs"),
+    "AlterGroup": ({"group": "own", "config": [{"key": "share.retry.backoff.ms", "value": "1"}]}, "alter_configs", "own"),
     "ResetOffsets": ({"group": "theirs", "topic": "own"}, "reset offsets", "theirs"),
     "DeleteGroup": ({"group": "own"}, "delete", "own"),
     "DeleteOffsets": ({"group": "own", "topic": "own"}, "delete", "own"),

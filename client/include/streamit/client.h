@@ -838,6 +838,7 @@ struct sti_admin_group {
     const char *name;
     const char *state; /* "empty" (it has no members), "stable", "rebalancing", "stalled" */
     int32_t members;
+    bool is_queue; /* a queue group: see queues.h */
 };
 
 struct sti_admin_groups {
@@ -845,7 +846,7 @@ struct sti_admin_groups {
     const struct sti_admin_group *groups; /* sorted by name */
 };
 
-/* List the consumer groups of all nodes. Free *out with sti_admin_groups_free.
+/* List the groups of all nodes. Free *out with sti_admin_groups_free.
  * @return STI_OK; a request error */
 STI_CLIENT_API int sti_admin_list_groups(struct sti_client *client, struct sti_admin_groups **out,
                                          struct sti_err *err);
@@ -879,7 +880,7 @@ struct sti_admin_group_description {
     const struct sti_admin_group_offset *offsets; /* sorted by topic and partition */
 };
 
-/* Describe a group. Free *out with sti_admin_group_description_free.
+/* Describe a group; see also queues.h. Free *out with sti_admin_group_description_free.
  * @return STI_OK; STI_E_NOT_FOUND; a request error */
 STI_CLIENT_API int sti_admin_describe_group(struct sti_client *client, const char *group,
                                             struct sti_admin_group_description **out,

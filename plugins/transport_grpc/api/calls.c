@@ -105,6 +105,8 @@ const struct gsv_method gsv_methods[GSV_METHODS] = {
           ROUTED(GSV_TO_ALL, list_groups)),
     UNARY(GSV_API "DescribeGroup", "DescribeGroup", gsv_describe_group_handle, .broker = true,
           ROUTED(GSV_TO_GROUP, describe_group)),
+    UNARY(GSV_API "AlterGroup", "AlterGroup", gsv_alter_group_handle, .broker = true,
+          .changes = true),
     UNARY(GSV_API "ResetOffsets", "ResetOffsets", gsv_reset_offsets_handle, .broker = true,
           .changes = true, ROUTED(GSV_TO_GROUP, reset_offsets)),
     UNARY(GSV_API "DeleteGroup", "DeleteGroup", gsv_delete_group_handle, .broker = true,

@@ -80,7 +80,7 @@ struct gsv_method {
     void (*drain)(struct gsv_rpc *rpc); /* called for a parked call */
 };
 
-enum { GSV_METHODS = 51, GSV_NESTED_METHOD = GSV_METHODS - 2 /* counts all nested calls */ };
+enum { GSV_METHODS = 52, GSV_NESTED_METHOD = GSV_METHODS - 2 /* counts all nested calls */ };
 extern const struct gsv_method gsv_methods[GSV_METHODS];
 /* @return the last row if there is no such method */
 const struct gsv_method *gsv_method_of(const char *path);
@@ -222,6 +222,17 @@ void *gsv_list_add(struct gsv_list *list, size_t size);
 /* Copy a text for a row, as valid UTF-8. @return NULL if memory has run out */
 char *gsv_list_text(struct gsv_list *list, const char *text);
 
+/* ---- handlers/topics.c */
+/* Convert the settings of a request, in the call's arena. @return NULL if memory has run out */
+const struct sti_config_entry **gsv_config_entries(struct gsv_rpc *rpc, size_t count,
+                                                   Streamit__V1__ConfigEntry *const *entries);
+
+/* ---- handlers/group_settings.c */
+/* Fill `config` of the description of a queue group. It stays empty if the client may not see it.
+ * @return STI_OK, STI_E_NO_MEMORY, or as sti_broker.group_settings */
+int gsv_group_settings_describe(struct gsv_rpc *rpc, Streamit__V1__DescribeGroupResponse *response,
+                                struct sti_err *err);
+
 /* ---- context.c: the client of a call */
 /* Fill rpc->request and rpc->credentials. @return false if memory has run out */
 bool gsv_context_fill(struct gsv_rpc *rpc, const struct h2_request *from);
@@ -313,6 +324,7 @@ void gsv_fetch_offsets_handle(struct gsv_rpc *rpc);
 void gsv_leave_group_handle(struct gsv_rpc *rpc);
 void gsv_list_groups_handle(struct gsv_rpc *rpc);
 void gsv_describe_group_handle(struct gsv_rpc *rpc);
+void gsv_alter_group_handle(struct gsv_rpc *rpc);
 void gsv_reset_offsets_handle(struct gsv_rpc *rpc);
 void gsv_delete_group_handle(struct gsv_rpc *rpc);
 void gsv_delete_offsets_handle(struct gsv_rpc *rpc);

@@ -1,4 +1,4 @@
-/* groups.c -- consumer groups: PollAssignment, which waits, and the calls about offsets and groups.
+/* groups.c -- groups: PollAssignment, which waits, and the calls about offsets and groups.
  *
  * A waiting poll is parked like a fetch. If its call is closed, group_poll_cancel notifies the
  * broker, and the member has a moment to poll again. A draining node fails all polls with
@@ -495,6 +495,12 @@ static char *text(struct gsv_rpc *rpc, const char *from)
     return copy;
 }
 
+static Streamit__V1__GroupType type_of(const struct sti_group_info *group)
+{
+    return group->kind == STI_GROUP_QUEUE ? STREAMIT__V1__GROUP_TYPE__GROUP_QUEUE
+                                          : STREAMIT__V1__GROUP_TYPE__GROUP_CONSUMER;
+}
+
 static void reply_list(struct gsv_rpc *rpc, const struct sti_group_call *call)
 {
     Streamit__V1__ListGroupsResponse response = STREAMIT__V1__LIST_GROUPS_RESPONSE__INIT;
@@ -521,6 +527,7 @@ static void reply_list(struct gsv_rpc *rpc, const struct sti_group_call *call)
         groups[i].group = text(rpc, from->name);
         groups[i].state = (Streamit__V1__GroupState)from->state;
         groups[i].members = (int32_t)from->member_count;
+        groups[i].type = type_of(from);
         response.groups[i] = &groups[i];
     }
     response.n_groups = call->group_count;
@@ -549,6 +556,21 @@ static bool members_out(struct gsv_rpc *rpc, const struct sti_group_info *from,
     return true;
 }
 
+static bool progress_out(struct gsv_rpc *rpc, const struct sti_group_row *row,
+                         Streamit__V1__GroupOffset *out)
+{
+    out->queue = net_arena_alloc(&rpc->arena, 1, sizeof *out->queue);
+    if (out->queue == NULL) {
+        return false;
+    }
+    streamit__v1__queue_progress__init(out->queue);
+    out->queue->delivered_end = row->delivered_end;
+    out->queue->unfinished = row->unfinished;
+    out->queue->dead_waiting = row->dead_waiting;
+    out->queue->dead = row->dead;
+    return true;
+}
+
 static bool offsets_out(struct gsv_rpc *rpc, const struct sti_group_info *from,
                         Streamit__V1__DescribeGroupResponse *response)
 {
@@ -570,6 +592,9 @@ static bool offsets_out(struct gsv_rpc *rpc, const struct sti_group_info *from,
         offsets[i].lag_ms = from->rows[i]->lag_ms;
         offsets[i].member_id = text(rpc, from->rows[i]->member_id);
         response->partitions[i] = &offsets[i];
+        if (from->kind == STI_GROUP_QUEUE && !progress_out(rpc, from->rows[i], &offsets[i])) {
+            return false;
+        }
     }
     response->n_partitions = from->row_count;
     return true;
@@ -608,6 +633,7 @@ static void reply_description(struct gsv_rpc *rpc, const struct sti_group_info *
     response.group = (char *)from->name;
     response.state = (Streamit__V1__GroupState)from->state;
     response.epoch = from->epoch;
+    response.type = type_of(from);
     response.member_waits =
         from->struct_size > offsetof(struct sti_group_info, member_waits) && from->member_waits;
     Streamit__V1__GroupRebalances rebalances = STREAMIT__V1__GROUP_REBALANCES__INIT;
@@ -618,11 +644,35 @@ static void reply_description(struct gsv_rpc *rpc, const struct sti_group_info *
         rebalances.departure = text(rpc, from->rebalances->departure);
         response.rebalances = &rebalances;
     }
-    if (members_out(rpc, from, &response) && offsets_out(rpc, from, &response) &&
-        waits_out(rpc, from, &response)) {
+    struct sti_err err;
+    int rc =
+        from->kind == STI_GROUP_QUEUE ? gsv_group_settings_describe(rpc, &response, &err) : STI_OK;
+    if (rc != STI_OK) {
+        gsv_rpc_finish(rpc, rc, &err);
+    } else if (members_out(rpc, from, &response) && offsets_out(rpc, from, &response) &&
+               waits_out(rpc, from, &response)) {
         gsv_rpc_reply(rpc, &response.base);
     } else {
         gsv_rpc_no_memory(rpc);
+    }
+}
+
+/* Describe a group that does not exist by its settings. Without any, the call fails. */
+static void reply_missing(struct gsv_rpc *rpc, const struct sti_group_call *call)
+{
+    Streamit__V1__DescribeGroupResponse response = STREAMIT__V1__DESCRIBE_GROUP_RESPONSE__INIT;
+    struct sti_err err;
+    response.group = (char *)call->group;
+    response.type = STREAMIT__V1__GROUP_TYPE__GROUP_QUEUE;
+    int rc = gsv_group_settings_describe(rpc, &response, &err);
+    for (size_t i = 0; rc == STI_OK && i < response.n_config; i++) {
+        response.settings_only |=
+            response.config[i]->source == STREAMIT__V1__CONFIG_SOURCE__CONFIG_GROUP;
+    }
+    if (response.settings_only) {
+        gsv_rpc_reply(rpc, &response.base);
+    } else {
+        gsv_rpc_finish(rpc, call->status, &call->err);
     }
 }
 
@@ -681,7 +731,9 @@ static void on_called(struct sti_group_call *call)
     struct gsv_rpc *rpc = call->user;
     /* The responses to LeaveGroup, DeleteGroup and DeleteOffsets have no fields. */
     Streamit__V1__LeaveGroupResponse empty = STREAMIT__V1__LEAVE_GROUP_RESPONSE__INIT;
-    if (call->status != STI_OK) {
+    if (call->status == STI_E_NOT_FOUND && call->operation == STI_GROUP_DESCRIBE) {
+        reply_missing(rpc, call);
+    } else if (call->status != STI_OK) {
         fail(rpc, call->status, &call->err, call->leader_hint, call->retry_after_ms);
     } else if (call->operation == STI_GROUP_COMMIT || call->operation == STI_GROUP_OFFSETS) {
         if (call->row_count > INLINE_ROWS_MAX && keep_rows(rpc, call)) {

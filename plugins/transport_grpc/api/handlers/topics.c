@@ -201,23 +201,29 @@ static struct sti_topic_change *change_new(struct gsv_rpc *rpc, const char *name
     return change;
 }
 
-static bool config_fill(struct gsv_rpc *rpc, struct sti_topic_change *change, size_t count,
-                        Streamit__V1__ConfigEntry *const *entries)
+const struct sti_config_entry **gsv_config_entries(struct gsv_rpc *rpc, size_t count,
+                                                   Streamit__V1__ConfigEntry *const *entries)
 {
     struct sti_config_entry *config = net_arena_alloc(&rpc->arena, count, sizeof *config);
     const struct sti_config_entry **pointers =
         (const struct sti_config_entry **)net_arena_alloc(&rpc->arena, count, sizeof(void *));
     if (config == NULL || pointers == NULL) {
-        return false;
+        return NULL;
     }
     for (size_t i = 0; i < count; i++) {
         config[i].key = entries[i]->key;
         config[i].value = entries[i]->reset ? NULL : entries[i]->value;
         pointers[i] = &config[i];
     }
-    change->config = pointers;
+    return pointers;
+}
+
+static bool config_fill(struct gsv_rpc *rpc, struct sti_topic_change *change, size_t count,
+                        Streamit__V1__ConfigEntry *const *entries)
+{
+    change->config = gsv_config_entries(rpc, count, entries);
     change->config_count = (uint32_t)count;
-    return true;
+    return change->config != NULL;
 }
 
 static void change_begin(struct gsv_rpc *rpc, struct sti_topic_change *change, change_fn fn)
