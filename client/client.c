@@ -370,13 +370,26 @@ void cl_notify_throttled(struct sti_client *client, const struct cl_failure *fai
     }
 }
 
+/* Return true at most once: when on_waiting must be called. */
+static bool waiting_is_due(struct sti_client *client, uint64_t since_us)
+{
+    return client->config.on_waiting != NULL && cl_now_us() >= since_us + WAITING_US &&
+           !atomic_exchange(&client->waiting_reported, true);
+}
+
 void cl_notify_waiting(struct sti_client *client, uint64_t since_us)
 {
     char text[512];
-    if (client->config.on_waiting != NULL && !atomic_load(&client->connected) &&
-        cl_now_us() >= since_us + WAITING_US && !atomic_exchange(&client->waiting_reported, true)) {
+    if (!atomic_load(&client->connected) && waiting_is_due(client, since_us)) {
         (void)conns_failure_text(client, text, sizeof text);
         client->config.on_waiting(client->config.arg, text);
+    }
+}
+
+void cl_notify_refused(struct sti_client *client, uint64_t since_us, const char *why)
+{
+    if (waiting_is_due(client, since_us)) {
+        client->config.on_waiting(client->config.arg, why);
     }
 }
 

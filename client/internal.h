@@ -229,6 +229,8 @@ bool cl_all_servers_refuse(struct sti_client *client, uint64_t since_us, struct 
 /* Call on_waiting once, if no server was reached for about a second after `since_us`.
  * @locks none */
 void cl_notify_waiting(struct sti_client *client, uint64_t since_us);
+/* Likewise for a call that a server has refused since then, for the reason `why`. */
+void cl_notify_refused(struct sti_client *client, uint64_t since_us, const char *why);
 /* Let the poll thread call on_throttled after its current event. Any lock may be held. */
 void cl_notify_throttled(struct sti_client *client, const struct cl_failure *failure);
 /* Return "host:port", with the default port if it is missing. The caller frees the result. Returns

@@ -133,6 +133,12 @@ static bool may_repeat(struct cl_request *req, uint64_t *wait_us)
         !others && cl_now_us() > req->began_us + STORE_RETRY_US) {
         return false;
     }
+    /* The new coordinator of a queue group refuses these for a whole session timeout. */
+    if (req->failure.answered && err->code == STI_E_UNAVAILABLE &&
+        (req->method == CL_RESET_OFFSETS || req->method == CL_DELETE_GROUP ||
+         req->method == CL_DELETE_OFFSETS)) {
+        cl_notify_refused(req->client, req->began_us, err->msg);
+    }
     cl_notify_waiting(req->client, req->began_us);
     return cl_may_retry(err->traits, req->idempotent);
 }

@@ -116,7 +116,8 @@ struct sti_client_config {
      * x round trip time. 0: gRPC chooses the size, which may grow to 100 MiB. */
     uint32_t receive_window_bytes;
     /* Called once if calls have waited for a second and no server was ever reached. `why` has the
-     * failure of each server. It may also run on a thread that makes a call (default: NULL). */
+     * failure of each server. It may also run on a thread that makes a call (default: NULL).
+     * A reset or deletion of a group that has been refused for a second also causes this call. */
     void (*on_waiting)(void *arg, const char *why);
     void *arg;      /* passed to the callbacks of this struct */
     uint32_t flags; /* STI_CLIENT_* (default: 0) */
