@@ -103,11 +103,12 @@ extern const struct cli_command cli_create_topic, cli_alter_topic, cli_describe_
     cli_consume, cli_dump, cli_plugin_new, cli_plugin_check, cli_bench_produce, cli_bench_consume,
     cli_bench_latency, cli_bench_end_to_end, cli_watch, cli_cluster, cli_cluster_init,
     cli_cluster_recover, cli_cluster_finalize, cli_drain, cli_undrain, cli_remove_broker,
-    cli_elect_leaders, cli_reassign, cli_list_groups, cli_describe_group, cli_reset_offsets,
-    cli_delete_group, cli_doctor, cli_login, cli_user_create, cli_user_delete, cli_user_list,
-    cli_acl_add, cli_acl_remove, cli_acl_list, cli_quota_set, cli_quota_remove, cli_quota_list,
-    cli_copy, cli_list_transactions, cli_describe_transaction, cli_abort_transaction, cli_upload,
-    cli_list_remote, cli_verify_remote, cli_restore_topic, cli_reload, cli_plugin_list;
+    cli_elect_leaders, cli_reassign, cli_list_groups, cli_describe_group, cli_alter_group,
+    cli_reset_offsets, cli_delete_group, cli_doctor, cli_login, cli_user_create, cli_user_delete,
+    cli_user_list, cli_acl_add, cli_acl_remove, cli_acl_list, cli_quota_set, cli_quota_remove,
+    cli_quota_list, cli_copy, cli_list_transactions, cli_describe_transaction,
+    cli_abort_transaction, cli_upload, cli_list_remote, cli_verify_remote, cli_restore_topic,
+    cli_reload, cli_plugin_list;
 
 /* Set by SIGINT and SIGTERM after cli_enable_graceful_stop. A second signal ends the process. */
 extern volatile sig_atomic_t cli_interrupted;
@@ -289,8 +290,21 @@ void cli_progress_resume(struct cli_progress *progress, bool line_ended);
 /* Erase the progress line and free it. NULL is allowed. */
 void cli_progress_stop(struct cli_progress *progress);
 
-/* ---- cmd_topics.c ---- */
+/* ---- settings.c ---- */
 
+enum { CLI_SETTINGS_MAX = 64 };
+struct cli_settings {
+    struct sti_admin_setting rows[CLI_SETTINGS_MAX];
+    size_t count;
+};
+
+/* Split KEY=VALUE in place, and add it. With `alter`, an empty value restores the default. Returns
+ * false after a usage error. */
+bool cli_setting_parse(struct cli *cli, struct cli_settings *settings, char *text, bool alter);
+/* Print settings as a table. Durations and sizes also get a readable form: "604800000 (7d)". */
+void cli_print_settings(const struct sti_admin_config *config, size_t count);
+/* Return a new object that has "value" and "source" under the name of each setting. */
+json_t *cli_settings_json(const struct sti_admin_config *config, size_t count);
 /* Returns the reason if a setting was set, but has no effect on its topic; otherwise NULL. */
 const char *cli_no_effect(const struct sti_admin_config *config);
 

@@ -182,7 +182,8 @@ static const struct {
 enum { OPERATION_COUNT = sizeof operations / sizeof *operations };
 
 #define OPERATIONS_TEXT                                                                            \
-    "Topics have all operations; groups have read, delete and describe; transactional ids have "   \
+    "Topics have all operations; groups have read, delete, describe, describe_configs and "        \
+    "alter_configs; transactional ids have "                                                       \
     "write, delete and describe; the cluster has alter "                                           \
     "and describe. --allow create with --cluster alone allows creating every topic."
 
@@ -445,8 +446,7 @@ static const struct cli_option rule_options[] = {
      "describe_configs, alter_configs, idempotent_write, cluster_action"},
     {"deny", "OPS", OPT_DENY, "the same for rules that deny; they override those that allow"},
     {"topic", "T", OPT_RESOURCE + STI_ADMIN_ACL_TOPIC, "a topic, 'PREFIX*' or '*'; repeatable"},
-    {"group", "G", OPT_RESOURCE + STI_ADMIN_ACL_GROUP,
-     "a consumer group, 'PREFIX*' or '*'; repeatable"},
+    {"group", "G", OPT_RESOURCE + STI_ADMIN_ACL_GROUP, "a group, 'PREFIX*' or '*'; repeatable"},
     {"transactional-id", "ID", OPT_RESOURCE + STI_ADMIN_ACL_TRANSACTIONAL_ID,
      "a transactional id, 'PREFIX*' or '*'; repeatable"},
     {"cluster", NULL, OPT_RESOURCE + STI_ADMIN_ACL_CLUSTER, "the cluster itself"},
@@ -455,7 +455,8 @@ static const struct cli_option rule_options[] = {
 const struct cli_command cli_acl_add = {
     "acl add", "allow or deny operations to a principal",
     RULES_HELP "A producer needs write on its topic. A consumer needs read on its topic and its "
-               "group. Transactions also need write on their transactional id. A rule that allows "
+               "group. `alter-group` needs alter_configs on the group. Transactions also need "
+               "write on their transactional id. A rule that allows "
                "any operation also allows describe. A rule with * does not allow "
                "anything on internal topics (__consumer_offsets). " SUPERUSERS_HELP "Example:\n"
                "  streamit acl add --principal alice --allow write --topic 'orders.*'\n"

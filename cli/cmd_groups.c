@@ -1,11 +1,12 @@
-/* cmd_groups.c -- consumer groups: list-groups, describe-group, reset-offsets, delete-group. */
+/* cmd_groups.c -- list-groups, describe-group, alter-group, reset-offsets, delete-group. */
 #include <string.h>
 #include <sys/param.h>
 
 #include "cli.h"
 #include "streamit/lag.h"
+#include "streamit/queues.h"
 
-enum { OPT_GROUP = CLI_OPT_OWN, OPT_PARTITION, OPT_TO, OPT_DRY_RUN, OPT_ONLY_TOPIC };
+enum { OPT_GROUP = CLI_OPT_OWN, OPT_PARTITION, OPT_TO, OPT_DRY_RUN, OPT_ONLY_TOPIC, OPT_CONFIG };
 
 /* ---- list-groups ---- */
 
@@ -14,6 +15,7 @@ static int run_list(struct cli *cli, int argc, char **argv)
     static const struct cli_column columns[] = {{"GROUP", "group", CLI_COLUMN_CUT},
                                                 {"STATE", "state", 0},
                                                 {"MEMBERS", "members", 0},
+                                                {"TYPE", "type", 0},
                                                 {NULL, NULL, 0}};
     struct sti_admin_groups *groups;
     struct sti_err err;
@@ -27,9 +29,10 @@ static int run_list(struct cli *cli, int argc, char **argv)
     }
     json_t *rows = json_array();
     for (size_t i = 0; i < groups->count; i++) {
-        json_array_append_new(rows, json_pack("{s:s,s:s,s:i}", "group", groups->groups[i].name,
-                                              "state", groups->groups[i].state, "members",
-                                              groups->groups[i].members));
+        const struct sti_admin_group *g = &groups->groups[i];
+        const char *type = g->is_queue ? "queue" : cli->json ? NULL : "consumer";
+        json_array_append_new(rows, json_pack("{s:s,s:s,s:i,s:s*}", "group", g->name, "state",
+                                              g->state, "members", g->members, "type", type));
     }
     if (cli->json) {
         cli_print_json(json_pack("{s:O}", "groups", rows));
@@ -44,15 +47,21 @@ static int run_list(struct cli *cli, int argc, char **argv)
 /* ---- describe-group ---- */
 
 /* Get the group from --group, --name or the argument, and connect. Returns -1 on success, otherwise
- * the exit status. `topic` receives --topic; it is NULL if the command has no such option. */
-static int parse_name(struct cli *cli, int argc, char **argv, const char **name, const char **topic)
+ * the exit status. `topic` receives --topic, and `settings` each --config; they are NULL if the
+ * command has no such option. */
+static int parse_name(struct cli *cli, int argc, char **argv, const char **name, const char **topic,
+                      struct cli_settings *settings)
 {
     int status, option;
     *name = NULL;
     cli->arguments = 1;
     while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
-        if (option != OPT_ONLY_TOPIC) {
+        if (option == OPT_GROUP) {
             *name = optarg;
+        } else if (option == OPT_CONFIG) {
+            if (!cli_setting_parse(cli, settings, optarg, true)) {
+                return CLI_USAGE;
+            }
         } else if (topic != NULL) {
             *topic = optarg;
         } else {
@@ -82,7 +91,7 @@ static json_t *seconds(int64_t ms)
     return ms < 0 ? json_null() : json_real((double)ms / 1000.0);
 }
 
-/* Return the partitions that a member reads. */
+/* Return the partitions that a member has for itself. A worker of a queue group has none. */
 static json_t *reads_of(const struct sti_admin_group_description *g, const char *member)
 {
     json_t *rows = json_array();
@@ -93,6 +102,26 @@ static json_t *reads_of(const struct sti_admin_group_description *g, const char 
         }
     }
     return rows;
+}
+
+/* Print what follows the partitions of a queue group. */
+static void queue_text(const struct sti_admin_group_description *g,
+                       const struct sti_admin_queue *queue)
+{
+    long long waiting = 0;
+    for (size_t i = 0; i < g->offset_count; i++) {
+        waiting += queue->partitions[i].dead_waiting;
+    }
+    putchar('\n');
+    if (queue->config_count > 0) {
+        cli_print_settings(queue->config, queue->config_count);
+    } else {
+        puts("the settings are not shown: you need describe_configs on the group");
+    }
+    if (waiting > 0) {
+        printf("\n%lld dead letter%s not written yet; if that lasts, `streamit doctor` says why\n",
+               waiting, waiting == 1 ? " is" : "s are");
+    }
 }
 
 static void describe_text(const struct sti_admin_group_description *g, const json_t *members,
@@ -111,15 +140,32 @@ static void describe_text(const struct sti_admin_group_description *g, const jso
                                                       {"LAG_S", "lag_s", 0},
                                                       {"MEMBER", "member", CLI_COLUMN_CUT},
                                                       {NULL, NULL, 0}};
-    cli_line(stdout, "group %s, %s, %zu member%s", g->name, g->state, g->member_count,
-             g->member_count == 1 ? "" : "s");
+    static const struct cli_column of_queues[] = {{"TOPIC", "topic", CLI_COLUMN_CUT},
+                                                  {"PARTITION", "partition", 0},
+                                                  {"COMMITTED", "committed", 0},
+                                                  {"END", "end", 0},
+                                                  {"LAG", "lag", 0},
+                                                  {"LAG_S", "lag_s", 0},
+                                                  {"UNFINISHED", "unfinished", 0},
+                                                  {"DEAD", "dead", 0},
+                                                  {NULL, NULL, 0}};
+    const struct sti_admin_queue *queue = sti_admin_group_queue(g);
+    if (queue != NULL && queue->settings_only) {
+        cli_line(stdout, "queue group %s has only settings; its first worker creates it", g->name);
+    } else {
+        cli_line(stdout, "%sgroup %s, %s, %zu member%s", queue == NULL ? "" : "queue ", g->name,
+                 g->state, g->member_count, g->member_count == 1 ? "" : "s");
+    }
     if (g->member_count > 0) {
         putchar('\n');
         cli_print_table(members, of_members);
     }
     if (g->offset_count > 0) {
         putchar('\n');
-        cli_print_table(partitions, of_partitions);
+        cli_print_table(partitions, queue == NULL ? of_partitions : of_queues);
+    }
+    if (queue != NULL) {
+        queue_text(g, queue);
     }
     const char *gap = "\n";
     for (size_t i = 0; i < g->offset_count; i++) {
@@ -154,6 +200,7 @@ static json_t *causes_of(const struct cli *cli, const struct sti_admin_group_des
 static void describe_print(const struct cli *cli, const struct sti_admin_group_description *g)
 {
     json_t *members = json_array(), *partitions = json_array(), *causes = causes_of(cli, g);
+    const struct sti_admin_queue *queue = sti_admin_group_queue(g);
     for (size_t i = 0; i < g->member_count; i++) {
         const struct sti_admin_member *m = &g->members[i];
         json_array_append_new(members,
@@ -171,11 +218,22 @@ static void describe_print(const struct cli *cli, const struct sti_admin_group_d
                       known(p->lag), "lag_s", seconds(p->lag_ms), "member",
                       p->member_id[0] == '\0' ? json_null() : json_string(p->member_id), "error",
                       error));
+        if (queue != NULL) {
+            const struct sti_admin_queue_partition *q = &queue->partitions[i];
+            json_object_update_new(json_array_get(partitions, i),
+                                   json_pack("{s:o,s:o,s:o}", "unfinished", known(q->unfinished),
+                                             "dead", known(q->dead), "dead_waiting",
+                                             known(q->dead_waiting)));
+        }
     }
     if (cli->json) {
-        cli_print_json(json_pack("{s:s,s:s,s:i,s:O,s:O,s:O*}", "group", g->name, "state", g->state,
-                                 "epoch", g->epoch, "members", members, "partitions", partitions,
-                                 "causes", json_array_size(causes) > 0 ? causes : NULL));
+        json_t *config = queue == NULL || queue->config_count == 0
+                             ? NULL
+                             : cli_settings_json(queue->config, queue->config_count);
+        cli_print_json(json_pack("{s:s,s:s*,s:s,s:i,s:O,s:O,s:o*,s:O*}", "group", g->name, "type",
+                                 queue == NULL ? NULL : "queue", "state", g->state, "epoch",
+                                 g->epoch, "members", members, "partitions", partitions, "config",
+                                 config, "causes", json_array_size(causes) > 0 ? causes : NULL));
     } else {
         describe_text(g, members, partitions);
         for (size_t i = 0; i < json_array_size(causes); i++) {
@@ -194,7 +252,7 @@ static int run_describe(struct cli *cli, int argc, char **argv)
     struct sti_admin_group_description *group;
     struct sti_err err;
     const char *name;
-    int status = parse_name(cli, argc, argv, &name, NULL);
+    int status = parse_name(cli, argc, argv, &name, NULL, NULL);
     if (status >= 0) {
         return status;
     }
@@ -204,6 +262,32 @@ static int run_describe(struct cli *cli, int argc, char **argv)
     }
     describe_print(cli, group);
     sti_admin_group_description_free(group);
+    return CLI_OK;
+}
+
+/* ---- alter-group ---- */
+
+static int run_alter(struct cli *cli, int argc, char **argv)
+{
+    struct cli_settings settings = {.count = 0};
+    struct sti_err err;
+    const char *name;
+    int status = parse_name(cli, argc, argv, &name, NULL, &settings);
+    if (status >= 0) {
+        return status;
+    }
+    if (settings.count == 0) {
+        return cli_usage(cli, "nothing to alter: give --config");
+    }
+    int rc = sti_admin_alter_group(cli->client, name, settings.rows, settings.count, &err);
+    if (rc != STI_OK) {
+        return cli_error(rc, &err);
+    }
+    if (cli->json) {
+        cli_print_json(json_pack("{s:o}", "name", cli_json_name(name)));
+    } else {
+        cli_line(stdout, "altered group %s", name);
+    }
     return CLI_OK;
 }
 
@@ -297,7 +381,7 @@ static int run_delete(struct cli *cli, int argc, char **argv)
 {
     struct sti_err err;
     const char *name, *topic = NULL;
-    int status = parse_name(cli, argc, argv, &name, &topic);
+    int status = parse_name(cli, argc, argv, &name, &topic, NULL);
     if (status >= 0) {
         return status;
     }
@@ -318,10 +402,13 @@ static int run_delete(struct cli *cli, int argc, char **argv)
 
 /* ---- the commands ---- */
 
-const struct cli_command cli_list_groups = {"list-groups", "list the consumer groups",
-                                            "Example:\n"
-                                            "  streamit list-groups\n",
-                                            run_list, NULL};
+const struct cli_command cli_list_groups = {
+    "list-groups", "list the consumer groups and queue groups",
+    "In JSON, only a queue group has \"type\". A group that has only settings is not listed.\n\n"
+
+    "Example:\n"
+    "  streamit list-groups\n",
+    run_list, NULL};
 
 static const struct cli_option describe_group_options[] = {
     {"group", "G", OPT_GROUP, "the group, also --name G or just G"},
@@ -338,9 +425,37 @@ const struct cli_command cli_describe_group = {
     "\"error\".\n"
     "The last lines say if a transaction that has been open for 5 s delays the group, or if the "
     "group rebalances again and again; in JSON they are \"causes\".\n\n"
+    "A queue group also shows its settings; in JSON it has \"type\" and \"config\". COMMITTED is "
+    "its first unfinished record, and LAG counts the unfinished and the undelivered records. "
+    "UNFINISHED records are locked, or wait for another delivery or for their dead letters. DEAD "
+    "records have become dead letters, or were dropped. These numbers are stored with each "
+    "acknowledgement, not with each delivery.\n\n"
     "Example:\n"
     "  streamit describe-group billing\n",
     run_describe, describe_group_options};
+
+static const struct cli_option alter_group_options[] = {
+    {"group", "G", OPT_GROUP, "the group, also --name G or just G"},
+    {"name", "G", OPT_GROUP, NULL},
+    {"config", "K=V", OPT_CONFIG, "a setting, repeatable; an empty V restores the default"},
+    {0},
+};
+const struct cli_command cli_alter_group = {
+    "alter-group", "change the settings of a queue group",
+    "The group need not exist yet. Common settings are share.auto.offset.reset, "
+    "share.record.lock.duration.ms, share.delivery.count.limit, share.retry.backoff.ms and "
+    "errors.deadletterqueue.topic.name; `describe-group` lists all. They have no effect on a "
+    "consumer group.\n"
+    "Dead letters are written with the rights of the user who has last changed a setting for "
+    "them.\n\n"
+    "Example:\n"
+    "  streamit alter-group mail --config share.auto.offset.reset=earliest\n"
+    "  streamit alter-group mail --config errors.deadletterqueue.topic.name=failed\n",
+    run_alter, alter_group_options};
+
+#define NEW_COORDINATOR_HELP                                                                       \
+    "After a restart or failover of its coordinator, a queue group refuses this for 45 s, so "     \
+    "that its workers can join again.\n\n"
 
 static const struct cli_option reset_offsets_options[] = {
     {"group", "G", OPT_GROUP, "the group; it must have no members"},
@@ -352,7 +467,8 @@ static const struct cli_option reset_offsets_options[] = {
 };
 const struct cli_command cli_reset_offsets = {
     "reset-offsets", "change where a group continues to read",
-    "Example:\n"
+    "A queue group delivers all records from there on, also those that it has "
+    "finished. " NEW_COORDINATOR_HELP "Example:\n"
     "  streamit reset-offsets --group billing --topic orders --to -1h --dry-run\n",
     run_reset, reset_offsets_options};
 
@@ -364,7 +480,7 @@ static const struct cli_option delete_group_options[] = {
 };
 const struct cli_command cli_delete_group = {
     "delete-group", "delete a group and its offsets",
-    "The group must have no members; with --topic, none that reads the topic.\n\n"
-    "Example:\n"
+    "The group must have no members; with --topic, none that reads the topic. Its settings stay; "
+    "`alter-group` removes them. " NEW_COORDINATOR_HELP "Example:\n"
     "  streamit delete-group billing\n",
     run_delete, delete_group_options};

@@ -4,11 +4,9 @@
 #include <string.h>
 
 #include "cli.h"
-#include "lib/base/units.h"
 #include "streamit/move.h"
 
 enum {
-    SETTINGS_MAX = 64,
     OPT_PARTITIONS = CLI_OPT_OWN,
     OPT_REPLICATION,
     OPT_CONFIG,
@@ -26,27 +24,8 @@ struct topic_args {
     int64_t partition; /* -1: all */
     struct sti_assigned before;
     bool before_given;
-    struct sti_admin_setting settings[SETTINGS_MAX];
-    size_t setting_count;
+    struct cli_settings settings;
 };
-
-/* Split KEY=VALUE in place. With `alter`, an empty value restores the default. */
-static bool parse_setting(struct cli *cli, struct topic_args *args, char *text, bool alter)
-{
-    char *equals = strchr(text, '=');
-    if (equals == NULL || equals == text) {
-        (void)cli_usage(cli, "--config: expected KEY=VALUE, found \"%s\"", text);
-        return false;
-    }
-    if (args->setting_count == SETTINGS_MAX) {
-        (void)cli_usage(cli, "--config: more than %d settings", SETTINGS_MAX);
-        return false;
-    }
-    *equals = '\0';
-    args->settings[args->setting_count++] = (struct sti_admin_setting){
-        .key = text, .value = alter && equals[1] == '\0' ? NULL : equals + 1};
-    return true;
-}
 
 static bool take_option(struct cli *cli, struct topic_args *args, int option, bool alter)
 {
@@ -67,7 +46,7 @@ static bool take_option(struct cli *cli, struct topic_args *args, int option, bo
         args->before_given = true;
         return cli_start(cli, "before", optarg, &args->before);
     default:
-        return parse_setting(cli, args, optarg, alter);
+        return cli_setting_parse(cli, &args->settings, optarg, alter);
     }
 }
 
@@ -109,8 +88,8 @@ static int run_create(struct cli *cli, int argc, char **argv)
     }
     memset(&created, 0, sizeof created);
     int rc = sti_admin_create_topic(cli->client, args.name, (int32_t)args.partitions,
-                                    (int32_t)args.replication, args.settings, args.setting_count,
-                                    &created, &err);
+                                    (int32_t)args.replication, args.settings.rows,
+                                    args.settings.count, &created, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
@@ -134,11 +113,11 @@ static int run_alter(struct cli *cli, int argc, char **argv)
     if (status >= 0) {
         return status;
     }
-    if (args.partitions == 0 && args.setting_count == 0) {
+    if (args.partitions == 0 && args.settings.count == 0) {
         return cli_usage(cli, "nothing to alter: give --partitions or --config");
     }
     int rc = sti_admin_alter_topic_with(cli->client, args.name, (int32_t)args.partitions,
-                                        args.settings, args.setting_count, args.flags, &err);
+                                        args.settings.rows, args.settings.count, args.flags, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
@@ -275,57 +254,6 @@ static void print_moves(const struct sti_admin_description *d)
     json_decref(rows);
 }
 
-const char *cli_no_effect(const struct sti_admin_config *config)
-{
-    static const char prefix[] = "No effect. ";
-    return strcmp(config->source, "default") != 0 &&
-                   strncmp(config->help, prefix, sizeof prefix - 1) == 0
-               ? config->help + sizeof prefix - 1
-               : NULL;
-}
-
-/* Print the settings as a table. Durations and sizes also get a readable form: "604800000 (7d)". */
-static void print_settings(const struct sti_admin_description *d)
-{
-    static const struct cli_column columns[] = {{"SETTING", "key", 0},
-                                                {"VALUE", "value", CLI_COLUMN_CUT},
-                                                {"FROM", "source", 0},
-                                                {NULL, NULL, 0}};
-    json_t *rows = json_array();
-    for (size_t i = 0; i < d->config_count; i++) {
-        const struct sti_admin_config *c = &d->config[i];
-        size_t len = strlen(c->key);
-        const char *unit = len > 3 && strcmp(c->key + len - 3, ".ms") == 0      ? "ms"
-                           : len > 6 && strcmp(c->key + len - 6, ".bytes") == 0 ? "bytes"
-                                                                                : NULL;
-        char text[UNITS_TEXT_MAX];
-        int64_t number;
-        bool explain = unit != NULL && units_parse(NULL, c->value, &number);
-        if (explain && (number == -1 || number == INT64_MAX)) {
-            snprintf(text, sizeof text, "unlimited");
-        } else if (explain) {
-            units_text(unit, number, text);
-            explain = strlen(text) < strlen(c->value);
-        }
-        json_array_append_new(rows, json_pack("{s:s,s:o,s:s}", "key", c->key, "value",
-                                              explain ? json_sprintf("%s (%s)", c->value, text)
-                                                      : json_string(c->value),
-                                              "source", c->source));
-    }
-    cli_print_table(rows, columns);
-    json_decref(rows);
-    const char *gap = "\n";
-    for (size_t i = 0; i < d->config_count; i++) {
-        const char *reason = cli_no_effect(&d->config[i]);
-        if (reason != NULL) {
-            fputs(gap, stdout);
-            cli_line(stdout, "%s: the value that was set has no effect. %s", d->config[i].key,
-                     reason);
-            gap = "";
-        }
-    }
-}
-
 static void print_partitions(const struct sti_admin_description *d, const char *id, json_t *rows)
 {
     static const struct cli_column columns[] = {{"PARTITION", "partition", 0},
@@ -362,19 +290,13 @@ static void print_partitions(const struct sti_admin_description *d, const char *
 
 static void print_description(const struct cli *cli, const struct sti_admin_description *d)
 {
-    json_t *partitions = json_array(), *config = json_object();
+    json_t *partitions = json_array(), *config = cli_settings_json(d->config, d->config_count);
     char id[37];
     cli_uuid(d->topic_id, id);
     for (size_t i = 0; i < d->partition_count; i++) {
         json_t *row = partition_json(&d->partitions[i], sti_admin_partition_tiers(d, i));
         json_object_set_new(row, "replica_storage", storage_json(d, i));
         json_array_append_new(partitions, row);
-    }
-    for (size_t i = 0; i < d->config_count; i++) {
-        const struct sti_admin_config *c = &d->config[i];
-        json_object_set_new(config, c->key,
-                            json_pack("{s:s,s:s,s:s*}", "value", c->value, "source", c->source,
-                                      "no_effect", cli_no_effect(c)));
     }
     if (cli->json) {
         cli_print_json(json_pack("{s:s,s:s,s:i,s:O,s:O}", "name", d->name, "topic_id", id,
@@ -385,7 +307,7 @@ static void print_description(const struct cli *cli, const struct sti_admin_desc
             print_partitions(d, id, partitions);
             print_moves(d);
         }
-        print_settings(d);
+        cli_print_settings(d->config, d->config_count);
     }
     json_decref(partitions);
     json_decref(config);

@@ -4,6 +4,7 @@
 #include <unistd.h>
 
 #include "cli.h"
+#include "streamit/queues.h"
 
 int cli_list_offset(const struct cli *cli, const struct cli_source *source, int32_t partition,
                     int64_t at, int64_t *offset, struct sti_err *err)
@@ -92,8 +93,9 @@ int cli_source_caught_up(const struct cli *cli, const struct cli_source *source,
                 row->partition < source->partition_count && source->ends[row->partition] > 0 &&
                 row->committed >= source->ends[row->partition];
     }
+    /* The offsets of a queue group are not this consumer's. Its join will be refused. */
+    *caught_up = left == 0 && sti_admin_group_queue(group) == NULL;
     sti_admin_group_description_free(group);
-    *caught_up = left == 0;
     return STI_OK;
 }
 

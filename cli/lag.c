@@ -9,6 +9,7 @@
 #include <sys/param.h>
 
 #include "cli.h"
+#include "streamit/queues.h"
 
 /* True if the group has no offset in the partition of `wait`. It may then read uncommitted records,
  * and have passed the transaction. */
@@ -47,7 +48,9 @@ static json_t *wait_json(const struct sti_admin_group_description *group,
              ahead ? "has not committed up to" : "waits for",
              t == NULL ? "an open transaction" : "the open transaction ", t == NULL ? "" : t->id,
              age_s, where,
-             position_is_unknown(group, wait) ? ", unless the group reads uncommitted records" : "",
+             sti_admin_group_queue(group) == NULL && position_is_unknown(group, wait)
+                 ? ", unless the group reads uncommitted records"
+                 : "",
              t != NULL      ? ""
              : open == NULL ? "; its id could not be looked up"
                             : "; its id is not among those that you may describe");
