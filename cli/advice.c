@@ -121,6 +121,12 @@ const struct advice advice[] = {
      "them with `streamit restore-topic --name T --as T2 --id ID`, before the retention of T "
      "deletes the older ones. This is shown for an hour. See \"An old cluster state\" in "
      "docs/guides/tiered-storage.md."},
+    {"dead_letters", true,
+     "The failed records stay unfinished. When a partition has share.partition.max.record.locks of "
+     "them, the queue group gets no new records from it.",
+     "Create or repair the dead-letter topic. The user who has set it needs write on it, and read "
+     "on the source. The node keeps trying. See StreamItDeadLettersFailing in "
+     "docs/reference/OPERATIONS.md."},
     {"condition", true, "The node reports that this needs attention.",
      "`streamit doctor --json` shows the name of the finding. Search for it in "
      "docs/reference/OPERATIONS.md."},
@@ -131,6 +137,12 @@ const struct advice advice[] = {
      "Consumers of committed records wait until the transaction ends. More members do not help.",
      "Make its producer commit more often. If the producer will not return, use `streamit "
      "abort-transaction`. See StreamItTransactionOpenTooLong in docs/reference/OPERATIONS.md."},
+    {"records_dropped", false,
+     "A record is dropped when a worker rejects it, or after share.delivery.count.limit "
+     "deliveries.",
+     "Create a topic, and run `streamit alter-group GROUP --config "
+     "errors.deadletterqueue.topic.name=TOPIC`. The log event queue_records_dropped says where "
+     "records were dropped; their topic keeps them until its retention ends."},
     {"member_waits", false, "That consumer reads nothing.",
      "Finish the deployment, or take it back. The log event group_member_waits names the "
      "consumer."},

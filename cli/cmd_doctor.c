@@ -25,6 +25,7 @@
 #include "lib/datadir/plugin_marker.h"
 #include "lib/datadir/system_limits.h"
 #include "streamit/auth.h"
+#include "streamit/queues.h"
 
 enum {
     OPT_CONFIG = CLI_OPT_OWN,
@@ -384,13 +385,19 @@ static const struct {
     {"setting_without_effect", "a setting has no effect"}};
 enum { TOPIC_RISKS = sizeof topic_risks / sizeof *topic_risks };
 
-static bool setting_is(const struct sti_admin_description *t, const char *key, const char *value)
+static bool config_is(const struct sti_admin_config *config, size_t count, const char *key,
+                      const char *value)
 {
     size_t i = 0;
-    while (i < t->config_count && strcmp(t->config[i].key, key) != 0) {
+    while (i < count && strcmp(config[i].key, key) != 0) {
         i++;
     }
-    return i < t->config_count && strcmp(t->config[i].value, value) == 0;
+    return i < count && strcmp(config[i].value, value) == 0;
+}
+
+static bool setting_is(const struct sti_admin_description *t, const char *key, const char *value)
+{
+    return config_is(t->config, t->config_count, key, value);
 }
 
 static void check_topic(const struct sti_admin_cluster *c, const struct sti_admin_description *t,
@@ -531,6 +538,27 @@ static void check_group(struct doctor *d, const struct sti_admin_group_descripti
     json_decref(causes);
 }
 
+/* Report a queue group that drops its failed records. The nodes report dead letters that fail. */
+static void check_queue(struct doctor *d, const struct sti_admin_group_description *group)
+{
+    const struct sti_admin_queue *queue = sti_admin_group_queue(group);
+    long long dead = 0;
+    if (queue == NULL ||
+        !config_is(queue->config, queue->config_count, "errors.deadletterqueue.topic.name", "")) {
+        return;
+    }
+    for (size_t i = 0; i < group->offset_count; i++) {
+        dead += queue->partitions[i].dead;
+    }
+    if (dead > 0) {
+        json_t *finding =
+            add(d, "records_dropped",
+                "queue group %s has no dead-letter topic, and has given up %lld record%s",
+                group->name, dead, dead == 1 ? "" : "s");
+        json_object_set_new(finding, "group", cli_json_name(group->name));
+    }
+}
+
 static void check_groups(struct doctor *d, struct sti_client *client,
                          const struct sti_admin_transactions *open)
 {
@@ -545,6 +573,7 @@ static void check_groups(struct doctor *d, struct sti_client *client,
                  : sti_err_set(&err, STI_E_TIMED_OUT, "timed out after %zu groups", i);
         if (group != NULL) {
             check_group(d, group, open);
+            check_queue(d, group);
             sti_admin_group_description_free(group);
         }
         rc = rc == STI_E_NOT_FOUND ? STI_OK : rc; /* it was deleted meanwhile */
