@@ -2,10 +2,12 @@
  *
  * An offset is stored with its metadata, but without a leader epoch. Java would take the
  * source's epoch for a truncation. A group that is ahead of the copy gets the end of the copy. A group that
- * has had a member in the target has moved, and is left alone.
+ * has had a member in the target has moved, and is left alone. So is a queue group of the target.
+ * librdkafka does not list those of the source.
  */
 #include "mirror.h"
 #include "streamit/offsets.h"
+#include "streamit/queues.h"
 
 enum { COMMIT_ROWS_MAX = 100 };
 
@@ -53,7 +55,7 @@ static int rows_commit(struct mirror *m, const char *name, const struct sti_admi
 }
 
 /* @param is_last  also store the offsets that have not changed, because their metadata may have
- * @return STI_E_PRECONDITION if the group has had a member in the target */
+ * @return STI_E_PRECONDITION if the group must be left alone */
 static int offsets_store(struct mirror *m, const char *name,
                          const rd_kafka_topic_partition_list_t *offsets, bool is_last,
                          struct sti_err *err)
@@ -62,8 +64,10 @@ static int offsets_store(struct mirror *m, const char *name,
     size_t count = 0;
     struct sti_admin_group_description *group = NULL;
     int rc = sti_admin_describe_group(m->target, name, &group, err);
-    if (rc == STI_OK && (group->epoch > 0 || group->member_count > 0)) {
-        rc = STI_E_PRECONDITION;
+    if (rc == STI_OK && sti_admin_group_queue(group) != NULL) {
+        rc = sti_err_set(err, STI_E_PRECONDITION, "it is a queue group in the target");
+    } else if (rc == STI_OK && (group->epoch > 0 || group->member_count > 0)) {
+        rc = sti_err_set(err, STI_E_PRECONDITION, "it has had a member in the target");
     } else if (rc == STI_E_NOT_FOUND) {
         rc = STI_OK;
     }
@@ -144,7 +148,7 @@ void groups_copy(struct mirror *m, bool is_last)
         if (rc != STI_E_PRECONDITION) {
             report_error(m, rc, &err);
         } else if (is_last) {
-            report_line("group %s: skipped, because it has had a member in the target", name);
+            report_line("group %s: skipped, because %s", name, err.msg);
         }
     }
     rd_kafka_event_destroy(event);
