@@ -1,0 +1,410 @@
+/* dead_letter.c -- builds one batch of dead letters, and has it appended.
+ *
+ *     check rights and topic -> fetch the records, if they are copied -> build -> append (forward.c)
+ *
+ * The fetch and the append are ordinary requests of the principal that has set up the dead letters.
+ * The batch is built in that principal's turn in a fair queue. One step runs at a time, without a lock.
+ *
+ * A fault that an operator can correct fails the call, and the records stay unfinished. A fault of
+ * one record must not stop the others. So if a record is deleted, corrupted or too large, its dead
+ * letter has only the headers, and __dlq.errors.message says why.
+ */
+#include "broker/queues/dead_letter.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/param.h>
+
+#include "broker/catalog/group_config.h"
+#include "broker/queues/forward.h"
+#include "broker/requests/requests.h"
+#include "lib/base/cursor.h"
+
+#define TOPIC_KEY "errors.deadletterqueue.topic.name"
+#define DELETED   "it is no longer in the log"
+#define CORRUPTED "it is corrupted"
+#define TOO_LARGE "it exceeds max.message.bytes of this topic"
+
+enum {
+    LETTERS_MAX = 1000,
+    BATCH_BYTES = 1 << 20, /* only a single dead letter makes a batch larger */
+    HEADER_COUNT = 6
+};
+
+struct job {
+    struct que_dead_letters *call;
+    struct que_forward forward;
+    char topic[STI_TOPIC_NAME_MAX + 1]; /* the dead-letter topic */
+    bool copies;
+    uint64_t bytes_max;   /* of a batch in that topic */
+    uint32_t letters_max; /* of the batch */
+    struct sti_fetch fetch;
+    struct sti_fetch_row source, *sources[1];
+    struct fair_task turn;
+    struct fair_queue *turns;
+    struct sti_batch_builder *builder;
+    int64_t now_ms;
+    uint32_t range; /* the index of the range that has `next` */
+    int64_t next;   /* the offset whose dead letter comes next */
+    int64_t end;    /* the offset after that of the last dead letter */
+    bool full;      /* no more dead letters fit, or none is left */
+};
+
+static void job_start(struct job *job);
+
+/* Free the job, and answer its call. With an error, call->err has the cause. */
+static void job_end(struct job *job, int status)
+{
+    struct que_dead_letters *call = job->call;
+    call->status = status;
+    if (status == STI_OK) {
+        call->end = job->end;
+        call->written = sti_batch_builder_count(job->builder);
+        sti_err_clear(&call->err);
+    } else {
+        const struct sti_err cause = call->err;
+        const char *remedy = status == STI_E_PERMISSION_DENIED ? "; allow that, or set " TOPIC_KEY
+                                                                 " again as a principal that may"
+                             : status == STI_E_INVALID_ARGUMENT
+                                 ? "; use a topic without a validator or append.mode"
+                                 : "";
+        (void)sti_err_set(&call->err, status, "dead-letter topic %.60s: %s%s", job->topic,
+                          cause.msg, remedy);
+    }
+    sti_batch_builder_free(job->builder);
+    free(job);
+    call->done(call);
+}
+
+/* ---- building: each function returns STI_OK or STI_E_NO_MEMORY, unless it says more ---------- */
+
+static struct sti_record_header header_of(const char *name, const char *value)
+{
+    return (struct sti_record_header){.name = name,
+                                      .value = value,
+                                      .name_len = (uint32_t)strlen(name),
+                                      .value_len = (uint32_t)strlen(value)};
+}
+
+/* Add the dead letter of job->next and advance, or set job->full.
+ * @param record   its key and value are copied
+ * @param missing  why `record` is empty although the group wants a copy; else NULL
+ * @return also STI_E_MESSAGE_TOO_LARGE: the copy fits into no batch */
+static int letter_add(struct job *job, const struct sti_record *record, const char *missing)
+{
+    struct que_dead_letters *call = job->call;
+    const struct grp_queue_range *range = &call->ranges[job->range];
+    char partition[UNITS_TEXT_MAX], offset[UNITS_TEXT_MAX], count[UNITS_TEXT_MAX], message[160];
+    units_text(NULL, call->partition, partition);
+    units_text(NULL, job->next, offset);
+    units_text(NULL, range->delivery_count, count);
+    (void)snprintf(message, sizeof message, "%s%s%s",
+                   range->fate == GRP_QUEUE_REJECTED ? "rejected by a worker"
+                                                     : "share.delivery.count.limit was reached",
+                   missing != NULL ? "; the record was not copied, because " : "",
+                   missing != NULL ? missing : "");
+    const struct sti_record_header headers[HEADER_COUNT] = {
+        header_of("__dlq.errors.topic", call->topic),
+        header_of("__dlq.errors.partition", partition),
+        header_of("__dlq.errors.offset", offset),
+        header_of("__dlq.errors.group", call->group),
+        header_of("__dlq.errors.delivery.count", count),
+        header_of("__dlq.errors.message", message)};
+    size_t len =
+        sti_batch_record_len_max(record->key_len, record->value_len, headers, HEADER_COUNT);
+    uint32_t letters = sti_batch_builder_count(job->builder);
+    if (record->key_len + record->value_len > 0 && STI_BATCH_HEADER_LEN + len > job->bytes_max) {
+        return STI_E_MESSAGE_TOO_LARGE;
+    }
+    if (letters > 0 &&
+        sti_batch_builder_len(job->builder) + len > MIN(job->bytes_max, (uint64_t)BATCH_BYTES)) {
+        job->full = true;
+        return STI_OK;
+    }
+    job->end = ++job->next;
+    if (job->next > range->last && ++job->range < call->range_count) {
+        job->next = call->ranges[job->range].first;
+    }
+    job->full = job->range == call->range_count || letters + 1 == job->letters_max;
+    return sti_batch_builder_append(job->builder, job->now_ms, record->key, record->key_len,
+                                    record->value, record->value_len, headers, HEADER_COUNT,
+                                    &call->err);
+}
+
+/* Add dead letters with only headers for the offsets below `end`. */
+static int letters_add_bare(struct job *job, int64_t end, const char *missing)
+{
+    static const struct sti_record none;
+    int rc = STI_OK;
+    while (rc == STI_OK && !job->full && job->next < end) {
+        rc = letter_add(job, &none, missing);
+    }
+    return rc;
+}
+
+/* Add the dead letters for one stored batch, whose offsets are below `end`.
+ * @return also STI_E_MESSAGE_TOO_LARGE: it needs a turn in the queue for large batches */
+static int batch_copy(struct job *job, const struct sti_slice *slices, size_t count, int64_t end)
+{
+    bool is_large = job->turns == &job->forward.broker->fair_queues.large;
+    uint32_t checks = STI_CHECK_CRC | STI_CHECK_RECORDS | (is_large ? 0 : STI_CHECK_SMALL);
+    struct sti_batch_iter records = {0};
+    struct sti_batch_header header;
+    struct sti_record record;
+    uint64_t inflated = 0;
+    int rc = sti_batch_check_and_iter(slices, count, checks, sti_slices_len(slices, count), &header,
+                                      &inflated, &records, &job->call->err);
+    bool corrupted =
+        rc != STI_OK && rc != STI_E_NO_MEMORY && (rc != STI_E_MESSAGE_TOO_LARGE || is_large);
+    while (rc == STI_OK && !job->full && job->next < end &&
+           sti_batch_iter_next(&records, &record, NULL) == STI_OK) {
+        rc = letters_add_bare(job, record.offset, DELETED);
+        if (rc == STI_OK && !job->full && record.offset == job->next) {
+            rc = letter_add(job, &record, NULL);
+        }
+        if (rc == STI_E_MESSAGE_TOO_LARGE) {
+            rc = letters_add_bare(job, record.offset + 1, TOO_LARGE);
+        }
+    }
+    sti_batch_iter_fini(&records);
+    return rc == STI_OK || corrupted ? letters_add_bare(job, end, corrupted ? CORRUPTED : DELETED)
+                                     : rc;
+}
+
+/* Add the dead letters for the fetched batches, until the turn is over. @return as batch_copy */
+static int batches_copy(struct job *job)
+{
+    const struct sti_host *host = job->forward.broker->host;
+    struct cursor in = cursor_of_slices(job->source.slices, job->source.slice_count);
+    uint64_t ends_us = sti_now_us(host) + FAIR_SLICE_US;
+    int rc = STI_OK;
+    while (rc == STI_OK && !job->full && in.left > 0) {
+        struct sti_slice slices[STI_FETCH_SLICES_MAX];
+        struct sti_batch_header header;
+        uint8_t bytes[STI_BATCH_HEADER_LEN];
+        struct cursor ahead = in;
+        if (!cursor_copy(&ahead, bytes, sizeof bytes) ||
+            sti_batch_header_decode(bytes, sizeof bytes, &header, NULL) != STI_OK ||
+            header.total_len > in.left) {
+            return letters_add_bare(job, job->source.offset + 1, CORRUPTED);
+        }
+        size_t count =
+            cursor_get_slices(&in, header.total_len, false, slices, STI_FETCH_SLICES_MAX);
+        if (job->next <= sti_batch_last_offset(&header)) {
+            rc = batch_copy(job, slices, count, sti_batch_last_offset(&header) + 1);
+            job->full = job->full || (rc == STI_OK && sti_now_us(host) >= ends_us);
+        }
+    }
+    return rc;
+}
+
+/* @return as batch_copy, or the error of the fetch */
+static int letters_build(struct job *job)
+{
+    const struct sti_fetch_row *source = &job->source;
+    job->now_ms = sti_now_ms(job->forward.broker->host);
+    if (!job->copies) {
+        return letters_add_bare(job, INT64_MAX, NULL);
+    }
+    if (source->status == STI_E_OFFSET_OUT_OF_RANGE && source->offset < source->log_start) {
+        return letters_add_bare(job, source->log_start, DELETED);
+    }
+    if (source->status == STI_E_DATA_LOSS) {
+        return letters_add_bare(job, source->offset + 1, CORRUPTED);
+    }
+    job->call->err = source->err;
+    return source->status == STI_OK ? batches_copy(job) : source->status;
+}
+
+/* ---- the steps ------------------------------------------------------------------------------ */
+
+/* The limit of the leader can be lower than that of this node, because it can be a node's option. The
+ * job then starts again with fewer dead letters, and at last without the copy. */
+static void on_appended(struct que_forward *forward, int status, const struct sti_err *err)
+{
+    struct job *job = STI_CONTAINER_OF(forward, struct job, forward);
+    uint32_t letters = sti_batch_builder_count(job->builder);
+    if (status == STI_E_MESSAGE_TOO_LARGE && job->bytes_max > 0) {
+        job->letters_max = (letters + 1) / 2;
+        job->bytes_max = letters > 1 ? job->bytes_max : 0;
+        job_start(job);
+    } else {
+        job->call->err = *err;
+        job_end(job, status);
+    }
+}
+
+static void turn_enter(struct job *job, struct fair_queue *turns)
+{
+    job->turns = turns;
+    fair_queue_enter(turns, &job->turn);
+}
+
+/* @thread executor */
+static void on_turn(struct sti_task *task)
+{
+    struct job *job = STI_CONTAINER_OF(task, struct job, turn.task);
+    struct broker *broker = job->forward.broker;
+    struct sti_err *err = &job->call->err;
+    struct quota_timer timer;
+    const uint8_t *data = NULL;
+    size_t len = 0;
+    quota_timer_start(&timer, &broker->limits->quota, &job->forward.request);
+    int rc = brk_node_check_serving(broker, err);
+    if (rc == STI_OK) {
+        rc = letters_build(job);
+    }
+    if (rc != STI_E_NO_MEMORY && sti_batch_builder_count(job->builder) > 0) {
+        rc = sti_batch_builder_finish(job->builder, &data, &len, err);
+    } else if (rc == STI_OK) {
+        rc = sti_err_set(err, STI_E_UNAVAILABLE, "the record at offset %lld cannot be read yet",
+                         (long long)job->next);
+    }
+    quota_timer_stop(&timer);
+    fair_queue_leave(job->turns, job->turn.owner);
+    if (rc == STI_E_MESSAGE_TOO_LARGE && job->turns != &broker->fair_queues.large) {
+        turn_enter(job, &broker->fair_queues.large);
+        return;
+    }
+    sti_fetch_release(&job->fetch);
+    if (rc == STI_OK) {
+        job->forward.batch = sti_slice_borrow(data, len);
+        que_forward_send(&job->forward);
+    } else {
+        job_end(job, rc);
+    }
+}
+
+static void on_fetched(struct sti_fetch *fetch)
+{
+    struct job *job = fetch->user;
+    turn_enter(job, &job->forward.broker->fair_queues.cpu);
+}
+
+static void job_start(struct job *job)
+{
+    struct que_dead_letters *call = job->call;
+    struct broker *broker = job->forward.broker;
+    sti_batch_builder_reset(job->builder);
+    job->range = 0;
+    job->next = call->ranges[0].first;
+    job->full = false;
+    if (!job->copies) {
+        turn_enter(job, &broker->fair_queues.cpu);
+        return;
+    }
+    bool is_single = job->next == call->ranges[call->range_count - 1].last;
+    uint32_t max_bytes = is_single ? 1 : BATCH_BYTES; /* the first batch always comes whole */
+    job->source = (struct sti_fetch_row){.struct_size = sizeof job->source,
+                                         .partition = call->partition,
+                                         .topic = call->topic,
+                                         .offset = job->next,
+                                         .max_bytes = max_bytes,
+                                         .leader_epoch = -1,
+                                         .last_epoch = -1};
+    memcpy(job->source.topic_id, call->topic_id, sizeof call->topic_id);
+    job->sources[0] = &job->source;
+    job->fetch = (struct sti_fetch){.struct_size = sizeof job->fetch,
+                                    .flags = STI_FETCH_MEMORY,
+                                    .request = &job->forward.request,
+                                    .rows = job->sources,
+                                    .row_count = 1,
+                                    .max_bytes = max_bytes,
+                                    .done = on_fetched,
+                                    .user = job};
+    int rc = brk_fetch(broker, &job->fetch, &call->err);
+    if (rc != STI_OK) {
+        job_end(job, rc);
+    }
+}
+
+/* Choose the partition with the number of the source, or else the next one that can take records. */
+static int partition_choose(struct job *job, const struct cat_topic *topic, struct sti_err *err)
+{
+    for (int32_t i = 0; i < topic->partition_count; i++) {
+        int32_t index = (job->call->partition + i) % topic->partition_count;
+        const struct cat_partition *partition = &topic->partitions[index];
+        if (partition->leader >= 0 &&
+            (uint32_t)__builtin_popcount(partition->isr) >= partition->min_insync) {
+            job->forward.leader = partition->leader;
+            job->forward.row.partition = index;
+            memcpy(job->forward.row.topic_id, topic->id, sizeof topic->id);
+            return STI_OK;
+        }
+    }
+    return sti_err_set(err, STI_E_UNAVAILABLE,
+                       "no partition has a leader and enough in-sync replicas");
+}
+
+/* Check that the principal can write the dead letters, and choose their partition. */
+static int target_find(struct job *job, const struct cat_image *image, struct sti_err *err)
+{
+    struct broker *broker = job->forward.broker;
+    const struct sti_request *request = &job->forward.request;
+    const struct cat_topic *topic = cat_find(image, job->topic);
+    struct topic_config values;
+    if (strcmp(job->topic, job->call->topic) == 0) {
+        return sti_err_set(err, STI_E_CONFIG, "the group reads this topic; change " TOPIC_KEY);
+    }
+    int rc = brk_authorize(broker, request, STI_OP_READ, job->call->topic, err);
+    if (rc == STI_OK) {
+        rc = brk_authorize(broker, request, STI_OP_WRITE, job->topic, err);
+    }
+    if (rc != STI_OK) {
+        return rc;
+    }
+    if (topic == NULL) {
+        return brk_auto_create(broker, request, job->topic, err) == STI_E_UNAVAILABLE
+                   ? STI_E_UNAVAILABLE
+                   : sti_err_set(err, STI_E_UNKNOWN_TOPIC,
+                                 "it does not exist; create it, or change " TOPIC_KEY);
+    }
+    topic_config_of(broker->defaults, topic, &values);
+    if (topic_config_compacts(&values)) {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "compaction would remove dead letters; set cleanup.policy=delete");
+    }
+    job->bytes_max = MIN((uint64_t)values.max_message_bytes, brk_replicable_bytes_max(broker));
+    return partition_choose(job, topic, err);
+}
+
+void que_dead_letters_write(struct broker *broker, struct que_dead_letters *call)
+{
+    const struct cat_image *image = cat_get(broker->catalog);
+    struct group_config config;
+    STI_ASSERT(call->range_count > 0);
+    group_config_get(image, call->group, &config);
+    call->end = call->ranges[0].first;
+    call->written = call->dropped = 0;
+    sti_err_clear(&call->err);
+    bool drops = config.dead_letter_topic[0] == '\0';
+    for (uint32_t i = 0; drops && i < call->range_count; i++) {
+        call->end = call->ranges[i].last + 1;
+        call->dropped += (uint32_t)(call->end - call->ranges[i].first);
+    }
+    struct job *job = drops ? NULL : malloc(sizeof *job);
+    if (job == NULL) {
+        cat_unref(image);
+        call->status = drops ? STI_OK : sti_err_set(&call->err, STI_E_NO_MEMORY, "out of memory");
+        call->done(call);
+        return;
+    }
+    *job = (struct job){.call = call,
+                        .forward.done = on_appended,
+                        .copies = config.dead_letter_copies,
+                        .letters_max = LETTERS_MAX,
+                        .turn.task.run = on_turn};
+    (void)snprintf(job->topic, sizeof job->topic, "%s", config.dead_letter_topic);
+    que_forward_init(&job->forward, broker, config.dead_letter_principal);
+    job->turn.owner = client_key_of(&job->forward.request);
+    int rc = target_find(job, image, &call->err);
+    cat_unref(image);
+    if (rc == STI_OK) {
+        rc = sti_batch_builder_new(&job->builder, STI_CODEC_NONE, 0, &call->err);
+    }
+    if (rc == STI_OK) {
+        job_start(job);
+    } else {
+        job_end(job, rc);
+    }
+}

@@ -1,0 +1,188 @@
+/* forward.c -- takes a batch of dead letters to its leader, which runs an ordinary produce request.
+ * So the permissions and quotas of the principal apply, and all rules of the topic.
+ *
+ * The request of the peer method "dead_letters" is big-endian. Its response is only a status.
+ *
+ *      0  16  topic id
+ *     16   4  partition
+ *     20   2  length of the principal
+ *     22  ..  principal, then the record batch
+ */
+#include "broker/queues/forward.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+
+#include "broker/cluster/cluster.h"
+#include "broker/coordinator/record_fields.h"
+#include "broker/queues/dead_letter.h"
+#include "broker/requests/requests.h"
+
+enum {
+    APPEND_TIMEOUT_MS = 4000,
+    CALL_TIMEOUT_MS = 5000,
+    /* A call counts as this much more in broker.inflight_bytes_max, so that the small batches of one
+     * principal cannot use up the calls of a connection. */
+    CALL_COST_BYTES = 512 << 10
+};
+
+void que_forward_init(struct que_forward *forward, struct broker *broker, const char *principal)
+{
+    forward->broker = broker;
+    (void)snprintf(forward->principal, sizeof forward->principal, "%s", principal);
+    forward->request = (struct sti_request){.struct_size = sizeof forward->request,
+                                            .principal = forward->principal,
+                                            .client_id = "dead_letters",
+                                            .peer = "",
+                                            .listener = "dead_letters",
+                                            .trace_id = ""};
+    /* The requests of a connection wait for each other. Those of different principals must not. */
+    forward->request.connection = client_key_of(&forward->request);
+}
+
+static void on_produced(struct sti_produce *produce)
+{
+    struct que_forward *forward = produce->user;
+    forward->done(forward, forward->row.status, &forward->row.err);
+}
+
+static int append_here(struct que_forward *forward, struct sti_err *err)
+{
+    forward->row.struct_size = sizeof forward->row;
+    forward->row.topic = "";
+    forward->row.flags = STI_PRODUCE_NO_CREATE;
+    forward->row.slices = &forward->batch;
+    forward->row.slice_count = 1;
+    forward->rows[0] = &forward->row;
+    forward->produce = (struct sti_produce){.struct_size = sizeof forward->produce,
+                                            .acks = STI_ACKS_QUORUM,
+                                            .timeout_ms = APPEND_TIMEOUT_MS,
+                                            .row_count = 1,
+                                            .request = &forward->request,
+                                            .rows = forward->rows,
+                                            .done = on_produced,
+                                            .user = forward};
+    return brk_produce(forward->broker, &forward->produce, err);
+}
+
+static void on_response(struct sti_peer_call *call, int status, const struct sti_err *err)
+{
+    struct que_forward *forward = call->user;
+    struct sti_err own;
+    brk_admission_leave(forward->broker, &forward->claim);
+    (void)sti_err_set(&own, status, "node %d: %.200s", forward->leader,
+                      status == STI_OK || err == NULL || err->msg[0] == '\0'
+                          ? sti_status_text(status)
+                          : err->msg);
+    forward->done(forward, status, &own);
+}
+
+static int append_there(struct que_forward *forward, struct sti_err *err)
+{
+    struct broker *broker = forward->broker;
+    struct buffer head = {0};
+    int rc = brk_budget_enter(&broker->limits->produce_budget, &forward->request,
+                              forward->batch.len + CALL_COST_BYTES, &forward->claim, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    buffer_put(&head, forward->row.topic_id, sizeof forward->row.topic_id);
+    buffer_put32(&head, (uint32_t)forward->row.partition);
+    put_text(&head, forward->principal);
+    const struct sti_slice slices[] = {sti_slice_borrow(head.data, head.len), forward->batch};
+    forward->call = (struct sti_peer_call){.struct_size = sizeof forward->call,
+                                           .timeout_ms = CALL_TIMEOUT_MS,
+                                           .service = BRK_CLUSTER_SERVICE,
+                                           .method = "dead_letters",
+                                           .request = slices,
+                                           .request_count = 2,
+                                           .done = on_response,
+                                           .user = forward};
+    rc = head.failed ? STI_E_NO_MEMORY : brk_query_call(broker, forward->leader, &forward->call);
+    free(head.data);
+    if (rc != STI_OK) {
+        on_response(&forward->call, rc, NULL);
+    }
+    return STI_OK;
+}
+
+void que_forward_send(struct que_forward *forward)
+{
+    struct sti_err err;
+    bool is_here =
+        !forward->broker->clustered || forward->leader == forward->broker->host->node->node_id;
+    int rc = is_here ? append_here(forward, &err) : append_there(forward, &err);
+    if (rc != STI_OK) {
+        forward->done(forward, rc, &err);
+    }
+}
+
+/* ---- the leader's side ---------------------------------------------------------------------- */
+
+/* A call of another node. The peer plugin limits their number and their bytes. */
+struct received {
+    struct que_forward forward;
+    struct sti_task task;
+    struct sti_peer_incoming *incoming;
+    uint8_t *bytes; /* the request in one piece */
+};
+
+static void received_respond(struct que_forward *forward, int status, const struct sti_err *err)
+{
+    struct received *received = STI_CONTAINER_OF(forward, struct received, forward);
+    struct broker *broker = forward->broker;
+    sti_peer_of(&broker->cluster->peer)->respond(received->incoming, status, err, NULL, 0);
+    free(received->bytes);
+    free(received);
+    sti_work_end(broker->pending);
+}
+
+static int received_decode(struct received *received, struct sti_err *err)
+{
+    struct que_forward *forward = &received->forward;
+    char principal[STI_PRINCIPAL_MAX + 1];
+    size_t len;
+    received->bytes =
+        slices_join(received->incoming->request, received->incoming->request_count, &len);
+    if (received->bytes == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+    struct cursor in = cursor_of_bytes(received->bytes, len);
+    (void)cursor_copy(&in, forward->row.topic_id, sizeof forward->row.topic_id);
+    forward->row.partition = (int32_t)cursor_get32(&in);
+    get_text(&in, cursor_get16(&in), principal, sizeof principal);
+    if (in.failed) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "malformed call with dead letters");
+    }
+    que_forward_init(forward, forward->broker, principal);
+    forward->batch = sti_slice_borrow(in.at, in.left);
+    return STI_OK;
+}
+
+/* @thread executor, because the check of a large batch would delay the peer plugin */
+static void received_run(struct sti_task *task)
+{
+    struct received *received = STI_CONTAINER_OF(task, struct received, task);
+    struct sti_err err;
+    int rc = received_decode(received, &err);
+    if (rc == STI_OK) {
+        rc = append_here(&received->forward, &err);
+    }
+    if (rc != STI_OK) {
+        received_respond(&received->forward, rc, &err);
+    }
+}
+
+void que_dead_letters_serve(struct broker *broker, struct sti_peer_incoming *incoming)
+{
+    struct received *received = malloc(sizeof *received);
+    if (received == NULL) {
+        sti_peer_of(&broker->cluster->peer)->respond(incoming, STI_E_NO_MEMORY, NULL, NULL, 0);
+        return;
+    }
+    *received = (struct received){.forward = {.broker = broker, .done = received_respond},
+                                  .task.run = received_run,
+                                  .incoming = incoming};
+    sti_work_begin(broker->pending);
+    broker->host->post(broker->host->ctx, &received->task);
+}
