@@ -79,10 +79,10 @@ FILE_ORDER = {
     "broker/cluster": ["state", "impairment", "peer_service", "controller", "replica_ends", "membership", "watchdog", "restart_election", "unclean_recovery",
                        "maintenance", "describe", "producer_ids", "cluster"],
 
-    "broker/coordinator": ["topic", "replay", "writer", "write_queue", "call_queue", "runtime"],
+    "broker/coordinator": ["topic", "replay", "writer", "write_queue", "call_queue", "runtime", "peer_window"],
 
     "broker/groups": ["state/memory", "state/churn", "state/pattern", "state/member_index", "state/topics", "state/group", "state/assign", "state/classic",
-        "state/classic_records", "state/records", "shard", "admission", "reply", "subscriptions/topic_changes", "subscriptions/matching",
+        "state/classic_records", "state/record_writer", "state/records", "shard", "admission", "reply", "subscriptions/topic_changes", "subscriptions/matching",
         "eviction", "commits", "transactional_offsets", "refresh", "lag/log_offsets", "lag/offset_reset", "lag/lag", "lag/cluster_lag",
         "kind_server_driven", "kind_classic", "writer", "timeouts", "coordinator", "offsets", "consumer_heartbeat", "describe", "requests",
         "classic_requests", "settings", "groups"],
@@ -96,7 +96,7 @@ FILE_ORDER = {
 
     "broker/tiering": ["format", "store", "cache", "read", "compare_listing", "commit", "upload", "publish", "sweep", "scan", "restore", "inspect", "tiering"],
 
-    "broker/transactions": ["records", "ids", "state_machine", "peer_window", "markers shard", "verification", "requests", "transactions"],
+    "broker/transactions": ["records", "ids", "state_machine", "markers shard", "verification", "requests", "transactions"],
 }
 
 # Members of a shared struct whose fields only one folder may use. Each row has the folder that is searched, the member, and the

@@ -16,6 +16,9 @@
 
 #include "broker/coordinator/journal.h"
 
+struct ProtobufCMessage;
+struct sti_peer_call;
+
 enum { COORDINATOR_SHARDS_MAX = 1000 };
 
 enum coordinator_state { COORDINATOR_UNLOADED, COORDINATOR_LOADING, COORDINATOR_SERVING };
@@ -86,6 +89,7 @@ struct coordinator {
     struct sti_work *pending; /* running shards, and other work that the stop waits for */
     pthread_mutex_t mu; /* protects the fields below, and what other threads hand to a shard */
     struct coordinator_shard *shards[COORDINATOR_SHARDS_MAX]; /* created on first use */
+    struct list lanes;                                        /* see peer_window.c */
     bool draining, stopping;
 };
 
@@ -127,6 +131,11 @@ void coordinator_enqueue(struct coordinator_shard *shard, const struct sti_reque
 /* Have `done` run. @param request  the client whose turn that takes, or NULL */
 void coordinator_operation_end(struct coordinator_operation *operation,
                                const struct sti_request *request);
+
+/* Like brk_query_send, but the call may first wait for others of the same owner. `done` may run
+ * before this returns. @return false if it never runs @thread any */
+bool coordinator_peer_send(struct coordinator *coordinator, int32_t node_id, uint64_t owner,
+                           struct sti_peer_call *call, const struct ProtobufCMessage *message);
 
 /* ---- on the strand ---- */
 

@@ -278,7 +278,8 @@ static void deliver(struct txn_shard *shard, struct txn *txn, struct target *tar
     coordinator_operation_begin(&shard->base, &delivery->operation, delivery_done);
     if (node == shard->broker->host->node->node_id
             ? !append_all(shard->broker, &m, delivered_here, delivery)
-            : !txn_peer_send(shard->broker, node, txn_owner_key(txn), &delivery->call, &m.base)) {
+            : !coordinator_peer_send(&shard->broker->transactions->coordinator, node,
+                                     txn_owner_key(txn), &delivery->call, &m.base)) {
         delivered(delivery, NULL, 0);
     }
     free((void *)m.rows);

@@ -231,14 +231,6 @@ void txn_abort(struct txn_shard *shard, struct txn *txn, const char *reason);
 /* Prepare an id that was just loaded. */
 void txn_adopt(struct txn_shard *shard, struct txn *txn);
 
-/* ---- peer_window.c ---- */
-
-struct ProtobufCMessage;
-/* Like brk_query_send, but the call may first wait for others of the same owner. `done` may run
- * before this returns. @return false if it never runs @thread any */
-bool txn_peer_send(struct broker *broker, int32_t node_id, uint64_t owner,
-                   struct sti_peer_call *call, const struct ProtobufCMessage *message);
-
 /* ---- markers.c ---- */
 
 /* Send the markers that are due, if the decision is stored. Some may wait for their turn. */

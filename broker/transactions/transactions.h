@@ -22,7 +22,6 @@ struct brk_transactions {
     struct fair_queue inquiring;        /* listings and descriptions: requests.c */
     struct sti_collector collector;
     struct broker *broker; /* for the collector */
-    struct list lanes;     /* see peer_window.c. @locks coordinator.mu */
 };
 
 /* The lifecycle of this folder: see struct brk_module in plugin.c. */

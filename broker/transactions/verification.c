@@ -93,7 +93,8 @@ static void ask_there(struct broker *broker, struct brk_verification *v, int32_t
         *call = (struct sti_peer_call){
             .timeout_ms = TIMEOUT_MS, .method = "question", .done = answered_there, .user = v};
     }
-    if (call == NULL || !txn_peer_send(broker, node, client_key_of(&client), call, &m.base)) {
+    if (call == NULL || !coordinator_peer_send(&broker->transactions->coordinator, node,
+                                               client_key_of(&client), call, &m.base)) {
         free(call);
         complete(v, STI_E_UNAVAILABLE, NULL);
     }

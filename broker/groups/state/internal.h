@@ -4,6 +4,22 @@
 
 #include "broker/groups/state/records.h"
 
+/* The numbers in the layout of records.h. */
+enum {
+    KEY_OFFSET = 1,
+    KEY_GROUP = 2,
+    KEY_MEMBER = 1000, /* far from the kinds of Kafka */
+    KEY_ASSIGNED = 1001,
+    KEY_PAST = 1002,
+    PART_VERSION = 0, /* of the values of these three kinds */
+    TAG_TOPIC_ID = 0,
+    TAG_TOPIC_OWNER = 100,
+    TAG_METADATA_OWNER = 101,
+    OFFSET_VERSION = 4,
+    GROUP_VERSION = 3,
+    DATA_VERSION = 1
+};
+
 static inline int malformed(struct sti_err *err, const char *what)
 {
     return sti_err_set(err, STI_E_CORRUPT_BATCH, "a record of a consumer group is malformed: %s",

@@ -1,5 +1,5 @@
-/* peer_window.c -- sends verifications and markers to other nodes, without letting one client fill the
- * connection.
+/* peer_window.c -- sends the calls of a coordinator to other nodes, without letting one client fill
+ * the connection.
  *
  * A *lane* has the calls of one method, for one client and one node. Only some of them are in
  * flight, and the others wait in order. Markers have their own lanes, because a verification may wait
@@ -9,12 +9,12 @@
 #include <string.h>
 
 #include "broker/cluster/cluster.h"
-#include "broker/transactions/shard.h"
+#include "broker/coordinator/coordinator.h"
 
 enum { FLYING_MAX = 128 /* an eighth of the default calls_in_flight_max of a peer plugin */ };
 
 struct lane {
-    struct list_node node; /* in transactions->lanes */
+    struct list_node node; /* in coordinator->lanes */
     int32_t node_id;
     uint64_t owner;
     const char *method;
@@ -26,7 +26,7 @@ struct lane_call {
     struct sti_peer_call call;
     struct sti_task task;
     struct list_node node;
-    struct broker *broker;
+    struct coordinator *coordinator;
     struct lane *lane;
     struct sti_peer_call *original;
     uint64_t due_us;
@@ -35,25 +35,25 @@ struct lane_call {
 };
 
 /* Give the place of a call to the next one of its lane. */
-static void lane_leave(struct broker *broker, struct lane *lane)
+static void lane_leave(struct coordinator *coordinator, struct lane *lane)
 {
-    pthread_mutex_lock(&broker->transactions->coordinator.mu);
+    pthread_mutex_lock(&coordinator->mu);
     struct lane_call *next = LIST_OBJECT(list_pop_front(&lane->waiting), struct lane_call, node);
     if (next == NULL && --lane->flying == 0) {
         list_remove(&lane->node);
         free(lane);
     }
-    pthread_mutex_unlock(&broker->transactions->coordinator.mu);
+    pthread_mutex_unlock(&coordinator->mu);
     if (next != NULL) {
-        broker->host->post(broker->host->ctx, &next->task);
+        coordinator->broker->host->post(coordinator->broker->host->ctx, &next->task);
     }
 }
 
 static void on_done(struct sti_peer_call *call, int status, const struct sti_err *err)
 {
     struct lane_call *r = STI_CONTAINER_OF(call, struct lane_call, call);
-    struct sti_work *pending = r->broker->transactions->coordinator.pending;
-    lane_leave(r->broker, r->lane);
+    struct sti_work *pending = r->coordinator->pending;
+    lane_leave(r->coordinator, r->lane);
     r->original->response = call->response;
     r->original->response_count = call->response_count;
     r->original->done(r->original, status, err);
@@ -64,19 +64,19 @@ static void on_done(struct sti_peer_call *call, int status, const struct sti_err
 static void send_run(struct sti_task *task)
 {
     struct lane_call *r = STI_CONTAINER_OF(task, struct lane_call, task);
-    int rc = sti_now_us(r->broker->host) >= r->due_us
+    int rc = sti_now_us(r->coordinator->broker->host) >= r->due_us
                  ? STI_E_TIMED_OUT
-                 : brk_query_call(r->broker, r->lane->node_id, &r->call);
+                 : brk_query_call(r->coordinator->broker, r->lane->node_id, &r->call);
     if (rc != STI_OK) {
         on_done(&r->call, STI_E_UNAVAILABLE, NULL);
     }
 }
 
 /* Find or add a lane. @return NULL if memory has run out @locks coordinator.mu held */
-static struct lane *lane_get(struct brk_transactions *all, int32_t node_id, uint64_t owner,
+static struct lane *lane_get(struct coordinator *coordinator, int32_t node_id, uint64_t owner,
                              const char *method)
 {
-    LIST_FOR_EACH (lane, &all->lanes, struct lane, node) {
+    LIST_FOR_EACH (lane, &coordinator->lanes, struct lane, node) {
         if (lane->owner == owner && lane->node_id == node_id && strcmp(lane->method, method) == 0) {
             return lane;
         }
@@ -84,15 +84,14 @@ static struct lane *lane_get(struct brk_transactions *all, int32_t node_id, uint
     struct lane *lane = malloc(sizeof *lane);
     if (lane != NULL) {
         *lane = (struct lane){.node_id = node_id, .owner = owner, .method = method};
-        list_push_back(&all->lanes, &lane->node);
+        list_push_back(&coordinator->lanes, &lane->node);
     }
     return lane;
 }
 
-bool txn_peer_send(struct broker *broker, int32_t node_id, uint64_t owner,
-                   struct sti_peer_call *call, const struct ProtobufCMessage *message)
+bool coordinator_peer_send(struct coordinator *coordinator, int32_t node_id, uint64_t owner,
+                           struct sti_peer_call *call, const struct ProtobufCMessage *message)
 {
-    struct brk_transactions *all = broker->transactions;
     size_t len = protobuf_c_message_get_packed_size(message);
     struct lane_call *r = calloc(1, sizeof *r + len);
     if (r == NULL) {
@@ -107,21 +106,21 @@ bool txn_peer_send(struct broker *broker, int32_t node_id, uint64_t owner,
                                      .request_count = 1,
                                      .done = on_done};
     r->task.run = send_run;
-    r->broker = broker;
+    r->coordinator = coordinator;
     r->original = call;
-    r->due_us = sti_now_us(broker->host) + call->timeout_ms * UINT64_C(1000);
-    pthread_mutex_lock(&all->coordinator.mu);
+    r->due_us = sti_now_us(coordinator->broker->host) + call->timeout_ms * UINT64_C(1000);
+    pthread_mutex_lock(&coordinator->mu);
     struct lane *lane = r->lane =
-        all->coordinator.stopping ? NULL : lane_get(all, node_id, owner, call->method);
+        coordinator->stopping ? NULL : lane_get(coordinator, node_id, owner, call->method);
     bool sends = lane != NULL && lane->flying < FLYING_MAX;
     if (lane != NULL) {
-        sti_work_begin(all->coordinator.pending);
+        sti_work_begin(coordinator->pending);
         lane->flying += sends;
     }
     if (lane != NULL && !sends) {
         list_push_back(&lane->waiting, &r->node);
     }
-    pthread_mutex_unlock(&all->coordinator.mu);
+    pthread_mutex_unlock(&coordinator->mu);
     if (sends) {
         send_run(&r->task);
     } else if (lane == NULL) {

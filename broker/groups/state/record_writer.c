@@ -1,0 +1,321 @@
+/* record_writer.c -- encodes the records of the offsets topic. records.h has the layout. */
+#include "broker/groups/state/internal.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "lib/base/assert.h"
+#include "lib/base/encoding.h"
+
+/* Reserve a 32-bit length, which block_end fills in. @return the position after the length */
+static size_t block_begin(struct buffer *out)
+{
+    buffer_put32(out, 0);
+    return out->len;
+}
+
+static void block_end(struct buffer *out, size_t from)
+{
+    if (!out->failed) {
+        store_be32(out->data + from - 4, (uint32_t)(out->len - from));
+    }
+}
+
+static int append_record(struct sti_batch_builder *builder, struct buffer *key,
+                         struct buffer *value, int64_t now_ms, struct sti_err *err)
+{
+    int rc = key->failed || value->failed
+                 ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory")
+                 : sti_batch_builder_append(builder, now_ms, key->data, key->len, value->data,
+                                            value->len, NULL, 0, err);
+    free(key->data);
+    free(value->data);
+    return rc;
+}
+
+static void put_tag(struct buffer *out, uint32_t tag, const void *data, size_t len)
+{
+    buffer_put_uvarint(out, tag);
+    buffer_put_uvarint(out, len);
+    buffer_put(out, data, len);
+}
+
+static void put_offset_tags(struct buffer *out, const struct grp_group *group,
+                            const struct sti_group_row *row, const struct grp_charge *txn)
+{
+    const struct grp_topic *topic = group == NULL ? NULL : grp_find_topic(group, row->topic);
+    const char *owner = topic == NULL ? "" : grp_owner(&topic->charge), *other = owner;
+    if (txn != NULL) {
+        other = grp_owner(txn);
+    } else if (topic != NULL && row->partition < topic->count && grp_metadata_len(row) > 0) {
+        other = grp_owner(&topic->partitions[row->partition].charge);
+    }
+    bool differs = strcmp(owner, other) != 0;
+    buffer_put_uvarint(out, differs ? 3 : 2);
+    put_tag(out, TAG_TOPIC_ID, row->topic_id, sizeof row->topic_id);
+    put_tag(out, TAG_TOPIC_OWNER, owner, strlen(owner));
+    if (differs) {
+        put_tag(out, TAG_METADATA_OWNER, other, strlen(other));
+    }
+}
+
+int grp_write_offset(struct sti_batch_builder *builder, const char *name,
+                     const struct grp_group *group, const struct sti_group_row *row,
+                     const struct grp_charge *txn, int64_t now_ms, struct sti_err *err)
+{
+    struct buffer key = {.len = 0}, value = {.len = 0};
+    buffer_put16(&key, KEY_OFFSET);
+    put_text(&key, name);
+    put_text(&key, row->topic);
+    buffer_put32(&key, (uint32_t)row->partition);
+    if (row->offset >= 0) {
+        buffer_put16(&value, OFFSET_VERSION);
+        buffer_put64(&value, (uint64_t)row->offset);
+        buffer_put32(&value, (uint32_t)row->last_epoch);
+        buffer_put_uvarint(&value, grp_metadata_len(row) + 1);
+        buffer_put(&value, row->metadata, grp_metadata_len(row));
+        buffer_put64(&value, (uint64_t)now_ms);
+        put_offset_tags(&value, group, row, txn);
+    }
+    return append_record(builder, &key, &value, now_ms, err);
+}
+
+static void put_subscription(struct buffer *out, const struct grp_subscription *subscription,
+                             const struct grp_charge *charge)
+{
+    size_t from = block_begin(out);
+    buffer_put16(out, 0);
+    buffer_put32(out, subscription->topic_count);
+    for (uint32_t i = 0; i < subscription->topic_count; i++) {
+        put_text(out, subscription->topics[i]);
+    }
+    size_t data = block_begin(out);
+    buffer_put64(out, subscription->since_index);
+    put_text(out, grp_owner(charge));
+    block_end(out, data);
+    block_end(out, from);
+}
+
+/* The assigned partitions of a group, sorted by member, topic and number. Those of the member with
+ * index m are rows[first[m]] to rows[first[m + 1] - 1]. */
+struct holdings {
+    uint32_t *first;
+    struct holding {
+        const struct grp_topic *topic;
+        int32_t partition;
+    } * rows;
+};
+
+/* Sort the partitions by counting. The caller frees both arrays. @return false if out of memory */
+static bool holdings_init(struct holdings *h, const struct grp_group *group)
+{
+    h->rows = NULL;
+    h->first = calloc(group->member_count + 2u, sizeof *h->first);
+    if (h->first == NULL) {
+        return false;
+    }
+    for (uint32_t t = 0; t < group->topic_count; t++) {
+        for (int32_t i = 0; i < group->topics[t]->count; i++) {
+            const struct grp_member *member = group->topics[t]->partitions[i].assignee;
+            if (member != NULL) {
+                h->first[member->index + 2]++;
+            }
+        }
+    }
+    for (uint32_t m = 0; m < group->member_count; m++) {
+        h->first[m + 2] += h->first[m + 1];
+    }
+    h->rows = calloc(h->first[group->member_count + 1] + 1u, sizeof *h->rows);
+    for (uint32_t t = 0; h->rows != NULL && t < group->topic_count; t++) {
+        for (int32_t i = 0; i < group->topics[t]->count; i++) {
+            const struct grp_member *member = group->topics[t]->partitions[i].assignee;
+            if (member != NULL) {
+                h->rows[h->first[member->index + 1]++] = (struct holding){group->topics[t], i};
+            }
+        }
+    }
+    return h->rows != NULL;
+}
+
+static void put_assignment(struct buffer *out, const struct holdings *h,
+                           const struct grp_member *member)
+{
+    const struct holding *rows = h->rows + h->first[member->index];
+    uint32_t count = h->first[member->index + 1] - h->first[member->index], topics = 0;
+    size_t from = block_begin(out);
+    for (uint32_t i = 0; i < count; i++) {
+        topics += i == 0 || rows[i].topic != rows[i - 1].topic;
+    }
+    buffer_put16(out, 0);
+    buffer_put32(out, topics);
+    for (uint32_t i = 0, end = 0; i < count; i++) {
+        if (i == end) {
+            while (end < count && rows[end].topic == rows[i].topic) {
+                end++;
+            }
+            put_text(out, rows[i].topic->name);
+            buffer_put32(out, end - i);
+        }
+        buffer_put32(out, (uint32_t)rows[i].partition);
+    }
+    size_t data = block_begin(out);
+    buffer_put16(out, DATA_VERSION);
+    buffer_put32(out, (uint32_t)member->epoch);
+    for (uint32_t i = 0; i < count; i++) {
+        const struct grp_partition *p = &rows[i].topic->partitions[rows[i].partition];
+        if (i == 0 || rows[i].topic != rows[i - 1].topic) {
+            buffer_put(out, rows[i].topic->id, sizeof rows[i].topic->id);
+        }
+        buffer_put32(out, (uint32_t)p->assign_epoch);
+        buffer_put32(out, (uint32_t)p->revoke_epoch);
+    }
+    block_end(out, data);
+    block_end(out, from);
+}
+
+static void put_past(struct buffer *out, const struct grp_group *group)
+{
+    buffer_put32(out, grp_past_count(group));
+    for (const struct grp_subscription *s = group->subscriptions; grp_is_past(s); s = s->next) {
+        put_subscription(out, s, &s->charge);
+    }
+}
+
+/* Appends the records of one group. After an error it appends nothing more. */
+struct writing {
+    struct sti_batch_builder *builder;
+    const struct grp_group *group;
+    int64_t now_ms;
+    struct buffer value; /* of the next record; empty: a tombstone */
+    int rc;
+    struct sti_err *err;
+};
+
+/* Append a record with w->value, and empty that. @param member  NULL for the group's own keys */
+static void write_part(struct writing *w, uint16_t kind, const struct grp_member *member)
+{
+    struct buffer key = {.len = 0};
+    if (w->rc == STI_OK) {
+        buffer_put16(&key, kind);
+        put_text(&key, w->group->name);
+        if (member != NULL) {
+            put_text(&key, member->instance_id);
+            put_text(&key, member->instance_id[0] == '\0' ? member->id : "");
+        }
+        w->rc = append_record(w->builder, &key, &w->value, w->now_ms, w->err);
+    } else {
+        free(w->value.data);
+    }
+    w->value = (struct buffer){.len = 0};
+}
+
+static void write_removed(struct writing *w)
+{
+    for (const struct grp_member *m = w->group->removed; m != NULL; m = m->next_removed) {
+        write_part(w, KEY_MEMBER, m);
+        write_part(w, KEY_ASSIGNED, m);
+    }
+}
+
+int grp_write_tombstone(struct sti_batch_builder *builder, const struct grp_group *group,
+                        int64_t now_ms, struct sti_err *err)
+{
+    struct writing w = {.builder = builder, .group = group, .now_ms = now_ms, .err = err};
+    if (group->split) {
+        write_removed(&w);
+        write_part(&w, KEY_PAST, NULL);
+    }
+    write_part(&w, KEY_GROUP, NULL);
+    return w.rc;
+}
+
+static void write_header(struct writing *w)
+{
+    const struct grp_group *group = w->group;
+    struct buffer *value = &w->value;
+    buffer_put16(value, GROUP_VERSION);
+    if (group->classic != NULL) {
+        grp_classic_encode(value, group);
+        write_part(w, KEY_GROUP, NULL);
+        return;
+    }
+    put_text(value, GRP_SERVER_TYPE);
+    buffer_put32(value, (uint32_t)group->epoch);
+    put_text(value, NULL);
+    put_text(value, NULL);
+    buffer_put64(value, (uint64_t)group->active_ms);
+    buffer_put32(value, 0); /* members and past subscriptions have their own records */
+    buffer_put32(value, 0);
+    put_text(value, grp_owner(&group->charge));
+    buffer_put8(value, 1); /* split */
+    write_part(w, KEY_GROUP, NULL);
+}
+
+/* Append those records of a member that have changed. */
+static void write_member(struct writing *w, const struct holdings *h,
+                         const struct grp_member *member)
+{
+    int32_t stored = w->group->stored_epoch;
+    if (member->join_epoch > stored) {
+        buffer_put16(&w->value, PART_VERSION);
+        put_text(&w->value, member->id);
+        put_text(&w->value, member->client_id);
+        put_text(&w->value, member->host);
+        put_subscription(&w->value, member->subscription, &member->charge);
+        if (member->kafka) {
+            buffer_put8(&w->value, member->paused);
+            buffer_put8(&w->value, (uint8_t)member->assignor);
+            put_text(&w->value, member->rack);
+        }
+        write_part(w, KEY_MEMBER, member);
+    }
+    if (member->join_epoch > stored || member->epoch > stored || member->release_epoch > stored) {
+        buffer_put16(&w->value, PART_VERSION);
+        buffer_put32(&w->value, member->rebalance_ms);
+        buffer_put32(&w->value, member->session_ms);
+        put_assignment(&w->value, h, member);
+        if (member->dropped != 0) {
+            buffer_put64(&w->value, member->dropped);
+            buffer_put32(&w->value, (uint32_t)member->dropped_epoch);
+        }
+        write_part(w, KEY_ASSIGNED, member);
+    }
+}
+
+/* Have all parts written if the group is new, or was loaded from a single record. */
+static void split(struct grp_group *group)
+{
+    for (uint32_t i = 0; group->kind == GRP_SERVER_DRIVEN && i < group->member_count; i++) {
+        group->members[i]->join_epoch = group->epoch;
+    }
+    group->past_epoch = group->epoch;
+    group->split = true;
+}
+
+int grp_write_group(struct sti_batch_builder *builder, struct grp_group *group, int64_t now_ms,
+                    struct sti_err *err)
+{
+    struct writing w = {.builder = builder, .group = group, .now_ms = now_ms, .err = err};
+    struct holdings h;
+    if (!holdings_init(&h, group)) {
+        free(h.first);
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+    if (!group->split) {
+        STI_ASSERT(group->epoch > group->stored_epoch);
+        split(group);
+    }
+    write_header(&w);
+    write_removed(&w); /* first, because a static member may be back under the same key */
+    for (uint32_t i = 0; group->kind == GRP_SERVER_DRIVEN && i < group->member_count; i++) {
+        write_member(&w, &h, group->members[i]);
+    }
+    if (group->past_epoch > group->stored_epoch) {
+        buffer_put16(&w.value, PART_VERSION);
+        put_past(&w.value, group);
+        write_part(&w, KEY_PAST, NULL);
+    }
+    free(h.first);
+    free(h.rows);
+    return w.rc;
+}
