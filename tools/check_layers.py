@@ -82,9 +82,9 @@ FILE_ORDER = {
     "broker/coordinator": ["topic", "replay", "writer", "write_queue", "call_queue", "runtime", "peer_window"],
 
     "broker/groups": ["state/memory", "state/churn", "state/pattern", "state/member_index", "state/topics", "state/group", "state/assign", "state/classic",
-        "state/classic_records", "state/record_writer", "state/records", "shard", "admission", "reply", "subscriptions/topic_changes", "subscriptions/matching",
-        "eviction", "commits", "transactional_offsets", "refresh", "lag/log_offsets", "lag/offset_reset", "lag/lag", "lag/cluster_lag",
-        "kind_server_driven", "kind_classic", "writer", "timeouts", "coordinator", "offsets", "consumer_heartbeat", "describe", "requests",
+        "state/classic_records", "state/queue", "state/record_writer", "state/records", "shard", "admission", "reply", "subscriptions/topic_changes", "subscriptions/matching",
+        "eviction", "commits", "transactional_offsets", "queue_resets", "queue_store", "refresh", "lag/log_offsets", "lag/offset_reset", "lag/lag", "lag/cluster_lag",
+        "kind_server_driven", "kind_classic", "kind_queue", "writer", "timeouts", "coordinator", "offsets", "consumer_heartbeat", "describe", "requests",
         "classic_requests", "settings", "groups"],
 
     "broker/topics": ["limits", "validate", "validators", "settings", "metrics", "admin", "applied_index", "create", "alter", "delete", "autocreate", "declared",

@@ -120,7 +120,7 @@ void coordinator_post_check(struct coordinator_shard *shard);
 int coordinator_route(struct coordinator *coordinator, const char *key, int32_t *index,
                       int32_t *leader, struct sti_err *err);
 /* Run the task of a call on a shard, in a turn of its client. A `quick` task runs on this thread if
- * the strand is idle; only transports may ask for that, because they stop before the shards.
+ * the strand is idle; such a call must return before coordinator_stop, as those of transports do.
  * @param shard  out: set under `mu`, before the task runs @return STI_OK, STI_E_UNAVAILABLE */
 int coordinator_submit(struct coordinator *coordinator, int32_t index,
                        const struct sti_request *request, struct sti_task *task, bool quick,

@@ -23,6 +23,7 @@
 
 enum {
     OFFSET_RECORD_BYTES = 64,
+    SMALL_STATE_BYTES = 255, /* of a queue: about 70 ranges */
     RETRY_MS = 50,
     SCAN_STEPS = 256, /* to visit a group, and a topic of it */
     TOPIC_STEPS = 4,
@@ -324,6 +325,51 @@ int grp_run_poll(struct broker *broker, struct grp_group *group, const struct st
         const struct cat_image *image = cat_get(broker->catalog);
         (*out)->subscription->since_index = image->index;
         cat_unref(image);
+    }
+    return rc;
+}
+
+/* ---- queue groups --------------------------------------------------------------------------- */
+
+int grp_admit_worker(struct grp_shard *shard, struct grp_group *group,
+                     const struct grp_member *member, struct sti_group_poll *call, bool writes,
+                     struct pool_account *payer, struct sti_err *err)
+{
+    size_t cost = poll_cost(group, member, call, grp_topics_len(call->topics, call->topic_count));
+    int rc = member == NULL ? check_member_count(shard->broker, group, payer, err) : STI_OK;
+    if (rc == STI_OK) {
+        rc = grp_check_room(member == NULL ? NULL : &member->charge, payer, cost, err);
+    }
+    if (rc == STI_OK && writes) {
+        rc = grp_quota_check(shard, call->request, &call->retry_after_ms, err);
+    }
+    return rc;
+}
+
+/* True if a client holds twice as much as it may. */
+static bool is_far_over_limit(const struct pool_account *account)
+{
+    const struct pool_limits *limits = &account->pool->limits;
+    uint64_t max = limits->per_client != 0 ? limits->per_client : limits->total;
+    return max != 0 && pool_held(account) / 2 >= max;
+}
+
+int grp_admit_queue_state(struct grp_shard *shard, struct grp_partition *p, size_t len,
+                          const struct sti_request *request, struct pool_account *payer,
+                          struct sti_err *err)
+{
+    size_t cost = grp_metadata_cost(len);
+    bool is_large = len > SMALL_STATE_BYTES;
+    uint32_t unused;
+    int rc = brk_backlog_admit(&shard->base.backlog, request, &unused, err);
+    if (rc == STI_OK && is_large) {
+        rc = brk_overdraft_check(shard->broker, request, &unused, err);
+    }
+    if (rc == STI_OK && is_large && cost > p->charge.bytes && is_far_over_limit(payer)) {
+        rc = grp_check_room(&p->charge, payer, cost, err);
+    }
+    if (rc == STI_OK) { /* until no commit is pending */
+        grp_charge_set(&p->charge, payer, MAX(cost, p->charge.bytes));
     }
     return rc;
 }

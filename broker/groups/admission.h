@@ -22,6 +22,18 @@ int grp_admit_member_write(const struct grp_group *group, size_t len, uint32_t *
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_THROTTLED */
 int grp_admit_poll(struct grp_shard *shard, struct grp_group *group, struct sti_group_poll *call,
                    bool rewrites, struct pool_account *payer, struct sti_err *err);
+/* Check the limits for a worker that joins or changes its topics. `member` is NULL if it is new.
+ * @param writes  the group must be stored again
+ * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_THROTTLED */
+int grp_admit_worker(struct grp_shard *shard, struct grp_group *group,
+                     const struct grp_member *member, struct sti_group_poll *call, bool writes,
+                     struct pool_account *payer, struct sti_err *err);
+/* Check the limits for a state of `len` bytes in a partition of a queue group, and charge its memory.
+ * Workers must be able to finish records. So a small state needs no room and no quota, and a large
+ * one may overdraw both. @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_THROTTLED */
+int grp_admit_queue_state(struct grp_shard *shard, struct grp_partition *p, size_t len,
+                          const struct sti_request *request, struct pool_account *payer,
+                          struct sti_err *err);
 /* grp_poll for an admitted poll. A member that releases only a part of its revoked partitions pays
  * for the write. While it is far over its quota, it can only release all of them at once. */
 int grp_run_poll(struct broker *broker, struct grp_group *group, const struct sti_group_poll *call,

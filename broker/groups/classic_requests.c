@@ -4,6 +4,7 @@
  * strand of the group's shard.
  */
 #include "broker/groups/admission.h"
+#include "broker/groups/queue_groups.h"
 #include "broker/groups/requests.h"
 
 #include <string.h>
@@ -100,7 +101,10 @@ static int join_check(struct grp_shard *shard, struct grp_group *group,
     if (group != NULL && group->deleting) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "the group is being deleted; try again");
     }
-    int rc = has_id && group == NULL ? STI_OK : protocols_check(shard, group, call, err);
+    int rc = grp_check_kind(group, false, STI_E_PRECONDITION, err);
+    if (rc == STI_OK && (!has_id || group != NULL)) {
+        rc = protocols_check(shard, group, call, err);
+    }
     if (rc != STI_OK) {
         return rc;
     }

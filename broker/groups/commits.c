@@ -12,6 +12,12 @@ struct grp_partition *grp_row_partition(const struct grp_group *group,
                : NULL;
 }
 
+void grp_row_fail(struct sti_group_row *row, int status, const char *reason)
+{
+    row->status = status;
+    row->message = reason;
+}
+
 static void calls_push(struct grp_shard *shard, struct grp_group *group,
                        struct sti_group_call *call)
 {

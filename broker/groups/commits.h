@@ -43,6 +43,8 @@ int grp_write_error(struct grp_shard *shard, const struct brk_journal_writer *wr
 /* The partition of a row. NULL if the row has failed, or if its topic was deleted. */
 struct grp_partition *grp_row_partition(const struct grp_group *group,
                                         const struct sti_group_row *row);
+/* Set the error of a row. `reason` must outlive the call. */
+void grp_row_fail(struct sti_group_row *row, int status, const char *reason);
 /* Take the first call of a group that has one. */
 struct sti_group_call *grp_calls_pop(struct grp_group *group);
 /* Queue tombstones for the offsets of a topic. If memory runs out, the next load finds the offsets

@@ -132,13 +132,6 @@ static int regex_entry(struct beat *beat, const char *text, struct sti_err *err)
     return STI_OK;
 }
 
-/* False for a name that no topic can have, and that would mean something else in a subscription. */
-static bool is_name(const char *name)
-{
-    return name[0] != '\0' && name[0] != GRP_REGEX_MARK && !grp_is_pattern(name) &&
-           strlen(name) <= STI_TOPIC_NAME_MAX;
-}
-
 /* Set the topics of the view. The names and the regular expression change independently. */
 static int view_subscribe(struct beat *beat, struct sti_err *err)
 {
@@ -161,7 +154,7 @@ static int view_subscribe(struct beat *beat, struct sti_err *err)
     }
     uint32_t count = 0;
     for (uint32_t i = 0; i < beat->view.topic_count; i++) {
-        if (is_name(beat->view.topics[i])) {
+        if (grp_is_topic_name(beat->view.topics[i])) {
             beat->topics[count++] = beat->view.topics[i];
         }
     }

@@ -1,5 +1,6 @@
 /* coordinator.c -- connects the groups to the runtime of coordinators: the load and the unload. */
 #include "broker/groups/commits.h"
+#include "broker/groups/queue_groups.h"
 
 #include <stdlib.h>
 
@@ -48,6 +49,8 @@ static void unload(struct coordinator_shard *base, int32_t leader, const struct 
         }
     }
     grp_fail_commits(shard, err->code, leader, err);
+    grp_queue_stores_expire(shard, GRP_NEVER);
+    grp_queue_drops_retry(shard);
     grp_txn_clear(shard);
     grp_changes_clear(shard);
     grp_clear(&shard->groups);
@@ -107,8 +110,10 @@ static bool loaded(struct coordinator_shard *base, int status, const struct sti_
     return true;
 }
 
-static const struct grp_kind *const kinds[GRP_KINDS] = {
-    [GRP_SERVER_DRIVEN] = &grp_server_driven_kind, [GRP_CLASSIC] = &grp_classic_kind};
+static const struct grp_kind *const kinds[GRP_KINDS] = {[GRP_SERVER_DRIVEN] =
+                                                            &grp_server_driven_kind,
+                                                        [GRP_CLASSIC] = &grp_classic_kind,
+                                                        [GRP_QUEUE] = &grp_queue_kind};
 
 static void check(struct coordinator_shard *base)
 {

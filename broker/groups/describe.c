@@ -120,8 +120,8 @@ static bool is_repeated(const struct grp_group *group, uint32_t i)
 static size_t subscribed_count(const struct grp_group *group)
 {
     size_t count = 0;
-    for (uint32_t i = 0;
-         group != NULL && group->kind == GRP_SERVER_DRIVEN && i < group->member_count; i++) {
+    for (uint32_t i = 0; group != NULL && group->kind != GRP_CLASSIC && i < group->member_count;
+         i++) {
         count += is_repeated(group, i) ? 0 : group->members[i]->subscription->topic_count;
     }
     return count;
@@ -133,7 +133,7 @@ static void subscriptions_fill(struct broker *broker, const struct sti_request *
                                const struct grp_group *group, struct sti_group_member *infos,
                                const char **names)
 {
-    for (uint32_t i = 0; group->kind == GRP_SERVER_DRIVEN && i < group->member_count; i++) {
+    for (uint32_t i = 0; group->kind != GRP_CLASSIC && i < group->member_count; i++) {
         const struct grp_subscription *s = group->members[i]->subscription;
         if (is_repeated(group, i)) {
             infos[i].topics = infos[i - 1].topics;
@@ -154,6 +154,7 @@ static void subscriptions_fill(struct broker *broker, const struct sti_request *
 static uint32_t rows_fill(const struct grp_offset_query *query, const struct grp_group *group,
                           struct sti_group_row *rows, const struct sti_group_row **pointers)
 {
+    const struct grp_kind *kind = query->shard->kinds[group->kind];
     int64_t now_ms = sti_now_ms(query->shard->broker->host);
     uint32_t count = 0;
     for (uint32_t i = 0; i < query->count; i++) {
@@ -185,6 +186,9 @@ static uint32_t rows_fill(const struct grp_offset_query *query, const struct grp
             .member_index = p->assignee == NULL ? -1 : (int32_t)p->assignee->index,
             .target_index = p->target == NULL ? -1 : (int32_t)p->target->index};
         memcpy(row->topic_id, from->topic_id, sizeof row->topic_id);
+        if (kind->describe_offset != NULL) {
+            kind->describe_offset(p, row);
+        }
         pointers[count++] = row;
     }
     return count;
@@ -239,7 +243,9 @@ static void describe_resolved(struct grp_offset_query *query)
         struct causes causes = {.count = 0};
         causes_fill(query, group, now_us, &causes, &info);
         info.row_count = rows_fill(query, group, rows, row_ptrs);
-        info.assignor = assignor_name(shard->broker->groups, group);
+        info.assignor = shard->kinds[group->kind]->rebalances
+                            ? assignor_name(shard->broker->groups, group)
+                            : "";
         info.members = member_ptrs;
         info.rows = row_ptrs;
         const struct sti_group_info *const groups[] = {&info};

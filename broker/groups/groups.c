@@ -35,13 +35,16 @@ bool brk_groups_init(struct broker *broker, const void *options)
     brk_ticker_init(&groups->polling, broker->host, grp_reports_poll, groups);
     brk_journal_topic_init(&groups->coordinator.topic, broker, BRK_OFFSETS_TOPIC,
                            (int32_t)conf->partitions, "offsets_in_memory");
-    return coordinator_init(&groups->coordinator, broker, &grp_coordinator_ops);
+    groups->entering = sti_work_new();
+    return coordinator_init(&groups->coordinator, broker, &grp_coordinator_ops) &&
+           groups->entering != NULL;
 }
 
 void brk_groups_fini(struct broker *broker)
 {
     struct brk_groups *groups = broker->groups;
     coordinator_fini(&groups->coordinator);
+    sti_work_free(groups->entering);
     pool_fini(&groups->state);
     for (struct grp_assignors *set = groups->assignors, *older; set != NULL; set = older) {
         older = set->older;
@@ -202,6 +205,8 @@ void brk_groups_stop(struct broker *broker)
     pool_unpublish(&broker->groups->state);
     pool_unpublish(&broker->groups->queries);
     pool_unpublish(&broker->groups->lookups);
+    atomic_store(&broker->groups->stopping, true);
+    (void)sti_work_wait(broker->groups->entering, UINT32_MAX, NULL); /* these calls do not block */
     coordinator_stop(&broker->groups->coordinator);
 }
 

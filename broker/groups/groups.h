@@ -47,6 +47,9 @@ struct brk_groups {
     struct fair_queue listing;    /* one listing of each client at a time */
     struct coordinator coordinator;
     _Atomic(struct grp_shard *) overdrawing; /* the one whose load may exceed `state`, or NULL */
+    /* The calls of queue_store.c that may run a shard on their own thread. The stop waits for them. */
+    struct sti_work *entering;
+    _Atomic bool stopping;
     struct broker *broker;
     struct sti_collector collector; /* exports the lag */
     pthread_mutex_t lags_mu;        /* calls must not wait while the metrics are read */
@@ -81,6 +84,10 @@ void brk_groups_on_marker(struct brk_partition *part, int64_t producer_id);
 void brk_groups_serve_log_offsets(struct broker *broker, struct sti_peer_incoming *incoming);
 /* Answer a node without partitions that asks for the lag of the groups of this node. */
 void brk_groups_serve_lags(struct broker *broker, struct sti_peer_incoming *incoming);
+/* Load or store the state of a queue for a leader on another node: the peer method "queue_store". */
+void brk_groups_serve_queue_store(struct broker *broker, struct sti_peer_incoming *incoming);
+/* Run `drop_queue` for the coordinator of a group: the peer method "queue_drop". */
+void brk_groups_serve_queue_drop(struct broker *broker, struct sti_peer_incoming *incoming);
 /* Register the metrics and, in a cluster, start the maintenance of the offsets topic. */
 void brk_groups_start(struct broker *broker);
 /* Unload all shards. Waiting and later calls fail with STI_E_UNAVAILABLE. */

@@ -13,6 +13,7 @@ struct grp_shard;
 
 /* All functions run on the strand of the shard. */
 struct grp_kind {
+    bool rebalances; /* partitions move between its members */
     /* Give the members their full timeouts, after a load. */
     void (*loaded)(struct grp_group *group, uint64_t now);
     /* Evict the members that have missed a deadline, and answer the calls that have timed out.
@@ -41,8 +42,30 @@ struct grp_kind {
     void (*describe)(const struct grp_group *group, struct sti_group_info *info);
     void (*describe_member)(const struct grp_group *group, const struct grp_member *member,
                             struct sti_group_member *info);
+    /* These two are NULL if an offset says all about the progress in a partition. The first corrects
+ * a row that has the offset and its metadata. The second counts the records from `from` to
+ * before `end` that the group has not finished. */
+    void (*describe_offset)(const struct grp_partition *p, struct sti_group_row *row);
+    int64_t (*lag_records)(const struct grp_partition *p, int64_t from, int64_t end);
 };
 
-extern const struct grp_kind grp_server_driven_kind, grp_classic_kind;
+extern const struct grp_kind grp_server_driven_kind, grp_classic_kind, grp_queue_kind;
+
+/* ---- kind_server_driven.c: for all kinds whose members poll ---- */
+
+/* Match the subscriptions of all members, or of those that are not settled. A member whose topics are
+ * forbidden is removed. So is one whose owner has no room for them: it would miss their records.
+ * @return false if a subscription must wait for the next slice */
+bool grp_match_members(struct grp_shard *shard, struct grp_group *group,
+                       const struct cat_image *image, bool with_settled);
+/* These implement `tick`, `end_cancelled`, `fail_member` and `describe_member`. */
+uint64_t grp_polling_tick(struct grp_shard *shard, struct grp_group *group, uint64_t now,
+                          const struct sti_err *not_serving);
+void grp_polling_end_cancelled(struct grp_shard *shard, struct grp_group *group,
+                               const struct sti_err *err);
+void grp_polling_fail_member(struct grp_shard *shard, struct grp_member *member, int32_t leader,
+                             const struct sti_err *err);
+void grp_polling_describe_member(const struct grp_group *group, const struct grp_member *member,
+                                 struct sti_group_member *info);
 
 #endif /* STREAMIT_BROKER_GROUPS_KIND_H */

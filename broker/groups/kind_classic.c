@@ -394,7 +394,8 @@ static void describe_member(const struct grp_group *group, const struct grp_memb
     }
 }
 
-const struct grp_kind grp_classic_kind = {.loaded = restart_deadlines,
+const struct grp_kind grp_classic_kind = {.rebalances = true,
+                                          .loaded = restart_deadlines,
                                           .tick = tick,
                                           .end_cancelled = end_cancelled,
                                           .refresh = refresh,

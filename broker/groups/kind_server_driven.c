@@ -10,11 +10,8 @@ static bool is_settled(struct broker *broker, const struct grp_member *member)
            !grp_has_old_rules(broker, member);
 }
 
-/* Match the subscriptions of all members, or of those that are not settled. A member whose topics are
- * forbidden is removed. So is one whose owner has no room for them: it would miss their records.
- * @return false if a subscription must wait for the next slice */
-static bool match_members(struct grp_shard *shard, struct grp_group *group,
-                          const struct cat_image *image, bool with_settled)
+bool grp_match_members(struct grp_shard *shard, struct grp_group *group,
+                       const struct cat_image *image, bool with_settled)
 {
     struct sti_err err;
     bool all = true;
@@ -81,8 +78,8 @@ static bool match_and_assign(struct grp_shard *shard, struct grp_group *group,
                              const struct cat_image *image, enum grp_refresh *left)
 {
     /* Other clients can make a search among new topics long. Known topics do not wait for it. */
-    bool settled = grp_may_assign(shard, group) && match_members(shard, group, image, false);
-    bool done = settled && match_members(shard, group, image, true);
+    bool settled = grp_may_assign(shard, group) && grp_match_members(shard, group, image, false);
+    bool done = settled && grp_match_members(shard, group, image, true);
     bool assigns = group->stale && (done || (settled && group->epoch != group->assigned_epoch));
     bool failed = assigns && !assign(shard, group, image);
     *left = done ? grp_init_offsets(shard, group, image) : GRP_REFRESH_UNFINISHED_TOPICS;
@@ -116,8 +113,8 @@ static const struct sti_err *wait_error(const struct grp_shard *shard,
     return waits && shard->failure.code != STI_OK ? &shard->failure : NULL;
 }
 
-static uint64_t check_timeouts(struct grp_shard *shard, struct grp_group *group, uint64_t now,
-                               const struct sti_err *not_serving)
+uint64_t grp_polling_tick(struct grp_shard *shard, struct grp_group *group, uint64_t now,
+                          const struct sti_err *not_serving)
 {
     uint64_t due = GRP_NEVER;
     for (uint32_t i = 0, removed = 0; i < group->member_count; i++) {
@@ -152,8 +149,8 @@ static uint64_t check_timeouts(struct grp_shard *shard, struct grp_group *group,
     return due;
 }
 
-static void end_cancelled(struct grp_shard *shard, struct grp_group *group,
-                          const struct sti_err *err)
+void grp_polling_end_cancelled(struct grp_shard *shard, struct grp_group *group,
+                               const struct sti_err *err)
 {
     uint64_t soon = sti_now_us(shard->broker->host) + GRP_RECONNECT_US;
     for (uint32_t k = 0; k < group->member_count; k++) {
@@ -161,7 +158,7 @@ static void end_cancelled(struct grp_shard *shard, struct grp_group *group,
         if (member->poll == NULL || !atomic_load(&grp_poll_state(member->poll)->cancelled)) {
             continue;
         }
-        if (member->instance_id[0] == '\0' && !member->kafka &&
+        if (member->instance_id[0] == '\0' && !grp_is_heartbeat(member->poll) &&
             atomic_load(&grp_poll_state(member->poll)->client_gone)) {
             member->session_due_us = MIN(member->session_due_us, soon);
         }
@@ -186,8 +183,8 @@ static void notify(struct grp_shard *shard, struct grp_group *group)
     }
 }
 
-static void fail_member(struct grp_shard *shard, struct grp_member *member, int32_t leader,
-                        const struct sti_err *err)
+void grp_polling_fail_member(struct grp_shard *shard, struct grp_member *member, int32_t leader,
+                             const struct sti_err *err)
 {
     if (member->poll != NULL) {
         member->poll->leader_hint = leader;
@@ -213,8 +210,8 @@ static void describe(const struct grp_group *group, struct sti_group_info *info)
     info->protocol_type = info->protocol = "";
 }
 
-static void describe_member(const struct grp_group *group, const struct grp_member *member,
-                            struct sti_group_member *info)
+void grp_polling_describe_member(const struct grp_group *group, const struct grp_member *member,
+                                 struct sti_group_member *info)
 {
     (void)group;
     info->epoch = member->epoch;
@@ -222,13 +219,14 @@ static void describe_member(const struct grp_group *group, const struct grp_memb
     info->rack = member->rack;
 }
 
-const struct grp_kind grp_server_driven_kind = {.loaded = members_loaded,
-                                                .tick = check_timeouts,
-                                                .end_cancelled = end_cancelled,
+const struct grp_kind grp_server_driven_kind = {.rebalances = true,
+                                                .loaded = members_loaded,
+                                                .tick = grp_polling_tick,
+                                                .end_cancelled = grp_polling_end_cancelled,
                                                 .refresh = match_and_assign,
                                                 .reconcile = grp_reconcile,
                                                 .notify = notify,
-                                                .fail_member = fail_member,
+                                                .fail_member = grp_polling_fail_member,
                                                 .remove_member = remove_member,
                                                 .describe = describe,
-                                                .describe_member = describe_member};
+                                                .describe_member = grp_polling_describe_member};

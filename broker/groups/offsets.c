@@ -10,12 +10,6 @@ enum { REPEATED_MAX = 1 << 20 /* bytes of metadata that a response may repeat */
 
 /* ---- rows ---------------------------------------------------------------------------------- */
 
-void grp_row_fail(struct sti_group_row *row, int status, const char *reason)
-{
-    row->status = status;
-    row->message = reason;
-}
-
 void grp_row_clear(struct sti_group_row *row)
 {
     row->offset = -1;
@@ -51,7 +45,8 @@ bool grp_row_check(const struct grp_group *group, const struct cat_image *image,
 }
 
 /* @param strict  a pending partition is an error */
-static void row_fill(struct sti_group_row *row, const struct grp_topic *topic, bool strict)
+static void row_fill(const struct grp_kind *kind, struct sti_group_row *row,
+                     const struct grp_topic *topic, bool strict)
 {
     const struct grp_partition *p = &topic->partitions[row->partition];
     memcpy(row->topic_id, topic->id, sizeof topic->id);
@@ -65,6 +60,9 @@ static void row_fill(struct sti_group_row *row, const struct grp_topic *topic, b
     row->last_epoch = p->last_epoch;
     row->metadata = p->metadata;
     row->metadata_len = p->metadata_len;
+    if (kind->describe_offset != NULL) {
+        kind->describe_offset(p, row);
+    }
 }
 
 /* ---- members ------------------------------------------------------------------------------- */
@@ -145,8 +143,8 @@ static bool is_current(const struct cat_image *image, const struct grp_topic *to
            (brk_id_is_zero(topic->id) || memcmp(cat->id, topic->id, sizeof cat->id) == 0);
 }
 
-static void rows_find(const struct grp_group *group, const struct cat_image *image,
-                      struct sti_group_call *call, bool strict)
+static void rows_find(const struct grp_shard *shard, const struct grp_group *group,
+                      const struct cat_image *image, struct sti_group_call *call, bool strict)
 {
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_group_row *row = call->rows[i];
@@ -157,14 +155,14 @@ static void rows_find(const struct grp_group *group, const struct cat_image *ima
             (brk_id_is_zero(row->topic_id)
                  ? is_current(image, topic)
                  : memcmp(row->topic_id, topic->id, sizeof topic->id) == 0)) {
-            row_fill(row, topic, strict);
+            row_fill(shard->kinds[group->kind], row, topic, strict);
         }
     }
 }
 
 /* Complete the call with all offsets that the caller may see.
  * @return STI_OK, STI_E_UNAVAILABLE */
-static int send_all(struct broker *broker, const struct grp_group *group,
+static int send_all(const struct grp_shard *shard, const struct grp_group *group,
                     const struct cat_image *image, struct sti_group_call *call, bool strict,
                     struct sti_err *err)
 {
@@ -181,16 +179,16 @@ static int send_all(struct broker *broker, const struct grp_group *group,
         .struct_size = sizeof info, .name = call->group, .rows = pointers};
     for (uint32_t t = 0; group != NULL && t < group->topic_count; t++) {
         const struct grp_topic *topic = group->topics[t];
-        bool shown =
-            is_current(image, topic) && brk_is_authorized(broker, call->request, STI_OP_DESCRIBE,
-                                                          STI_RESOURCE_TOPIC, topic->name);
+        bool shown = is_current(image, topic) &&
+                     brk_is_authorized(shard->broker, call->request, STI_OP_DESCRIBE,
+                                       STI_RESOURCE_TOPIC, topic->name);
         for (int32_t i = 0; shown && i < topic->count; i++) {
             if (topic->partitions[i].offset >= 0 ||
                 (strict && topic->partitions[i].txn_pending > 0)) {
                 struct sti_group_row *row = &rows[info.row_count];
                 *row = (struct sti_group_row){
                     .struct_size = sizeof *row, .partition = i, .topic = topic->name};
-                row_fill(row, topic, strict);
+                row_fill(shard->kinds[group->kind], row, topic, strict);
                 pointers[info.row_count++] = row;
             }
         }
@@ -232,9 +230,9 @@ int grp_fetch_offsets(struct grp_shard *shard, struct sti_group_call *call, bool
         !stable && (call->flags & (STI_GROUP_REQUIRE_STABLE | STI_GROUP_AWAIT_STABLE)) != 0;
     int rc = kafka ? reader_check(group, call, err) : STI_OK;
     if (rc == STI_OK && kafka && call->rows == NULL) {
-        rc = send_all(shard->broker, group, image, call, strict, err);
+        rc = send_all(shard, group, image, call, strict, err);
     } else if (rc == STI_OK) {
-        rows_find(group, image, call, strict);
+        rows_find(shard, group, image, call, strict);
         rc = repeats_check(group, call, err);
         if (rc == STI_OK) {
             grp_call_end(call, STI_OK, -1, NULL);

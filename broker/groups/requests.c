@@ -10,6 +10,7 @@
 #include <sys/param.h>
 
 #include "broker/groups/commits.h"
+#include "broker/groups/queue_groups.h"
 #include "broker/groups/requests.h"
 #include "broker/partition/producers/producers.h"
 
@@ -102,10 +103,17 @@ static int poll_apply(struct grp_shard *shard, struct grp_group *group, struct s
     struct grp_member *member = NULL;
     char id[33];
     new_id(shard->broker, id);
+    int rc = grp_check_kind(group, grp_is_queue_heartbeat(call), STI_E_PRECONDITION, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    if (grp_is_queue_heartbeat(call)) {
+        return grp_queue_heartbeat(shard, group, call, id, payer, err);
+    }
     if (grp_is_heartbeat(call)) {
         return grp_heartbeat(shard, group, call, times, id, payer, err);
     }
-    int rc = grp_admit_poll(shard, group, call, false, payer, err);
+    rc = grp_admit_poll(shard, group, call, false, payer, err);
     if (rc == STI_OK) {
         rc = grp_run_poll(shard->broker, group, call, times, id, payer, &member, err);
     }
@@ -146,7 +154,8 @@ static void poll_run(struct sti_task *task)
     if (rc == STI_OK && joins) {
         rc = grp_admit_group(shard, call->group, payer, &group, &err);
     } else if (rc == STI_OK && (group = grp_find(&shard->groups, call->group)) == NULL) {
-        rc = sti_err_set(&err, grp_is_heartbeat(call) ? STI_E_PRECONDITION : STI_E_UNKNOWN_MEMBER,
+        bool is_fatal = grp_is_heartbeat(call) && !grp_is_queue_heartbeat(call);
+        rc = sti_err_set(&err, is_fatal ? STI_E_PRECONDITION : STI_E_UNKNOWN_MEMBER,
                          "there is no group %.80s", call->group);
     }
     if (rc == STI_OK && group != NULL && group->deleting) {
@@ -194,19 +203,21 @@ static int topics_check(struct broker *broker, const struct sti_group_poll *call
 static int heartbeat_check(struct broker *broker, const struct sti_group_poll *call,
                            struct sti_err *err)
 {
-    if (call->member_epoch < STI_MEMBER_PAUSES ||
+    bool of_queue = grp_is_queue_heartbeat(call);
+    if (call->member_epoch < (of_queue ? STI_MEMBER_LEAVES : STI_MEMBER_PAUSES) ||
         (call->member_epoch == STI_MEMBER_PAUSES && !is_set(call->instance_id))) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "member epoch %d is not valid; -2 needs an instance id",
                            call->member_epoch);
     }
     const struct cat_image *image = cat_get(broker->catalog);
-    int rc = cat_level_require(image, CAT_LEVEL_SPLIT_GROUPS,
-                               "groups with the protocol \"consumer\"", err);
+    int rc = of_queue ? cat_level_require(image, CAT_LEVEL_QUEUES, "queue groups", err)
+                      : cat_level_require(image, CAT_LEVEL_SPLIT_GROUPS,
+                                          "groups with the protocol \"consumer\"", err);
     cat_unref(image);
     for (uint32_t i = 0; rc == STI_OK && i < call->topic_count; i++) {
-        rc = brk_authorize_action(broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
-                                  call->topics[i], NULL, err);
+        rc = brk_authorize_action(broker, call->request, of_queue ? STI_OP_READ : STI_OP_DESCRIBE,
+                                  STI_RESOURCE_TOPIC, call->topics[i], NULL, err);
     }
     call->heartbeat->topic_denied = rc == STI_E_PERMISSION_DENIED;
     return rc;
@@ -280,7 +291,8 @@ int brk_group_poll(void *self, struct sti_group_poll *call, struct sti_err *err)
     if (rc == STI_OK) {
         rc = poll_check(broker, call, &reason);
     }
-    if (rc == STI_OK && broker->groups->assignors->of[GRP_ASSIGNOR_DEFAULT].vtable == NULL) {
+    if (rc == STI_OK && !grp_is_queue_heartbeat(call) &&
+        broker->groups->assignors->of[GRP_ASSIGNOR_DEFAULT].vtable == NULL) {
         rc = refuse_without_assignment(broker, call, &reason);
     }
     if (rc == STI_OK) {
@@ -448,7 +460,8 @@ static int commit_begin(struct grp_shard *shard, struct sti_group_call *call, in
     const struct grp_member *member = NULL;
     const struct sti_transaction *transaction = grp_transaction_of(call);
     int rc =
-        is_kafka(call)
+        grp_is_of_queue(call) ? STI_OK /* see grp_queue_check_call */
+        : is_kafka(call)
             ? grp_kafka_committer_check(group, call, sti_now_us(shard->broker->host), &member, err)
             : committer_check(group, call, &member, err);
     if (rc == STI_OK && group != NULL && group->deleting) {
@@ -473,6 +486,9 @@ static int commit_begin(struct grp_shard *shard, struct sti_group_call *call, in
     if (rc == STI_OK && group != NULL && payer != NULL) {
         size_t len = rows_admit(shard, group, member, call, payer);
         group->active_ms = brk_clock_stamp(shard->broker);
+        if (len > 0 && grp_is_of_queue(call)) {
+            grp_make_queue(shard, group);
+        }
         if (transaction != NULL) {
             rc = commit_in_transaction(shard, group, call, len, payer, err);
         } else {
@@ -503,7 +519,7 @@ static void connection_lost(struct grp_shard *shard, const struct sti_group_call
     struct grp_group *group = grp_find(&shard->groups, call->group);
     struct grp_member *member = group == NULL ? NULL : grp_find_member(group, call->member_id);
     uint64_t due_us = sti_now_us(shard->broker->host) + GRP_RECONNECT_US;
-    if (member != NULL && member->classic == NULL && member->poll == NULL &&
+    if (member != NULL && group->kind == GRP_SERVER_DRIVEN && member->poll == NULL &&
         member->instance_id[0] == '\0' && !member->kafka && member->session_due_us > due_us) {
         member->session_due_us = due_us;
         coordinator_schedule(&shard->base, due_us);
@@ -608,20 +624,23 @@ static void call_execute(struct grp_shard *shard, struct sti_group_call *call, b
         sti_err_set(&err, rc, "the call waited too long for its turn");
     }
     int operation = rc == STI_OK ? call->operation : 0;
-    bool ends = operation == 0; /* otherwise a successful operation completes the call itself */
+    bool ends = false; /* otherwise a successful operation completes the call itself */
     bool counts_members = operation == STI_GROUP_DESCRIBE || operation == STI_GROUP_RESET ||
                           operation == STI_GROUP_DELETE;
     struct grp_group *group = counts_members ? grp_find(&shard->groups, call->group) : NULL;
     if (group != NULL) {
         grp_evict_denied(shard, group); /* do not wait for the next tick */
     }
-    if (operation == STI_GROUP_COMMIT) {
+    if (rc != STI_OK || (rc = grp_queue_check_call(shard, call, &err)) != STI_OK) {
+        ends = true;
+    } else if (operation == STI_GROUP_COMMIT) {
         rc = commit_begin(shard, call, &leader, &err);
     } else if (operation == STI_GROUP_DELETE) {
         rc = delete_begin(shard, call, &err);
     } else if (operation == STI_GROUP_DELETE_OFFSETS) {
-        rc = is_kafka(call) ? grp_delete_partitions(shard, call, &err)
-                            : delete_offsets_begin(shard, call, &err);
+        rc = grp_is_of_queue(call) ? grp_queue_delete_offsets(shard, call, &err)
+             : is_kafka(call)      ? grp_delete_partitions(shard, call, &err)
+                                   : delete_offsets_begin(shard, call, &err);
     } else if (operation == STI_GROUP_DESCRIBE) {
         grp_describe(shard, call);
     } else if (operation == STI_GROUP_RESET) {
@@ -710,7 +729,10 @@ static bool is_storable(struct broker *broker, const struct sti_group_row *row)
 static void value_check(struct broker *broker, const struct sti_group_call *call,
                         struct sti_group_row *row)
 {
-    if (is_kafka(call) && grp_metadata_len(row) > GRP_METADATA_MAX) {
+    if (grp_is_of_queue(call) && (row->offset < 0 || grp_metadata_len(row) > 0)) {
+        grp_row_fail(row, STI_E_INVALID_ARGUMENT,
+                     "the offset of a queue group cannot be negative, and has no metadata");
+    } else if (is_kafka(call) && grp_metadata_len(row) > GRP_METADATA_MAX) {
         grp_row_fail(row, STI_E_MESSAGE_TOO_LARGE, "metadata can have at most 4096 bytes");
     } else if (is_kafka(call) && row->offset < 0) {
         grp_row_clear(row);
@@ -772,7 +794,7 @@ static int call_check(struct broker *broker, struct sti_group_call *call, struct
                                   STI_RESOURCE_GROUP, call->group,
                                   call->operation == STI_GROUP_RESET ? "reset offsets" : NULL, err);
     }
-    if (rc == STI_OK && deletes && !is_kafka(call)) {
+    if (rc == STI_OK && deletes && !is_kafka(call) && !grp_is_of_queue(call)) {
         /* The result tells whether the group uses the topic, and so that it exists. */
         return call->row_count == 1
                    ? brk_authorize_action(broker, call->request, STI_OP_DESCRIBE,

@@ -18,8 +18,6 @@ void grp_classic_advance(struct grp_shard *shard, struct grp_group *group);
 
 /* ---- offsets.c ---- */
 
-/* Set the error of a row. `reason` must outlive the call. */
-void grp_row_fail(struct sti_group_row *row, int status, const char *reason);
 /* Make a row say "no offset". */
 void grp_row_clear(struct sti_group_row *row);
 /* Validate a row against the cluster metadata, and fill in its topic id.

@@ -53,6 +53,7 @@ struct grp_call_state {
     union {
         struct sti_task task;     /* until the call runs */
         struct grp_charge queued; /* while it is in group->calls: see grp_commit_rows */
+        bool drops_queue;         /* while it is in shard->sent: see grp_queue_drop */
     };
     struct coordinator_shard *shard; /* NULL for an internal call that no client waits for */
     struct sti_group_call *next;     /* in group->calls or shard->sent */
@@ -137,7 +138,9 @@ struct grp_shard {
     struct resource_pool queued;   /* the bytes that each client has in the calls of groups */
     uint64_t retry_us;             /* after a failed write, the time of the next attempt */
     struct sti_err failure; /* why the last finished write has failed; STI_OK if it has not */
-    /* transactional_offsets.c */
+    struct list stores; /* queue_store.c: the calls that wait for their write, the oldest first */
+    struct list drops;  /* queue_resets.c: the calls that wait to ask a node again */
+                        /* transactional_offsets.c */
     struct list unwritten, writing; /* commits in transactions, before and during their writes */
     struct list unmarked;           /* the first one of each producer that awaits its marker */
     uint64_t txn_serial;            /* counts these commits */

@@ -8,6 +8,7 @@
  * while the node is cut off from the cluster, and after a pause of this process: see excuse_pause.
  */
 #include "broker/groups/commits.h"
+#include "broker/groups/queue_groups.h"
 
 #include <string.h>
 #include <sys/param.h>
@@ -35,6 +36,9 @@ static void excuse_pause(struct grp_group *group, uint64_t now, uint64_t late_us
             member->revoke_due_us = MIN(member->revoke_due_us + late_us, rebalance);
         }
         longest = MAX(longest, rebalance);
+    }
+    if (group->rejoin_us != 0) {
+        group->rejoin_us = MIN(group->rejoin_us + late_us, now);
     }
     if (group->classic != NULL && group->classic->phase_due_us != GRP_NEVER) {
         group->classic->phase_due_us = MIN(group->classic->phase_due_us + late_us, longest);
@@ -82,6 +86,9 @@ static void expire(struct grp_shard *shard, uint64_t now)
     bool trusted = brk_clock_read(shard->broker, &now_ms);
     int64_t since_ms = now_ms - broker->groups->conf->retention_ms;
     LIST_FOR_EACH_SAFE (group, &shard->groups.all, struct grp_group, node) {
+        if (group->rejoin_us != 0) { /* it may have workers, for any of its topics */
+            continue;
+        }
         if (!group->stale) {
             grp_topics_trim(group);
         }
@@ -128,6 +135,8 @@ uint64_t grp_tick(struct coordinator_shard *base, uint64_t *visited)
         grp_end_cancelled_polls(shard);
     }
     grp_txn_settle(shard, true);
+    grp_queue_stores_expire(shard, now);
+    grp_queue_drops_retry(shard);
     if (not_serving == NULL) {
         grp_evict_transactions(shard, now);
     }

@@ -9,6 +9,7 @@
  */
 #include "broker/groups/admission.h"
 #include "broker/groups/commits.h"
+#include "broker/groups/queue_groups.h"
 
 #include <sys/param.h>
 
@@ -82,7 +83,9 @@ static int send_change(struct grp_shard *shard, struct grp_group *group, int64_t
     if (kind->reconcile != NULL) {
         kind->reconcile(group, now);
     }
-    grp_track_rebalance(shard, group, now);
+    if (kind->rebalances) {
+        grp_track_rebalance(shard, group, now);
+    }
     if (group->epoch == group->stored_epoch) {
         kind->notify(shard, group);
         return STI_OK;
@@ -113,6 +116,9 @@ static int send_call(struct grp_shard *shard, struct grp_group *group,
         grp_txn_dequeue(shard, call);
         return STI_OK;
     }
+    /* Clients write to a queue group only to reset or delete its state. */
+    state->drops_queue =
+        group->kind == GRP_QUEUE && (state->shard != NULL || call->operation == STI_GROUP_DELETE);
     state->next = NULL;
     **sent_end = call;
     *sent_end = &state->next;
@@ -204,6 +210,7 @@ static void fail_stuck_calls(struct grp_shard *shard, const struct sti_err *err)
             grp_call_state(call)->shard == NULL ? NULL : grp_call_copy(call);
         if (copy != NULL) { /* the copy waits for the write instead */
             grp_call_state(copy)->next = grp_call_state(call)->next;
+            grp_call_state(copy)->drops_queue = grp_call_state(call)->drops_queue;
             *at = copy;
             grp_call_end(call, err->code, -1, err);
         }
@@ -256,7 +263,11 @@ void grp_written(struct coordinator_shard *base)
             grp_apply_call(shard, call, stored ? base->writer.batch.entry.base_offset : -1,
                            brk_clock_stamp(shard->broker));
         }
-        grp_call_end(call, rc, leader, &err);
+        if (stored && grp_call_state(call)->drops_queue) {
+            grp_queue_drop(shard, call);
+        } else {
+            grp_call_end(call, rc, leader, &err);
+        }
     }
     for (; groups != NULL; groups = next_group) { /* the list is empty after an unload */
         next_group = groups->sent_next;

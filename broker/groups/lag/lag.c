@@ -208,6 +208,7 @@ static void lag_resolved(struct grp_offset_query *query)
     struct grp_shard *shard = query->shard;
     int64_t now_ms = sti_now_ms(shard->broker->host);
     struct grp_topic *topic = NULL;
+    const struct grp_kind *kind = NULL;
     for (uint32_t i = 0; query->generation == shard->base.generation && i < query->count; i++) {
         const struct grp_log_offset *row = &query->rows[i];
         if (i == 0 || row->topic != query->rows[i - 1].topic) {
@@ -215,11 +216,18 @@ static void lag_resolved(struct grp_offset_query *query)
             topic = group == NULL ? NULL : grp_find_topic(group, row->topic);
             if (topic != NULL) {
                 topic->lag = (struct grp_lag){.known = true};
+                kind = shard->kinds[group->kind];
             }
         }
         if (topic != NULL && row->partition < topic->count) {
             int64_t records = grp_lag_records(row), ms = grp_lag_ms(row, now_ms);
-            report_skipped(shard, topic, row);
+            if (kind->lag_records == NULL) {
+                report_skipped(shard, topic, row);
+            } else if (records > 0) { /* the leader of a queue reports deleted records itself */
+                records =
+                    kind->lag_records(&topic->partitions[row->partition], row->offset, row->end);
+                ms = records == 0 ? 0 : ms;
+            }
             lag_add(&topic->lag, &(struct grp_lag){records, records, ms, true});
             topic->lag.known = topic->lag.known && records >= 0 && ms >= 0;
         }

@@ -72,7 +72,7 @@ void grp_query_send(struct grp_offset_query *query);
 
 /* ---- offset_reset.c ---- */
 
-/* Look up and store the missing start offsets of a server-driven group, whose subscriptions are
+/* Look up and store the missing start offsets of a group that polls, whose subscriptions are
  * matched. The first subscriber that has polled decides, and pays.
  * @return GRP_REFRESH_DONE, GRP_REFRESH_LOOKUPS, or GRP_REFRESH_UNFINISHED (grp_slice_is_over) */
 enum grp_refresh grp_init_offsets(struct grp_shard *shard, struct grp_group *group,

@@ -8,6 +8,7 @@
  */
 #include "broker/groups/admission.h"
 #include "broker/groups/commits.h"
+#include "broker/groups/queue_groups.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -351,6 +352,9 @@ static int reset_admit(const struct grp_offset_query *query, struct sti_group_ca
     if (rc == STI_OK) {
         brk_write_quota_charge(shard->broker, call->request, len);
     }
+    if (rc == STI_OK && group != NULL && grp_creates_queue(shard, group, call)) {
+        grp_make_queue(shard, group);
+    }
     pool_close(payer);
     return rc;
 }
@@ -384,6 +388,9 @@ static void reset_resolved(struct grp_offset_query *query)
     int rc = coordinator_check_serving(&shard->base, &leader, &err);
     if (rc == STI_OK) {
         rc = reset_check(shard, call->group, &group, &err);
+    }
+    if (rc == STI_OK) {
+        rc = grp_queue_check_call(shard, call, &err); /* the group may be a new one */
     }
     if (rc == STI_OK) {
         rc = results_check(query, &err);

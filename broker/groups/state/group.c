@@ -694,10 +694,10 @@ void grp_remove_released(struct grp_group *group, struct grp_member *member)
     grp_index_remove(group, member);
     (void)grp_index_fit(group);
     group->stale = true;
-    if (member->classic != NULL) { /* it has no records of its own */
+    subscription_set(group, member, NULL);
+    if (group->kind != GRP_SERVER_DRIVEN) { /* it has no records of its own */
         member_free(member);
     } else {
-        subscription_set(group, member, NULL);
         grp_charge_set(&member->charge, member->charge.account, GRP_MEMBER_BYTES);
         member->next_removed = group->removed;
         group->removed = member;

@@ -19,6 +19,7 @@
 
 #include <stdbool.h>
 #include <stdint.h>
+#include <string.h>
 
 #include "broker/coordinator/record_fields.h"
 #include "broker/groups/state/churn.h"
@@ -135,6 +136,7 @@ struct grp_member {
      * grp_name_bit for each such topic. */
     uint64_t dropped;
     int32_t dropped_epoch;
+    uint64_t assignment_hash; /* in a queue group: of the partitions that it has in `epoch` */
     /* The shard sets these fields: the waiting poll, and when it times out. */
     struct sti_group_poll *poll;
     uint64_t poll_due_us;
@@ -150,7 +152,7 @@ struct grp_partition {
     int32_t last_epoch;          /* leader epoch of the record before `offset`; -1: not known */
     int64_t offset;              /* the committed offset; -1: none */
     int64_t stored_at;           /* where the record of `offset` is in the offsets topic */
-    char *metadata;              /* the metadata of the commit, or NULL */
+    char *metadata;              /* the metadata of the commit, or the state of a queue; or NULL */
     uint32_t metadata_len;
     struct grp_charge charge; /* for `metadata`, and for that of pending commits */
     int64_t skipped_to;       /* the log start offset at the last warning about skipped records */
@@ -195,8 +197,9 @@ struct grp_topic {
     struct grp_lag lag; /* see lag.c */
 };
 
-/* The protocol of the members. kind.h has the differences. A group changes it only while empty. */
-enum grp_kind_id { GRP_SERVER_DRIVEN, GRP_CLASSIC, GRP_KINDS };
+/* The protocol of the members. kind.h has the differences. A consumer group changes between the first
+ * two while it is empty. A queue group keeps its kind until it is deleted. */
+enum grp_kind_id { GRP_SERVER_DRIVEN, GRP_CLASSIC, GRP_QUEUE, GRP_KINDS };
 
 /* What is left of the *refresh* of a group, which follows the metadata and computes the assignment.
  *
@@ -237,7 +240,11 @@ struct grp_group {
     bool stale;        /* members, subscriptions or topics have changed since grp_assign */
     uint32_t moving;   /* number of partitions that are being revoked or reassigned */
     int64_t active_ms; /* wall-clock time of the last commit, or when the last member left */
-    /* The shard manages the following fields. */
+    /* Only in a queue group. */
+    bool has_workers;      /* stored: it has members, or `rejoin_us` is set */
+    bool deleting_offsets; /* a client's tombstones are queued or being written */
+    uint64_t rejoin_us;    /* since when it waits for the workers of an earlier coordinator; or 0 */
+                           /* The shard manages the following fields. */
     struct grp_group *sent_next;
     bool dirty; /* the group must be reconciled, and any change stored */
     enum grp_refresh refresh;
@@ -293,6 +300,15 @@ static inline bool grp_is_heartbeat(const struct sti_group_poll *call)
     return call->heartbeat != NULL;
 }
 
+/* True if a poll is the heartbeat of a worker. Older transports have no `flags`. */
+static inline bool grp_is_queue_heartbeat(const struct sti_group_poll *call)
+{
+    const struct sti_group_heartbeat *beat = call->heartbeat;
+    return beat != NULL &&
+           beat->struct_size >= offsetof(struct sti_group_heartbeat, flags) + sizeof beat->flags &&
+           (beat->flags & STI_HEARTBEAT_QUEUE) != 0;
+}
+
 /* The epoch in which the next change is stored. It does not overflow. */
 static inline int32_t grp_next_epoch(const struct grp_group *group)
 {
@@ -304,6 +320,13 @@ static inline int32_t grp_raise_epoch(struct grp_group *group)
 {
     group->epoch = grp_next_epoch(group);
     return group->epoch;
+}
+
+/* False for a name that no topic can have, and that would mean something else in a subscription. */
+static inline bool grp_is_topic_name(const char *name)
+{
+    return name[0] != '\0' && name[0] != GRP_REGEX_MARK && !grp_is_pattern(name) &&
+           strlen(name) <= STI_TOPIC_NAME_MAX;
 }
 
 /* True for a subscription without members; false for NULL. */

@@ -15,6 +15,9 @@ enum {
     TAG_TOPIC_ID = 0,
     TAG_TOPIC_OWNER = 100,
     TAG_METADATA_OWNER = 101,
+    TAG_QUEUE_STATE = 102,
+    QUEUE_EMPTY = 1, /* the last byte of the record of a queue group */
+    QUEUE_HAS_WORKERS = 2,
     OFFSET_VERSION = 4,
     GROUP_VERSION = 3,
     DATA_VERSION = 1

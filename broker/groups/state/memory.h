@@ -10,6 +10,7 @@
  * | a topic of a group, with its offsets | the client that has added it, or its last partitions |
  * | the tombstones of a deleted topic, while they wait | the owner of that topic of the group |
  * | the metadata of an offset | the client that has committed it |
+ * | the state of a queue in a partition | the worker that has caused its last write |
  * | a commit in a transaction, until that ends | its client, if its first record names one |
  * | the connections of transactional producers | the client that has added the last one |
  *

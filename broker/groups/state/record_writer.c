@@ -40,6 +40,12 @@ static void put_tag(struct buffer *out, uint32_t tag, const void *data, size_t l
     buffer_put(out, data, len);
 }
 
+/* The length of the metadata of a row, if that is the state of a queue; else 0. */
+static size_t queue_state_len(const struct grp_group *group, const struct sti_group_row *row)
+{
+    return group != NULL && group->kind == GRP_QUEUE ? grp_metadata_len(row) : 0;
+}
+
 static void put_offset_tags(struct buffer *out, const struct grp_group *group,
                             const struct sti_group_row *row, const struct grp_charge *txn)
 {
@@ -51,11 +57,15 @@ static void put_offset_tags(struct buffer *out, const struct grp_group *group,
         other = grp_owner(&topic->partitions[row->partition].charge);
     }
     bool differs = strcmp(owner, other) != 0;
-    buffer_put_uvarint(out, differs ? 3 : 2);
+    size_t state_len = queue_state_len(group, row);
+    buffer_put_uvarint(out, 2u + differs + (state_len > 0));
     put_tag(out, TAG_TOPIC_ID, row->topic_id, sizeof row->topic_id);
     put_tag(out, TAG_TOPIC_OWNER, owner, strlen(owner));
     if (differs) {
         put_tag(out, TAG_METADATA_OWNER, other, strlen(other));
+    }
+    if (state_len > 0) {
+        put_tag(out, TAG_QUEUE_STATE, row->metadata, state_len);
     }
 }
 
@@ -69,11 +79,12 @@ int grp_write_offset(struct sti_batch_builder *builder, const char *name,
     put_text(&key, row->topic);
     buffer_put32(&key, (uint32_t)row->partition);
     if (row->offset >= 0) {
+        size_t metadata_len = grp_metadata_len(row) - queue_state_len(group, row);
         buffer_put16(&value, OFFSET_VERSION);
         buffer_put64(&value, (uint64_t)row->offset);
         buffer_put32(&value, (uint32_t)row->last_epoch);
-        buffer_put_uvarint(&value, grp_metadata_len(row) + 1);
-        buffer_put(&value, row->metadata, grp_metadata_len(row));
+        buffer_put_uvarint(&value, metadata_len + 1);
+        buffer_put(&value, row->metadata, metadata_len);
         buffer_put64(&value, (uint64_t)now_ms);
         put_offset_tags(&value, group, row, txn);
     }
@@ -173,11 +184,24 @@ static void put_assignment(struct buffer *out, const struct holdings *h,
     block_end(out, from);
 }
 
+/* The next coordinator of a queue group has no members. So it gets their newest subscriptions as past
+ * ones, and skips no records of a topic that is created before they are back. */
 static void put_past(struct buffer *out, const struct grp_group *group)
 {
-    buffer_put32(out, grp_past_count(group));
-    for (const struct grp_subscription *s = group->subscriptions; grp_is_past(s); s = s->next) {
+    const struct grp_subscription *s, *current[GRP_PAST_MAX];
+    uint32_t count = 0;
+    for (s = group->subscriptions; group->kind == GRP_QUEUE && s != NULL && count < GRP_PAST_MAX;
+         s = s->next) {
+        if (!grp_is_past(s) && s->len <= GRP_PAST_LEN_MAX) {
+            current[count++] = s;
+        }
+    }
+    buffer_put32(out, grp_past_count(group) + count);
+    for (s = group->subscriptions; grp_is_past(s); s = s->next) {
         put_subscription(out, s, &s->charge);
+    }
+    while (count > 0) {
+        put_subscription(out, current[--count], &group->charge);
     }
 }
 
@@ -248,6 +272,9 @@ static void write_header(struct writing *w)
     buffer_put32(value, 0);
     put_text(value, grp_owner(&group->charge));
     buffer_put8(value, 1); /* split */
+    if (group->kind == GRP_QUEUE) {
+        buffer_put8(value, group->has_workers ? QUEUE_HAS_WORKERS : QUEUE_EMPTY);
+    }
     write_part(w, KEY_GROUP, NULL);
 }
 

@@ -7,6 +7,7 @@
 #include <sys/param.h>
 
 #include "broker/groups/state/internal.h"
+#include "broker/groups/state/queue.h"
 #include "broker/groups/state/topics.h"
 
 enum { PARTITIONS_MAX = 1000000 /* default limit on partition numbers */ };
@@ -87,9 +88,11 @@ static struct grp_topic *topic_of(struct grp_table *table, struct grp_group *gro
 struct offset_tags {
     uint8_t id[16];
     char topic_owner[GRP_NAME_MAX + 1], metadata_owner[GRP_NAME_MAX + 1];
+    const uint8_t *queue_state; /* valid, and borrowed from the record; or NULL */
+    uint32_t queue_state_len;
 };
 
-static void get_offset_tags(struct cursor *in, struct offset_tags *tags)
+static void get_offset_tags(struct cursor *in, int64_t offset, struct offset_tags *tags)
 {
     for (uint32_t left = get_varint(in); left > 0 && !in->failed; left--) {
         uint32_t tag = get_varint(in), size = get_varint(in);
@@ -101,6 +104,10 @@ static void get_offset_tags(struct cursor *in, struct offset_tags *tags)
         const uint8_t *at = cursor_get_bytes(in, size);
         if (at != NULL && tag == TAG_TOPIC_ID && size == sizeof tags->id) {
             memcpy(tags->id, at, sizeof tags->id);
+        } else if (at != NULL && tag == TAG_QUEUE_STATE) {
+            in->failed = !grp_queue_is_valid(at, size, offset);
+            tags->queue_state = at;
+            tags->queue_state_len = size;
         }
     }
 }
@@ -152,11 +159,15 @@ static int read_offset(struct grp_table *table, const char *name, struct cursor 
     const uint8_t *metadata = len <= 0 ? NULL : cursor_get_bytes(value, (size_t)len);
     int64_t commit_ms = gone ? 0 : (int64_t)cursor_get64(value);
     if (version >= 4) {
-        get_offset_tags(value, &tags);
+        get_offset_tags(value, offset, &tags);
     }
     if (key->failed || (value->failed && !gone) || !is_partition(table, i) || offset < -1 ||
         len > INT16_MAX) {
         return malformed(err, "an offset");
+    }
+    if (tags.queue_state != NULL) {
+        metadata = tags.queue_state;
+        len = tags.queue_state_len;
     }
     struct grp_topic *topic = gone ? NULL : offset_topic(table, name, topic_name, i, &tags);
     struct grp_group *group = grp_find(table, name);
@@ -389,6 +400,7 @@ static void group_reset(struct grp_group *group)
         remove_member(group, group->members[group->member_count - 1]);
     }
     grp_classic_end(group);
+    group->kind = GRP_SERVER_DRIVEN;
     group->moving = 0;
 }
 
@@ -406,11 +418,29 @@ static int read_classic(const struct grp_table *table, struct grp_group *group,
     return rc;
 }
 
+/* Read the end of the record of a split group, which tells if it is a queue group. */
+static int read_queue_mark(struct grp_group *group, struct cursor *value, struct sti_err *err)
+{
+    (void)cursor_get8(value); /* split */
+    if (value->left == 0) {
+        return STI_OK;
+    }
+    uint8_t mark = cursor_get8(value);
+    if (mark != QUEUE_EMPTY && mark != QUEUE_HAS_WORKERS) {
+        return malformed(err, "the kind of a group");
+    }
+    group_reset(group);
+    group->kind = GRP_QUEUE;
+    group->has_workers = mark == QUEUE_HAS_WORKERS;
+    return STI_OK;
+}
+
+/* Read the record of a server-driven group, or of a queue group. */
 static int read_server_driven(struct grp_table *table, struct grp_group *group,
                               struct cursor *value, struct sti_err *err)
 {
     char ignored[GRP_NAME_MAX + 1];
-    if (group->classic != NULL) {
+    if (group->kind != GRP_SERVER_DRIVEN) {
         group_reset(group);
     }
     int32_t epoch = (int32_t)cursor_get32(value);
@@ -438,6 +468,7 @@ static int read_server_driven(struct grp_table *table, struct grp_group *group,
         struct pool_account *payer = get_owner(table, value);
         grp_charge_set(&group->charge, payer, group->charge.bytes);
         pool_close(payer);
+        rc = group->split ? read_queue_mark(group, value, err) : STI_OK;
     }
     while (rc != STI_OK && group->member_count > 0) { /* the members must join again */
         remove_member(group, group->members[0]);
@@ -564,9 +595,9 @@ static int read_part(struct grp_table *table, const char *name, int64_t kind, st
     if (group == NULL) {
         return creates ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory") : STI_OK;
     }
-    if (group->classic != NULL && kind != KEY_PAST) {
+    if (group->kind != GRP_SERVER_DRIVEN && kind != KEY_PAST) {
         if (!creates) {
-            return STI_OK; /* it is about a member from the time before the group became classic */
+            return STI_OK; /* it is about a member from the time before the group got its kind */
         }
         group_reset(group);
     }
@@ -631,6 +662,19 @@ int grp_read_txn_offset(struct grp_table *table, const struct sti_record *record
     return read_any(table, record, out, err);
 }
 
+/* Drop the metadata of consumers from a topic of a queue group. Only a damaged log leaves any. */
+static void keep_queue_states(struct grp_topic *topic)
+{
+    for (int32_t i = 0; i < topic->count; i++) {
+        struct grp_partition *p = &topic->partitions[i];
+        if (p->metadata != NULL && !grp_queue_is_valid(p->metadata, p->metadata_len, p->offset)) {
+            const struct sti_group_row row = {.offset = p->offset, .last_epoch = p->last_epoch};
+            grp_set_offset(p, &row, p->stored_at);
+            grp_charge_metadata(p, NULL);
+        }
+    }
+}
+
 int grp_read_end(struct grp_table *table, struct sti_err *err)
 {
     trim(table);
@@ -638,6 +682,9 @@ int grp_read_end(struct grp_table *table, struct sti_err *err)
         for (uint32_t t = 0; t < group->topic_count; t++) {
             if (!grp_topic_fill(group->topics[t])) {
                 return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+            }
+            if (group->kind == GRP_QUEUE) {
+                keep_queue_states(group->topics[t]);
             }
         }
     }

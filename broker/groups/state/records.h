@@ -6,11 +6,11 @@
  *              value  int16 4, int64 offset, int32 leader epoch, compact string metadata,
  *                     int64 commit time (ms), tagged fields 0: topic id, 100: owner of the topic,
  *                     101: owner of the metadata or of a commit in a transaction, if that is
- *                     another one
+ *                     another one, 102: the state of a queue group (queue.h)
  *     group    key    int16 2, str group
  *              value  int16 3, str "streamit", int32 epoch, null, null, int64 time (ms), members,
  *                     int32 count, past subscriptions (Kafka's tools stop before them),
- *                     str owner, int8 split
+ *                     str owner, int8 split; for a queue group also int8 1 (empty) or 2 (has workers)
  *     member          str id, str instance id or null, str client id, str host,
  *                     int32 rebalance timeout, int32 session timeout, subscription, assignment
  *
@@ -43,6 +43,8 @@
  *                     or null, int64 time (ms), members with their bytes as they have sent them;
  *                     after Kafka's fields: int32 epoch, int8 rebalancing, str owner, str owner of
  *                     the assignments, and for each member str owner
+ *
+ * A queue group has no records of members. Their subscriptions are written as past ones.
  *
  * A commit in a transaction is a transactional batch with only its offsets.
  *

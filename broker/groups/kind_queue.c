@@ -1,0 +1,466 @@
+/* kind_queue.c -- runs a queue group: the heartbeats of its workers, and its start offsets.
+ *
+ * A worker has each partition of its topics whose start offset is stored. So nothing is assigned:
+ * each heartbeat lists these partitions, and the epoch of the worker grows when the list differs. A
+ * heartbeat that names topics waits for their start offsets, except in partitions without a leader.
+ *
+ * Workers are not stored. The group is written only for a new subscription, for its first worker
+ * and after its last one. If it had workers, the next coordinator waits one session timeout for them
+ * before it treats the group as empty.
+ */
+#include "broker/groups/queue_groups.h"
+
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+#include "broker/catalog/group_config.h"
+#include "broker/groups/admission.h"
+#include "broker/groups/state/queue.h"
+#include "lib/base/siphash.h"
+
+enum {
+    WAIT_US = 3000000,         /* the longest wait of a heartbeat */
+    INTERVAL_STARTING_MS = 500 /* between heartbeats, while a partition lacks its start offset */
+};
+
+/* ---- answers ------------------------------------------------------------------------------- */
+
+/* The partitions that a worker can have now. */
+struct assignment {
+    uint32_t count;
+    uint64_t hash;
+    bool incomplete;       /* another partition lacks its start offset */
+    bool starting;         /* such a partition has a leader */
+    bool unmatched;        /* the group needs a refresh to find that partition */
+    bool has_dead_letters; /* the dead-letter topic is subscribed to, and was left out */
+};
+
+/* @param topic  NULL if the group does not have it yet @param rows  as with assignment_of */
+static void add_topic(struct assignment *a, const struct cat_topic *cat,
+                      const struct grp_topic *topic, struct sti_group_row *rows)
+{
+    int32_t known = topic == NULL ? 0 : topic->count;
+    uint32_t before = a->count;
+    a->unmatched = a->unmatched || known < cat->partition_count;
+    for (int32_t i = 0; i < cat->partition_count; i++) {
+        if (i >= known || topic->partitions[i].offset < 0) {
+            a->incomplete = true;
+            a->starting = a->starting || cat->partitions[i].leader >= 0;
+            continue;
+        }
+        if (rows != NULL) {
+            rows[a->count] = (struct sti_group_row){.struct_size = sizeof *rows,
+                                                    .partition = i,
+                                                    .topic = topic->name,
+                                                    .offset = topic->partitions[i].offset,
+                                                    .last_epoch = topic->partitions[i].last_epoch,
+                                                    .end = -1,
+                                                    .lag_ms = -1};
+            memcpy(rows[a->count].topic_id, topic->id, sizeof topic->id);
+        }
+        a->count++;
+    }
+    if (a->count >
+        before) { /* a topic with workers only gains offsets, so their number is enough */
+        a->hash = siphash_slot(a->hash + a->count, cat->id, sizeof cat->id);
+    }
+}
+
+/* @param rows  NULL, or room for all partitions of the result */
+static struct assignment assignment_of(const struct grp_group *group,
+                                       const struct grp_subscription *s,
+                                       const struct cat_image *image,
+                                       const struct group_config *config,
+                                       struct sti_group_row *rows)
+{
+    struct assignment a = {.count = 0};
+    for (uint32_t t = 0; t < s->topic_count; t++) {
+        const struct cat_topic *cat = cat_find(image, s->topics[t]);
+        const struct grp_topic *topic = grp_find_topic(group, s->topics[t]);
+        if (strcmp(s->topics[t], config->dead_letter_topic) == 0) {
+            a.has_dead_letters = true;
+        } else if (cat != NULL) {
+            bool matched = topic != NULL && memcmp(topic->id, cat->id, sizeof cat->id) == 0 &&
+                           grp_is_matched(s, topic);
+            add_topic(&a, cat, matched ? topic : NULL, rows);
+        }
+    }
+    return a;
+}
+
+/* Answer the waiting heartbeat of a worker. */
+static void send_assignment(struct grp_shard *shard, const struct grp_group *group,
+                            struct grp_member *member, const struct cat_image *image,
+                            const struct group_config *config, const struct assignment *a)
+{
+    struct sti_group_poll *call = member->poll;
+    struct sti_err err;
+    if (member->epoch == 0 || member->assignment_hash != a->hash) {
+        member->epoch = member->epoch % GRP_EPOCH_MAX + 1;
+        member->assignment_hash = a->hash;
+        if (a->has_dead_letters) {
+            sti_log(shard->broker->host, STI_LOG_WARN, "group_topic_not_assigned",
+                    "a queue group cannot read its own dead-letter topic: use another group for it",
+                    STI_F_STR("group", group->name), STI_F_STR("topic", config->dead_letter_topic));
+        }
+    }
+    /* After an error a worker sends its topics again, and expects its whole assignment. */
+    call->unchanged = member->epoch == call->member_epoch && call->topics == NULL;
+    uint32_t count = call->unchanged ? 0 : a->count;
+    struct sti_group_row *rows = calloc(count + 1u, sizeof *rows + sizeof(void *));
+    if (rows == NULL) {
+        grp_poll_end(shard, member, sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory"), &err);
+        return;
+    }
+    const struct sti_group_row **pointers = (void *)(rows + count + 1);
+    if (count > 0) {
+        (void)assignment_of(group, member->subscription, image, config, rows);
+    }
+    for (uint32_t i = 0; i < count; i++) {
+        pointers[i] = &rows[i];
+    }
+    shard->steps += (uint64_t)count * GRP_FIND_STEPS;
+    member->poll = NULL;
+    member->session_due_us = sti_now_us(shard->broker->host) + member->session_ms * UINT64_C(1000);
+    call->heartbeat->interval_ms =
+        MIN(config->heartbeat_interval_ms, a->incomplete ? INTERVAL_STARTING_MS : UINT32_MAX);
+    call->epoch = member->epoch;
+    call->member = member->id;
+    call->assigned = pointers;
+    call->assigned_count = count;
+    grp_poll_complete(shard->broker, call, STI_OK, NULL);
+    free(rows);
+}
+
+/* Answer the waiting heartbeat of a worker, unless it must wait longer. @return its assignment */
+static struct assignment try_answer(struct grp_shard *shard, const struct grp_group *group,
+                                    struct grp_member *member)
+{
+    const struct cat_image *image = cat_get(shard->broker->catalog);
+    struct group_config config;
+    group_config_get(image, group->name, &config);
+    const struct assignment a = assignment_of(group, member->subscription, image, &config, NULL);
+    bool awaits_start = a.starting && member->poll->topics != NULL &&
+                        sti_now_us(shard->broker->host) < member->poll_due_us;
+    if (member->awaited_epoch <= group->stored_epoch && !awaits_start) {
+        send_assignment(shard, group, member, image, &config, &a);
+    }
+    cat_unref(image);
+    return a;
+}
+
+/* A later task answers the heartbeats that do not fit into the slice. */
+static void notify(struct grp_shard *shard, struct grp_group *group)
+{
+    const struct grp_subscription *starting = NULL; /* its other workers must wait too */
+    uint64_t before = shard->steps;
+    for (uint32_t i = 0; i < group->member_count; i++) {
+        struct grp_member *member = group->members[i];
+        if (member->poll == NULL || member->subscription == starting) {
+            continue;
+        }
+        if (shard->steps > before && grp_slice_is_over(shard)) {
+            grp_refresh_later(shard, group, "");
+            return;
+        }
+        starting = try_answer(shard, group, member).starting ? member->subscription : starting;
+    }
+}
+
+/* ---- heartbeats ---------------------------------------------------------------------------- */
+
+static int compare_names(const void *a, const void *b)
+{
+    return strcmp(*(const char *const *)a, *(const char *const *)b);
+}
+
+/* Copy the possible topic names of a heartbeat, sorted and without repeats. @return their number */
+static uint32_t sort_names(const struct sti_group_poll *call, const char **names)
+{
+    uint32_t count = 0;
+    for (uint32_t i = 0; i < call->topic_count; i++) {
+        names[i] = call->topics[i];
+    }
+    qsort((void *)names, call->topic_count, sizeof *names, compare_names);
+    for (uint32_t i = 0; i < call->topic_count; i++) {
+        if (grp_is_topic_name(names[i]) &&
+            (count == 0 || strcmp(names[i], names[count - 1]) != 0)) {
+            names[count++] = names[i];
+        }
+    }
+    return count;
+}
+
+/* Give a worker the topics of `view`, if the limits allow it. @param member  NULL adds a worker
+ * @return the worker, or NULL with an error */
+static struct grp_member *subscribe(struct grp_shard *shard, struct grp_group *group,
+                                    struct grp_member *member, struct sti_group_poll *view,
+                                    struct pool_account *payer, struct sti_err *err)
+{
+    const struct sti_request *request =
+        view->request == NULL ? &brk_internal_request : view->request;
+    struct grp_subscription *s = grp_find_subscription(group, view->topics, view->topic_count);
+    bool writes = s == NULL || !group->has_workers;
+    /* One more worker with the same topics needs no refresh, which would visit all workers. */
+    bool stale = group->stale || member != NULL || s == NULL || grp_is_past(s);
+    if (member != NULL && member->subscription == s) {
+        return member;
+    }
+    if (grp_admit_worker(shard, group, member, view, writes, payer, err) != STI_OK) {
+        return NULL;
+    }
+    grp_make_queue(shard, group);
+    if (member == NULL) {
+        member = grp_add_member(group, view->member_id, "", request->client_id, request->peer);
+    }
+    s = member == NULL ? NULL
+                       : grp_subscribe(group, member, view->topics, view->topic_count, payer);
+    if (s == NULL) {
+        if (member != NULL && member->subscription == NULL) {
+            grp_remove_member(group, member);
+        }
+        sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
+        return NULL;
+    }
+    if (writes) {
+        group->has_workers = true;
+        group->past_epoch = grp_raise_epoch(group);
+        grp_set_cause(group, request);
+    }
+    group->stale = stale;
+    member->polled = true;
+    member->awaited_epoch = group->epoch;
+    return member;
+}
+
+/* Apply a heartbeat that joins or names topics. `member` and the result are as with subscribe. */
+static struct grp_member *set_topics(struct grp_shard *shard, struct grp_group *group,
+                                     struct grp_member *member, struct sti_group_poll *call,
+                                     const char *id, struct pool_account *payer,
+                                     struct sti_err *err)
+{
+    const char **names = calloc(call->topic_count + 1u, sizeof *names);
+    if (names == NULL) {
+        sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
+        return NULL;
+    }
+    struct sti_group_poll view = {.request = call->request,
+                                  .member_id = id,
+                                  .topics = names,
+                                  .topic_count = sort_names(call, names)};
+    member = subscribe(shard, group, member, &view, payer, err);
+    call->retry_after_ms = view.retry_after_ms;
+    free((void *)names);
+    return member;
+}
+
+/* @param member  the worker with the id of the heartbeat, or NULL */
+static int heartbeat_check(const struct grp_group *group, const struct grp_member *member,
+                           const struct sti_group_poll *call, const struct group_config *config,
+                           struct sti_err *err)
+{
+    if (member == NULL && call->member_epoch != 0) {
+        return sti_err_set(err, STI_E_UNKNOWN_MEMBER, "group %.80s has no member %.80s: join again",
+                           group->name, call->member_id);
+    }
+    if (member != NULL && call->member_epoch > member->epoch) {
+        return sti_err_set(err, STI_E_UNKNOWN_EPOCH,
+                           "member %.80s does not have epoch %d: join again", member->id,
+                           call->member_epoch);
+    }
+    if (group->deleting_offsets) {
+        return sti_err_set(err, STI_E_UNAVAILABLE, "the offsets are being deleted; try again");
+    }
+    for (uint32_t i = 0; call->member_epoch >= 0 && i < call->topic_count; i++) {
+        if (call->topics[i][0] != '\0' && strcmp(call->topics[i], config->dead_letter_topic) == 0) {
+            return sti_err_set(
+                err, STI_E_INVALID_ARGUMENT,
+                "group %.80s cannot read its own dead-letter topic %.80s: use another group for it",
+                group->name, call->topics[i]);
+        }
+    }
+    return STI_OK;
+}
+
+/* Renew the session of a worker, and answer its heartbeat now or later. */
+static void respond(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,
+                    struct sti_group_poll *call)
+{
+    uint64_t now = sti_now_us(shard->broker->host);
+    if (member->poll != NULL) {
+        grp_poll_end(shard, member, STI_OK, NULL);
+    }
+    member->poll = call;
+    member->poll_due_us = grp_answer_due(call->request, now, WAIT_US);
+    member->session_due_us = member->poll_due_us + member->session_ms * UINT64_C(1000);
+    const struct assignment a = try_answer(shard, group, member);
+    group->stale = group->stale || a.unmatched || (a.incomplete && group->moving == 0);
+    if (group->stale || group->epoch != group->stored_epoch) {
+        grp_mark_dirty(shard, group);
+    }
+    coordinator_schedule(&shard->base, MIN(member->poll_due_us, now + GRP_TICK_US));
+}
+
+int grp_queue_heartbeat(struct grp_shard *shard, struct grp_group *group,
+                        struct sti_group_poll *call, const char *new_id, struct pool_account *payer,
+                        struct sti_err *err)
+{
+    struct grp_member *named = grp_find_member(group, call->member_id);
+    /* Another client has not been authorized for the topics of that worker. */
+    struct grp_member *member = named != NULL && named->charge.account == payer ? named : NULL;
+    const struct cat_image *image = cat_get(shard->broker->catalog);
+    uint64_t index = image->index;
+    struct group_config config;
+    group_config_get(image, group->name, &config);
+    int rc = heartbeat_check(group, member, call, &config, err);
+    cat_unref(image);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    if (named != NULL && (member == NULL || call->member_epoch == STI_MEMBER_LEAVES)) {
+        grp_set_cause(group, call->request);
+        grp_evict(shard, group, named,
+                  member == NULL ? "another client has joined with its id" : NULL);
+    }
+    if (call->member_epoch == STI_MEMBER_LEAVES) {
+        call->epoch = STI_MEMBER_LEAVES;
+        call->member = call->member_id;
+        call->unchanged = true;
+        grp_poll_complete(shard->broker, call, STI_OK, NULL);
+        return STI_OK;
+    }
+    if (call->member_epoch == 0 || call->topics != NULL) {
+        member = set_topics(shard, group, member, call,
+                            call->member_id[0] == '\0' ? new_id : call->member_id, payer, err);
+    }
+    if (member == NULL) {
+        return err->code;
+    }
+    if (member->subscription->since_index == 0) {
+        member->subscription->since_index = index;
+    }
+    if (call->heartbeat->rack != NULL) {
+        grp_set_rack(member, call->heartbeat->rack);
+    }
+    member->session_ms = config.session_timeout_ms;
+    respond(shard, group, member, call);
+    return STI_OK;
+}
+
+/* ---- the kind ------------------------------------------------------------------------------ */
+
+static void loaded(struct grp_group *group, uint64_t now)
+{
+    STI_ASSERT(group->member_count == 0);
+    group->rejoin_us = group->has_workers ? MAX(now, UINT64_C(1)) : 0;
+}
+
+static uint64_t tick(struct grp_shard *shard, struct grp_group *group, uint64_t now,
+                     const struct sti_err *not_serving)
+{
+    if (group->rejoin_us != 0 && not_serving != NULL) {
+        group->rejoin_us = now;
+    } else if (group->rejoin_us != 0 && grp_rejoin_left_us(shard, group) == 0) {
+        group->rejoin_us = 0;
+        group->active_ms = brk_clock_stamp(shard->broker);
+        grp_mark_dirty(shard, group);
+    }
+    for (uint32_t i = 0; not_serving == NULL && i < group->member_count; i++) {
+        if (group->members[i]->poll != NULL && group->members[i]->poll_due_us <= now) {
+            (void)try_answer(shard, group, group->members[i]);
+        }
+    }
+    return grp_polling_tick(shard, group, now, not_serving);
+}
+
+static bool refresh(struct grp_shard *shard, struct grp_group *group, const struct cat_image *image,
+                    enum grp_refresh *left)
+{
+    struct sti_group_start start = {.timestamp_ms = STI_OFFSET_LATEST, .offset = -1};
+    struct group_config config;
+    if (!grp_match_members(shard, group, image, true)) {
+        *left = GRP_REFRESH_UNFINISHED;
+        return false;
+    }
+    group_config_get(image, group->name, &config);
+    if (config.offset_reset == GROUP_RESET_EARLIEST) {
+        start.timestamp_ms = STI_OFFSET_EARLIEST;
+    } else if (config.offset_reset == GROUP_RESET_BY_DURATION) {
+        int64_t now_ms = sti_now_ms(shard->broker->host);
+        start.timestamp_ms = MAX(now_ms - config.offset_reset_ms, 0);
+    }
+    for (uint32_t i = 0; i < group->member_count; i++) {
+        group->members[i]->start = start;
+    }
+    grp_mark_subscribed(group);
+    group->stale = false;
+    *left = grp_init_offsets(shard, group, image);
+    return true;
+}
+
+/* Partitions without a start offset count as moving, so that each round looks them up again. */
+static void reconcile(struct grp_group *group, uint64_t now)
+{
+    (void)now;
+    group->moving = 0;
+    for (uint32_t t = 0; t < group->topic_count; t++) {
+        for (int32_t i = 0; group->topics[t]->subscribed && i < group->topics[t]->count; i++) {
+            group->moving += group->topics[t]->partitions[i].offset < 0;
+        }
+    }
+    if (group->has_workers && group->member_count == 0 && group->rejoin_us == 0) {
+        group->has_workers = false;
+        (void)grp_raise_epoch(group);
+    }
+}
+
+static void remove_member(struct grp_group *group, struct grp_member *member, uint64_t now)
+{
+    bool stale = group->stale || member->subscription->members == 1;
+    (void)now;
+    grp_remove_member(group, member);
+    group->stale = stale;
+}
+
+static void describe(const struct grp_group *group, struct sti_group_info *info)
+{
+    info->state = STI_GROUP_STABLE;
+    info->epoch = group->epoch;
+    info->kind = STI_GROUP_QUEUE;
+    info->protocol_type = info->protocol = "";
+}
+
+static void describe_offset(const struct grp_partition *p, struct sti_group_row *row)
+{
+    row->offset = p->offset;
+    row->metadata = NULL;
+    row->metadata_len = 0;
+    if (row->struct_size >= offsetof(struct sti_group_row, dead) + sizeof row->dead) {
+        const struct grp_queue_counts counts = grp_queue_count(p, 0);
+        row->delivered_end = counts.end;
+        row->unfinished = counts.unfinished;
+        row->dead_waiting = counts.dead_waiting;
+        row->dead = counts.dead;
+    }
+}
+
+static int64_t lag_records(const struct grp_partition *p, int64_t from, int64_t end)
+{
+    const struct grp_queue_counts counts = grp_queue_count(p, from);
+    int64_t undelivered = end - MAX(counts.end, from);
+    return MIN(counts.unfinished + MAX(undelivered, 0), end - from);
+}
+
+const struct grp_kind grp_queue_kind = {.loaded = loaded,
+                                        .tick = tick,
+                                        .end_cancelled = grp_polling_end_cancelled,
+                                        .refresh = refresh,
+                                        .reconcile = reconcile,
+                                        .notify = notify,
+                                        .fail_member = grp_polling_fail_member,
+                                        .remove_member = remove_member,
+                                        .describe = describe,
+                                        .describe_member = grp_polling_describe_member,
+                                        .describe_offset = describe_offset,
+                                        .lag_records = lag_records};

@@ -1,0 +1,53 @@
+/* queue_groups.h -- what the coordinator does only for queue groups.
+ * Functions run on the strand of their shard. */
+#ifndef STREAMIT_BROKER_GROUPS_QUEUE_GROUPS_H
+#define STREAMIT_BROKER_GROUPS_QUEUE_GROUPS_H
+
+#include "broker/groups/shard.h"
+
+static inline bool grp_is_of_queue(const struct sti_group_call *call)
+{
+    return (call->flags & STI_GROUP_OF_QUEUE) != 0;
+}
+
+/* ---- queue_store.c ---- */
+
+/* Fail the calls of leaders that have waited too long at `now`. Their writes continue. */
+void grp_queue_stores_expire(struct grp_shard *shard, uint64_t now);
+
+/* ---- queue_resets.c ---- */
+
+/* Check that a group is a queue group, or that it is not. NULL and a group that was never used pass
+ * both checks. @return STI_OK, or `refusal` */
+int grp_check_kind(const struct grp_group *group, bool of_queue, int refusal, struct sti_err *err);
+/* Make a group that has passed that check a queue group. This is stored before its next commit. */
+void grp_make_queue(struct grp_shard *shard, struct grp_group *group);
+/* True if a reset makes its group a queue group: the group was never used, and the call says so or the
+ * name has settings. Only queue groups use settings. */
+bool grp_creates_queue(struct grp_shard *shard, const struct grp_group *group,
+                       const struct sti_group_call *call);
+/* How long a group with `rejoin_us` still waits for the workers of its last coordinator. */
+uint64_t grp_rejoin_left_us(struct grp_shard *shard, const struct grp_group *group);
+/* Apply the rules of STI_GROUP_OF_QUEUE to any call. A queue group can be changed only without workers.
+ * @return STI_OK, STI_E_NOT_FOUND, STI_E_PRECONDITION, STI_E_UNAVAILABLE (it may have workers),
+ * STI_E_UNSUPPORTED (the feature level), STI_E_INVALID_ARGUMENT (a transaction) */
+int grp_queue_check_call(struct grp_shard *shard, const struct sti_group_call *call,
+                         struct sti_err *err);
+/* Run STI_GROUP_DELETE_OFFSETS with STI_GROUP_OF_QUEUE. After STI_OK the call completes by itself.
+ * @return STI_OK, STI_E_NOT_FOUND, STI_E_UNAVAILABLE */
+int grp_queue_delete_offsets(struct grp_shard *shard, struct sti_group_call *call,
+                             struct sti_err *err);
+/* Have all leaders drop their state after a stored reset or deletion, and then complete its call. */
+void grp_queue_drop(struct grp_shard *shard, struct sti_group_call *call);
+/* Ask the nodes again that have not confirmed that. If the shard is unloaded, the calls fail. */
+void grp_queue_drops_retry(struct grp_shard *shard);
+
+/* ---- kind_queue.c ---- */
+
+/* Run the heartbeat of a worker. After STI_OK it is answered or waits.
+ * @param new_id  the id for a joining worker that has not chosen one */
+int grp_queue_heartbeat(struct grp_shard *shard, struct grp_group *group,
+                        struct sti_group_poll *call, const char *new_id, struct pool_account *payer,
+                        struct sti_err *err);
+
+#endif /* STREAMIT_BROKER_GROUPS_QUEUE_GROUPS_H */

@@ -1,0 +1,328 @@
+/* queue_resets.c -- keeps queue groups and consumer groups apart, and resets and deletes queues.
+ *
+ * A reset is a commit without a state, so the coordinator refuses the next write of each leader. But
+ * a delivery waits for no write. So the client is answered only when each node that can lead has
+ * dropped its state. A node that does not confirm this is asked again, until it is fenced.
+ */
+#include "broker/groups/queue_groups.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "broker/catalog/group_config.h"
+#include "broker/cluster/cluster.h"
+#include "broker/groups/admission.h"
+#include "broker/groups/commits.h"
+#include "streamit/internal/control.pb-c.h"
+
+enum { TIMEOUT_MS = 2000 /* of one call */, PATIENCE_US = 10000000 /* for all nodes */ };
+
+/* ---- kinds ---------------------------------------------------------------------------------- */
+
+int grp_check_kind(const struct grp_group *group, bool of_queue, int refusal, struct sti_err *err)
+{
+    if (group == NULL || (group->kind == GRP_QUEUE) == of_queue ||
+        (group->kind == GRP_SERVER_DRIVEN && group->member_count == 0 && grp_is_empty(group))) {
+        return STI_OK;
+    }
+    return sti_err_set(err, refusal, "group %.80s is a %s group, not a %s group: use another name",
+                       group->name, of_queue ? "consumer" : "queue",
+                       of_queue ? "queue" : "consumer");
+}
+
+void grp_make_queue(struct grp_shard *shard, struct grp_group *group)
+{
+    if (group->kind != GRP_QUEUE) {
+        STI_ASSERT(group->kind == GRP_SERVER_DRIVEN && group->member_count == 0);
+        group->kind = GRP_QUEUE;
+        group->active_ms = brk_clock_stamp(shard->broker);
+        (void)grp_raise_epoch(group);
+        grp_mark_dirty(shard, group);
+    }
+}
+
+bool grp_creates_queue(struct grp_shard *shard, const struct grp_group *group,
+                       const struct sti_group_call *call)
+{
+    const struct cat_image *image = cat_get(shard->broker->catalog);
+    bool wanted = grp_is_of_queue(call) || cat_group_find(image, group->name) != NULL;
+    cat_unref(image);
+    return wanted && grp_check_kind(group, true, STI_E_NOT_FOUND, NULL) == STI_OK;
+}
+
+uint64_t grp_rejoin_left_us(struct grp_shard *shard, const struct grp_group *group)
+{
+    const struct cat_image *image = cat_get(shard->broker->catalog);
+    struct group_config config;
+    group_config_get(image, group->name, &config);
+    cat_unref(image);
+    uint64_t due_us = group->rejoin_us + config.session_timeout_ms * UINT64_C(1000);
+    uint64_t now_us = sti_now_us(shard->broker->host);
+    return due_us > now_us ? due_us - now_us : 0;
+}
+
+static int check_no_workers(struct grp_shard *shard, const struct grp_group *group,
+                            struct sti_err *err)
+{
+    if (group->member_count > 0) {
+        return sti_err_set(err, STI_E_PRECONDITION, "group %.80s has %u members: stop them first",
+                           group->name, group->member_count);
+    }
+    if (group->rejoin_us != 0) {
+        return sti_err_set(
+            err, STI_E_UNAVAILABLE,
+            "group %.80s has a new coordinator, which waits share.session.timeout.ms for workers "
+            "that may still be running; try again in %u s",
+            group->name, (unsigned)(grp_rejoin_left_us(shard, group) / 1000000 + 1));
+    }
+    return STI_OK;
+}
+
+int grp_queue_check_call(struct grp_shard *shard, const struct sti_group_call *call,
+                         struct sti_err *err)
+{
+    const struct grp_group *group = grp_find(&shard->groups, call->group);
+    int operation = call->operation;
+    bool of_queue = grp_is_of_queue(call);
+    bool sets = operation == STI_GROUP_COMMIT || operation == STI_GROUP_RESET;
+    bool deletes = operation == STI_GROUP_DELETE || operation == STI_GROUP_DELETE_OFFSETS;
+    bool needs_kind =
+        of_queue || operation == STI_GROUP_COMMIT || operation == STI_GROUP_OFFSETS ||
+        (operation == STI_GROUP_DELETE_OFFSETS && (call->flags & STI_GROUP_KAFKA) != 0);
+    if (of_queue && grp_transaction_of(call) != NULL) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "a transaction cannot set the offsets of a queue group");
+    }
+    int rc = needs_kind ? grp_check_kind(group, of_queue, STI_E_NOT_FOUND, err) : STI_OK;
+    if (rc != STI_OK) {
+        return rc;
+    }
+    if (group != NULL && group->kind == GRP_QUEUE) {
+        return sets || deletes ? check_no_workers(shard, group, err) : STI_OK;
+    }
+    if (of_queue && sets) {
+        const struct cat_image *image = cat_get(shard->broker->catalog);
+        rc = cat_level_require(image, CAT_LEVEL_QUEUES, "queue groups", err);
+        cat_unref(image);
+    } else if (of_queue && operation != STI_GROUP_OFFSETS) {
+        rc = sti_err_set(err, STI_E_NOT_FOUND, "there is no group %.80s", call->group);
+    }
+    return rc;
+}
+
+/* ---- the deletion of offsets ---------------------------------------------------------------- */
+
+static void offsets_deleted(struct sti_group_call *tombstones)
+{
+    struct grp_shard *shard = grp_shard_of(grp_call_state(tombstones)->shard);
+    struct grp_group *group = grp_find(&shard->groups, tombstones->group);
+    if (group != NULL) {
+        group->deleting_offsets = false;
+    }
+    grp_call_end(tombstones->user, tombstones->status, tombstones->leader_hint, &tombstones->err);
+    free(tombstones);
+}
+
+/* Set the status of each row, and `matched` in the topics that lose their offsets.
+ * @param len  out: about the bytes of the tombstones @return the number of their partitions */
+static int32_t mark_deleted(struct grp_shard *shard, struct grp_group *group,
+                            struct sti_group_call *call, size_t *len)
+{
+    const struct cat_image *image = cat_get(shard->broker->catalog);
+    int32_t count = 0;
+    *len = 0;
+    for (uint32_t t = 0; t < group->topic_count; t++) {
+        group->topics[t]->matched = false;
+    }
+    for (uint32_t i = 0; i < call->row_count; i++) {
+        struct sti_group_row *row = call->rows[i];
+        if (row->status != STI_OK) {
+            continue;
+        }
+        const struct cat_topic *cat = cat_find(image, row->topic);
+        struct grp_topic *topic = grp_find_topic(group, row->topic);
+        if (cat == NULL) {
+            grp_row_fail(row, STI_E_UNKNOWN_TOPIC, "the topic does not exist");
+            continue;
+        }
+        memcpy(row->topic_id, cat->id, sizeof row->topic_id);
+        if (topic == NULL || !grp_has_offsets(topic)) {
+            grp_row_fail(row, STI_E_NOT_FOUND, "the group has no offsets in the topic");
+        } else if (!topic->matched && *len > GRP_WRITE_MAX) {
+            grp_row_fail(row, STI_E_RESOURCE_EXHAUSTED, "delete fewer offsets at once");
+        } else if (!topic->matched) {
+            topic->matched = true;
+            count += topic->count;
+            *len += (size_t)topic->count * grp_offset_len(group->name, topic->name);
+        }
+    }
+    cat_unref(image);
+    return count;
+}
+
+int grp_queue_delete_offsets(struct grp_shard *shard, struct sti_group_call *call,
+                             struct sti_err *err)
+{
+    static const uint8_t any[16];
+    struct grp_group *group = grp_find(&shard->groups, call->group);
+    size_t len;
+    if (group == NULL || group->deleting) {
+        return sti_err_set(err, STI_E_NOT_FOUND, "there is no group %.80s", call->group);
+    }
+    if (group->deleting_offsets) { /* or each repeated call would queue all tombstones */
+        return sti_err_set(err, STI_E_UNAVAILABLE, "the offsets are being deleted; try again");
+    }
+    struct sti_group_call *tombstones = grp_internal_call(
+        group->name, "", any, mark_deleted(shard, group, call, &len), 0, offsets_deleted);
+    if (tombstones == NULL) {
+        return sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
+    }
+    for (uint32_t i = 0, at = 0; i < call->row_count; i++) {
+        const char *name = call->rows[i]->topic;
+        struct grp_topic *topic =
+            call->rows[i]->status == STI_OK ? grp_find_topic(group, name) : NULL;
+        if (topic == NULL || !topic->matched) {
+            continue;
+        }
+        topic->matched = false;
+        for (int32_t k = 0; k < topic->count; k++) {
+            struct sti_group_row *row = tombstones->rows[at++];
+            row->topic = name;
+            row->partition = k;
+            memcpy(row->topic_id, topic->id, sizeof row->topic_id);
+        }
+        sti_log(shard->broker->host, STI_LOG_INFO | STI_LOG_EVERY, "group_offsets_deleted",
+                "a client deletes the offsets of a queue group in a topic",
+                STI_F_STR("group", call->group), STI_F_STR("topic", name),
+                STI_F_STR("principal", call->request == NULL ? "" : call->request->principal),
+                STI_F_STR("peer", call->request == NULL ? "" : call->request->peer));
+    }
+    group->deleting_offsets = true;
+    tombstones->user = call;
+    tombstones->request = call->request;
+    grp_call_state(tombstones)->shard = &shard->base; /* a client waits for this commit */
+    grp_commit_rows(shard, tombstones, len);
+    return STI_OK;
+}
+
+/* ---- the state at the leaders --------------------------------------------------------------- */
+
+/* A stored reset or deletion. It visits the other nodes in the order of their ids. */
+struct drop {
+    struct coordinator_operation operation;
+    struct sti_peer_call sent;
+    struct list_node node; /* in shard->drops, while it waits for a retry */
+    struct sti_group_call *call;
+    int32_t confirmed, asked; /* node ids, or -1 */
+    uint64_t due_us;
+};
+
+static void drop_here(struct broker *broker, const char *group)
+{
+    if (broker->groups->drop_queue != NULL) {
+        broker->groups->drop_queue(broker, group);
+    }
+}
+
+void brk_groups_serve_queue_drop(struct broker *broker, struct sti_peer_incoming *incoming)
+{
+    Streamit__Internal__QueueDropRequest *m =
+        brk_peer_unpack(&streamit__internal__queue_drop_request__descriptor, incoming->request,
+                        incoming->request_count);
+    if (m != NULL) {
+        drop_here(broker, m->group);
+    }
+    sti_peer_of(&broker->cluster->peer)
+        ->respond(incoming, m != NULL ? STI_OK : STI_E_UNAVAILABLE, NULL, NULL, 0);
+    streamit__internal__queue_drop_request__free_unpacked(m, NULL);
+}
+
+/* The first other node after the id `after` that can lead partitions, or -1. */
+static int32_t next_node(struct broker *broker, int32_t after)
+{
+    const struct cat_image *image = cat_get(broker->catalog);
+    uint32_t count = broker->clustered && image->nodes != NULL ? image->nodes->count : 0;
+    int32_t next = -1;
+    for (uint32_t i = 0; next < 0 && i < count; i++) {
+        const struct cat_node *node = image->nodes->rows[i];
+        if (node->id > after && node->id != broker->host->node->node_id && !node->fenced &&
+            !node->controller_only) {
+            next = node->id;
+        }
+    }
+    cat_unref(image);
+    return next;
+}
+
+static void drop_answered(struct sti_peer_call *sent, int status, const struct sti_err *err)
+{
+    struct drop *drop = STI_CONTAINER_OF(sent, struct drop, sent);
+    (void)err;
+    drop->confirmed = status == STI_OK ? drop->asked : drop->confirmed;
+    coordinator_operation_end(&drop->operation, NULL);
+}
+
+static void drop_continue(struct grp_shard *shard, struct drop *drop);
+
+static void drop_resumed(struct coordinator_operation *operation)
+{
+    struct drop *drop = STI_CONTAINER_OF(operation, struct drop, operation);
+    struct grp_shard *shard = grp_shard_of(operation->shard);
+    if (drop->confirmed != drop->asked && shard->base.state == COORDINATOR_SERVING) {
+        list_push_back(&shard->drops, &drop->node);
+        coordinator_schedule(&shard->base, sti_now_us(shard->broker->host) + GRP_RETRY_US);
+    } else {
+        drop_continue(shard, drop);
+    }
+}
+
+/* Ask the next node, or complete the call. */
+static void drop_continue(struct grp_shard *shard, struct drop *drop)
+{
+    Streamit__Internal__QueueDropRequest m = STREAMIT__INTERNAL__QUEUE_DROP_REQUEST__INIT;
+    struct sti_err err = {.code = STI_OK};
+    bool may_retry =
+        shard->base.state == COORDINATOR_SERVING && sti_now_us(shard->broker->host) < drop->due_us;
+    int32_t node = next_node(shard->broker, drop->confirmed);
+    if (node >= 0 && node == drop->asked && !may_retry) {
+        sti_err_set(&err, STI_E_UNAVAILABLE,
+                    "the change is stored, but node %d has not confirmed it; try again", node);
+    }
+    if (node < 0 || err.code != STI_OK) {
+        grp_call_end(drop->call, err.code, -1, &err);
+        free(drop);
+        return;
+    }
+    m.group = (char *)(uintptr_t)drop->call->group;
+    drop->asked = node;
+    drop->sent = (struct sti_peer_call){
+        .timeout_ms = TIMEOUT_MS, .method = "queue_drop", .done = drop_answered};
+    coordinator_operation_begin(&shard->base, &drop->operation, drop_resumed);
+    if (!coordinator_peer_send(shard->base.coordinator, node, client_key_of(drop->call->request),
+                               &drop->sent, &m.base)) {
+        coordinator_operation_end(&drop->operation, NULL);
+    }
+}
+
+void grp_queue_drop(struct grp_shard *shard, struct sti_group_call *call)
+{
+    struct drop *drop = malloc(sizeof *drop);
+    struct sti_err err;
+    drop_here(shard->broker, call->group);
+    if (drop == NULL) {
+        grp_call_end(call, sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory"), -1, &err);
+        return;
+    }
+    *drop = (struct drop){.call = call,
+                          .confirmed = -1,
+                          .asked = -1,
+                          .due_us = sti_now_us(shard->broker->host) + PATIENCE_US};
+    drop_continue(shard, drop);
+}
+
+void grp_queue_drops_retry(struct grp_shard *shard)
+{
+    for (struct list_node *node; (node = list_pop_front(&shard->drops)) != NULL;) {
+        drop_continue(shard, STI_CONTAINER_OF(node, struct drop, node));
+    }
+}
