@@ -137,7 +137,8 @@ enum kfk_error_code {
     KFK_DUPLICATE_VOTER = 126,
     KFK_VOTER_NOT_FOUND = 127,
     KFK_INVALID_REGULAR_EXPRESSION = 128,
-    KFK_REBOOTSTRAP_REQUIRED = 129
+    KFK_REBOOTSTRAP_REQUIRED = 129,
+    KFK_SHARE_SESSION_LIMIT_REACHED = 133
 };
 
 /* What a status is the result of. Clients react to a code by the request that it answers, so one
@@ -155,6 +156,8 @@ enum kfk_context {
     KFK_IN_TRANSACTION,     /* a request about a transactional id, as a whole */
     KFK_IN_TRANSACTION_ROW, /* a partition of AddPartitionsToTxn */
     KFK_IN_MARKER,          /* a marker of WriteTxnMarkers */
+    KFK_IN_DELIVERY,        /* the records of a partition in ShareFetch */
+    KFK_IN_ACKNOWLEDGEMENT, /* those that a worker acknowledges in a partition */
     KFK_CONTEXTS
 };
 

@@ -69,6 +69,9 @@ void kfk_session_fini(struct kfk_session *session)
     if (session->fetch != NULL) {
         session->fetch_free(session->fetch);
     }
+    if (session->share != NULL) {
+        session->share_free(session->share);
+    }
     login_free(session->login, session->credentials.secret_len);
     pool_close(session->account);
     pool_close(session->unread);

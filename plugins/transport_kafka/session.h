@@ -33,6 +33,10 @@ struct kfk_session {
     void *fetch;                     /* the fetch session, or NULL */
     void (*fetch_free)(void *fetch); /* runs when the connection ends with one */
 
+    /* Likewise for ShareFetch and ShareAcknowledge: api/share_session.h. */
+    void *share;
+    void (*share_free)(void *share);
+
     /* Handlers may read the rest. */
     struct kfk_listener *listener;
     struct sti_credentials credentials;

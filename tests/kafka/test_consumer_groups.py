@@ -68,7 +68,7 @@ class ConsumerGroups(Case):
         self.assertEqual((a.beat(), a.answer["assignment"], b.beat(), b.answer["assignment"]), (0, None, 0, None))
         for version in kafka_wire.versions("ConsumerGroupDescribe"):
             group = self.describe(version=version)
-            self.assertEqual((group["group_state"], group["assignor_name"], group["authorized_operations"]), ("Stable", "uniform", 328))
+            self.assertEqual((group["group_state"], group["assignor_name"], group["authorized_operations"]), ("Stable", "uniform", 3400))
             self.assertEqual({(m["member_id"], m["member_epoch"], m["rack_id"], m["client_host"], *m["subscribed_topic_names"]) for m in group["members"]},
                              {(a.id, a.epoch, "r1", "/127.0.0.1", "t"), ("b", b.epoch, None, "/127.0.0.1", "t")})
         self.assertEqual((b.beat(member_epoch=b.epoch + 1), b.join("t"), len(b.partitions())), (110, 0, 2))

@@ -169,8 +169,8 @@ class OneNode(harness.TestCase):
             self.assertEqual(wire.update("t", *changes), code, changes)
         self.assertEqual(wire.update("t", (SET, "retention.ms", "1"), validate_only=True), 0)
         self.assertEqual(wire.values("t")["retention.ms"], "5")
-        self.assertEqual([wire.update("missing"), wire.update(""), wire.update("t", kind=32)], [3, 42, 42])
-        self.assertEqual([wire.describe("missing"), wire.describe(""), wire.describe("a b"), wire.describe("t", 32)], [3, 17, 17, 42])
+        self.assertEqual([wire.update("missing"), wire.update(""), wire.update("t", kind=16)], [3, 42, 42])
+        self.assertEqual([wire.describe("missing"), wire.describe(""), wire.describe("a b"), wire.describe("t", 16)], [3, 17, 17, 42])
 
     def without_effect(self, name):
         config = self.cli(self.host, "describe-topic", name, options=["--json"]).json["config"]

@@ -63,7 +63,7 @@ class Wire(Case):
         self.assertEqual(visible(self.read()), expected)
 
     def check_feature(self):
-        features = [("metadata.version", 25, 25), ("group.version", 0, 1), ("transaction.version", 0, 2)]
+        features = [("metadata.version", 25, 25), ("group.version", 0, 1), ("transaction.version", 0, 2), ("share.version", 0, 2)]
         for version, supported in (3, features[:1]), (4, features):
             answer = self.wire.call("ApiVersions", version, client_software_name="test", client_software_version="1")
             self.assertEqual([(row["name"], row["min_version"], row["max_version"]) for row in answer["supported_features"]], supported)

@@ -94,6 +94,8 @@ class Kafka:
                 "controller.listener.names": "CONTROLLER", "log.dirs": os.path.join(folder, "kafka"),
                 "offsets.topic.replication.factor": 1, "offsets.topic.num.partitions": 1,
                 "transaction.state.log.replication.factor": 1, "transaction.state.log.min.isr": 1,
+                "share.coordinator.state.topic.replication.factor": 1, "share.coordinator.state.topic.min.isr": 1,
+                "share.coordinator.state.topic.num.partitions": 1,
                 "group.initial.rebalance.delay.ms": 0, "log.cleaner.dedupe.buffer.size": 1 << 22}
         if users:
             self.kafka_sasl = f"127.0.0.1:{harness.reserve_port()}"

@@ -8,18 +8,24 @@
  */
 #include <stdio.h>
 
+#include "streamit/broker_queues.h"
 #include "topic_admin.h"
 
 enum { OPERATION_SET, OPERATION_DELETE, OPERATION_APPEND, OPERATION_SUBTRACT };
 enum { ROW_BYTES = 512 };
 
+struct alteration {
+    struct kfk_change change;        /* first */
+    struct sti_group_settings group; /* the call, if the resource is a group */
+};
+
 /* True if a client may change this setting through the resource. */
 static bool is_alterable(struct kfk_change_key resource, const struct kfk_config_name *name)
 {
     bool is_rate = (name->flags & KFK_CONFIG_RATE) != 0;
-    return resource.type == KFK_CONFIG_OF_TOPIC ? !is_rate
-           : resource.name[0] == '\0'           ? name->broker != NULL
-                                                : is_rate;
+    return resource.type != KFK_CONFIG_OF_BROKER ? !is_rate
+           : resource.name[0] == '\0'            ? name->broker != NULL
+                                                 : is_rate;
 }
 
 static bool has_key(const struct kfk_change *change, const char *key)
@@ -36,13 +42,14 @@ static bool has_key(const struct kfk_change *change, const char *key)
 static bool resource_begin(struct kfk_change *change, struct kfk_change_key resource,
                            uint32_t count, bool validate_only)
 {
-    bool is_topic = resource.type == KFK_CONFIG_OF_TOPIC, is_named = resource.name[0] != '\0';
+    bool is_broker = resource.type == KFK_CONFIG_OF_BROKER, is_named = resource.name[0] != '\0';
     const char *refusal = NULL;
-    if (!is_topic && resource.type != KFK_CONFIG_OF_BROKER) {
-        refusal = "only topics and brokers have settings";
-    } else if (is_topic ? !is_named : is_named && kfk_config_node_id(resource.name) < 0) {
-        refusal = is_topic ? "the name of the topic is empty"
-                           : "the name of a broker must be its id, or empty";
+    if (!is_broker && resource.type != KFK_CONFIG_OF_TOPIC &&
+        resource.type != KFK_CONFIG_OF_GROUP) {
+        refusal = "only topics, groups and brokers have settings";
+    } else if (is_broker ? is_named && kfk_config_node_id(resource.name) < 0 : !is_named) {
+        refusal = is_broker ? "the name of a broker must be its id, or empty"
+                            : "the name of the topic or group is empty";
     } else if (count > KFK_CONFIGS_MAX) {
         refusal = "more settings are given than the resource has";
     }
@@ -50,9 +57,9 @@ static bool resource_begin(struct kfk_change *change, struct kfk_change_key reso
         kfk_change_refuse(change, KFK_INVALID_REQUEST, refusal);
         return false;
     }
-    change->call.name = is_topic ? resource.name : "";
+    change->call.name = is_broker ? "" : resource.name;
     change->call.flags |=
-        (is_topic ? 0 : STI_TOPIC_DEFAULTS) | (validate_only ? STI_TOPIC_VALIDATE_ONLY : 0);
+        (is_broker ? STI_TOPIC_DEFAULTS : 0) | (validate_only ? STI_TOPIC_VALIDATE_ONLY : 0);
     return true;
 }
 
@@ -90,6 +97,51 @@ static bool entry_add(struct kfk_change *change, struct kfk_change_key resource,
     return true;
 }
 
+static void group_done(struct sti_group_settings *group)
+{
+    struct kfk_change *change = group->user;
+    if (group->status == STI_E_PERMISSION_DENIED) {
+        kfk_change_refuse(change, KFK_GROUP_AUTHORIZATION_FAILED, group->err.msg);
+        return;
+    }
+    change->call.status = group->status;
+    change->call.retry_after_ms = group->retry_after_ms;
+    change->call.err = group->err;
+    change->call.done(&change->call);
+}
+
+/* Like sti_broker.alter_topic, for the group that the call names. */
+static int alter_group(void *broker, struct sti_topic_change *call, struct sti_err *err)
+{
+    struct alteration *alteration = call->user;
+    const struct kfk_request *request = alteration->change.request;
+    for (uint32_t i = 0; i < call->config_count; i++) {
+        if (call->operations[i] != STI_CONFIG_SET) {
+            return sti_err_set(err, STI_E_CONFIG, "%.80s is not a list", call->config[i]->key);
+        }
+    }
+    alteration->group = (struct sti_group_settings){
+        .struct_size = sizeof alteration->group,
+        .operation = STI_GROUP_SETTINGS_ALTER,
+        .request = call->request,
+        .group = call->name,
+        .config = call->config,
+        .config_count = call->config_count,
+        .flags =
+            (call->flags & STI_TOPIC_VALIDATE_ONLY) != 0 ? STI_GROUP_SETTINGS_VALIDATE_ONLY : 0,
+        .done = group_done,
+        .user = alteration};
+    int rc = kfk_check_queues(request, err);
+    return rc == STI_OK ? kfk_broker(request)->group_settings(broker, &alteration->group, err) : rc;
+}
+
+static void resource_submit(struct kfk_change *change, struct kfk_change_key resource)
+{
+    kfk_change_submit(change, resource.type == KFK_CONFIG_OF_GROUP
+                                  ? alter_group
+                                  : kfk_broker(change->request)->alter_topic);
+}
+
 /* ---- AlterConfigs ---------------------------------------------------------------------------- */
 
 static struct kfk_change_key replace_key(const struct kfk_request *request, uint32_t i)
@@ -120,12 +172,14 @@ static void replace_begin(struct kfk_change *change)
             return;
         }
     }
-    for (const struct kfk_config_name *row = kfk_config_names; row->key != NULL; row++) {
+    const struct kfk_config_name *names =
+        resource.type == KFK_CONFIG_OF_GROUP ? kfk_group_config_names : kfk_config_names;
+    for (const struct kfk_config_name *row = names; row->key != NULL; row++) {
         if (is_alterable(resource, row) && !has_key(change, row->key)) {
             kfk_change_add(change, row->key, NULL, STI_CONFIG_SET);
         }
     }
-    kfk_change_submit(change, kfk_broker(change->request)->alter_topic);
+    resource_submit(change, resource);
 }
 
 static void replace_end(struct kfk_change *change, int16_t error_code, const char *message)
@@ -141,7 +195,7 @@ static void replace_end(struct kfk_change *change, int16_t error_code, const cha
 
 void kfk_handle_alter_configs(struct kfk_request *request)
 {
-    static const struct kfk_change_kind kind = {.size = sizeof(struct kfk_change),
+    static const struct kfk_change_kind kind = {.size = sizeof(struct alteration),
                                                 .item_bytes = ROW_BYTES,
                                                 .answers_repeats = true,
                                                 .key = replace_key,
@@ -183,7 +237,7 @@ static void update_begin(struct kfk_change *change)
             return;
         }
     }
-    kfk_change_submit(change, kfk_broker(change->request)->alter_topic);
+    resource_submit(change, resource);
 }
 
 static void update_end(struct kfk_change *change, int16_t error_code, const char *message)
@@ -199,7 +253,7 @@ static void update_end(struct kfk_change *change, int16_t error_code, const char
 
 void kfk_handle_incremental_alter_configs(struct kfk_request *request)
 {
-    static const struct kfk_change_kind kind = {.size = sizeof(struct kfk_change),
+    static const struct kfk_change_kind kind = {.size = sizeof(struct alteration),
                                                 .item_bytes = ROW_BYTES,
                                                 .answers_repeats = true,
                                                 .key = update_key,

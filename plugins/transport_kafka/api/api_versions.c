@@ -53,6 +53,15 @@ const struct kfk_served kfk_served[] = {
     API(list_groups, KFK_API_QUERY),
     API(delete_groups, 0),
 
+    /* queue groups */
+    API(share_fetch, 0),
+    API(share_acknowledge, 0),
+    API(share_group_heartbeat, 0),
+    API(share_group_describe, KFK_API_QUERY),
+    API(describe_share_group_offsets, KFK_API_QUERY),
+    API(alter_share_group_offsets, 0),
+    API(delete_share_group_offsets, 0),
+
     /* transactions */
     API(add_partitions_to_txn, 0),
     API(add_offsets_to_txn, 0),
@@ -103,20 +112,23 @@ static bool is_software_name(const char *text)
 }
 
 /* Tools show metadata.version as the version of Kafka: 25 is 4.0. The other features announce the
- * new protocols of groups (KIP-848) and transactions (KIP-890). They never change: below the feature
- * level that a protocol needs, the broker refuses its requests. */
+ * new protocols of groups (KIP-848) and transactions (KIP-890), and share groups with dead letters
+ * (KIP-1191). They never change: below the feature level that a protocol needs, the broker refuses
+ * its requests. */
 static void add_features(struct kfk_request *request)
 {
-    enum { METADATA = 25, GROUP = 1, TRANSACTION = 2, COUNT = 3 };
+    enum { METADATA = 25, GROUP = 1, TRANSACTION = 2, SHARE = 2, COUNT = 4 };
     enum { LEVEL_0_VERSION = 4 }; /* older clients refuse a range that begins at 0 */
     static struct kfk_api_versions_response_supported_features supported[COUNT] = {
         {"metadata.version", METADATA, METADATA},
         {"group.version", 0, GROUP},
-        {"transaction.version", 0, TRANSACTION}};
+        {"transaction.version", 0, TRANSACTION},
+        {"share.version", 0, SHARE}};
     static struct kfk_api_versions_response_finalized_features finalized[COUNT] = {
         {"metadata.version", METADATA, METADATA},
         {"group.version", GROUP, GROUP},
-        {"transaction.version", TRANSACTION, TRANSACTION}};
+        {"transaction.version", TRANSACTION, TRANSACTION},
+        {"share.version", SHARE, SHARE}};
     struct kfk_api_versions_response *response = request->response;
     response->supported_features = supported;
     response->supported_features_count = request->version >= LEVEL_0_VERSION ? COUNT : 1;

@@ -54,17 +54,40 @@ const struct kfk_config_name kfk_config_names[] = {
     {"unclean.leader.election.enable", "unclean.leader.election.enable", KFK_CONFIG_BOOLEAN, 0},
     {NULL, NULL, 0, 0}};
 
+const struct kfk_config_name kfk_group_config_names[] = {
+    {"errors.deadletterqueue.copy.record.enable", NULL, KFK_CONFIG_BOOLEAN, 0},
+    {"errors.deadletterqueue.topic.name", NULL, KFK_CONFIG_STRING, 0},
+    {"share.auto.offset.reset", NULL, KFK_CONFIG_STRING, 0},
+    {"share.delivery.count.limit", NULL, KFK_CONFIG_INT, 0},
+    {"share.heartbeat.interval.ms", NULL, KFK_CONFIG_INT, 0},
+    {"share.isolation.level", NULL, KFK_CONFIG_STRING, 0},
+    {"share.partition.max.record.locks", NULL, KFK_CONFIG_INT, 0},
+    {"share.record.lock.duration.ms", NULL, KFK_CONFIG_INT, 0},
+    {"share.renew.acknowledge.enable", NULL, KFK_CONFIG_BOOLEAN, 0},
+    {"share.session.timeout.ms", NULL, KFK_CONFIG_INT, 0},
+    {NULL, NULL, 0, 0}};
+
 _Static_assert(sizeof kfk_config_names / sizeof *kfk_config_names <= KFK_CONFIGS_MAX,
                "AlterConfigs adds an entry for each row");
 
-const struct kfk_config_name *kfk_config_by_key(const char *key)
+static const struct kfk_config_name *find(const struct kfk_config_name *names, const char *key)
 {
-    for (const struct kfk_config_name *row = kfk_config_names; row->key != NULL; row++) {
+    for (const struct kfk_config_name *row = names; row->key != NULL; row++) {
         if (strcmp(row->key, key) == 0) {
             return row;
         }
     }
     return NULL;
+}
+
+const struct kfk_config_name *kfk_config_by_key(const char *key)
+{
+    return find(kfk_config_names, key);
+}
+
+const struct kfk_config_name *kfk_group_config_by_key(const char *key)
+{
+    return find(kfk_group_config_names, key);
 }
 
 const struct kfk_config_name *kfk_config_by_broker_name(const char *name)

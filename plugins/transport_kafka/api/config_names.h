@@ -1,4 +1,4 @@
-/* config_names.h -- Kafka's names, types and sources for the settings of topics and nodes. */
+/* config_names.h -- Kafka's names, types and sources for the settings of topics, nodes and groups. */
 #ifndef STREAMIT_TRANSPORT_KAFKA_API_CONFIG_NAMES_H
 #define STREAMIT_TRANSPORT_KAFKA_API_CONFIG_NAMES_H
 
@@ -6,7 +6,11 @@
 
 enum { KFK_CONFIGS_MAX = 80 }; /* more than any resource has */
 
-enum kfk_config_resource { KFK_CONFIG_OF_TOPIC = 2, KFK_CONFIG_OF_BROKER = 4 };
+enum kfk_config_resource {
+    KFK_CONFIG_OF_TOPIC = 2,
+    KFK_CONFIG_OF_BROKER = 4,
+    KFK_CONFIG_OF_GROUP = 32
+};
 
 enum kfk_config_type {
     KFK_CONFIG_BOOLEAN = 1,
@@ -24,16 +28,17 @@ enum {
 
 /* A setting that both Kafka and StreamIt have. */
 struct kfk_config_name {
-    const char *key;    /* of a topic, and in StreamIt */
+    const char *key;    /* of a topic or a group, and in StreamIt */
     const char *broker; /* the name of its default at a broker; NULL: there is none */
     int8_t type;        /* enum kfk_config_type */
     uint8_t flags;      /* KFK_CONFIG_* */
 };
 
-/* Ends with a row whose key is NULL. */
-extern const struct kfk_config_name kfk_config_names[];
+/* Those of topics, and of groups. Each ends with a row whose key is NULL. */
+extern const struct kfk_config_name kfk_config_names[], kfk_group_config_names[];
 
-/* Both return NULL if there is no such setting. */
+/* These return NULL if there is no such setting. */
+const struct kfk_config_name *kfk_group_config_by_key(const char *key);
 const struct kfk_config_name *kfk_config_by_key(const char *key);
 const struct kfk_config_name *kfk_config_by_broker_name(const char *name);
 

@@ -1,4 +1,4 @@
-/* describe_configs.c -- DescribeConfigs for topics, this broker and the default broker.
+/* describe_configs.c -- DescribeConfigs for topics, groups, this broker and the default broker.
  *
  * Each resource is one step, which reserves its memory first. A broker shows the defaults of topics
  * and some options under Kafka's names. The default broker shows only what was set for the cluster.
@@ -6,8 +6,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#include "../request.h"
 #include "config_names.h"
+#include "group_call.h"
 
 enum { RESOURCE_BYTES = 32 << 10 }; /* the most that the description of a resource takes */
 
@@ -70,6 +70,16 @@ static bool is_wanted(const struct description *d, const char *name)
     return d->resource->configuration_keys_count == 0;
 }
 
+/* Kafka's number for an enum sti_config_source. */
+static int8_t source_number(const struct description *d, int source)
+{
+    enum { DYNAMIC_GROUP_CONFIG = 8 };
+    if (d->resource->resource_type == KFK_CONFIG_OF_GROUP && source == STI_CONFIG_TOPIC) {
+        return DYNAMIC_GROUP_CONFIG;
+    }
+    return kfk_config_source(source);
+}
+
 /* List the values of a setting at all its sources, in the order of their precedence. */
 static void synonyms_add(struct description *d, const struct sti_topic_config *config,
                          const struct presentation *as,
@@ -87,7 +97,7 @@ static void synonyms_add(struct description *d, const struct sti_topic_config *c
         if (name != NULL && config->values[sources[i]] != NULL) {
             found[count].name = name;
             found[count].value = copy(d, config->values[sources[i]]);
-            found[count++].source = kfk_config_source(sources[i]);
+            found[count++].source = source_number(d, sources[i]);
         }
     }
     row->synonyms = KFK_NEW(d->request, kfk_describe_configs_response_synonyms, count);
@@ -110,7 +120,7 @@ static void row_add(struct description *d, const struct sti_topic_config *config
         .name = as.name,
         .value = copy(d, config->value),
         .read_only = as.read_only,
-        .config_source = kfk_config_source(as.source),
+        .config_source = source_number(d, as.source),
         .config_type = as.type,
         .documentation = body->include_documentation ? config->help : NULL};
     if (body->include_synonyms) {
@@ -129,6 +139,17 @@ static void visit_topic_setting(void *arg, const struct sti_topic_config *config
         as.read_only = true;
         as.type = config->value[strspn(config->value, "0123456789")] == '\0' ? KFK_CONFIG_LONG
                                                                              : KFK_CONFIG_STRING;
+    }
+    row_add(arg, config, as);
+}
+
+static void visit_group_setting(void *arg, const struct sti_topic_config *config)
+{
+    const struct kfk_config_name *name = kfk_group_config_by_key(config->key);
+    struct presentation as = {
+        .name = config->key, .type = KFK_CONFIG_INT, .source = config->source};
+    if (name != NULL) {
+        as.type = name->type;
     }
     row_add(arg, config, as);
 }
@@ -215,11 +236,19 @@ static int resource_describe(struct description *d, int16_t *error_code, struct 
                                                           &request->context, name,
                                                           visit_topic_setting, d, err);
         *error_code = kfk_error(rc, rc == STI_E_INVALID_ARGUMENT ? KFK_IN_METADATA : KFK_IN_TOPIC);
+    } else if (d->resource->resource_type == KFK_CONFIG_OF_GROUP) {
+        struct sti_group_settings call = {.operation = STI_GROUP_SETTINGS_DESCRIBE,
+                                          .group = name,
+                                          .visit_config = visit_group_setting,
+                                          .user = d};
+        rc = kfk_group_settings_read(request, &call);
+        *err = call.err;
+        *error_code = kfk_error(rc, rc == STI_E_PERMISSION_DENIED ? KFK_IN_GROUP : KFK_IN_CLUSTER);
     } else {
-        rc =
-            d->resource->resource_type == KFK_CONFIG_OF_BROKER
-                ? broker_describe(d, err)
-                : sti_err_set(err, STI_E_INVALID_ARGUMENT, "only topics and brokers have settings");
+        rc = d->resource->resource_type == KFK_CONFIG_OF_BROKER
+                 ? broker_describe(d, err)
+                 : sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                               "only topics, groups and brokers have settings");
         *error_code = kfk_error(rc, KFK_IN_CLUSTER);
     }
     return rc;

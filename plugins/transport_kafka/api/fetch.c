@@ -12,6 +12,7 @@
 #include <sys/param.h>
 
 #include "fetch_session.h"
+#include "unread.h"
 
 enum {
     /* From this version on, an empty batch tells the client that it has reached the end of the log.
@@ -19,7 +20,6 @@ enum {
     EMPTY_END_VERSION = 5,
     HINT_VERSION = 12,
     ENDPOINTS_VERSION = 16,
-    UNREAD_PAUSE_MS = 20,
     BROKER_ROW_BYTES = 128 /* about what the broker allocates for a row */
 };
 
@@ -132,37 +132,6 @@ static void respond_later(struct kfk_request *request)
     respond(request);
 }
 
-static void drop_records(struct sti_fetch_row *row)
-{
-    while (row->slice_count > 0) {
-        sti_slice_release(&row->slices[--row->slice_count]);
-    }
-}
-
-/* Copy the small parts of files, so that a response from many partitions keeps few files open. As
- * with max_bytes, partitions that do not fit into the client's memory get no records this time.
- * @return false if the client has no memory for that now */
-static bool copy_small(struct kfk_request *request, const struct sti_fetch *call, uint64_t wanted)
-{
-    uint64_t room = pool_grant(request->arena.account, MIN(wanted, kfk_room(request) / 2));
-    bool first = true;
-    if (net_arena_reserve(&request->arena, room, NULL) != STI_OK) {
-        return false;
-    }
-    for (uint32_t i = 0; i < call->row_count; i++) {
-        struct sti_fetch_row *row = call->rows[i];
-        uint64_t bytes = net_slices_small_bytes(row->slices, row->slice_count);
-        if (bytes <= room || first) {
-            first = first && row->slice_count == 0;
-            room -= MIN(bytes, room);
-            net_slices_copy_small(row->slices, row->slice_count, &request->arena);
-        } else {
-            drop_records(row);
-        }
-    }
-    return true;
-}
-
 /* Copy the aborted transactions into the response; the broker's lists have `len` bytes. A partition
  * whose list does not fit gets no records this time, because the client would deliver aborted ones.
  * @return false if the client has no memory for that now */
@@ -186,7 +155,7 @@ static bool copy_aborted(struct kfk_request *request, const struct fetch *fetch,
             used < room && row->base.slice_count > 0 ? kfk_alloc(request, count, sizeof *copy)
                                                      : NULL;
         if (copy == NULL) {
-            drop_records(&row->base);
+            kfk_drop_records(&row->base);
         } else {
             for (size_t k = 0; k < count; k++) {
                 copy[k].producer_id = aborted[k].producer_id;
@@ -209,18 +178,17 @@ static void respond_within_limits(struct kfk_request *request)
     struct sti_fetch *call = &fetch->call;
     struct net_fetched size = net_unread_measure(fetch->unread.account, call);
     struct sti_err err;
-    if (size.bytes > 0 && kfk_session_recheck(request->session, &err) != STI_OK) {
+    int rc = kfk_unread_admit(request, &fetch->unread, call, size, &err);
+    if (rc == STI_E_UNAUTHENTICATED) {
         sti_fetch_release(call);
         kfk_disconnect(request, err.msg);
-    } else if (net_unread_charge(&fetch->unread, MAX(size.bytes, size.file_bytes), call->max_bytes,
-                                 NULL) == STI_OK &&
-               (size.copy_bytes == 0 || copy_small(request, call, size.copy_bytes)) &&
+    } else if (rc == STI_OK &&
                (size.aborted_bytes == 0 || copy_aborted(request, fetch, size.aborted_bytes))) {
         respond(request);
     } else {
         (void)net_unread_release(&fetch->unread, 0);
         sti_fetch_release(call);
-        kfk_continue(request, UNREAD_PAUSE_MS, respond_later);
+        kfk_continue(request, KFK_UNREAD_PAUSE_MS, respond_later);
     }
 }
 

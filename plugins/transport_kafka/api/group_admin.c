@@ -1,7 +1,8 @@
-/* group_admin.c -- DescribeGroups, ListGroups and DeleteGroups, for groups of both kinds.
+/* group_admin.c -- DescribeGroups, ListGroups and DeleteGroups, for groups of all kinds.
  *
  * DescribeGroups shows a server-driven group as if its members spoke the classic consumer protocol,
- * so that tools without ConsumerGroupDescribe show who reads what.
+ * so that tools without ConsumerGroupDescribe show who reads what. As in Kafka, it does not show
+ * queue groups.
  */
 #include "group_call.h"
 
@@ -11,19 +12,7 @@
 #include "lib/base/buffer.h"
 
 #define CONSUMER "consumer" /* a protocol type, and also the type of a server-driven group */
-
-/* The step for the group at `index` of the request. */
-static void call_for(struct kfk_request *request, int operation, uint32_t index, const char *group,
-                     void (*answer)(struct kfk_request *request))
-{
-    struct kfk_group_call *state = kfk_group_call_new(request, operation, group, answer);
-    if (state == NULL) {
-        kfk_disconnect(request, "out of memory");
-        return;
-    }
-    state->index = index;
-    kfk_group_call_run(request);
-}
+#define SHARE    "share"    /* likewise for a queue group */
 
 /* True if there is no such group. No group has an invalid name. */
 static bool is_missing(const struct sti_group_call *call)
@@ -41,9 +30,16 @@ static const char *state_name(const struct sti_group_info *group, bool as_classi
                                                                    : "CompletingRebalance";
 }
 
+static const char *group_type(const struct sti_group_info *group)
+{
+    return group->kind == STI_GROUP_CLASSIC ? "classic"
+           : group->kind == STI_GROUP_QUEUE ? SHARE
+                                            : CONSUMER;
+}
+
 static const char *protocol_type(const struct sti_group_info *group)
 {
-    return group->kind == STI_GROUP_CLASSIC ? group->protocol_type : CONSUMER;
+    return group->kind == STI_GROUP_CLASSIC ? group->protocol_type : group_type(group);
 }
 
 /* ---- the bytes of the consumer protocol, version 0 ------------------------------------------- */
@@ -207,7 +203,7 @@ static void describe_answer(struct kfk_request *request)
     const struct kfk_describe_groups_response *response = request->response;
     struct kfk_describe_groups_response_groups *out = &response->groups[state->index];
     out->group_id = call->group;
-    if (is_missing(call)) {
+    if (is_missing(call) || (call->status == STI_OK && call->groups[0]->kind == STI_GROUP_QUEUE)) {
         out->group_state = "Dead";
     } else if (call->status != STI_OK) {
         out->error_code = kfk_group_call_error(call);
@@ -226,7 +222,7 @@ static void describe_answer(struct kfk_request *request)
 static void describe_group(struct kfk_request *request, uint32_t i)
 {
     const struct kfk_describe_groups_request *body = request->body;
-    call_for(request, STI_GROUP_DESCRIBE, i, body->groups[i], describe_answer);
+    kfk_group_call_for(request, STI_GROUP_DESCRIBE, i, body->groups[i], describe_answer);
 }
 
 void kfk_handle_describe_groups(struct kfk_request *request)
@@ -323,7 +319,7 @@ static void list_answer(struct kfk_request *request)
             return;
         }
         out->group_state = state_name(group, false);
-        out->group_type = group->kind == STI_GROUP_CLASSIC ? "classic" : CONSUMER;
+        out->group_type = group_type(group);
     }
     response->groups_count = count;
     kfk_continue(request, 0, list_filter);
@@ -331,7 +327,7 @@ static void list_answer(struct kfk_request *request)
 
 void kfk_handle_list_groups(struct kfk_request *request)
 {
-    call_for(request, STI_GROUP_LIST, 0, NULL, list_answer);
+    kfk_group_call_for(request, STI_GROUP_LIST, 0, NULL, list_answer);
 }
 
 /* ---- DeleteGroups ---------------------------------------------------------------------------- */
@@ -352,7 +348,7 @@ static void delete_answer(struct kfk_request *request)
 static void delete_group(struct kfk_request *request, uint32_t i)
 {
     const struct kfk_delete_groups_request *body = request->body;
-    call_for(request, STI_GROUP_DELETE, i, body->groups_names[i], delete_answer);
+    kfk_group_call_for(request, STI_GROUP_DELETE, i, body->groups_names[i], delete_answer);
 }
 
 void kfk_handle_delete_groups(struct kfk_request *request)

@@ -55,19 +55,61 @@ struct kfk_group_call *kfk_group_call_new(struct kfk_request *request, int opera
     return state;
 }
 
+bool kfk_group_rows_new(struct kfk_request *request, struct kfk_group_call *state, size_t count)
+{
+    struct sti_group_row *rows = kfk_alloc(request, count + 1, sizeof *rows);
+    struct sti_group_row **pointers = kfk_alloc(request, count + 1, sizeof(*pointers));
+    if (state == NULL || rows == NULL || pointers == NULL) {
+        return false;
+    }
+    for (size_t i = 0; i < count; i++) {
+        pointers[i] = &rows[i];
+    }
+    state->call.rows = pointers;
+    return true;
+}
+
+struct sti_group_row *kfk_group_row_add(struct sti_group_call *call, const char *topic,
+                                        int32_t partition)
+{
+    struct sti_group_row *row = call->rows[call->row_count++];
+    *row = (struct sti_group_row){.struct_size = sizeof *row,
+                                  .topic = topic,
+                                  .partition = partition,
+                                  .offset = -1,
+                                  .last_epoch = -1};
+    return row;
+}
+
 void kfk_group_call_run(struct kfk_request *request)
 {
     struct kfk_group_call *state = request->state;
     struct sti_err err;
     state->attempts++;
     memset(state->call.state, 0, sizeof state->call.state);
-    int rc = kfk_broker(request)->group_call(kfk_broker_self(request), &state->call, &err);
+    int rc =
+        (state->call.flags & STI_GROUP_OF_QUEUE) != 0 ? kfk_check_queues(request, &err) : STI_OK;
+    if (rc == STI_OK) {
+        rc = kfk_broker(request)->group_call(kfk_broker_self(request), &state->call, &err);
+    }
     if (rc != STI_OK) {
         state->call.status = rc;
         state->call.err = err;
         state->call.leader_hint = -1;
         on_done(&state->call);
     }
+}
+
+void kfk_group_call_for(struct kfk_request *request, int operation, uint32_t index,
+                        const char *group, void (*answer)(struct kfk_request *request))
+{
+    struct kfk_group_call *state = kfk_group_call_new(request, operation, group, answer);
+    if (state == NULL) {
+        kfk_disconnect(request, "out of memory");
+        return;
+    }
+    state->index = index;
+    kfk_group_call_run(request);
 }
 
 int16_t kfk_group_call_error(const struct sti_group_call *call)
@@ -79,6 +121,24 @@ int16_t kfk_group_call_error(const struct sti_group_call *call)
         return KFK_INVALID_GROUP_ID;
     }
     return kfk_error(call->status, KFK_IN_GROUP);
+}
+
+static void settings_done(struct sti_group_settings *call)
+{
+    (void)call; /* it runs before group_settings returns */
+}
+
+int kfk_group_settings_read(struct kfk_request *request, struct sti_group_settings *call)
+{
+    call->struct_size = sizeof *call;
+    call->request = &request->context;
+    call->done = settings_done;
+    int rc = kfk_check_queues(request, &call->err);
+    if (rc == STI_OK) {
+        rc = kfk_broker(request)->group_settings(kfk_broker_self(request), call, &call->err);
+    }
+    request->retry_after_ms = call->retry_after_ms;
+    return rc == STI_OK ? call->status : rc;
 }
 
 const char *kfk_client_host(struct kfk_request *request, const char *peer)
@@ -104,6 +164,9 @@ static bool may(const struct kfk_request *request, int operation, const char *gr
 int32_t kfk_group_operations(const struct kfk_request *request, const char *group)
 {
     enum { READ = 1 << 3, DELETE = 1 << 6, DESCRIBE = 1 << 8 };
+    enum { DESCRIBE_CONFIGS = 1 << 10, ALTER_CONFIGS = 1 << 11 };
     return DESCRIBE | (may(request, STI_OP_READ, group) ? READ : 0) |
-           (may(request, STI_OP_DELETE, group) ? DELETE : 0);
+           (may(request, STI_OP_DELETE, group) ? DELETE : 0) |
+           (may(request, STI_OP_DESCRIBE_CONFIGS, group) ? DESCRIBE_CONFIGS : 0) |
+           (may(request, STI_OP_ALTER_CONFIGS, group) ? ALTER_CONFIGS : 0);
 }

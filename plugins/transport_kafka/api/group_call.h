@@ -3,6 +3,7 @@
 #define STREAMIT_TRANSPORT_KAFKA_API_GROUP_CALL_H
 
 #include "../request.h"
+#include "streamit/broker_queues.h"
 
 /* The `state` of such a request. */
 struct kfk_group_call {
@@ -17,10 +18,22 @@ struct kfk_group_call {
 struct kfk_group_call *kfk_group_call_new(struct kfk_request *request, int operation,
                                           const char *group,
                                           void (*answer)(struct kfk_request *request));
+/* Give a call room for `count` rows. `state` may be NULL. @return false if memory has run out */
+bool kfk_group_rows_new(struct kfk_request *request, struct kfk_group_call *state, size_t count);
+/* Add a row without an offset. `topic` is borrowed until the call is done. */
+struct sti_group_row *kfk_group_row_add(struct sti_group_call *call, const char *topic,
+                                        int32_t partition);
 /* A step that makes the call. `answer` runs on any thread, also if the broker refuses the call. */
 void kfk_group_call_run(struct kfk_request *request);
+/* Prepare and make a call without rows, for the group at `index` of the request. */
+void kfk_group_call_for(struct kfk_request *request, int operation, uint32_t index,
+                        const char *group, void (*answer)(struct kfk_request *request));
 /* The error code for the call as a whole. */
 int16_t kfk_group_call_error(const struct sti_group_call *call);
+
+/* Describe or list the settings of groups at once. The caller sets the operation, the group, the
+ * visitor and `user` of `call`. @return its status, with the message in call->err */
+int kfk_group_settings_read(struct kfk_request *request, struct sti_group_settings *call);
 
 /* The host of a member as Kafka shows it: "/ADDRESS". @return NULL if memory has run out */
 const char *kfk_client_host(struct kfk_request *request, const char *peer);

@@ -1,8 +1,11 @@
 /* metadata.c -- Metadata, DescribeTopicPartitions, DescribeCluster, DescribeLogDirs and
  * ListConfigResources. */
+#include <stdlib.h>
 #include <sys/param.h>
 
 #include "config_names.h"
+#include "group_call.h"
+#include "lib/base/buffer.h"
 #include "metadata_view.h"
 
 enum {
@@ -430,7 +433,7 @@ void kfk_handle_describe_log_dirs(struct kfk_request *request)
 /* ---- ListConfigResources --------------------------------------------------------------------- */
 
 /* Kafka's other types of resources. None of them has settings here, so their lists are empty. */
-enum { OF_BROKER_LOGGER = 8, OF_CLIENT_METRICS = 16, OF_GROUP = 32 };
+enum { OF_BROKER_LOGGER = 8, OF_CLIENT_METRICS = 16 };
 
 /* Version 0 lists only client metrics. Later, a request without types asks for all of them. */
 static bool asks_for(const struct kfk_request *request, int type)
@@ -445,7 +448,8 @@ static void answer_resources(struct kfk_snapshot *s)
 {
     struct kfk_list_config_resources_response *response = s->request->response;
     uint32_t node_count = asks_for(s->request, KFK_CONFIG_OF_BROKER) ? s->node_count : 0;
-    response->config_resources_count = node_count + s->topic_count;
+    const struct kfk_list_config_resources_response groups = *response;
+    response->config_resources_count += node_count + s->topic_count;
     response->config_resources =
         KFK_NEW(s->request, kfk_list_config_resources_response_config_resources,
                 response->config_resources_count);
@@ -462,13 +466,80 @@ static void answer_resources(struct kfk_snapshot *s)
         out->resource_type = KFK_CONFIG_OF_TOPIC;
         out->resource_name = s->topics[i].info.name;
     }
+    if (ok) {
+        memcpy(out, groups.config_resources, groups.config_resources_count * sizeof *out);
+    }
     respond_if(s->request, ok);
+}
+
+static void list_topics_and_nodes(struct kfk_request *request)
+{
+    struct kfk_snapshot *s = kfk_snapshot_new(request);
+    if (s != NULL) {
+        s->call.flags =
+            STI_TOPOLOGY_FENCED | (asks_for(request, KFK_CONFIG_OF_TOPIC) ? STI_TOPOLOGY_ALL : 0);
+        kfk_snapshot_take(s, answer_resources);
+    }
+}
+
+struct group_names {
+    struct buffer texts; /* each with its terminating zero */
+    uint32_t count;
+};
+
+static void visit_group(void *arg, const char *group)
+{
+    struct group_names *names = arg;
+    buffer_put(&names->texts, group, strlen(group) + 1);
+    names->count++;
+}
+
+/* @return false if memory has run out */
+static bool add_groups(struct kfk_request *request, const struct group_names *names)
+{
+    struct kfk_list_config_resources_response *response = request->response;
+    const char *name = (const char *)names->texts.data;
+    response->config_resources =
+        KFK_NEW(request, kfk_list_config_resources_response_config_resources, names->count);
+    response->config_resources_count = names->count;
+    bool ok = !names->texts.failed && response->config_resources != NULL;
+    for (uint32_t i = 0; ok && i < names->count; i++, name += strlen(name) + 1) {
+        response->config_resources[i].resource_type = KFK_CONFIG_OF_GROUP;
+        response->config_resources[i].resource_name = kfk_shown(request, name);
+        ok = response->config_resources[i].resource_name != NULL;
+    }
+    return ok;
+}
+
+/* A step that begins the response with the groups that have settings. */
+static void list_groups(struct kfk_request *request)
+{
+    enum { GROUP_BYTES = 64 }; /* in the response and its encoding, without the name */
+    struct kfk_list_config_resources_response *response = request->response;
+    struct group_names names = {.count = 0};
+    struct sti_group_settings call = {
+        .operation = STI_GROUP_SETTINGS_LIST, .visit_group = visit_group, .user = &names};
+    int rc = kfk_group_settings_read(request, &call);
+    if (rc == STI_E_THROTTLED) {
+        kfk_retry_after(request, call.retry_after_ms, kfk_handle_list_config_resources);
+    } else if (rc != STI_OK && rc != STI_E_UNSUPPORTED) {
+        response->error_code = kfk_error(rc, KFK_IN_CLUSTER);
+        kfk_respond(request);
+    } else if (kfk_reserve(request, 2 * names.texts.len + (uint64_t)names.count * GROUP_BYTES,
+                           kfk_handle_list_config_resources)) {
+        if (add_groups(request, &names)) {
+            kfk_continue(request, 0, list_topics_and_nodes);
+        } else {
+            kfk_disconnect(request, "out of memory");
+        }
+    }
+    free(names.texts.data);
 }
 
 void kfk_handle_list_config_resources(struct kfk_request *request)
 {
     static const int8_t types[] = {KFK_CONFIG_OF_TOPIC, KFK_CONFIG_OF_BROKER, OF_BROKER_LOGGER,
-                                   OF_CLIENT_METRICS, OF_GROUP};
+                                   OF_CLIENT_METRICS, KFK_CONFIG_OF_GROUP};
     const struct kfk_list_config_resources_request *body = request->body;
     struct kfk_list_config_resources_response *response = request->response;
     struct sti_err err;
@@ -484,10 +555,9 @@ void kfk_handle_list_config_resources(struct kfk_request *request)
         kfk_respond(request);
         return;
     }
-    struct kfk_snapshot *s = kfk_snapshot_new(request);
-    if (s != NULL) {
-        s->call.flags =
-            STI_TOPOLOGY_FENCED | (asks_for(request, KFK_CONFIG_OF_TOPIC) ? STI_TOPOLOGY_ALL : 0);
-        kfk_snapshot_take(s, answer_resources);
+    if (asks_for(request, KFK_CONFIG_OF_GROUP)) {
+        kfk_offload(request, list_groups);
+    } else {
+        list_topics_and_nodes(request);
     }
 }

@@ -100,7 +100,7 @@ static void find_begin(struct kfk_request *request, uint32_t i)
         kfk_disconnect(request, no_memory);
     } else if (body->key_type != KEY_GROUP) {
         find_fail(request, i, KFK_INVALID_REQUEST,
-                  "only groups and transactions have coordinators: share groups are not supported");
+                  "only groups and transactions have coordinators");
     } else {
         state->index = i;
         kfk_group_call_run(request);
@@ -135,35 +135,6 @@ void kfk_handle_find_coordinator(struct kfk_request *request)
     } else {
         kfk_each(request, count, find_begin, find_finish);
     }
-}
-
-/* ---- rows ------------------------------------------------------------------------------------ */
-
-/* Give a call `count` empty rows. `state` may be NULL. @return false if memory has run out */
-static bool rows_new(struct kfk_request *request, struct kfk_group_call *state, size_t count)
-{
-    struct sti_group_row *rows = kfk_alloc(request, count + 1, sizeof *rows);
-    struct sti_group_row **pointers = kfk_alloc(request, count + 1, sizeof(*pointers));
-    if (state == NULL || rows == NULL || pointers == NULL) {
-        return false;
-    }
-    for (size_t i = 0; i < count; i++) {
-        pointers[i] = &rows[i];
-    }
-    state->call.rows = pointers;
-    return true;
-}
-
-static struct sti_group_row *row_add(struct sti_group_call *call, const char *topic,
-                                     int32_t partition)
-{
-    struct sti_group_row *row = call->rows[call->row_count++];
-    *row = (struct sti_group_row){.struct_size = sizeof *row,
-                                  .topic = topic,
-                                  .partition = partition,
-                                  .offset = -1,
-                                  .last_epoch = -1};
-    return row;
 }
 
 /* ---- OffsetCommit and TxnOffsetCommit -------------------------------------------------------- */
@@ -252,7 +223,7 @@ void kfk_handle_offset_commit(struct kfk_request *request)
         kfk_group_call_new(request, STI_GROUP_COMMIT, body->group_id, commit_answer);
     response->topics = KFK_NEW(request, kfk_offset_commit_response_topics, body->topics_count);
     response->topics_count = body->topics_count;
-    bool ok = response->topics != NULL && rows_new(request, state, count);
+    bool ok = response->topics != NULL && kfk_group_rows_new(request, state, count);
     for (uint32_t t = 0; ok && t < body->topics_count; t++) {
         const struct kfk_offset_commit_request_topics *topic = &body->topics[t];
         const char *name =
@@ -260,8 +231,8 @@ void kfk_handle_offset_commit(struct kfk_request *request)
         ok = name != NULL;
         for (uint32_t i = 0; i < topic->partitions_count; i++) {
             const struct kfk_offset_commit_request_partitions *in = &topic->partitions[i];
-            commit_row(row_add(&state->call, name, in->partition_index), in->committed_offset,
-                       in->committed_leader_epoch, in->committed_metadata);
+            commit_row(kfk_group_row_add(&state->call, name, in->partition_index),
+                       in->committed_offset, in->committed_leader_epoch, in->committed_metadata);
         }
     }
     if (!ok) {
@@ -297,7 +268,8 @@ void kfk_handle_txn_offset_commit(struct kfk_request *request)
     struct sti_transaction *transaction = kfk_alloc(request, 1, sizeof *transaction);
     response->topics = KFK_NEW(request, kfk_offset_commit_response_topics, body->topics_count);
     response->topics_count = body->topics_count;
-    bool ok = transaction != NULL && response->topics != NULL && rows_new(request, state, count);
+    bool ok = transaction != NULL && response->topics != NULL &&
+              kfk_group_rows_new(request, state, count);
     for (uint32_t t = 0; ok && t < body->topics_count; t++) {
         const struct kfk_txn_offset_commit_request_topics *topic = &body->topics[t];
         const char *name =
@@ -305,8 +277,8 @@ void kfk_handle_txn_offset_commit(struct kfk_request *request)
         ok = name != NULL;
         for (uint32_t i = 0; i < topic->partitions_count; i++) {
             const struct kfk_txn_offset_commit_request_partitions *in = &topic->partitions[i];
-            commit_row(row_add(&state->call, name, in->partition_index), in->committed_offset,
-                       in->committed_leader_epoch, in->committed_metadata);
+            commit_row(kfk_group_row_add(&state->call, name, in->partition_index),
+                       in->committed_offset, in->committed_leader_epoch, in->committed_metadata);
         }
     }
     if (!ok) {
@@ -449,14 +421,14 @@ static void fetch_begin(struct kfk_request *request, uint32_t i)
     struct kfk_group_call *state =
         kfk_group_call_new(request, STI_GROUP_OFFSETS, group->group_id, fetch_answer);
     if (state == NULL ||
-        (group->topics != NULL && !rows_new(request, state, fetch_row_count(group)))) {
+        (group->topics != NULL && !kfk_group_rows_new(request, state, fetch_row_count(group)))) {
         kfk_disconnect(request, no_memory);
         return;
     }
     for (uint32_t t = 0; group->topics != NULL && t < group->topics_count; t++) {
         const char *name = kfk_row_topic(request, group->topics[t].name);
         for (uint32_t k = 0; k < group->topics[t].partition_indexes_count; k++) {
-            (void)row_add(&state->call, name, group->topics[t].partition_indexes[k]);
+            (void)kfk_group_row_add(&state->call, name, group->topics[t].partition_indexes[k]);
         }
     }
     response->groups[i].group_id = group->group_id;
@@ -589,7 +561,7 @@ void kfk_handle_offset_delete(struct kfk_request *request)
         kfk_group_call_new(request, STI_GROUP_DELETE_OFFSETS, body->group_id, delete_answer);
     response->topics = KFK_NEW(request, kfk_offset_delete_response_topics, body->topics_count);
     response->topics_count = body->topics_count;
-    bool ok = response->topics != NULL && rows_new(request, state, count);
+    bool ok = response->topics != NULL && kfk_group_rows_new(request, state, count);
     for (uint32_t t = 0; ok && t < body->topics_count; t++) {
         const struct kfk_offset_delete_request_topics *topic = &body->topics[t];
         struct kfk_offset_delete_response_topics *out = &response->topics[t];
@@ -600,7 +572,7 @@ void kfk_handle_offset_delete(struct kfk_request *request)
         out->partitions_count = topic->partitions_count;
         ok = out->partitions != NULL;
         for (uint32_t i = 0; i < topic->partitions_count; i++) {
-            (void)row_add(&state->call, name, topic->partitions[i].partition_index);
+            (void)kfk_group_row_add(&state->call, name, topic->partitions[i].partition_index);
         }
     }
     if (ok) {

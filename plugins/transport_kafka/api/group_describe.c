@@ -1,0 +1,310 @@
+/* group_describe.c -- ConsumerGroupDescribe (KIP-848) and ShareGroupDescribe (KIP-932).
+ *
+ * The fields of the second are a subset of the first. So ShareGroupDescribe runs with the structs of
+ * ConsumerGroupDescribe, and its response is converted at the end.
+ */
+#include <stdlib.h>
+
+#include "group_call.h"
+
+enum {
+    ROW_BYTES = 128,  /* for a partition: its part of the response, with the encoding */
+    ITEM_BYTES = 1024 /* likewise for a group or a member */
+};
+
+static const char no_memory[] = "out of memory";
+
+enum { MEMBER_TYPE_CONSUMER = 1 };
+
+/* Copy a string of the broker; NULL stays NULL. @param ok  cleared if memory has run out */
+static const char *copy(struct kfk_request *request, const char *text, bool *ok)
+{
+    const char *result = text == NULL ? NULL : kfk_shown(request, text);
+    *ok = *ok && (text == NULL || result != NULL);
+    return result;
+}
+
+/* @return false if memory has run out */
+static bool member_fill(struct kfk_request *request, const struct sti_group_member *member,
+                        struct kfk_consumer_group_describe_response_members *out)
+{
+    const char **names = kfk_alloc(request, member->topic_count + 1u, sizeof *names);
+    bool ok = names != NULL;
+    for (uint32_t i = 0; ok && i < member->topic_count; i++) {
+        names[i] = copy(request, member->topics[i], &ok);
+    }
+    out->member_id = copy(request, member->id, &ok);
+    out->instance_id =
+        copy(request, member->instance_id[0] == '\0' ? NULL : member->instance_id, &ok);
+    out->rack_id = copy(request, member->rack, &ok);
+    out->member_epoch = member->epoch;
+    out->client_id = copy(request, member->client_id, &ok);
+    out->client_host = kfk_client_host(request, member->host);
+    out->subscribed_topic_names = names;
+    out->subscribed_topic_names_count = member->topic_count;
+    out->subscribed_topic_regex = copy(request, member->regex == NULL ? "" : member->regex, &ok);
+    out->member_type = MEMBER_TYPE_CONSUMER;
+    return ok && out->client_host != NULL;
+}
+
+/* Make room for one more item in an array whose capacity is a power of two.
+ * @return the array, or NULL if memory has run out */
+static void *grow(struct kfk_request *request, void *items, uint32_t count, size_t size)
+{
+    if ((count & (count - 1)) != 0) {
+        return items;
+    }
+    void *more = kfk_alloc(request, count == 0 ? 1 : 2 * (size_t)count, size);
+    return more == NULL || count == 0 ? more : memcpy(more, items, count * size);
+}
+
+/* Add a partition to an assignment. Rows with the same `name` follow each other.
+ * @return false if memory has run out */
+static bool assignment_add(struct kfk_request *request, const struct sti_group_row *row,
+                           const char *name,
+                           struct kfk_consumer_group_describe_response_assignment *out)
+{
+    uint32_t count = out->topic_partitions_count;
+    if (count == 0 || out->topic_partitions[count - 1].topic_name != name) {
+        out->topic_partitions =
+            grow(request, out->topic_partitions, count, sizeof *out->topic_partitions);
+        if (out->topic_partitions == NULL) {
+            return false;
+        }
+        out->topic_partitions[count].topic_name = name;
+        memcpy(out->topic_partitions[count].topic_id, row->topic_id, sizeof row->topic_id);
+        out->topic_partitions_count = ++count;
+    }
+    struct kfk_consumer_group_describe_response_topic_partitions *topic =
+        &out->topic_partitions[count - 1];
+    topic->partitions =
+        grow(request, topic->partitions, topic->partitions_count, sizeof *topic->partitions);
+    if (topic->partitions != NULL) {
+        topic->partitions[topic->partitions_count++] = row->partition;
+    }
+    return topic->partitions != NULL;
+}
+
+static int by_topic_name(const void *a, const void *b)
+{
+    const struct kfk_consumer_group_describe_response_topic_partitions *left = a, *right = b;
+    return strcmp(left->topic_name, right->topic_name);
+}
+
+/* Give each worker of a queue group its topics from `all`, which is not empty.
+ * @return false if memory has run out */
+static bool workers_assign(struct kfk_request *request,
+                           const struct kfk_consumer_group_describe_response_assignment *all,
+                           const struct kfk_consumer_group_describe_response_groups *group)
+{
+    struct kfk_consumer_group_describe_response_topic_partitions key, *found;
+    qsort(all->topic_partitions, all->topic_partitions_count, sizeof key, by_topic_name);
+    for (uint32_t i = 0; i < group->members_count; i++) {
+        struct kfk_consumer_group_describe_response_members *worker = &group->members[i];
+        struct kfk_consumer_group_describe_response_assignment *out = &worker->assignment;
+        out->topic_partitions =
+            kfk_alloc(request, worker->subscribed_topic_names_count, sizeof key);
+        if (out->topic_partitions == NULL) {
+            return false;
+        }
+        for (uint32_t t = 0; t < worker->subscribed_topic_names_count; t++) {
+            key.topic_name = worker->subscribed_topic_names[t];
+            found = bsearch(&key, all->topic_partitions, all->topic_partitions_count, sizeof key,
+                            by_topic_name);
+            if (found != NULL) {
+                out->topic_partitions[out->topic_partitions_count++] = *found;
+            }
+        }
+    }
+    return true;
+}
+
+/* @return false if memory has run out */
+static bool group_fill(struct kfk_request *request, const struct sti_group_info *group,
+                       struct kfk_consumer_group_describe_response_groups *out)
+{
+    struct kfk_consumer_group_describe_response_assignment all = {0}; /* of a queue group */
+    const char *name = NULL;
+    out->members =
+        KFK_NEW(request, kfk_consumer_group_describe_response_members, group->member_count);
+    out->members_count = group->member_count;
+    bool ok = out->members != NULL;
+    out->group_state = group->state == STI_GROUP_EMPTY         ? "Empty"
+                       : group->state == STI_GROUP_REBALANCING ? "Reconciling"
+                                                               : "Stable";
+    out->group_epoch = out->assignment_epoch = group->epoch;
+    out->assignor_name =
+        group->kind == STI_GROUP_QUEUE ? "simple" : copy(request, group->assignor, &ok);
+    for (uint32_t i = 0; ok && i < group->member_count; i++) {
+        ok = member_fill(request, group->members[i], &out->members[i]);
+    }
+    for (uint32_t i = 0; ok && i < group->row_count; i++) {
+        const struct sti_group_row *row = group->rows[i];
+        if (i == 0 || row->topic != group->rows[i - 1]->topic) {
+            name = copy(request, row->topic, &ok);
+        }
+        if (ok && group->kind == STI_GROUP_QUEUE) {
+            ok = assignment_add(request, row, name, &all);
+        } else if (ok && row->member_index >= 0) {
+            ok = assignment_add(request, row, name, &out->members[row->member_index].assignment);
+        }
+        if (ok && row->target_index >= 0) {
+            ok = assignment_add(request, row, name,
+                                &out->members[row->target_index].target_assignment);
+        }
+    }
+    return ok && (all.topic_partitions_count == 0 || workers_assign(request, &all, out));
+}
+
+/* About the memory for the description of a group, and for its encoding. */
+static uint64_t group_cost(const struct sti_group_info *group)
+{
+    uint64_t bytes = (uint64_t)group->member_count * ITEM_BYTES;
+    for (uint32_t i = 0; i < group->row_count; i++) {
+        bytes += ROW_BYTES + 2 * strlen(group->rows[i]->topic);
+    }
+    for (uint32_t i = 0; i < group->member_count; i++) {
+        const struct sti_group_member *member = group->members[i];
+        bytes += member->regex == NULL ? 0 : 2 * strlen(member->regex);
+        bytes += group->kind == STI_GROUP_QUEUE ? (uint64_t)member->topic_count * ROW_BYTES : 0;
+        for (uint32_t t = 0; t < member->topic_count; t++) {
+            bytes += 2 * (sizeof(char *) + strlen(member->topics[t]));
+        }
+    }
+    return bytes;
+}
+
+/* The kind of group that the request describes. */
+static int kind_of(const struct kfk_request *request)
+{
+    return request->api->schema == &kfk_schema_share_group_describe ? STI_GROUP_QUEUE
+                                                                    : STI_GROUP_SERVER_DRIVEN;
+}
+
+static void describe_answer(struct kfk_request *request)
+{
+    const struct kfk_consumer_group_describe_request *body = request->body;
+    const struct kfk_group_call *state = request->state;
+    struct kfk_consumer_group_describe_response *response = request->response;
+    struct kfk_consumer_group_describe_response_groups *out = &response->groups[state->index];
+    const struct sti_group_info *group =
+        state->call.status == STI_OK ? state->call.groups[0] : NULL;
+    bool ok = true;
+    if (group == NULL) {
+        out->error_code = kfk_group_call_error(&state->call);
+        out->error_message = copy(request, state->call.err.msg, &ok);
+    } else if (group->kind != kind_of(request)) { /* tools then send DescribeGroups */
+        out->error_code = KFK_GROUP_ID_NOT_FOUND;
+        out->error_message = group->kind == STI_GROUP_CLASSIC
+                                 ? "the group uses the classic protocol"
+                             : group->kind == STI_GROUP_QUEUE ? "the group is a queue group"
+                                                              : "the group is a consumer group";
+    } else if (kfk_reserve(request, group_cost(group), kfk_group_call_run)) {
+        ok = group_fill(request, group, out);
+        if (body->include_authorized_operations) {
+            out->authorized_operations = kfk_group_operations(request, out->group_id);
+        }
+    } else {
+        return;
+    }
+    if (ok) {
+        kfk_each_next(request);
+    } else {
+        kfk_disconnect(request, no_memory);
+    }
+}
+
+static void describe_begin(struct kfk_request *request, uint32_t i)
+{
+    const struct kfk_consumer_group_describe_request *body = request->body;
+    struct kfk_consumer_group_describe_response *response = request->response;
+    response->groups[i].group_id = body->group_ids[i];
+    kfk_group_call_for(request, STI_GROUP_DESCRIBE, i, body->group_ids[i], describe_answer);
+}
+
+/* @return false if memory has run out */
+static bool share_convert(struct kfk_request *request,
+                          const struct kfk_consumer_group_describe_response_groups *from,
+                          struct kfk_share_group_describe_response_groups *out)
+{
+    *out = (struct kfk_share_group_describe_response_groups){
+        .error_code = from->error_code,
+        .error_message = from->error_message,
+        .group_id = from->group_id,
+        .group_state = from->group_state,
+        .group_epoch = from->group_epoch,
+        .assignment_epoch = from->assignment_epoch,
+        .assignor_name = from->assignor_name,
+        .authorized_operations = from->authorized_operations,
+        .members_count = from->members_count,
+        .members = kfk_alloc(request, from->members_count, sizeof *out->members)};
+    for (uint32_t i = 0; out->members != NULL && i < from->members_count; i++) {
+        const struct kfk_consumer_group_describe_response_members *member = &from->members[i];
+        out->members[i] = (struct kfk_share_group_describe_response_members){
+            .member_id = member->member_id,
+            .rack_id = member->rack_id,
+            .member_epoch = member->member_epoch,
+            .client_id = member->client_id,
+            .client_host = member->client_host,
+            .subscribed_topic_names = member->subscribed_topic_names,
+            .subscribed_topic_names_count = member->subscribed_topic_names_count,
+            .assignment = member->assignment};
+    }
+    return out->members != NULL;
+}
+
+static void share_respond(struct kfk_request *request)
+{
+    const struct kfk_consumer_group_describe_response *from = request->response;
+    struct kfk_share_group_describe_response *response =
+        KFK_NEW(request, kfk_share_group_describe_response, 1);
+    struct kfk_share_group_describe_response_groups *groups =
+        kfk_alloc(request, from->groups_count, sizeof *groups);
+    bool ok = response != NULL && groups != NULL;
+    for (uint32_t i = 0; ok && i < from->groups_count; i++) {
+        ok = share_convert(request, &from->groups[i], &groups[i]);
+    }
+    if (!ok) {
+        kfk_disconnect(request, no_memory);
+        return;
+    }
+    response->groups = groups;
+    response->groups_count = from->groups_count;
+    request->response = response;
+    kfk_offload(request, kfk_respond); /* the encoding repeats each partition for each worker */
+}
+
+void kfk_handle_consumer_group_describe(struct kfk_request *request)
+{
+    const struct kfk_consumer_group_describe_request *body = request->body;
+    struct kfk_consumer_group_describe_response *response = request->response;
+    if (!kfk_reserve(request, (uint64_t)body->group_ids_count * ITEM_BYTES,
+                     kfk_handle_consumer_group_describe)) {
+        return;
+    }
+    response->groups =
+        KFK_NEW(request, kfk_consumer_group_describe_response_groups, body->group_ids_count);
+    response->groups_count = body->group_ids_count;
+    if (response->groups == NULL) {
+        kfk_disconnect(request, no_memory);
+    } else {
+        kfk_each(request, body->group_ids_count, describe_begin,
+                 kind_of(request) == STI_GROUP_QUEUE ? share_respond : kfk_respond);
+    }
+}
+
+void kfk_handle_share_group_describe(struct kfk_request *request)
+{
+    const struct kfk_share_group_describe_request *from = request->body;
+    struct kfk_consumer_group_describe_request *body = request->body =
+        KFK_NEW(request, kfk_consumer_group_describe_request, 1);
+    request->response = KFK_NEW(request, kfk_consumer_group_describe_response, 1);
+    if (body == NULL || request->response == NULL) {
+        kfk_disconnect(request, no_memory);
+        return;
+    }
+    body->group_ids = from->group_ids;
+    body->group_ids_count = from->group_ids_count;
+    body->include_authorized_operations = from->include_authorized_operations;
+    kfk_handle_consumer_group_describe(request);
+}

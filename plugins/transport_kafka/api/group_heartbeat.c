@@ -1,0 +1,271 @@
+/* group_heartbeat.c -- ConsumerGroupHeartbeat (KIP-848) and ShareGroupHeartbeat (KIP-932). */
+#include "group_call.h"
+#include "share_session.h"
+
+enum { ROW_BYTES = sizeof(struct sti_group_row) + sizeof(void *) };
+
+static const char no_memory[] = "out of memory";
+
+struct heartbeat {
+    struct sti_group_poll poll;
+    struct sti_group_heartbeat more;
+};
+
+static void heartbeat_run(struct kfk_request *request);
+
+static bool is_blank(const char *text)
+{
+    return text != NULL && text[strspn(text, " \t\r\n")] == '\0';
+}
+
+/* Respond with `from`. The responses of both requests have the same fields. */
+static void respond(struct kfk_request *request,
+                    const struct kfk_consumer_group_heartbeat_response *from)
+{
+    if (request->api->schema == &kfk_schema_share_group_heartbeat) {
+        struct kfk_share_group_heartbeat_response *response = request->response;
+        response->error_code = from->error_code;
+        response->error_message = from->error_message;
+        response->member_id = from->member_id;
+        response->member_epoch = from->member_epoch;
+        response->heartbeat_interval_ms = from->heartbeat_interval_ms;
+        response->assignment = from->assignment;
+    } else {
+        memcpy(request->response, from, sizeof *from);
+    }
+    kfk_respond(request);
+}
+
+static void refuse(struct kfk_request *request, int16_t code, const char *message)
+{
+    struct kfk_consumer_group_heartbeat_response response = {.error_code = code,
+                                                             .error_message = message};
+    respond(request, &response);
+}
+
+static int16_t heartbeat_error(const struct sti_group_poll *poll)
+{
+    if (poll->status == STI_E_UNAVAILABLE && poll->leader_hint >= 0) {
+        return KFK_COORDINATOR_LOAD_IN_PROGRESS;
+    }
+    switch (poll->status) {
+    case STI_E_NOT_FOUND:
+        return KFK_UNSUPPORTED_ASSIGNOR;
+    case STI_E_PRECONDITION:
+        return KFK_GROUP_ID_NOT_FOUND;
+    default:
+        return kfk_error(poll->status,
+                         poll->heartbeat->topic_denied ? KFK_IN_GROUP_ROW : KFK_IN_GROUP);
+    }
+}
+
+/* The rows of a topic follow each other. @return false if memory has run out */
+static bool assignment_fill(struct kfk_request *request, const struct sti_group_poll *poll,
+                            struct kfk_consumer_group_heartbeat_response *response)
+{
+    uint32_t count = 0;
+    for (uint32_t i = 0; i < poll->assigned_count; i++) {
+        count += i == 0 || poll->assigned[i]->topic != poll->assigned[i - 1]->topic;
+    }
+    struct kfk_consumer_group_heartbeat_response_topic_partitions *topics =
+        KFK_NEW(request, kfk_consumer_group_heartbeat_response_topic_partitions, count);
+    int32_t *numbers = kfk_alloc(request, poll->assigned_count + 1u, sizeof *numbers);
+    response->assignment = KFK_NEW(request, kfk_consumer_group_heartbeat_response_assignment, 1);
+    if (topics == NULL || numbers == NULL || response->assignment == NULL) {
+        return false;
+    }
+    response->assignment->topic_partitions = topics;
+    response->assignment->topic_partitions_count = count;
+    for (uint32_t i = 0, t = 0; i < poll->assigned_count; i++) {
+        t += i > 0 && poll->assigned[i]->topic != poll->assigned[i - 1]->topic;
+        if (topics[t].partitions_count++ == 0) {
+            memcpy(topics[t].topic_id, poll->assigned[i]->topic_id, sizeof topics[t].topic_id);
+            topics[t].partitions = &numbers[i];
+        }
+        numbers[i] = poll->assigned[i]->partition;
+    }
+    return true;
+}
+
+static void heartbeat_done(struct sti_group_poll *poll)
+{
+    struct kfk_request *request = poll->user;
+    if (poll->status == STI_E_THROTTLED) {
+        kfk_retry_after(request, poll->retry_after_ms, heartbeat_run);
+        return;
+    }
+    if (poll->status != STI_OK) {
+        refuse(request, heartbeat_error(poll), poll->err.msg);
+        return;
+    }
+    struct kfk_consumer_group_heartbeat_response response = {
+        .member_id = poll->member,
+        .member_epoch = poll->epoch,
+        .heartbeat_interval_ms = poll->epoch < 0 ? 0 : (int32_t)poll->heartbeat->interval_ms};
+    /* The group has charged the member's client for more than the assignment takes here. */
+    if (poll->unchanged || assignment_fill(request, poll, &response)) {
+        respond(request, &response);
+    } else {
+        kfk_disconnect(request, no_memory);
+    }
+}
+
+static void heartbeat_run(struct kfk_request *request)
+{
+    struct heartbeat *state = request->state;
+    struct sti_err err;
+    memset(state->poll.state, 0, sizeof state->poll.state);
+    int rc = kfk_broker(request)->group_poll(kfk_broker_self(request), &state->poll, &err);
+    if (rc != STI_OK) {
+        state->poll.status = rc;
+        state->poll.err = err;
+        state->poll.leader_hint = -1;
+        heartbeat_done(&state->poll);
+    }
+}
+
+/* Allocate request->state. @return NULL if memory has run out; the handler has then ended */
+static struct heartbeat *heartbeat_new(struct kfk_request *request, const char *group,
+                                       const char *member_id, int32_t member_epoch)
+{
+    struct heartbeat *state = request->state = kfk_alloc(request, 1, sizeof *state);
+    if (state == NULL) {
+        kfk_disconnect(request, no_memory);
+        return NULL;
+    }
+    state->more.struct_size = sizeof state->more;
+    state->poll = (struct sti_group_poll){.struct_size = sizeof state->poll,
+                                          .request = &request->context,
+                                          .group = group,
+                                          .member_id = member_id,
+                                          .member_epoch = member_epoch,
+                                          .instance_id = "",
+                                          .done = heartbeat_done,
+                                          .user = request,
+                                          .heartbeat = &state->more};
+    return state;
+}
+
+/* ---- ConsumerGroupHeartbeat ------------------------------------------------------------------ */
+
+/* @return why the request is not valid, or NULL */
+static const char *consumer_problem(const struct kfk_request *request)
+{
+    const struct kfk_consumer_group_heartbeat_request *body = request->body;
+    if (is_blank(body->member_id) && (request->version >= 1 || body->member_epoch != 0)) {
+        return "the member id must not be empty";
+    }
+    if (is_blank(body->group_id) || is_blank(body->instance_id) || is_blank(body->rack_id)) {
+        return "the group id, the instance id and the rack must not be empty";
+    }
+    if (body->member_epoch != 0) {
+        return NULL;
+    }
+    if (body->rebalance_timeout_ms == -1) {
+        return "a joining member must send its rebalance timeout";
+    }
+    if (body->topic_partitions == NULL || body->topic_partitions_count > 0) {
+        return "a joining member must send an empty list of partitions";
+    }
+    return body->subscribed_topic_names == NULL && body->subscribed_topic_regex == NULL
+               ? "a joining member must send topic names or a regular expression"
+               : NULL;
+}
+
+/* @return false if memory has run out */
+static bool owned_fill(struct kfk_request *request, struct sti_group_poll *poll, size_t count)
+{
+    const struct kfk_consumer_group_heartbeat_request *body = request->body;
+    struct sti_group_row *rows = kfk_alloc(request, count + 1, sizeof *rows);
+    const struct sti_group_row **pointers = kfk_alloc(request, count + 1, sizeof(*pointers));
+    if (rows == NULL || pointers == NULL) {
+        return false;
+    }
+    for (uint32_t t = 0; t < body->topic_partitions_count; t++) {
+        for (uint32_t i = 0; i < body->topic_partitions[t].partitions_count; i++) {
+            struct sti_group_row *row = &rows[poll->owned_count];
+            row->struct_size = sizeof *row;
+            row->partition = body->topic_partitions[t].partitions[i];
+            memcpy(row->topic_id, body->topic_partitions[t].topic_id, sizeof row->topic_id);
+            pointers[poll->owned_count++] = row;
+        }
+    }
+    poll->owned = pointers;
+    return true;
+}
+
+void kfk_handle_consumer_group_heartbeat(struct kfk_request *request)
+{
+    const struct kfk_consumer_group_heartbeat_request *body = request->body;
+    const char *problem = consumer_problem(request);
+    size_t count = 0;
+    if (problem != NULL) {
+        refuse(request, KFK_INVALID_REQUEST, problem);
+        return;
+    }
+    for (uint32_t t = 0; t < body->topic_partitions_count; t++) {
+        count += body->topic_partitions[t].partitions_count;
+    }
+    if (!kfk_reserve(request, count * ROW_BYTES, kfk_handle_consumer_group_heartbeat)) {
+        return;
+    }
+    struct heartbeat *state =
+        heartbeat_new(request, body->group_id, body->member_id, body->member_epoch);
+    if (state == NULL) {
+        return;
+    }
+    state->more.regex = body->subscribed_topic_regex;
+    state->more.assignor = body->server_assignor;
+    state->more.rack = body->rack_id;
+    state->poll.instance_id = body->instance_id == NULL ? "" : body->instance_id;
+    state->poll.topics = body->subscribed_topic_names;
+    state->poll.topic_count = body->subscribed_topic_names_count;
+    state->poll.rebalance_timeout_ms =
+        body->rebalance_timeout_ms < 0 ? 0 : (uint32_t)body->rebalance_timeout_ms;
+    if (body->topic_partitions == NULL || owned_fill(request, &state->poll, count)) {
+        heartbeat_run(request);
+    } else {
+        kfk_disconnect(request, no_memory);
+    }
+}
+
+/* ---- ShareGroupHeartbeat --------------------------------------------------------------------- */
+
+/* @return why the request is not valid, or NULL */
+static const char *worker_problem(const struct kfk_share_group_heartbeat_request *body)
+{
+    if (is_blank(body->group_id) || is_blank(body->member_id) || is_blank(body->rack_id)) {
+        return "the group id, the member id and the rack must not be empty";
+    }
+    if (body->member_epoch < STI_MEMBER_LEAVES) {
+        return "the member epoch must be -1 or greater";
+    }
+    if (body->member_epoch == 0 && body->subscribed_topic_names_count == 0) {
+        return "a joining member must send topic names";
+    }
+    return kfk_share_member_problem(body->member_id);
+}
+
+void kfk_handle_share_group_heartbeat(struct kfk_request *request)
+{
+    const struct kfk_share_group_heartbeat_request *body = request->body;
+    const char *problem = worker_problem(body);
+    struct sti_err err;
+    if (problem != NULL) {
+        refuse(request, KFK_INVALID_REQUEST, problem);
+        return;
+    }
+    if (kfk_check_queues(request, &err) != STI_OK) {
+        refuse(request, KFK_UNSUPPORTED_VERSION, err.msg);
+        return;
+    }
+    struct heartbeat *state =
+        heartbeat_new(request, body->group_id, body->member_id, body->member_epoch);
+    if (state != NULL) {
+        state->more.flags = STI_HEARTBEAT_QUEUE;
+        state->more.rack = body->rack_id;
+        state->poll.topics = body->subscribed_topic_names;
+        state->poll.topic_count = body->subscribed_topic_names_count;
+        heartbeat_run(request);
+    }
+}

@@ -1,0 +1,605 @@
+/* share_fetch.c -- ShareFetch and ShareAcknowledge.
+ *
+ * Each request is one queue_call of the broker. ShareAcknowledge runs as a ShareFetch that asks for
+ * no records, and its response is converted at the end. The session is used only on the loop.
+ *
+ * A response has the partitions that its request lists, and those with records or an error. Records
+ * that do not get into a response go back to the broker, so their delivery does not count.
+ *
+ * BatchSize has no effect. It tells Kafka how to divide its state, and our locks are ranges of any
+ * length.
+ */
+#include <stdlib.h>
+#include <sys/param.h>
+
+#include "partitions.h"
+#include "share_session.h"
+#include "unread.h"
+
+enum {
+    MODE_BATCH_OPTIMIZED = 0,
+    MODE_RECORD_LIMIT = 1,
+    REFUSAL_PAUSE_MS = 100, /* Java opens a new session at once after an error */
+    ITEM_BYTES = 512,       /* for a partition of the response, with its message and encoding */
+    LOCK_BYTES = 48         /* likewise for a range of locks */
+};
+
+/* A partition of the request. */
+struct row {
+    struct sti_queue_row base;
+    const char *problem; /* why its acknowledgements are refused, or NULL */
+};
+
+/* A row of the request, or a result of the call. The response merges those of one partition. */
+struct item {
+    const uint8_t *topic_id;
+    int32_t partition;
+    uint32_t fetched; /* the index of the result, if `row` is NULL */
+    const struct row *row;
+};
+
+struct share {
+    struct kfk_share_fetch_request body;
+    struct kfk_share_fetch_response response;
+    struct sti_queue_call call;
+    struct row *rows;
+    uint32_t listed_count; /* the later rows are only forgotten, and get no answer */
+    uint32_t pause_ms;
+    bool cancelled;   /* the connection ends, so the worker could not acknowledge new records */
+    bool has_results; /* the records of the call are neither in the response nor returned */
+    struct sti_slice *slices; /* of the response */
+    uint32_t slice_count;
+    struct net_unread unread; /* has a reference to its account */
+};
+
+static const char no_memory[] = "out of memory";
+
+static void submit(struct kfk_request *request);
+
+static bool is_fetch(const struct kfk_request *request)
+{
+    return request->api->schema == &kfk_schema_share_fetch;
+}
+
+/* ---- the response ---------------------------------------------------------------------------- */
+
+/* Fill in the response of ShareAcknowledge. @return false if memory has run out */
+static bool convert_response(struct kfk_request *request,
+                             const struct kfk_share_fetch_response *from)
+{
+    struct kfk_share_acknowledge_response *response = request->response;
+    *response = (struct kfk_share_acknowledge_response){
+        .error_code = from->error_code,
+        .error_message = from->error_message,
+        .acquisition_lock_timeout_ms = from->acquisition_lock_timeout_ms,
+        .node_endpoints = from->node_endpoints,
+        .node_endpoints_count = from->node_endpoints_count,
+        .responses_count = from->responses_count,
+        .responses = kfk_alloc(request, from->responses_count, sizeof *response->responses)};
+    bool ok = response->responses != NULL;
+    for (uint32_t t = 0; ok && t < from->responses_count; t++) {
+        struct kfk_share_acknowledge_response_responses *out = &response->responses[t];
+        memcpy(out->topic_id, from->responses[t].topic_id, KFK_UUID_LEN);
+        out->partitions_count = from->responses[t].partitions_count;
+        out->partitions = kfk_alloc(request, out->partitions_count, sizeof *out->partitions);
+        ok = out->partitions != NULL;
+        for (uint32_t i = 0; ok && i < out->partitions_count; i++) {
+            const struct kfk_share_fetch_response_partitions *in =
+                &from->responses[t].partitions[i];
+            out->partitions[i] = (struct kfk_share_acknowledge_response_partitions){
+                .partition_index = in->partition_index,
+                .error_code = in->acknowledge_error_code,
+                .error_message = in->acknowledge_error_message,
+                .current_leader = in->current_leader};
+        }
+    }
+    return ok;
+}
+
+static void respond(struct kfk_request *request)
+{
+    struct share *share = request->state;
+    if (is_fetch(request)) {
+        request->response = &share->response;
+    } else if (!convert_response(request, &share->response)) {
+        kfk_disconnect(request, no_memory);
+        return;
+    }
+    kfk_conclude(request, kfk_respond);
+}
+
+static void refuse(struct kfk_request *request, int16_t code, const char *message,
+                   uint32_t pause_ms)
+{
+    struct share *share = request->state;
+    share->response.error_code = code;
+    share->response.error_message = message;
+    kfk_continue(request, pause_ms, respond);
+}
+
+/* The broker has refused the request as a whole, with the message in call.err. The session ends,
+ * because Java would assume that it has the added partitions. */
+static void fail(struct kfk_request *request, int status)
+{
+    const struct share *share = request->state;
+    int16_t code = KFK_SHARE_SESSION_NOT_FOUND; /* every client then opens a new one */
+    if (status == STI_E_RESOURCE_EXHAUSTED) {
+        kfk_warn(request, "group_refused", share->call.err.msg); /* clients only retry */
+        code = KFK_SHARE_SESSION_LIMIT_REACHED;
+    } else if (status == STI_E_PERMISSION_DENIED || status == STI_E_INVALID_ARGUMENT ||
+               status == STI_E_UNSUPPORTED) {
+        code = kfk_error(status, KFK_IN_GROUP);
+    }
+    kfk_share_session_close(request);
+    refuse(request, code, share->call.err.msg, REFUSAL_PAUSE_MS);
+}
+
+/* Unlock the records of result `index`, which the worker does not get. */
+static void return_records(struct kfk_request *request, uint32_t index)
+{
+    const struct share *share = request->state;
+    kfk_drop_records(share->call.fetched[index]);
+    if (share->call.deliveries[index].lock_count > 0) {
+        kfk_broker(request)->queue_return(kfk_broker_self(request), share->call.session, index);
+    }
+}
+
+static void drop_results(struct kfk_request *request)
+{
+    struct share *share = request->state;
+    for (uint32_t i = 0; share->has_results && i < share->call.fetched_count; i++) {
+        return_records(request, i);
+    }
+    share->call.fetched_count = 0;
+    (void)net_unread_release(&share->unread, 0);
+}
+
+/* True if clients read `current_leader`, which must then be -1 if it is not known. */
+static bool names_leader(const struct kfk_share_fetch_response_partitions *out)
+{
+    return out->error_code == KFK_NOT_LEADER_OR_FOLLOWER ||
+           out->acknowledge_error_code == KFK_NOT_LEADER_OR_FOLLOWER;
+}
+
+static void set_leader(struct kfk_share_fetch_response_partitions *out, int status, int32_t leader,
+                       int32_t epoch)
+{
+    if (names_leader(out)) {
+        bool known = status == STI_E_NOT_LEADER && leader >= 0 && epoch >= 0;
+        out->current_leader.leader_id = known ? leader : -1;
+        out->current_leader.leader_epoch = known ? epoch : -1;
+    }
+}
+
+static void add_acknowledgement(const struct row *row,
+                                struct kfk_share_fetch_response_partitions *out)
+{
+    if (row->problem != NULL) {
+        out->acknowledge_error_code = KFK_INVALID_REQUEST;
+        out->acknowledge_error_message = row->problem;
+    } else if (row->base.status != STI_OK) {
+        out->acknowledge_error_code = kfk_error(row->base.status, KFK_IN_ACKNOWLEDGEMENT);
+        out->acknowledge_error_message = row->base.err.msg;
+        set_leader(out, row->base.status, row->base.leader_hint, row->base.leader_epoch);
+    }
+}
+
+/* Move result `index` into the response. The session may reuse its row before that is sent. */
+static void add_delivery(struct kfk_request *request, uint32_t index,
+                         struct kfk_share_fetch_response_partitions *out)
+{
+    struct share *share = request->state;
+    struct sti_fetch_row *in = share->call.fetched[index];
+    const struct sti_queue_delivery *delivery = &share->call.deliveries[index];
+    if (in->status != STI_OK) {
+        out->error_code = kfk_error(in->status, KFK_IN_DELIVERY);
+        out->error_message = in->err.msg;
+        set_leader(out, in->status, in->leader_hint, in->current_leader_epoch);
+    }
+    out->acquired_records = kfk_alloc(request, delivery->lock_count, sizeof *out->acquired_records);
+    if (in->slice_count == 0 || out->acquired_records == NULL) {
+        return_records(request, index);
+        return;
+    }
+    for (uint32_t i = 0; i < delivery->lock_count; i++) {
+        const struct sti_queue_lock *lock = &delivery->locks[i];
+        out->acquired_records[i] = (struct kfk_share_fetch_response_acquired_records){
+            lock->first, lock->last, (int16_t)MIN(lock->delivery_count, INT16_MAX)};
+    }
+    out->acquired_records_count = delivery->lock_count;
+    out->records = (struct kfk_records){share->slices + share->slice_count, in->slice_count};
+    memcpy(out->records.slices, in->slices, in->slice_count * sizeof *in->slices);
+    share->slice_count += in->slice_count;
+    in->slice_count = 0;
+}
+
+/* Add the addresses of the leaders that `count` partitions name. */
+static void add_endpoints(struct kfk_request *request,
+                          const struct kfk_share_fetch_response_partitions *outs, uint32_t count)
+{
+    struct kfk_share_fetch_response *response = &((struct share *)request->state)->response;
+    struct kfk_leaders leaders;
+    leaders.count = 0;
+    for (uint32_t i = 0; i < count; i++) {
+        if (names_leader(&outs[i]) && outs[i].current_leader.leader_id >= 0) {
+            kfk_leaders_add(request, &leaders, outs[i].current_leader.leader_id);
+        }
+    }
+    response->node_endpoints = kfk_alloc(request, leaders.count, sizeof *response->node_endpoints);
+    for (uint32_t i = 0; i < leaders.count && response->node_endpoints != NULL; i++) {
+        const struct kfk_leader *node = &leaders.nodes[i];
+        response->node_endpoints[response->node_endpoints_count++] =
+            (struct kfk_share_fetch_response_node_endpoints){
+                .node_id = node->node_id, .host = node->host, .port = node->port};
+    }
+}
+
+static int by_partition(const void *a, const void *b)
+{
+    const struct item *left = a, *right = b;
+    int order = memcmp(left->topic_id, right->topic_id, KFK_UUID_LEN);
+    return order != 0 ? order
+                      : (left->partition > right->partition) - (left->partition < right->partition);
+}
+
+/* @return false if memory has run out; the results of the call are then untouched */
+static bool build_response(struct kfk_request *request)
+{
+    struct share *share = request->state;
+    struct kfk_share_fetch_response *response = &share->response;
+    uint32_t count = share->listed_count + share->call.fetched_count, used = 0;
+    size_t slice_count = 0;
+    struct item *items = kfk_alloc(request, count, sizeof *items);
+    struct kfk_share_fetch_response_partitions *outs = kfk_alloc(request, count, sizeof *outs);
+    struct kfk_share_fetch_response_responses *topic = NULL;
+    for (uint32_t i = 0; items != NULL && i < share->listed_count; i++) {
+        const struct row *row = &share->rows[i];
+        items[i] = (struct item){row->base.topic_id, row->base.partition, 0, row};
+    }
+    for (uint32_t i = 0; items != NULL && i < share->call.fetched_count; i++) {
+        const struct sti_fetch_row *row = share->call.fetched[i];
+        items[share->listed_count + i] = (struct item){row->topic_id, row->partition, i, NULL};
+        slice_count += row->slice_count;
+    }
+    share->slices = kfk_alloc(request, slice_count, sizeof *share->slices);
+    response->responses = kfk_alloc(request, count, sizeof *response->responses);
+    if (items == NULL || outs == NULL || share->slices == NULL || response->responses == NULL) {
+        return false;
+    }
+    qsort(items, count, sizeof *items, by_partition);
+    for (const struct item *item = items; item < items + count; item++) {
+        if (topic == NULL || memcmp(topic->topic_id, item->topic_id, KFK_UUID_LEN) != 0) {
+            topic = &response->responses[response->responses_count++];
+            memcpy(topic->topic_id, item->topic_id, KFK_UUID_LEN);
+            topic->partitions = &outs[used];
+        }
+        if (item == items || by_partition(item - 1, item) != 0) {
+            topic->partitions_count++;
+            outs[used++].partition_index = item->partition;
+        }
+        if (item->row != NULL) {
+            add_acknowledgement(item->row, &outs[used - 1]);
+        } else {
+            add_delivery(request, item->fetched, &outs[used - 1]);
+        }
+    }
+    share->has_results = false;
+    response->acquisition_lock_timeout_ms = (int32_t)share->call.lock_ms;
+    add_endpoints(request, outs, used);
+    return true;
+}
+
+/* Charge the client for the results of the call. @return as kfk_unread_admit */
+static int admit_results(struct kfk_request *request, struct sti_err *err)
+{
+    struct share *share = request->state;
+    const struct sti_queue_call *call = &share->call;
+    const struct sti_fetch fetch = {
+        .rows = call->fetched, .row_count = call->fetched_count, .max_bytes = call->max_bytes};
+    uint64_t bytes = ((uint64_t)share->listed_count + call->fetched_count) * ITEM_BYTES;
+    for (uint32_t i = 0; i < call->fetched_count; i++) {
+        bytes += (uint64_t)call->deliveries[i].lock_count * LOCK_BYTES +
+                 2 * sizeof(struct sti_slice) * call->fetched[i]->slice_count;
+    }
+    int rc = kfk_unread_admit(request, &share->unread, &fetch,
+                              net_unread_measure(share->unread.account, &fetch), err);
+    if (rc == STI_OK &&
+        (bytes > kfk_room(request) || net_arena_reserve(&request->arena, bytes, NULL) != STI_OK)) {
+        return STI_E_THROTTLED;
+    }
+    return rc;
+}
+
+/* The step after the call. A client that is over a limit gets only the results of its
+ * acknowledgements, after a pause. */
+static void answer(struct kfk_request *request)
+{
+    struct share *share = request->state;
+    bool closes = share->body.share_session_epoch == KFK_SHARE_CLOSE;
+    struct sti_err err;
+    request->cancel = NULL;
+    if (share->call.status == STI_E_THROTTLED) {
+        kfk_retry(request, &share->pause_ms, share->call.row_count, submit);
+        return;
+    }
+    if (share->call.status != STI_OK) {
+        fail(request, share->call.status);
+        return;
+    }
+    if (share->cancelled || share->call.max_records == 0) {
+        drop_results(request);
+    }
+    int rc = share->call.fetched_count > 0 ? admit_results(request, &err) : STI_OK;
+    if (rc != STI_OK) {
+        drop_results(request);
+    }
+    if (closes) {
+        kfk_share_session_close(request);
+    }
+    if (rc == STI_E_UNAUTHENTICATED) {
+        kfk_disconnect(request, err.msg);
+    } else if (!build_response(request)) {
+        kfk_disconnect(request, no_memory);
+    } else if (rc != STI_OK) {
+        kfk_continue(request, KFK_UNREAD_PAUSE_MS, respond);
+    } else {
+        respond(request);
+    }
+}
+
+/* ---- the call -------------------------------------------------------------------------------- */
+
+static void call_done(struct sti_queue_call *call)
+{
+    struct kfk_request *request = call->user;
+    struct share *share = request->state;
+    share->has_results = call->status == STI_OK;
+    kfk_continue(request, 0, answer);
+}
+
+static void cancel(struct kfk_request *request)
+{
+    struct share *share = request->state;
+    share->cancelled = true;
+    kfk_broker(request)->queue_cancel(kfk_broker_self(request), &share->call);
+}
+
+/* Results are left only if the connection ends, so no later request has used the session. */
+static void release(struct kfk_request *request)
+{
+    struct share *share = request->state;
+    drop_results(request);
+    for (uint32_t i = 0; i < share->slice_count; i++) {
+        sti_slice_release(&share->slices[i]);
+    }
+    pool_close(share->unread.account);
+}
+
+static void submit(struct kfk_request *request)
+{
+    struct share *share = request->state;
+    const struct kfk_share_fetch_request *body = &share->body;
+    struct sti_queue_call *call = &share->call;
+    struct sti_err err;
+    if (body->max_records > 0 && body->share_session_epoch != KFK_SHARE_CLOSE) {
+        int64_t bytes =
+            MIN(MAX(body->max_bytes, 1), request->listener->conf->fetch_response_bytes_max);
+        uint64_t granted = pool_grant(share->unread.account, (uint64_t)bytes);
+        call->flags = body->share_acquire_mode == MODE_RECORD_LIMIT ? STI_QUEUE_RECORD_LIMIT : 0;
+        call->max_records = (uint32_t)body->max_records;
+        call->max_bytes = (uint32_t)MAX(granted, 1);
+        call->max_wait_ms = body->min_bytes > 0 ? (uint32_t)MAX(body->max_wait_ms, 0) : 0;
+    }
+    memset((void *)call->state, 0, sizeof call->state);
+    int rc = call->session != NULL ? STI_OK
+                                   : kfk_share_session_open(request, body->group_id,
+                                                            body->member_id, &call->session, &err);
+    if (rc == STI_OK) {
+        request->cancel = cancel;
+        rc = kfk_broker(request)->queue_call(kfk_broker_self(request), call, &err);
+    }
+    if (rc != STI_OK) {
+        call->status = rc;
+        call->err = err;
+        call_done(call);
+    }
+}
+
+/* ---- the request ----------------------------------------------------------------------------- */
+
+/* Append a batch to `acks`, with one range for each run of equal types. The broker checks the types
+ * and the order. @return why the batch is not valid, or NULL */
+static const char *add_batch(const struct kfk_share_fetch_request_acknowledgement_batches *batch,
+                             bool may_renew, struct sti_queue_ack *acks, uint32_t *count)
+{
+    const uint8_t *types = (const uint8_t *)batch->acknowledge_types;
+    uint32_t type_count = batch->acknowledge_types_count;
+    if (batch->first_offset < 0 || batch->first_offset > batch->last_offset) {
+        return "the first offset of an acknowledgement must be between 0 and its last offset";
+    }
+    if (type_count != 1 && batch->last_offset - batch->first_offset != (int64_t)type_count - 1) {
+        return "an acknowledgement needs one type, or one for each offset";
+    }
+    if (!may_renew && memchr(types, STI_QUEUE_RENEW, type_count) != NULL) {
+        return "a request that renews locks must set IsRenewAck";
+    }
+    acks[(*count)++] = (struct sti_queue_ack){batch->first_offset, batch->last_offset, types[0], 0};
+    for (uint32_t i = 1; i < type_count; i++) {
+        if (types[i] != types[i - 1]) {
+            int64_t first = batch->first_offset + i;
+            acks[*count - 1].last = first - 1;
+            acks[(*count)++] = (struct sti_queue_ack){first, batch->last_offset, types[i], 0};
+        }
+    }
+    return NULL;
+}
+
+/* Give a row its acknowledgements, or a `problem`. @return how many items of `acks` it uses */
+static uint32_t add_batches(struct row *row, const struct kfk_share_fetch_request_partitions *in,
+                            bool may_renew, struct sti_queue_ack *acks)
+{
+    uint32_t count = 0;
+    if (in->acknowledgement_batches_count == 0) {
+        return 0;
+    }
+    if (row->base.ack_count > 0) {
+        row->problem = "the request has two lists of acknowledgements for this partition";
+    }
+    for (uint32_t i = 0; row->problem == NULL && i < in->acknowledgement_batches_count; i++) {
+        row->problem = add_batch(&in->acknowledgement_batches[i], may_renew, acks, &count);
+    }
+    row->base.acks = acks;
+    row->base.ack_count = row->problem == NULL ? count : 0;
+    return count;
+}
+
+/* Find or add the row for a partition of the current topic of `seen`, and set its flags. */
+static struct row *add_row(struct share *share, struct kfk_seen *seen, int32_t partition,
+                           uint32_t flags)
+{
+    uint32_t at = kfk_seen_add(seen, partition, share->call.row_count);
+    struct row *row = &share->rows[at];
+    share->call.row_count += at == share->call.row_count;
+    row->base.struct_size = sizeof row->base;
+    row->base.partition = partition;
+    row->base.flags = flags;
+    memcpy(row->base.topic_id, seen->topic_id, KFK_UUID_LEN);
+    return row;
+}
+
+/* What a request has, in all its topics. */
+struct counts {
+    size_t partitions, batches, types;
+};
+
+static struct counts count_items(const struct kfk_share_fetch_request *body)
+{
+    struct counts counts = {0};
+    for (uint32_t t = 0; t < body->topics_count; t++) {
+        counts.partitions += body->topics[t].partitions_count;
+        for (uint32_t i = 0; i < body->topics[t].partitions_count; i++) {
+            const struct kfk_share_fetch_request_partitions *in = &body->topics[t].partitions[i];
+            counts.batches += in->acknowledgement_batches_count;
+            for (uint32_t k = 0; k < in->acknowledgement_batches_count; k++) {
+                counts.types += in->acknowledgement_batches[k].acknowledge_types_count;
+            }
+        }
+    }
+    for (uint32_t t = 0; t < body->forgotten_topics_data_count; t++) {
+        counts.partitions += body->forgotten_topics_data[t].partitions_count;
+    }
+    return counts;
+}
+
+/* Give the call one row for each partition. @return false if memory has run out */
+static bool add_rows(struct kfk_request *request, struct counts counts)
+{
+    struct share *share = request->state;
+    const struct kfk_share_fetch_request *body = &share->body;
+    bool adds = is_fetch(request) && body->share_session_epoch != KFK_SHARE_CLOSE;
+    struct sti_queue_row **pointers = kfk_alloc(request, counts.partitions, sizeof(void *));
+    struct sti_queue_ack *acks = net_arena_alloc_raw(&request->arena, counts.types * sizeof *acks);
+    struct kfk_seen seen;
+    share->rows = kfk_alloc(request, counts.partitions, sizeof *share->rows);
+    if (pointers == NULL || acks == NULL || share->rows == NULL ||
+        !kfk_seen_init(request, &seen, counts.partitions)) {
+        return false;
+    }
+    for (uint32_t t = 0; t < body->topics_count; t++) {
+        kfk_seen_topic(&seen, "", body->topics[t].topic_id);
+        for (uint32_t i = 0; i < body->topics[t].partitions_count; i++) {
+            const struct kfk_share_fetch_request_partitions *in = &body->topics[t].partitions[i];
+            struct row *row =
+                add_row(share, &seen, in->partition_index, adds ? STI_QUEUE_ROW_ADD : 0);
+            acks += add_batches(row, in, body->is_renew_ack, acks);
+        }
+    }
+    share->listed_count = share->call.row_count;
+    for (uint32_t t = 0; t < body->forgotten_topics_data_count; t++) {
+        const struct kfk_share_fetch_request_forgotten_topics_data *in =
+            &body->forgotten_topics_data[t];
+        kfk_seen_topic(&seen, "", in->topic_id);
+        for (uint32_t i = 0; i < in->partitions_count; i++) {
+            (void)add_row(share, &seen, in->partitions[i], STI_QUEUE_ROW_FORGET);
+        }
+    }
+    for (uint32_t i = 0; i < share->call.row_count; i++) {
+        pointers[i] = &share->rows[i].base;
+    }
+    share->call.rows = pointers;
+    return true;
+}
+
+/* @return why the request is not valid, or NULL */
+static const char *request_problem(const struct kfk_share_fetch_request *body)
+{
+    if (body->group_id == NULL) {
+        return "the group id is missing";
+    }
+    if (body->share_acquire_mode != MODE_BATCH_OPTIMIZED &&
+        body->share_acquire_mode != MODE_RECORD_LIMIT) {
+        return "the acquire mode is unknown";
+    }
+    if (body->is_renew_ack && (body->max_wait_ms != 0 || body->min_bytes != 0 ||
+                               body->max_bytes != 0 || body->max_records != 0)) {
+        return "with IsRenewAck, MaxWaitMs, MinBytes, MaxBytes and MaxRecords must be 0";
+    }
+    return kfk_share_member_problem(body->member_id);
+}
+
+static void start(struct kfk_request *request, const struct kfk_share_fetch_request *body)
+{
+    struct counts counts = count_items(body);
+    size_t row_bytes = sizeof(struct row) + sizeof(void *) + KFK_SEEN_BYTES + ITEM_BYTES;
+    if (!kfk_reserve(request,
+                     counts.partitions * row_bytes + counts.types * sizeof(struct sti_queue_ack),
+                     request->api->handle)) {
+        return;
+    }
+    struct share *share = request->state = kfk_alloc(request, 1, sizeof *share);
+    if (share == NULL) {
+        kfk_disconnect(request, no_memory);
+        return;
+    }
+    share->body = *body;
+    share->call = (struct sti_queue_call){.struct_size = sizeof share->call,
+                                          .request = &request->context,
+                                          .done = call_done,
+                                          .user = request};
+    share->unread.account = pool_ref(request->session->unread);
+    request->release = release;
+
+    bool opens = is_fetch(request) && body->share_session_epoch == KFK_SHARE_OPEN;
+    const char *problem = opens && counts.batches > 0
+                              ? "the first request of a session cannot acknowledge records"
+                              : request_problem(body);
+    int16_t code = problem != NULL ? KFK_INVALID_REQUEST : KFK_NONE;
+    if (code == KFK_NONE && !opens) {
+        code = kfk_share_session_continue(request, body->group_id, body->member_id,
+                                          body->share_session_epoch, &share->call.session);
+    }
+    if (code != KFK_NONE) {
+        refuse(request, code, problem, 0);
+    } else if (add_rows(request, counts)) {
+        submit(request);
+    } else {
+        kfk_disconnect(request, no_memory);
+    }
+}
+
+void kfk_handle_share_fetch(struct kfk_request *request)
+{
+    start(request, request->body);
+}
+
+void kfk_handle_share_acknowledge(struct kfk_request *request)
+{
+    const struct kfk_share_acknowledge_request *body = request->body;
+    struct kfk_share_fetch_request fetch = {.group_id = body->group_id,
+                                            .member_id = body->member_id,
+                                            .share_session_epoch = body->share_session_epoch,
+                                            .is_renew_ack = body->is_renew_ack,
+                                            .topics = body->topics,
+                                            .topics_count = body->topics_count};
+    start(request, &fetch);
+}

@@ -1,0 +1,86 @@
+/* share_session.c -- checks that a request continues the share session of its connection. */
+#include "share_session.h"
+
+#include <stdlib.h>
+
+enum { MEMBER_ID_MAX = 36 }; /* a UUID as text */
+
+struct share_session {
+    struct sti_binding broker;
+    struct sti_queue_session *queue;
+    bool logged_in; /* the first login changes the client, which must then open a new session */
+    int32_t epoch;  /* of the next request */
+    char member_id[MEMBER_ID_MAX + 1];
+    char group[];
+};
+
+static void session_free(void *arg)
+{
+    struct share_session *session = arg;
+    sti_broker_of(&session->broker)->queue_close(session->broker.self, session->queue);
+    free(session);
+}
+
+const char *kfk_share_member_problem(const char *member_id)
+{
+    return member_id == NULL || member_id[0] == '\0' || strlen(member_id) > MEMBER_ID_MAX
+               ? "the member id must have 1 to 36 bytes"
+               : NULL;
+}
+
+int kfk_share_session_open(struct kfk_request *request, const char *group, const char *member_id,
+                           struct sti_queue_session **out, struct sti_err *err)
+{
+    kfk_share_session_close(request);
+    struct share_session *session = calloc(1, sizeof *session + strlen(group) + 1);
+    if (session == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+    int rc = kfk_check_queues(request, err);
+    if (rc == STI_OK) {
+        rc = kfk_broker(request)->queue_open(kfk_broker_self(request), &request->context, group,
+                                             out, err);
+    }
+    if (rc != STI_OK) {
+        free(session);
+        return rc;
+    }
+    session->broker = request->listener->broker;
+    session->queue = *out;
+    session->logged_in = request->session->logged_in;
+    session->epoch = 1;
+    memcpy(session->member_id, member_id, strnlen(member_id, MEMBER_ID_MAX));
+    memcpy(session->group, group, strlen(group) + 1);
+    request->session->share = session;
+    request->session->share_free = session_free;
+    return STI_OK;
+}
+
+int16_t kfk_share_session_continue(struct kfk_request *request, const char *group,
+                                   const char *member_id, int32_t epoch,
+                                   struct sti_queue_session **out)
+{
+    struct share_session *session = request->session->share;
+    if (epoch == KFK_SHARE_OPEN) {
+        return KFK_INVALID_SHARE_SESSION_EPOCH;
+    }
+    if (session == NULL || strcmp(session->group, group) != 0 ||
+        strcmp(session->member_id, member_id) != 0 ||
+        session->logged_in != request->session->logged_in) {
+        return KFK_SHARE_SESSION_NOT_FOUND;
+    }
+    if (epoch != session->epoch && epoch != KFK_SHARE_CLOSE) {
+        return KFK_INVALID_SHARE_SESSION_EPOCH;
+    }
+    session->epoch = session->epoch == INT32_MAX ? 1 : session->epoch + 1;
+    *out = session->queue;
+    return KFK_NONE;
+}
+
+void kfk_share_session_close(struct kfk_request *request)
+{
+    if (request->session->share != NULL) {
+        session_free(request->session->share);
+        request->session->share = NULL;
+    }
+}

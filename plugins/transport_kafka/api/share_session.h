@@ -1,0 +1,33 @@
+/* share_session.h -- share sessions (KIP-932): a session of the broker, with Kafka's epochs.
+ *
+ * Like a fetch session, it belongs to its connection, which has at most one. Java, franz-go and
+ * librdkafka send ShareFetch and ShareAcknowledge on the same connection. The broker keeps the
+ * partitions and the locks, and charges them to the client. Call these functions on the loop.
+ */
+#ifndef STREAMIT_TRANSPORT_KAFKA_API_SHARE_SESSION_H
+#define STREAMIT_TRANSPORT_KAFKA_API_SHARE_SESSION_H
+
+#include "../request.h"
+#include "streamit/broker_queues.h"
+
+/* The epochs of the first and the last request of a session. */
+enum { KFK_SHARE_OPEN = 0, KFK_SHARE_CLOSE = -1 };
+
+/* @return why this is not the id of a worker, or NULL. `member_id` may be NULL */
+const char *kfk_share_member_problem(const char *member_id);
+
+/* Replace the session of the connection with an empty one. `member_id` must be valid.
+ * @return as sti_broker.queue_open */
+int kfk_share_session_open(struct kfk_request *request, const char *group, const char *member_id,
+                           struct sti_queue_session **out, struct sti_err *err);
+
+/* Find the session for a later request, and advance its epoch.
+ * @return KFK_NONE, KFK_SHARE_SESSION_NOT_FOUND or KFK_INVALID_SHARE_SESSION_EPOCH */
+int16_t kfk_share_session_continue(struct kfk_request *request, const char *group,
+                                   const char *member_id, int32_t epoch,
+                                   struct sti_queue_session **out);
+
+/* End the session of the connection, if it has one, and with it the locks. */
+void kfk_share_session_close(struct kfk_request *request);
+
+#endif /* STREAMIT_TRANSPORT_KAFKA_API_SHARE_SESSION_H */
