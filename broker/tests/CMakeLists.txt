@@ -9,6 +9,8 @@ foreach(area group groups group_slices classic cluster membership gray elections
 endforeach()
 streamit_unit_test(test_broker_group_limits test_group_limits.c LINK broker_fixture)
 streamit_unit_test(test_broker_racks test_racks.c LINK broker_fixture)
+streamit_unit_test(test_broker_group_settings test_group_settings.c LINK broker_fixture)
+streamit_unit_test(test_broker_dead_letters test_dead_letters.c LINK broker_fixture)
 streamit_unit_test(test_broker_group_quota test_group_quota.c LINK broker_fixture)
 streamit_unit_test(test_broker_group_time test_group_time.c LINK broker_fixture)
 streamit_unit_test(test_broker_heartbeats test_heartbeats.c LINK broker_fixture)

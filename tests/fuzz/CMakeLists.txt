@@ -44,6 +44,7 @@ file(GLOB auth_sources "${PROJECT_SOURCE_DIR}/plugins/auth_acl/plugin.c" "${PROJ
 streamit_fuzzer(auth WORLD SOURCES ${auth_sources} LINK auth_acl_code streamit_proto_internal
   INCLUDE "${PROJECT_SOURCE_DIR}/plugins/auth_acl" "${PROJECT_SOURCE_DIR}")
 file(GLOB catalog_sources "${PROJECT_SOURCE_DIR}/broker/catalog/*.c")
+streamit_fuzzer(group_settings SOURCES ${catalog_sources} LINK streamit_proto_internal streamit_batch INCLUDE "${PROJECT_SOURCE_DIR}")
 streamit_fuzzer(tiering SOURCES ${catalog_sources} "${PROJECT_SOURCE_DIR}/broker/tiering/format.c"
   "${PROJECT_SOURCE_DIR}/broker/partition/remote/remote_frame.c" LINK streamit_proto_internal streamit_batch INCLUDE "${PROJECT_SOURCE_DIR}")
 if(NOT auth_oidc IN_LIST STREAMIT_LEFT_OUT)
