@@ -10,6 +10,7 @@
 
 #include "lib/base/timespec.h"
 #include "streamit/broker_classic.h"
+#include "streamit/broker_queues.h"
 #include "streamit/record_batch.h"
 
 #define PRINCIPAL "User:conform"
@@ -217,6 +218,7 @@ REFUSE(topology)
 REFUSE(transaction_call)
 REFUSE(remote_call)
 REFUSE(plugins_call)
+REFUSE(group_settings)
 REFUSE_VISIT(list_topics, sti_topic_info, )
 REFUSE_VISIT(describe_cluster, sti_cluster_info, )
 REFUSE_VISIT(describe_options, sti_topic_config, )
@@ -282,6 +284,16 @@ static struct sti_watch *open_no_watch(void *self)
     return NULL;
 }
 
+/* Without a session, the other four calls for queues cannot be made. */
+static int refuse_queue_open(void *self, const struct sti_request *request, const char *group,
+                             struct sti_queue_session **out, struct sti_err *err)
+{
+    (void)self;
+    (void)group;
+    *out = NULL;
+    return refuse("queue_open", request, err);
+}
+
 /* ---- the instance --------------------------------------------------------------------------- */
 
 static const struct sti_broker broker = {.iface = {.struct_size = sizeof broker,
@@ -324,7 +336,9 @@ static const struct sti_broker broker = {.iface = {.struct_size = sizeof broker,
                                          .locate = locate_nothing,
                                          .upload_records = refuse_list_offsets,
                                          .remote = refuse_remote_call,
-                                         .plugins = refuse_plugins_call};
+                                         .plugins = refuse_plugins_call,
+                                         .queue_open = refuse_queue_open,
+                                         .group_settings = refuse_group_settings};
 
 static const struct sti_auth auth = {.iface = {.struct_size = sizeof auth,
                                                .major = STI_AUTH_MAJOR,

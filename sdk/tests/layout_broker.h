@@ -7,6 +7,7 @@
 
 #include "streamit/broker.h"
 #include "streamit/broker_classic.h"
+#include "streamit/broker_queues.h"
 
 /* ---- broker.h */
 
@@ -391,7 +392,11 @@ LAYOUT_FIELD(sti_cluster_change, done, 336, 8);
 LAYOUT_FIELD(sti_cluster_change, user, 344, 8);
 LAYOUT_FIELD(sti_cluster_change, state, 352, 16);
 
-LAYOUT_SIZE(sti_group_row, 120);
+LAYOUT_VALUE(STI_HEARTBEAT_QUEUE, 1);
+LAYOUT_VALUE(STI_GROUP_QUEUE, 2);
+LAYOUT_VALUE(STI_GROUP_OF_QUEUE, 16);
+
+LAYOUT_SIZE(sti_group_row, 152);
 LAYOUT_FIELD(sti_group_row, struct_size, 0, 4);
 LAYOUT_FIELD(sti_group_row, partition, 4, 4);
 LAYOUT_FIELD(sti_group_row, topic, 8, 8);
@@ -409,6 +414,10 @@ LAYOUT_FIELD(sti_group_row, read_status, 88, 4);
 LAYOUT_FIELD(sti_group_row, start, 96, 8);
 LAYOUT_FIELD(sti_group_row, end, 104, 8);
 LAYOUT_FIELD(sti_group_row, lag_ms, 112, 8);
+LAYOUT_FIELD(sti_group_row, delivered_end, 120, 8);
+LAYOUT_FIELD(sti_group_row, unfinished, 128, 8);
+LAYOUT_FIELD(sti_group_row, dead_waiting, 136, 8);
+LAYOUT_FIELD(sti_group_row, dead, 144, 8);
 
 LAYOUT_SIZE(sti_group_start, 16);
 LAYOUT_FIELD(sti_group_start, timestamp_ms, 0, 8);
@@ -442,13 +451,14 @@ LAYOUT_FIELD(sti_group_poll, done, 392, 8);
 LAYOUT_FIELD(sti_group_poll, user, 400, 8);
 LAYOUT_FIELD(sti_group_poll, state, 408, 32);
 
-LAYOUT_SIZE(sti_group_heartbeat, 40);
+LAYOUT_SIZE(sti_group_heartbeat, 48);
 LAYOUT_FIELD(sti_group_heartbeat, struct_size, 0, 4);
 LAYOUT_FIELD(sti_group_heartbeat, interval_ms, 4, 4);
 LAYOUT_FIELD(sti_group_heartbeat, regex, 8, 8);
 LAYOUT_FIELD(sti_group_heartbeat, assignor, 16, 8);
 LAYOUT_FIELD(sti_group_heartbeat, rack, 24, 8);
 LAYOUT_FIELD(sti_group_heartbeat, topic_denied, 32, 1);
+LAYOUT_FIELD(sti_group_heartbeat, flags, 40, 8);
 
 LAYOUT_SIZE(sti_group_member, 96);
 LAYOUT_FIELD(sti_group_member, struct_size, 0, 4);
@@ -530,7 +540,7 @@ LAYOUT_FIELD(sti_group_call, done, 376, 8);
 LAYOUT_FIELD(sti_group_call, user, 384, 8);
 LAYOUT_FIELD(sti_group_call, state, 392, 32);
 
-LAYOUT_SIZE(sti_broker, 360);
+LAYOUT_SIZE(sti_broker, 408);
 LAYOUT_FIELD(sti_broker, iface, 0, 24);
 LAYOUT_FIELD(sti_broker, listener, 24, 8);
 LAYOUT_FIELD(sti_broker, offer, 32, 8);
@@ -574,6 +584,12 @@ LAYOUT_FIELD(sti_broker, change_cluster, 328, 8);
 LAYOUT_FIELD(sti_broker, plugins, 336, 8);
 LAYOUT_FIELD(sti_broker, limits_time, 344, 8);
 LAYOUT_FIELD(sti_broker, charge_time, 352, 8);
+LAYOUT_FIELD(sti_broker, queue_open, 360, 8);
+LAYOUT_FIELD(sti_broker, queue_call, 368, 8);
+LAYOUT_FIELD(sti_broker, queue_cancel, 376, 8);
+LAYOUT_FIELD(sti_broker, queue_return, 384, 8);
+LAYOUT_FIELD(sti_broker, queue_close, 392, 8);
+LAYOUT_FIELD(sti_broker, group_settings, 400, 8);
 
 LAYOUT_VALUE(STI_TRAIT_OVER_QUOTA, 0x10);
 LAYOUT_VALUE(STI_PRODUCE_GAPS, 0x4);
@@ -804,5 +820,90 @@ LAYOUT_FIELD(sti_remote_call, visit_topic, 336, 8);
 LAYOUT_FIELD(sti_remote_call, visit_partition, 344, 8);
 LAYOUT_FIELD(sti_remote_call, done, 352, 8);
 LAYOUT_FIELD(sti_remote_call, user, 360, 8);
+
+/* ---- broker_queues.h */
+
+LAYOUT_VALUE(STI_QUEUES_FEATURE_LEVEL, 5);
+LAYOUT_VALUE(STI_QUEUE_GAP, 0);
+LAYOUT_VALUE(STI_QUEUE_ACCEPT, 1);
+LAYOUT_VALUE(STI_QUEUE_RELEASE, 2);
+LAYOUT_VALUE(STI_QUEUE_REJECT, 3);
+LAYOUT_VALUE(STI_QUEUE_RENEW, 4);
+LAYOUT_VALUE(STI_QUEUE_ROW_ADD, 1);
+LAYOUT_VALUE(STI_QUEUE_ROW_FORGET, 2);
+LAYOUT_VALUE(STI_QUEUE_RECORD_LIMIT, 1);
+LAYOUT_VALUE(STI_QUEUE_MEMORY, 2);
+LAYOUT_VALUE(STI_GROUP_SETTINGS_DESCRIBE, 1);
+LAYOUT_VALUE(STI_GROUP_SETTINGS_ALTER, 2);
+LAYOUT_VALUE(STI_GROUP_SETTINGS_LIST, 3);
+LAYOUT_VALUE(STI_GROUP_SETTINGS_VALIDATE_ONLY, 1);
+
+LAYOUT_SIZE(sti_queue_ack, 24);
+LAYOUT_FIELD(sti_queue_ack, first, 0, 8);
+LAYOUT_FIELD(sti_queue_ack, last, 8, 8);
+LAYOUT_FIELD(sti_queue_ack, type, 16, 4);
+LAYOUT_FIELD(sti_queue_ack, reserved, 20, 4);
+
+LAYOUT_SIZE(sti_queue_row, 312);
+LAYOUT_FIELD(sti_queue_row, struct_size, 0, 4);
+LAYOUT_FIELD(sti_queue_row, partition, 4, 4);
+LAYOUT_FIELD(sti_queue_row, topic_id, 8, 16);
+LAYOUT_FIELD(sti_queue_row, flags, 24, 4);
+LAYOUT_FIELD(sti_queue_row, ack_count, 28, 4);
+LAYOUT_FIELD(sti_queue_row, acks, 32, 8);
+LAYOUT_FIELD(sti_queue_row, status, 40, 4);
+LAYOUT_FIELD(sti_queue_row, leader_hint, 44, 4);
+LAYOUT_FIELD(sti_queue_row, leader_epoch, 48, 4);
+LAYOUT_FIELD(sti_queue_row, reserved, 52, 4);
+LAYOUT_FIELD(sti_queue_row, err, 56, 256);
+
+LAYOUT_SIZE(sti_queue_lock, 24);
+LAYOUT_FIELD(sti_queue_lock, first, 0, 8);
+LAYOUT_FIELD(sti_queue_lock, last, 8, 8);
+LAYOUT_FIELD(sti_queue_lock, delivery_count, 16, 4);
+LAYOUT_FIELD(sti_queue_lock, reserved, 20, 4);
+
+LAYOUT_SIZE(sti_queue_delivery, 16);
+LAYOUT_FIELD(sti_queue_delivery, locks, 0, 8);
+LAYOUT_FIELD(sti_queue_delivery, lock_count, 8, 4);
+LAYOUT_FIELD(sti_queue_delivery, reserved, 12, 4);
+
+LAYOUT_SIZE(sti_queue_call, 368);
+LAYOUT_FIELD(sti_queue_call, struct_size, 0, 4);
+LAYOUT_FIELD(sti_queue_call, flags, 4, 4);
+LAYOUT_FIELD(sti_queue_call, request, 8, 8);
+LAYOUT_FIELD(sti_queue_call, session, 16, 8);
+LAYOUT_FIELD(sti_queue_call, rows, 24, 8);
+LAYOUT_FIELD(sti_queue_call, row_count, 32, 4);
+LAYOUT_FIELD(sti_queue_call, max_records, 36, 4);
+LAYOUT_FIELD(sti_queue_call, max_bytes, 40, 4);
+LAYOUT_FIELD(sti_queue_call, max_wait_ms, 44, 4);
+LAYOUT_FIELD(sti_queue_call, fetched, 48, 8);
+LAYOUT_FIELD(sti_queue_call, deliveries, 56, 8);
+LAYOUT_FIELD(sti_queue_call, fetched_count, 64, 4);
+LAYOUT_FIELD(sti_queue_call, lock_ms, 68, 4);
+LAYOUT_FIELD(sti_queue_call, status, 72, 4);
+LAYOUT_FIELD(sti_queue_call, reserved, 76, 4);
+LAYOUT_FIELD(sti_queue_call, err, 80, 256);
+LAYOUT_FIELD(sti_queue_call, done, 336, 8);
+LAYOUT_FIELD(sti_queue_call, user, 344, 8);
+LAYOUT_FIELD(sti_queue_call, state, 352, 16);
+
+LAYOUT_SIZE(sti_group_settings, 352);
+LAYOUT_FIELD(sti_group_settings, struct_size, 0, 4);
+LAYOUT_FIELD(sti_group_settings, operation, 4, 4);
+LAYOUT_FIELD(sti_group_settings, request, 8, 8);
+LAYOUT_FIELD(sti_group_settings, group, 16, 8);
+LAYOUT_FIELD(sti_group_settings, config, 24, 8);
+LAYOUT_FIELD(sti_group_settings, config_count, 32, 4);
+LAYOUT_FIELD(sti_group_settings, flags, 36, 4);
+LAYOUT_FIELD(sti_group_settings, visit_config, 40, 8);
+LAYOUT_FIELD(sti_group_settings, visit_group, 48, 8);
+LAYOUT_FIELD(sti_group_settings, status, 56, 4);
+LAYOUT_FIELD(sti_group_settings, retry_after_ms, 60, 4);
+LAYOUT_FIELD(sti_group_settings, err, 64, 256);
+LAYOUT_FIELD(sti_group_settings, done, 320, 8);
+LAYOUT_FIELD(sti_group_settings, user, 328, 8);
+LAYOUT_FIELD(sti_group_settings, state, 336, 16);
 
 #endif /* STREAMIT_LAYOUT_BROKER_H */
