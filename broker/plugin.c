@@ -22,6 +22,8 @@
 #include "broker/groups/settings.h"
 #include "broker/locate.h"
 #include "broker/options.h"
+#include "broker/queues/dead_letter.h"
+#include "broker/queues/queues.h"
 #include "broker/recovery/recovery.h"
 #include "broker/reload.h"
 #include "broker/storage_moves/storage_moves.h"
@@ -166,6 +168,9 @@ static const struct brk_module modules[] = {
      .on_role = brk_transactions_on_role,
      .peer_methods = {{"question", brk_transactions_serve_verification},
                       {"markers", brk_transactions_serve_markers}}},
+    {STATE(queues), .init = brk_queues_init, .start = brk_queues_start, .drain = brk_queues_drain,
+     .stop = brk_queues_stop, .wait = brk_queues_stopped, .fini = brk_queues_fini,
+     .peer_methods = {{"dead_letters", que_dead_letters_serve}}},
 };
 
 enum { MODULES = sizeof modules / sizeof modules[0] };
@@ -188,8 +193,18 @@ static void on_role(struct brk_partition *part)
     MODULES_CALL(FORWARD, on_role, part);
 }
 
+static struct sti_task *on_news(struct brk_reader *reader, enum brk_news news, int64_t grown,
+                                bool may_inline)
+{
+    if (reader->row == NULL) {
+        brk_queues_on_news(reader);
+        return NULL;
+    }
+    return brk_fetch_on_news(reader, news, grown, may_inline);
+}
+
 static const struct brk_partitions_callbacks partition_callbacks = {
-    .news = brk_fetch_on_news,
+    .news = on_news,
     .settled = brk_topic_settled,
     .schedule_recovery = brk_recovery_schedule,
     .schedule_moves = brk_moves_schedule,
@@ -311,6 +326,7 @@ static int broker_create(const struct sti_host *host, const void *options, void 
     broker->cluster->callbacks = &cluster_callbacks;
     broker->topics->removals_changed = brk_tiering_on_removals;
     broker->transactions->offsets_topic = &broker->groups->coordinator.topic;
+    broker->groups->drop_queue = brk_queues_drop;
     broker->topics->create_internal = create_internal_topic;
     bool ok = broker->pending != NULL;
     for (const struct brk_module *m = modules; m < modules + MODULES; m++) {
@@ -495,6 +511,11 @@ static const struct sti_broker vtable = {
     .upload_records = brk_upload_records,
     .remote = brk_remote_call,
     .plugins = brk_plugins,
+    .queue_open = brk_queue_open,
+    .queue_call = brk_queue_call,
+    .queue_cancel = brk_queue_cancel,
+    .queue_return = brk_queue_return,
+    .queue_close = brk_queue_close,
 };
 
 static struct fair_queue *large_queue(void *self)

@@ -51,7 +51,7 @@ LAYERS = {
 # directly in the layer come last.
 FOLDER_ORDER = {
     "broker": ["common", "catalog", "limits", "partition", "recovery", "storage_moves", "cluster", "users", "compaction", "topics", "tiering", "requests", "coordinator", "transactions",
-               "groups"],
+               "groups", "queues"],
     "lib": ["base", "limits", "datadir", "tls", "net", "http2", "peer", "metadata_log", "console", "objects", "https"],
 }
 
@@ -86,6 +86,8 @@ FILE_ORDER = {
         "eviction", "commits", "transactional_offsets", "queue_resets", "queue_store", "refresh", "lag/log_offsets", "lag/offset_reset", "lag/lag", "lag/cluster_lag",
         "kind_server_driven", "kind_classic", "kind_queue", "writer", "timeouts", "coordinator", "offsets", "consumer_heartbeat", "describe", "requests",
         "classic_requests", "settings", "groups"],
+
+    "broker/queues": ["records", "support", "metrics", "state", "forward", "dead_letter", "jobs", "queue delivery", "queues", "session"],
 
     "broker/topics": ["limits", "validate", "validators", "settings", "metrics", "admin", "applied_index", "create", "alter", "delete", "autocreate", "declared",
                       "describe", "apply", "orphans", "topics"],

@@ -143,7 +143,7 @@ static enum brk_news news_of(const struct brk_partition *part, struct brk_reader
 {
     STI_ASSERT_LOCKED(&part->mu);
     *grown = 0;
-    if (reader->changes != part->readers.changes) {
+    if (reader->row == NULL || reader->changes != part->readers.changes) {
         return BRK_NEWS_STATE;
     }
     if (reader->opening || part->state == BRK_PART_CLOSED) {
@@ -184,11 +184,11 @@ static struct sti_task *notify(struct brk_partition *part, struct brk_reader *re
 void brk_reader_link(struct brk_partition *part, struct brk_reader *reader,
                      const struct sti_fetch_row *row, uint64_t owner, bool check)
 {
-    int64_t end = row->high_watermark < 0 ? -1 : reader->end;
+    int64_t end = row == NULL || row->high_watermark < 0 ? -1 : reader->end;
     pthread_mutex_lock(&part->mu);
     reader->row = row;
     reader->owner = owner;
-    reader->seen = MAX(row->offset, end); /* everything below the end was read */
+    reader->seen = row == NULL ? end : MAX(row->offset, end); /* all below the end was read */
     list_push_front(&part->readers.waiters, &reader->node);
     if (check) {
         (void)notify(part, reader, false);

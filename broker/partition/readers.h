@@ -25,7 +25,7 @@ enum brk_news {
 /* What one row of a fetch has seen of its partition. While it is linked, part->mu protects it. */
 struct brk_reader {
     struct list_node node;
-    const struct sti_fetch_row *row; /* the result of the last read */
+    const struct sti_fetch_row *row; /* the result of the last read; NULL: each wake is news */
     bool opening : 1;                /* the partition was being opened */
     bool loading : 1;                /* set by the fetch: the read waits for the object store */
     bool committed : 1;              /* it reads only up to the last stable offset */

@@ -114,7 +114,8 @@ static void fetch_respond(struct brk_fetch *f)
     }
     brk_budget_leave(&broker->limits->fetch_budget, &f->claim);
     uint64_t now = sti_now_us(host);
-    if (f->bytes > 0 && quota_active(&broker->limits->quota, QUOTA_FETCH_BYTES)) {
+    if (f->bytes > 0 && quota_active(&broker->limits->quota, QUOTA_FETCH_BYTES) &&
+        (f->call->flags & BRK_FETCH_NESTED) == 0) {
         quota_charge(&broker->limits->quota, f->call->request, QUOTA_FETCH_BYTES,
                      f->bytes + f->listed, now);
     }

@@ -63,8 +63,10 @@ int brk_fetch_enter(struct broker *broker, const struct sti_fetch *call, uint64_
     if (count == 0) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "fetch: no partitions");
     }
-    int rc = brk_request_enter(broker, call->request, now_us, retry_after_ms, err);
-    if (rc == STI_OK && quota_active(&broker->limits->quota, QUOTA_FETCH_BYTES) &&
+    bool nested = (call->flags & BRK_FETCH_NESTED) != 0;
+    int rc = nested ? brk_node_check_serving(broker, err)
+                    : brk_request_enter(broker, call->request, now_us, retry_after_ms, err);
+    if (rc == STI_OK && !nested && quota_active(&broker->limits->quota, QUOTA_FETCH_BYTES) &&
         !quota_take(&broker->limits->quota, call->request, QUOTA_FETCH_BYTES, 0, now_us,
                     &refusal)) {
         *retry_after_ms = refusal.retry_after_ms;

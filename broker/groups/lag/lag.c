@@ -364,8 +364,7 @@ void grp_track_rebalance(struct grp_shard *shard, struct grp_group *group, uint6
 
 /* ---- metrics ------------------------------------------------------------------------------- */
 
-/* Append a label, with quotes and backslashes escaped. */
-static char *label(char *at, const char *name, const char *value)
+char *grp_label(char *at, const char *name, const char *value)
 {
     at = stpcpy(stpcpy(at, name), "=\"");
     for (; *value != '\0'; value++) {
@@ -381,9 +380,9 @@ static char *label(char *at, const char *name, const char *value)
 
 void grp_lag_labels(char *labels, const char *group, const char *topic)
 {
-    char *at = label(labels, "group", group);
+    char *at = grp_label(labels, "group", group);
     *at++ = ',';
-    (void)label(at, "topic", topic);
+    (void)grp_label(at, "topic", topic);
 }
 
 /* Count the series if each client gets at most `each`. @locks groups->lags_mu held */

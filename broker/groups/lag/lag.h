@@ -95,6 +95,8 @@ void grp_lags_visit(const struct brk_groups *groups, grp_lag_fn *visit, void *ar
 /* Write the labels of a row. GRP_LABELS_MAX bytes hold them and one more short label. */
 enum { GRP_LABELS_MAX = 4 * GRP_NAME_MAX + 64 };
 void grp_lag_labels(char *labels, const char *group, const char *topic);
+/* Write one label, with quotes and backslashes escaped. @return its end */
+char *grp_label(char *at, const char *name, const char *value);
 /* Export the gauges of the groups of this node. @locks groups->lags_mu held */
 void grp_lags_export(const struct brk_groups *groups, const struct sti_metrics_visitor *visitor,
                      void *arg);

@@ -1,0 +1,502 @@
+/* delivery.c -- takes a call from its acknowledgements to its response.
+ *
+ *     wait for the writes -> choose partitions -> read -> lock and respond
+ *                                ^      | none        | nothing to lock
+ *                                +-- wait <-----------+
+ *
+ * A read reserves nothing. When it has ended, the call locks what is still available in its batches.
+ * Most reads end at once. While one waits for the disk or the object store, other workers leave its
+ * partitions alone, because they would read the same batches. They do so for at most PATIENCE_US.
+ */
+#include <string.h>
+
+#include "broker/queues/internal.h"
+#include "broker/requests/fetch.h"
+
+enum {
+    RESULTS_MAX = 32, /* partitions in one response */
+    VISITS_MAX = 128, /* links that one task visits */
+    READ_BYTES_MIN = 4096,
+    RECORD_BYTES_GUESS = 1024, /* before the first read of a partition */
+    SKIP_BYTES = 256 << 10,    /* the size of a read behind batches without deliveries */
+    PATIENCE_US = 50000,
+    PAUSE_US = 100000,   /* after a read that a limit has refused */
+    OVERTIME_US = 100000 /* a call may search for records this long after max_wait_ms */
+};
+
+/* One partition of a read. */
+struct result {
+    struct sti_fetch_row row;
+    struct que_link *link;
+    struct buffer locks; /* of struct sti_queue_lock */
+    struct sti_task return_task;
+    bool returned; /* belongs to the user of the session */
+};
+
+struct que_read {
+    struct sti_queue_session *session;
+    struct sti_fetch fetch;
+    struct sti_task task;
+    _Atomic bool passed; /* the second of read_start and fetch_done to set it continues */
+    size_t charged;
+    uint32_t count;
+    struct result *results[RESULTS_MAX];
+    struct sti_fetch_row *rows[RESULTS_MAX]; /* of the fetch, and later of the response */
+    struct sti_queue_delivery deliveries[RESULTS_MAX];
+};
+
+/* The bytes of a row that its response keeps. */
+struct runs {
+    uint32_t count;
+    struct {
+        uint64_t pos, end;
+    } of[STI_FETCH_SLICES_MAX];
+};
+
+/* A session has one read of a bounded size, so its memory is never refused. */
+static void read_charge(struct que_read *read, size_t bytes)
+{
+    read->charged += bytes;
+    pool_force(read->session->client->account, bytes);
+}
+
+void que_read_free(struct sti_queue_session *session)
+{
+    struct que_read *read = session->read;
+    if (read != NULL) {
+        for (uint32_t i = 0; i < read->count; i++) {
+            free(read->results[i]->locks.data);
+            free(read->results[i]);
+        }
+        pool_give(session->client->account, read->charged);
+        free(read);
+        session->read = NULL;
+    }
+}
+
+static void respond(struct sti_queue_session *session)
+{
+    struct brk_queues *queues = session->group->broker->queues;
+    struct sti_queue_call *call = session->call;
+    STI_ASSERT(session->commits_waiting == 0 && !session->is_reading);
+    free(session->commits);
+    session->commits = NULL;
+    session->call = NULL;
+    call->lock_ms = session->group->config.lock_ms;
+    pthread_mutex_lock(&queues->calls_mu);
+    que_call_state(call)->session = NULL;
+    pthread_mutex_unlock(&queues->calls_mu);
+    call->done(call);
+}
+
+/* True if the call must end without records. */
+static bool is_cancelled(const struct sti_queue_session *session)
+{
+    return atomic_load(&que_call_state(session->call)->cancelled) ||
+           que_is_draining(session->group) ||
+           brk_request_status_at(session->call->request, 0) == STI_E_CANCELLED;
+}
+
+/* ---- locking --------------------------------------------------------------------------------- */
+
+/* Decode the header at a position in the slices of a row. Returns false if there is no whole batch. */
+static bool header_at(const struct sti_fetch_row *row, uint64_t pos,
+                      struct sti_batch_header *header)
+{
+    uint8_t bytes[STI_BATCH_HEADER_LEN];
+    uint64_t len = 0, skip = pos;
+    for (uint32_t i = 0; i < row->slice_count && len < sizeof bytes; i++) {
+        const struct sti_slice *slice = &row->slices[i];
+        if (skip < slice->len) {
+            uint64_t part = MIN(slice->len - skip, sizeof bytes - len);
+            memcpy(bytes + len, slice->data + skip, part);
+            len += part;
+        }
+        skip -= MIN(skip, slice->len);
+    }
+    return len == sizeof bytes && sti_batch_header_decode(bytes, len, header, NULL) == STI_OK &&
+           header->total_len <= row->bytes - pos;
+}
+
+/* Reduce the slices of a row to its runs. */
+static void keep_runs(struct sti_fetch_row *row, const struct runs *runs)
+{
+    struct sti_slice kept[STI_FETCH_SLICES_MAX];
+    uint32_t count = 0;
+    uint64_t base = 0;
+    row->bytes = 0;
+    for (struct sti_slice *slice = row->slices; slice < row->slices + row->slice_count; slice++) {
+        for (uint32_t i = 0; i < runs->count; i++) {
+            uint64_t pos = MAX(runs->of[i].pos, base),
+                     end = MIN(runs->of[i].end, base + slice->len);
+            if (pos < end) {
+                STI_ASSERT(count < STI_FETCH_SLICES_MAX);
+                sti_slice_ref(slice);
+                kept[count] = *slice;
+                kept[count].data += pos - base;
+                kept[count].file_pos += pos - base;
+                kept[count++].len = end - pos;
+                row->bytes += end - pos;
+            }
+        }
+        base += slice->len;
+        sti_slice_release(slice);
+    }
+    memcpy(row->slices, kept, count * sizeof *kept);
+    row->slice_count = count;
+    sti_fetch_release_aborted(row);
+}
+
+/* Lock records of a batch. Returns false if there are none. */
+static bool lock_batch(struct result *result, const struct sti_batch_header *header,
+                       struct que_demand *demand)
+{
+    struct que_queue *queue = result->link->queue;
+    const struct que_group *group = queue->group;
+    struct que_records *records = &queue->activity->records;
+    int64_t last = sti_batch_last_offset(header);
+    int64_t fresh =
+        MIN(last + 1 - records->end, (int64_t)que_records_room(records, &group->config));
+    fresh = demand->exact ? MIN(fresh, (int64_t)demand->wanted) : fresh;
+    while (fresh > 0 && que_reserve(queue, (uint64_t)fresh, NULL) != STI_OK) {
+        fresh /= 2; /* a client that is short of memory gets fewer records */
+    }
+    return que_records_lock(records, header->base_offset, last, demand, &group->config,
+                            group->now_us, &result->locks) > 0;
+}
+
+/* Lock the records of a row, and finish its markers, aborted batches and batches without records. */
+static void lock_row(struct result *result, struct que_demand *demand, struct runs *runs)
+{
+    struct que_queue *queue = result->link->queue;
+    struct que_records *records = &queue->activity->records;
+    const struct sti_fetch_row *row = &result->row;
+    struct sti_batch_header header;
+    size_t aborted_count;
+    const struct sti_aborted *aborted = sti_fetch_aborted(row, &aborted_count);
+    for (uint64_t pos = 0; header_at(row, pos, &header); pos += header.total_len) {
+        int64_t end = records->end;
+        bool adjoins = runs->count > 0 && runs->of[runs->count - 1].end == pos;
+        if (header.record_count == 0 || !sti_batch_is_visible(&header, aborted, aborted_count)) {
+            if (que_records_skip(records, header.base_offset, sti_batch_last_offset(&header)) > 0) {
+                que_changed(queue);
+            }
+        } else if (demand->wanted == 0 ||
+                   (!adjoins && runs->count + row->slice_count > STI_FETCH_SLICES_MAX)) {
+            break;
+        } else if (lock_batch(result, &header, demand)) {
+            if (!adjoins) {
+                runs->of[runs->count++].pos = pos;
+            }
+            runs->of[runs->count - 1].end = pos + header.total_len;
+            queue->record_bytes =
+                (uint16_t)MIN(header.total_len / (uint64_t)header.record_count + 1, UINT16_MAX);
+        }
+        queue->last_epoch = records->end > end ? header.leader_epoch : queue->last_epoch;
+    }
+}
+
+/* Turn a row that was read into a row of the response.
+ * @return true if another read of its partition would begin at another offset */
+static bool result_finish(struct result *result, struct que_demand *demand)
+{
+    struct que_queue *queue = result->link->queue;
+    struct sti_fetch_row *row = &result->row;
+    struct runs runs = {0};
+    struct que_view view;
+    if (queue->activity != NULL && queue->activity->reading == result->link->session) {
+        queue->activity->reading = NULL;
+        queue->activity->reading_until_us = 0;
+    }
+    bool is_valid = que_activate(queue, &view) == STI_OK && queue->phase == QUE_READY &&
+                    row->current_leader_epoch == queue->leader_epoch;
+    if (is_valid && row->status == STI_OK) {
+        lock_row(result, demand, &runs);
+    }
+    keep_runs(row, &runs);
+    if (row->status == STI_E_OFFSET_OUT_OF_RANGE) { /* que_refresh follows the log start offset */
+        row->status = STI_OK;
+    }
+    return runs.count > 0 || que_activate(queue, &view) != STI_OK || view.offset != row->offset;
+}
+
+/* Lock what a read has found, and respond. Without records and errors, the call continues later. */
+static void read_finish(struct que_read *read)
+{
+    struct sti_queue_session *session = read->session;
+    struct que_group *group = session->group;
+    struct quota *quota = &group->broker->limits->quota;
+    struct sti_queue_call *call = session->call;
+    bool cancelled = is_cancelled(session), advanced = false;
+    struct que_demand demand = {.holder = session->holder,
+                                .wanted = cancelled ? 0 : call->max_records,
+                                .exact = (call->flags & STI_QUEUE_RECORD_LIMIT) != 0};
+    uint64_t bytes = 0;
+    session->is_reading = false;
+    for (uint32_t i = 0; i < read->fetch.row_count; i++) {
+        advanced =
+            result_finish(STI_CONTAINER_OF(read->rows[i], struct result, row), &demand) || advanced;
+    }
+    for (uint32_t i = 0; i < read->count && !cancelled; i++) {
+        struct result *result = read->results[i];
+        if (result->row.status != STI_OK || result->locks.len > 0) {
+            bytes += result->row.bytes;
+            read_charge(read, result->locks.capacity);
+            read->rows[call->fetched_count] = &result->row;
+            read->deliveries[call->fetched_count++] = (struct sti_queue_delivery){
+                .locks = (const void *)result->locks.data,
+                .lock_count = (uint32_t)(result->locks.len / sizeof(struct sti_queue_lock))};
+            list_remove(&result->link->node); /* it has had its turn */
+            list_push_back(&session->ready, &result->link->node);
+        }
+    }
+    if (call->fetched_count == 0) {
+        que_read_free(session);
+        session->skips = advanced;
+        session->paused_until_us = advanced ? 0 : group->now_us + PAUSE_US;
+        session->fetches = group->now_us < session->due_us + OVERTIME_US;
+        que_wake(group, &session->task);
+        return;
+    }
+    if (bytes > 0 && quota_active(quota, QUOTA_FETCH_BYTES)) {
+        (void)quota_charge(quota, call->request, QUOTA_FETCH_BYTES, bytes, group->now_us);
+    }
+    que_count(group, QUE_DELIVERIES, demand.taken);
+    call->fetched = read->rows;
+    call->deliveries = read->deliveries;
+    respond(session);
+}
+
+static void return_run(struct sti_task *task)
+{
+    struct result *result = STI_CONTAINER_OF(task, struct result, return_task);
+    struct que_queue *queue = result->link->queue;
+    const struct sti_queue_lock *locks = (const void *)result->locks.data;
+    for (size_t i = 0; i < result->locks.len / sizeof *locks && queue->activity != NULL; i++) {
+        que_records_return(&queue->activity->records, &locks[i], result->link->session->holder);
+        que_wake(queue->group, &queue->task);
+    }
+}
+
+void brk_queue_return(void *self, struct sti_queue_session *session, uint32_t index)
+{
+    struct result *result = STI_CONTAINER_OF(session->read->rows[index], struct result, row);
+    (void)self;
+    if (!result->returned) {
+        result->returned = true;
+        result->return_task.run = return_run;
+        que_post(session->group, &result->return_task);
+    }
+}
+
+/* ---- reading --------------------------------------------------------------------------------- */
+
+static void read_run(struct sti_task *task)
+{
+    struct que_read *read = STI_CONTAINER_OF(task, struct que_read, task);
+    que_enter(read->session->group);
+    read_finish(read);
+}
+
+/* @thread any */
+static void fetch_done(struct sti_fetch *fetch)
+{
+    struct que_read *read = STI_CONTAINER_OF(fetch, struct que_read, fetch);
+    if (atomic_exchange(&read->passed, true)) {
+        que_post(read->session->group, &read->task);
+    }
+}
+
+static void read_start(struct que_read *read)
+{
+    struct sti_queue_session *session = read->session;
+    read->task.run = read_run;
+    read->fetch = (struct sti_fetch){.struct_size = sizeof read->fetch,
+                                     .flags = STI_FETCH_MEMORY | BRK_FETCH_NESTED,
+                                     .request = session->call->request,
+                                     .rows = read->rows,
+                                     .row_count = read->fetch.row_count,
+                                     .max_bytes = session->call->max_bytes,
+                                     .isolation = STI_READ_COMMITTED,
+                                     .done = fetch_done};
+    if (read->fetch.row_count == 0 ||
+        brk_fetch(session->group->broker, &read->fetch, NULL) != STI_OK ||
+        atomic_exchange(&read->passed, true)) {
+        read_finish(read);
+        return;
+    }
+    session->is_reading = true;
+    for (uint32_t i = 0; i < read->fetch.row_count; i++) {
+        struct que_queue *queue = STI_CONTAINER_OF(read->rows[i], struct result, row)->link->queue;
+        queue->activity->reading = session;
+        queue->activity->reading_until_us = session->group->now_us + PATIENCE_US;
+    }
+}
+
+/* ---- choosing partitions --------------------------------------------------------------------- */
+
+/* Add a partition to the read of its session. Returns NULL if memory has run out. */
+static struct sti_fetch_row *row_add(struct que_link *link)
+{
+    struct sti_queue_session *session = link->session;
+    if (session->read == NULL && (session->read = calloc(1, sizeof *session->read)) != NULL) {
+        session->read->session = session;
+        read_charge(session->read, sizeof *session->read);
+    }
+    struct result *result = session->read == NULL ? NULL : calloc(1, sizeof *result);
+    if (result == NULL) {
+        return NULL;
+    }
+    read_charge(session->read, sizeof *result);
+    session->read->results[session->read->count++] = result;
+    result->link = link;
+    struct sti_fetch_row *row = &result->row;
+    row->struct_size = sizeof *row;
+    row->topic = ""; /* a refusal must not reveal the name */
+    memcpy(row->topic_id, link->topic_id, sizeof row->topic_id);
+    row->partition = link->partition;
+    row->leader_epoch = row->last_epoch = -1;
+    row_clear(row);
+    return row;
+}
+
+/* The bytes to read for `count` records, with a margin. The first batch always comes whole. */
+static uint32_t read_size(const struct que_link *link, uint32_t count)
+{
+    uint64_t each = link->queue->record_bytes > 0 ? link->queue->record_bytes : RECORD_BYTES_GUESS;
+    uint64_t least = link->session->skips ? SKIP_BYTES : READ_BYTES_MIN;
+    return (uint32_t)MIN(MAX(2 * each * count, least), UINT32_MAX);
+}
+
+/* Describe the queue of a link. @return as que_refresh */
+static int link_view(struct que_link *link, struct que_view *view)
+{
+    if (link->queue == NULL) {
+        link->queue = que_queue_get(link->session, link->topic_id, link->partition, view);
+        if (link->queue == NULL) {
+            return view->err.code;
+        }
+        link->queue->link_count++;
+        if (link->queue->activity !=
+            NULL) { /* the heartbeat of a new worker creates a missing state */
+            link->queue->activity->lanes[QUE_LOADS].retry_us = 0;
+        }
+    }
+    int rc = que_activate(link->queue, view);
+    if (rc != STI_OK && rc != STI_E_NOT_FOUND && link->queue->phase == QUE_UNLOADED) {
+        que_link_detach(link); /* the next call may find another replica */
+    } else if (strcmp(link->queue->part->topic, link->session->group->dead_letter_topic) == 0) {
+        rc = sti_err_set(&view->err, STI_E_PERMISSION_DENIED,
+                         "a queue group may not read its own dead-letter topic");
+    }
+    return rc;
+}
+
+static void link_wait(struct que_link *link, const struct que_view *view)
+{
+    list_remove(&link->node);
+    list_push_back(&link->queue->waiters, &link->node);
+    if (view->limited) {
+        que_count(link->queue->group, QUE_LIMITED_FETCHES, 1);
+        que_warn(link->queue, "queue_limit_reached",
+                 "workers wait, because share.partition.max.record.locks records are unfinished");
+    }
+}
+
+/* Put the first ready links that have records or an error into session->read, until they promise
+ * max_records. Links that have neither begin to wait for their queues. */
+static void choose(struct sti_queue_session *session)
+{
+    uint32_t wanted = session->call->max_records, visits = 0;
+    LIST_FOR_EACH_SAFE (link, &session->ready, struct que_link, node) {
+        struct que_view view;
+        if (visits++ == VISITS_MAX) {
+            return;
+        }
+        int rc = link_view(link, &view);
+        if (rc == STI_OK && view.count == 0) {
+            link_wait(link, &view);
+            continue;
+        }
+        if (rc == STI_OK && view.alone && wanted < session->call->max_records) {
+            return; /* it is the first in the next call */
+        }
+        struct sti_fetch_row *row = row_add(link);
+        if (row == NULL) {
+            session->fetches = false;
+            return;
+        }
+        if (rc == STI_OK) {
+            row->offset = view.offset;
+            row->max_bytes = view.alone ? 1 : read_size(link, wanted);
+            wanted -= view.alone ? wanted : MIN(wanted, view.count);
+            session->read->rows[session->read->fetch.row_count++] = row;
+        } else {
+            row->status = rc;
+            row->err = view.err;
+            row->leader_hint = view.leader_hint;
+            row->current_leader_epoch = view.leader_epoch;
+        }
+        if (wanted == 0 || session->read->count == RESULTS_MAX) {
+            return;
+        }
+    }
+}
+
+/* ---- the call -------------------------------------------------------------------------------- */
+
+static void commits_time_out(struct sti_queue_session *session)
+{
+    for (uint32_t i = 0; i < session->call->row_count; i++) {
+        struct que_commit *commit = &session->commits[i];
+        if (list_is_linked(&commit->node)) {
+            commit->row->status = sti_err_set(
+                &commit->row->err, STI_E_TIMED_OUT,
+                "the coordinator of the group has not stored the acknowledgements in time");
+            que_wake(session->group, &commit->queue->task);
+            que_commit_end(commit);
+        }
+    }
+}
+
+void que_continue(struct sti_queue_session *session)
+{
+    struct que_group *group = session->group;
+    if (session->call == NULL) {
+        return;
+    }
+    if (session->is_reading) {
+        if (is_cancelled(session)) {
+            brk_fetch_cancel(group->broker, &session->read->fetch);
+        }
+        return;
+    }
+    if (session->commits_waiting > 0) {
+        if (group->now_us < session->commits_due_us) {
+            que_timer_set(group, &session->timer, session->commits_due_us);
+            return;
+        }
+        commits_time_out(session);
+    }
+    /* The permission may have been revoked during the wait. The next call reports that. */
+    if (!session->fetches || is_cancelled(session) ||
+        !brk_is_authorized(group->broker, session->call->request, STI_OP_READ, STI_RESOURCE_GROUP,
+                           group->name)) {
+        respond(session);
+        return;
+    }
+    bool paused = group->now_us < session->paused_until_us;
+    if (!paused) {
+        choose(session);
+    }
+    if (session->read != NULL) {
+        read_start(session->read);
+    } else if (!paused && !list_is_empty(&session->ready)) {
+        que_wake(group, &session->task);
+    } else if (group->now_us < session->due_us) {
+        que_timer_set(group, &session->timer,
+                      paused ? MIN(session->paused_until_us, session->due_us) : session->due_us);
+    } else {
+        respond(session);
+    }
+}

@@ -1,0 +1,413 @@
+/* records.c -- the state machine of records.h.
+ *
+ * A delivery or an acknowledgement costs a binary search, and one step for each of its records. Only
+ * a write, a deadline and the end of a session visit all entries.
+ */
+#include "broker/queues/records.h"
+
+#include <sys/param.h>
+
+/* Visit the entries with the offsets from `first` to `last`. */
+#define QUE_FOR_RANGE(record, records, first, last)                                                \
+    for (struct que_record *record = entry_at(records, index_of(records, first), last);            \
+         (record) != NULL;                                                                         \
+         (record) = entry_at(records, (uint32_t)((record) - (records)->entries) + 1, last))
+#define QUE_FOR_EACH(record, records) QUE_FOR_RANGE (record, records, 0, INT64_MAX)
+
+/* Return the index of the first entry at or after an offset. */
+static uint32_t index_of(const struct que_records *records, int64_t offset)
+{
+    uint32_t low = 0, high = records->count;
+    while (low < high) {
+        uint32_t middle = low + (high - low) / 2;
+        if (records->entries[middle].offset < offset) {
+            low = middle + 1;
+        } else {
+            high = middle;
+        }
+    }
+    return low;
+}
+
+static struct que_record *entry_at(const struct que_records *records, uint32_t index, int64_t last)
+{
+    return index < records->count && records->entries[index].offset <= last
+               ? &records->entries[index]
+               : NULL;
+}
+
+static void set_state(struct que_records *records, struct que_record *record, enum que_state state)
+{
+    records->in_state[record->state]--;
+    records->in_state[state]++;
+    record->state = (uint8_t)state;
+    if (state == QUE_AVAILABLE) {
+        records->search_from = MIN(records->search_from, (uint32_t)(record - records->entries));
+    }
+}
+
+static struct que_record *append(struct que_records *records, int64_t offset)
+{
+    STI_ASSERT(records->count < records->capacity);
+    records->entries[records->count] = (struct que_record){.offset = offset};
+    records->in_state[QUE_AVAILABLE]++;
+    return &records->entries[records->count++];
+}
+
+/* Remove the finished entries if they are the majority. */
+static void sweep(struct que_records *records)
+{
+    uint32_t kept = 0;
+    if (records->in_state[QUE_FINISHED] <= records->count / 2) {
+        return;
+    }
+    for (uint32_t i = 0; i < records->count; i++) {
+        if (records->entries[i].state != QUE_FINISHED) {
+            records->entries[kept++] = records->entries[i];
+        }
+    }
+    records->count = kept;
+    records->in_state[QUE_FINISHED] = records->search_from = 0;
+}
+
+/* Deadlines are rounded up to ticks, so that one visit of all entries serves many of them. */
+static uint64_t deadline(uint64_t now_us, uint64_t delay_ms)
+{
+    return roundup(now_us + delay_ms * 1000, (uint64_t)BRK_TICK_US);
+}
+
+static bool is_held_by(const struct que_record *record, uint32_t holder)
+{
+    return record->state == QUE_LOCKED && record->holder == holder;
+}
+
+static void hold(struct que_records *records, struct que_record *record, uint32_t holder,
+                 uint64_t due_us)
+{
+    set_state(records, record, QUE_LOCKED);
+    record->holder = holder;
+    record->due_us = due_us;
+    records->due_us = MIN(records->due_us, due_us);
+}
+
+/* ---- deliveries ------------------------------------------------------------------------------ */
+
+const struct que_record *que_records_first_available(struct que_records *records)
+{
+    if (records->in_state[QUE_AVAILABLE] == 0) {
+        records->search_from = records->count;
+        return NULL;
+    }
+    while (records->entries[records->search_from].state != QUE_AVAILABLE) {
+        records->search_from++;
+    }
+    return &records->entries[records->search_from];
+}
+
+/* Add offsets to the locks of a response. Returns false if memory has run out. */
+static bool locks_add(struct buffer *locks, int64_t first, int64_t last, int32_t delivery_count)
+{
+    struct sti_queue_lock lock = {.first = first, .last = last, .delivery_count = delivery_count};
+    struct sti_queue_lock *tail =
+        locks->len == 0 ? NULL : (void *)(locks->data + locks->len - sizeof lock);
+    if (tail != NULL && tail->last + 1 == first && tail->delivery_count == delivery_count) {
+        tail->last = last;
+        return true;
+    }
+    buffer_put(locks, &lock, sizeof lock);
+    return !locks->failed;
+}
+
+uint32_t que_records_lock(struct que_records *records, int64_t first, int64_t last,
+                          struct que_demand *demand, const struct group_config *config,
+                          uint64_t now_us, struct buffer *locks)
+{
+    uint64_t due_us = deadline(now_us, config->lock_ms);
+    uint32_t taken = 0, most = demand->exact || demand->wanted == 0 ? demand->wanted : UINT32_MAX;
+    const struct que_record *available = que_records_first_available(records);
+    QUE_FOR_RANGE (record, records, available == NULL ? INT64_MAX : MAX(first, available->offset),
+                   last) {
+        if (record->state == QUE_AVAILABLE && record->delivery_count >= QUE_ALONE_AFTER) {
+            most = demand->taken + taken == 0 ? MIN(most, 1) : taken;
+            demand->wanted = 0;
+        }
+        if (taken == most) {
+            break;
+        }
+        if (record->state == QUE_AVAILABLE &&
+            locks_add(locks, record->offset, record->offset, record->delivery_count + 1)) {
+            hold(records, record, demand->holder, due_us);
+            taken++;
+        }
+    }
+    uint32_t room = MIN(que_records_room(records, config), records->capacity - records->count);
+    int64_t fresh = MIN(last + 1 - records->end, (int64_t)MIN(room, most - taken));
+    if (first <= records->end && fresh > 0 &&
+        locks_add(locks, records->end, records->end + fresh - 1, 1)) {
+        for (; fresh > 0; fresh--, taken++) {
+            hold(records, append(records, records->end++), demand->holder, due_us);
+        }
+    }
+    demand->taken += taken;
+    demand->wanted -= MIN(demand->wanted, taken);
+    return taken;
+}
+
+void que_records_return(struct que_records *records, const struct sti_queue_lock *lock,
+                        uint32_t holder)
+{
+    QUE_FOR_RANGE (record, records, lock->first, lock->last) {
+        if (is_held_by(record, holder)) {
+            set_state(records, record, QUE_AVAILABLE);
+        }
+    }
+}
+
+/* Finish the records of a range that are in one state. @return their number */
+static uint32_t finish(struct que_records *records, int64_t first, int64_t last,
+                       enum que_state state)
+{
+    uint32_t before = records->in_state[state];
+    QUE_FOR_RANGE (record, records, first, last) {
+        if (record->state == state) {
+            set_state(records, record, QUE_FINISHED);
+        }
+    }
+    sweep(records);
+    return before - records->in_state[state];
+}
+
+uint64_t que_records_skip(struct que_records *records, int64_t first, int64_t last)
+{
+    uint64_t skipped = finish(records, first, last, QUE_AVAILABLE);
+    if (first <= records->end && records->end <= last) {
+        skipped += (uint64_t)(last + 1 - records->end);
+        records->end = last + 1;
+    }
+    return skipped;
+}
+
+/* ---- the ends of locks ----------------------------------------------------------------------- */
+
+/* Count a delivery that has ended without an accept. */
+static void unlock(struct que_records *records, struct que_record *record,
+                   const struct group_config *config)
+{
+    set_state(records, record, QUE_WAITING);
+    record->delivery_count++;
+    record->unstored = true;
+    record->storing = false;
+    record->due_us = 0;
+    if (record->delivery_count >= config->delivery_count_limit) {
+        record->fate = GRP_QUEUE_EXHAUSTED;
+    }
+}
+
+static bool finishes(const struct sti_queue_ack *ack)
+{
+    return ack->type == STI_QUEUE_ACCEPT || ack->type == STI_QUEUE_GAP;
+}
+
+static bool may_acknowledge(const struct que_records *records, const struct sti_queue_ack *ack,
+                            uint32_t holder)
+{
+    int64_t held = 0;
+    QUE_FOR_RANGE (record, records, ack->first, ack->last) {
+        if (is_held_by(record, holder)) {
+            held++;
+        } else if (record->state != QUE_FINISHED) {
+            return false;
+        }
+    }
+    return ack->last < records->end && (finishes(ack) || held > ack->last - ack->first);
+}
+
+static int check_acks(const struct que_records *records, struct sti_queue_row *row, uint32_t holder,
+                      const struct group_config *config)
+{
+    for (uint32_t i = 0; i < row->ack_count; i++) {
+        const struct sti_queue_ack *ack = &row->acks[i];
+        if (ack->type < STI_QUEUE_GAP || ack->type > STI_QUEUE_RENEW || ack->last < ack->first ||
+            ack->first <= (i == 0 ? -1 : ack[-1].last)) {
+            return sti_err_set(&row->err, STI_E_INVALID_ARGUMENT,
+                               "acknowledgements need a known type and ascending offsets");
+        }
+    }
+    for (uint32_t i = 0; i < row->ack_count; i++) {
+        const struct sti_queue_ack *ack = &row->acks[i];
+        if (ack->type == STI_QUEUE_RENEW && !config->may_renew) {
+            return sti_err_set(&row->err, STI_E_PRECONDITION,
+                               "the group has share.renew.acknowledge.enable=false");
+        }
+        if (!may_acknowledge(records, ack, holder)) {
+            return sti_err_set(&row->err, STI_E_PRECONDITION,
+                               "the worker does not hold the locks of offsets %lld to %lld: they "
+                               "may have expired, or the leader has changed",
+                               (long long)ack->first, (long long)ack->last);
+        }
+    }
+    return STI_OK;
+}
+
+static void apply_ack(struct que_records *records, struct que_record *record,
+                      const struct sti_queue_ack *ack, const struct group_config *config,
+                      uint64_t now_us)
+{
+    if (finishes(ack)) {
+        set_state(records, record, QUE_FINISHED);
+    } else if (ack->type == STI_QUEUE_RENEW) {
+        hold(records, record, record->holder, deadline(now_us, config->lock_ms));
+    } else {
+        uint64_t backoff_ms = (uint64_t)config->retry_backoff_ms << MIN(record->delivery_count, 31);
+        unlock(records, record, config);
+        if (ack->type == STI_QUEUE_REJECT) {
+            record->fate = GRP_QUEUE_REJECTED;
+        } else if (record->fate == GRP_QUEUE_DELIVER && backoff_ms > 0) {
+            record->due_us = deadline(now_us, MIN(backoff_ms, (uint64_t)QUE_BACKOFF_MAX_MS));
+        }
+    }
+}
+
+int que_records_acknowledge(struct que_records *records, struct sti_queue_row *row, uint32_t holder,
+                            const struct group_config *config, uint64_t now_us,
+                            uint32_t applied[STI_QUEUE_RENEW + 1])
+{
+    int rc = check_acks(records, row, holder, config);
+    for (uint32_t i = 0; rc == STI_OK && i < row->ack_count; i++) {
+        const struct sti_queue_ack *ack = &row->acks[i];
+        QUE_FOR_RANGE (record, records, ack->first, ack->last) {
+            if (record->state == QUE_LOCKED) {
+                apply_ack(records, record, ack, config, now_us);
+                applied[ack->type]++;
+            }
+        }
+    }
+    sweep(records);
+    return rc;
+}
+
+uint32_t que_records_expire(struct que_records *records, const struct group_config *config,
+                            uint64_t now_us)
+{
+    uint32_t before = records->in_state[QUE_LOCKED];
+    if (now_us < records->due_us) {
+        return 0;
+    }
+    records->due_us = BRK_NEVER;
+    QUE_FOR_EACH (record, records) {
+        if (record->state != QUE_LOCKED && (record->state != QUE_WAITING || record->unstored)) {
+            continue;
+        }
+        if (now_us < record->due_us) {
+            records->due_us = MIN(records->due_us, record->due_us);
+        } else if (record->state == QUE_LOCKED) {
+            unlock(records, record, config);
+        } else {
+            set_state(records, record,
+                      record->fate == GRP_QUEUE_DELIVER ? QUE_AVAILABLE : QUE_DEAD);
+        }
+    }
+    return before - records->in_state[QUE_LOCKED];
+}
+
+uint32_t que_records_abandon(struct que_records *records, uint32_t holder,
+                             const struct group_config *config)
+{
+    uint32_t before = records->in_state[QUE_LOCKED];
+    QUE_FOR_EACH (record, records) {
+        if (is_held_by(record, holder)) {
+            unlock(records, record, config);
+        }
+    }
+    return before - records->in_state[QUE_LOCKED];
+}
+
+bool que_records_held_by(const struct que_records *records, uint32_t holder)
+{
+    QUE_FOR_EACH (record, records) {
+        if (is_held_by(record, holder)) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* ---- dead letters and the stored state ------------------------------------------------------- */
+
+static void ranges_add(struct buffer *ranges, const struct que_record *record)
+{
+    struct grp_queue_range *tail =
+        ranges->len == 0 ? NULL : (void *)(ranges->data + ranges->len - sizeof *tail);
+    if (tail != NULL && tail->last + 1 == record->offset &&
+        tail->delivery_count == record->delivery_count && tail->fate == record->fate) {
+        tail->last++;
+        return;
+    }
+    struct grp_queue_range range = {.first = record->offset,
+                                    .last = record->offset,
+                                    .delivery_count = record->delivery_count,
+                                    .fate = record->fate};
+    buffer_put(ranges, &range, sizeof range);
+}
+
+void que_records_list_dead(const struct que_records *records, uint32_t max, struct buffer *ranges)
+{
+    for (uint32_t i = 0, left = MIN(max, records->in_state[QUE_DEAD]); left > 0; i++) {
+        if (records->entries[i].state == QUE_DEAD) {
+            ranges_add(ranges, &records->entries[i]);
+            left--;
+        }
+    }
+}
+
+void que_records_finish_dead(struct que_records *records, int64_t first, int64_t last)
+{
+    (void)finish(records, first, last, QUE_DEAD);
+}
+
+void que_records_snapshot(struct que_records *records, struct buffer *ranges)
+{
+    for (uint32_t i = 0; i < records->count; i++) {
+        if (records->entries[i].state != QUE_FINISHED) {
+            records->entries[i].storing = true;
+            ranges_add(ranges, &records->entries[i]);
+        }
+    }
+}
+
+void que_records_stored(struct que_records *records)
+{
+    for (uint32_t i = 0; records->in_state[QUE_WAITING] > 0 && i < records->count; i++) {
+        struct que_record *record = &records->entries[i];
+        if (record->unstored && record->storing) {
+            record->unstored = false;
+            records->due_us = MIN(records->due_us, record->due_us);
+        }
+    }
+}
+
+void que_records_restore(struct que_records *records, const struct grp_queue_state *state)
+{
+    STI_ASSERT(records->count == 0);
+    records->end = state->end;
+    for (uint32_t i = 0; i < state->range_count; i++) {
+        const struct grp_queue_range *range = &state->ranges[i];
+        for (int64_t offset = range->first; offset <= range->last; offset++) {
+            struct que_record *record = append(records, offset);
+            record->delivery_count = range->delivery_count;
+            record->fate = range->fate & 3u;
+            set_state(records, record, range->fate == GRP_QUEUE_DELIVER ? QUE_AVAILABLE : QUE_DEAD);
+        }
+    }
+}
+
+void que_records_cut(struct que_records *records, int64_t end)
+{
+    STI_ASSERT(end <= records->end);
+    while (records->count > 0 && records->entries[records->count - 1].offset >= end) {
+        records->in_state[records->entries[--records->count].state]--;
+    }
+    records->search_from = 0;
+    records->end = end;
+    sweep(records);
+}

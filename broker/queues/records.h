@@ -1,0 +1,118 @@
+/* records.h -- the state machine of the records of one partition in one queue group.
+ *
+ *   AVAILABLE --lock--> LOCKED --accept--> FINISHED <--its dead letter is written-- DEAD
+ *       ^                 | release, reject, or the lock ends: count + 1             ^
+ *       |                 v                                                          |
+ *       +------------- WAITING --it was rejected, or the count is at its limit-------+
+ *
+ * A record is WAITING until its count is stored and its backoff has passed. So a failover loses at
+ * most the count of the current delivery.
+ *
+ * Each unfinished record has one entry in a sorted array. Nothing here reads a clock, takes a lock or
+ * does I/O. The caller provides the array, so an acknowledgement cannot fail for lack of memory.
+ */
+#ifndef STREAMIT_BROKER_QUEUES_RECORDS_H
+#define STREAMIT_BROKER_QUEUES_RECORDS_H
+
+#include "broker/catalog/group_config.h"
+#include "broker/groups/queue_store.h"
+#include "lib/base/buffer.h"
+#include "streamit/broker_queues.h"
+
+enum {
+    QUE_ALONE_AFTER = 2, /* after this many deliveries, a record is alone in its response */
+    QUE_BACKOFF_MAX_MS = 86400000 /* the doubling of a backoff ends here */
+};
+
+enum que_state { QUE_AVAILABLE, QUE_LOCKED, QUE_WAITING, QUE_DEAD, QUE_FINISHED, QUE_STATES };
+
+struct que_record {
+    int64_t offset;
+    uint64_t due_us;         /* the end of its lock or of its backoff */
+    uint32_t holder;         /* with QUE_LOCKED: the session */
+    uint16_t delivery_count; /* of the deliveries that have ended */
+    uint8_t state;           /* enum que_state */
+    unsigned fate : 2;       /* enum grp_queue_fate */
+    bool unstored : 1;       /* the coordinator may lack its count */
+    bool storing : 1;        /* the last snapshot has that count */
+};
+
+/* All offsets below `end` that have no entry are finished. All zero is a valid state. */
+struct que_records {
+    int64_t end;
+    struct que_record *entries; /* ascending; finished ones stay until they are the majority */
+    uint32_t count, capacity;
+    uint32_t in_state[QUE_STATES]; /* the number of entries */
+    uint32_t search_from;          /* no entry before this index is available */
+    uint64_t due_us;               /* que_records_expire has no work before this time */
+};
+
+/* What one response may still lock, over all its partitions. */
+struct que_demand {
+    uint32_t holder;
+    uint32_t wanted, taken; /* records */
+    bool exact;             /* do not round `wanted` up to the end of a batch */
+};
+
+static inline uint32_t que_records_unfinished(const struct que_records *records)
+{
+    return records->count - records->in_state[QUE_FINISHED];
+}
+
+/* The number of records from `end` on that the limit on unfinished records allows. */
+static inline uint32_t que_records_room(const struct que_records *records,
+                                        const struct group_config *config)
+{
+    uint32_t unfinished = que_records_unfinished(records);
+    return unfinished < config->unfinished_max ? config->unfinished_max - unfinished : 0;
+}
+
+/* ---- deliveries. All ranges include `last`, and all times are monotonic. */
+
+/* Return the first available record below `end`, or NULL. It is valid until the next change. */
+const struct que_record *que_records_first_available(struct que_records *records);
+/* Lock the available and the new offsets of one batch, as far as the demand, the limit and the
+ * capacity allow. A record that must be alone ends the demand.
+ * @param locks  gets a struct sti_queue_lock for each run of offsets  @return their number of offsets */
+uint32_t que_records_lock(struct que_records *records, int64_t first, int64_t last,
+                          struct que_demand *demand, const struct group_config *config,
+                          uint64_t now_us, struct buffer *locks);
+/* Undo a lock of `holder`. The delivery does not count. */
+void que_records_return(struct que_records *records, const struct sti_queue_lock *lock,
+                        uint32_t holder);
+/* Finish the available and the new offsets of a range without a delivery. @return their number */
+uint64_t que_records_skip(struct que_records *records, int64_t first, int64_t last);
+
+/* ---- the ends of locks */
+
+/* Apply all acknowledgements of a row, or none. Sets row->err after an error.
+ * @param applied  for each enum sti_queue_ack_type, it is raised by the number of changed records
+ * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_PRECONDITION */
+int que_records_acknowledge(struct que_records *records, struct sti_queue_row *row, uint32_t holder,
+                            const struct group_config *config, uint64_t now_us,
+                            uint32_t applied[STI_QUEUE_RENEW + 1]);
+/* End the locks and the backoffs that are due. @return the number of these locks */
+uint32_t que_records_expire(struct que_records *records, const struct group_config *config,
+                            uint64_t now_us);
+/* End all locks of `holder`. @return their number */
+uint32_t que_records_abandon(struct que_records *records, uint32_t holder,
+                             const struct group_config *config);
+/* True if `holder` has a lock. */
+bool que_records_held_by(const struct que_records *records, uint32_t holder);
+
+/* ---- dead letters and the stored state. Each buffer gets an array of struct grp_queue_range. */
+
+/* List the first `max` records that need a dead letter now. */
+void que_records_list_dead(const struct que_records *records, uint32_t max, struct buffer *ranges);
+/* Finish those of a range. */
+void que_records_finish_dead(struct que_records *records, int64_t first, int64_t last);
+/* List the unfinished records for a write. */
+void que_records_snapshot(struct que_records *records, struct buffer *ranges);
+/* Note that the last snapshot is stored. Call que_records_expire next. */
+void que_records_stored(struct que_records *records);
+/* Fill an empty array, which must have the capacity, from a stored state. */
+void que_records_restore(struct que_records *records, const struct grp_queue_state *state);
+/* Lower `end`, and forget the records from there on. */
+void que_records_cut(struct que_records *records, int64_t end);
+
+#endif /* STREAMIT_BROKER_QUEUES_RECORDS_H */

@@ -1,0 +1,354 @@
+/* session.c -- the life of a session, and the start of its calls: checks, links, acknowledgements. */
+#include <string.h>
+
+#include "broker/queues/internal.h"
+
+enum {
+    INLINE_ROWS_MAX = 8,         /* of a call that may begin on the caller's thread */
+    COMMIT_TIMEOUT_US = 10000000 /* the longest wait until acknowledgements are stored */
+};
+
+/* ---- links ----------------------------------------------------------------------------------- */
+
+static struct que_link *link_find(const struct sti_queue_session *session,
+                                  const struct sti_queue_row *row)
+{
+    uint64_t hash = que_hash(session->group, row->topic_id, row->partition);
+    HASH_FOR_BUCKET (link, &session->links, hash, struct que_link, by_partition) {
+        if (link->partition == row->partition &&
+            memcmp(link->topic_id, row->topic_id, sizeof link->topic_id) == 0) {
+            return link;
+        }
+    }
+    return NULL;
+}
+
+/* Create the link of a row, in no list. @return STI_OK, or as que_alloc */
+static int link_new(struct sti_queue_session *session, const struct sti_queue_row *row,
+                    struct sti_err *err)
+{
+    struct que_link *link = que_alloc(session->client->account, sizeof *link, err);
+    if (link == NULL) {
+        return err->code;
+    }
+    if (!hash_table_add(&session->links, &link->by_partition,
+                        que_hash(session->group, row->topic_id, row->partition))) {
+        que_free(session->client->account, link, sizeof *link);
+        return que_no_memory(err);
+    }
+    link->session = session;
+    link->partition = row->partition;
+    memcpy(link->topic_id, row->topic_id, sizeof link->topic_id);
+    return STI_OK;
+}
+
+static void link_free(struct que_link *link)
+{
+    que_link_detach(link);
+    list_remove(&link->node);
+    hash_table_remove(&link->session->links, &link->by_partition);
+    que_free(link->session->client->account, link, sizeof *link);
+}
+
+/* Apply the flags of a row. A link that the session does not read stays only for its locks. */
+static void link_update(struct que_link *link, uint32_t flags)
+{
+    const struct que_activity *activity = link->queue == NULL ? NULL : link->queue->activity;
+    if ((flags & STI_QUEUE_ROW_FORGET) != 0) {
+        list_remove(&link->node);
+    } else if ((flags & STI_QUEUE_ROW_ADD) != 0 && !list_is_linked(&link->node)) {
+        list_push_back(&link->session->ready, &link->node);
+    }
+    if (!list_is_linked(&link->node) &&
+        (activity == NULL || !que_records_held_by(&activity->records, link->session->holder))) {
+        link_free(link);
+    }
+}
+
+/* ---- the start of a call --------------------------------------------------------------------- */
+
+static int commit_compare(const void *left, const void *right)
+{
+    const struct sti_queue_row *a = ((const struct que_commit *)left)->row;
+    const struct sti_queue_row *b = ((const struct que_commit *)right)->row;
+    int order = memcmp(a->topic_id, b->topic_id, sizeof a->topic_id);
+    return order != 0 ? order : (a->partition > b->partition) - (a->partition < b->partition);
+}
+
+/* Do all that can fail a whole call. @return its status */
+static int call_prepare(struct sti_queue_session *session, struct sti_queue_call *call)
+{
+    int rc = brk_authorize_action(session->group->broker, call->request, STI_OP_READ,
+                                  STI_RESOURCE_GROUP, session->group->name, NULL, &call->err);
+    if (rc != STI_OK || call->row_count == 0) {
+        return rc;
+    }
+    struct que_commit *commits = session->commits = calloc(call->row_count, sizeof *commits);
+    if (commits == NULL) {
+        return que_no_memory(&call->err);
+    }
+    for (uint32_t i = 0; i < call->row_count; i++) {
+        commits[i] = (struct que_commit){.session = session, .row = call->rows[i]};
+    }
+    qsort(commits, call->row_count, sizeof *commits, commit_compare);
+    for (uint32_t i = 0; rc == STI_OK && i < call->row_count; i++) {
+        const struct sti_queue_row *row = commits[i].row;
+        if (i > 0 && commit_compare(&commits[i - 1], &commits[i]) == 0) {
+            rc = sti_err_set(&call->err, STI_E_INVALID_ARGUMENT, "partition %d is listed twice",
+                             row->partition);
+        } else if ((row->flags & STI_QUEUE_ROW_ADD) != 0 && link_find(session, row) == NULL) {
+            rc = link_new(session, row, &call->err);
+        }
+    }
+    return rc;
+}
+
+static void acknowledge(struct que_commit *commit)
+{
+    struct que_view view;
+    commit->queue =
+        que_queue_get(commit->session, commit->row->topic_id, commit->row->partition, &view);
+    if (commit->queue != NULL && que_activate(commit->queue, &view) == STI_OK) {
+        que_commit_begin(commit);
+    } else {
+        que_commit_fail(commit, &view);
+    }
+}
+
+static void begin_run(struct sti_task *task)
+{
+    struct sti_queue_session *session =
+        STI_CONTAINER_OF(task, struct sti_queue_session, begin_task);
+    struct que_group *group = session->group;
+    struct sti_queue_call *call = session->next_call;
+    uint64_t wait_ms =
+        MIN(call->max_wait_ms, (uint64_t)group->broker->requests->conf->fetch_wait_max_ms);
+    STI_ASSERT(session->call == NULL);
+    que_enter(group);
+    que_read_free(session);
+    if (!list_is_linked(&session->node)) {
+        list_push_back(&group->sessions, &session->node);
+    }
+    session->call = call;
+    session->due_us = MIN(group->now_us + wait_ms * 1000, brk_deadline_us(call->request));
+    session->commits_due_us =
+        MIN(group->now_us + COMMIT_TIMEOUT_US, brk_deadline_us(call->request));
+    session->paused_until_us = 0;
+    session->skips = false;
+    call->status = call_prepare(session, call);
+    session->fetches = session->next_fetches && call->status == STI_OK;
+    for (uint32_t i = 0; call->status == STI_OK && i < call->row_count; i++) {
+        if (session->commits[i].row->ack_count > 0) {
+            acknowledge(&session->commits[i]);
+        }
+    }
+    for (uint32_t i = 0; i < call->row_count; i++) {
+        struct que_link *link = link_find(session, call->rows[i]);
+        if (link != NULL) {
+            link_update(link, call->status == STI_OK ? call->rows[i]->flags : 0);
+        }
+    }
+    size_t links_bytes = session->links.bucket_count * sizeof(void *);
+    if (links_bytes > session->links_bytes) {
+        pool_force(session->client->account, links_bytes - session->links_bytes);
+        session->links_bytes = links_bytes;
+    }
+    que_continue(session);
+}
+
+/* A transport measures the time on its own threads. This measures it on the executor. */
+static void begin_run_timed(struct sti_task *task)
+{
+    struct sti_queue_session *session =
+        STI_CONTAINER_OF(task, struct sti_queue_session, begin_task);
+    struct quota_timer timer;
+    quota_timer_start(&timer, &session->group->broker->limits->quota, &session->client->request);
+    begin_run(task);
+    quota_timer_stop(&timer);
+}
+
+/* Reset the results of a call. Returns true if it has acknowledgements. */
+static bool call_clear(struct sti_queue_call *call)
+{
+    bool acknowledges = false;
+    call->fetched = NULL;
+    call->deliveries = NULL;
+    call->fetched_count = 0;
+    sti_err_clear(&call->err);
+    for (uint32_t i = 0; i < call->row_count; i++) {
+        struct sti_queue_row *row = call->rows[i];
+        row->status = STI_OK;
+        row->leader_hint = row->leader_epoch = -1;
+        sti_err_clear(&row->err);
+        acknowledges = acknowledges || row->ack_count > 0;
+    }
+    return acknowledges;
+}
+
+/* Check the quotas. A client that may not fetch can still acknowledge, so that its locks do not
+ * expire. @param fetches  out  @return as brk_request_enter */
+static int call_admit(struct broker *broker, struct sti_queue_call *call, bool *fetches,
+                      struct sti_err *err)
+{
+    struct quota *quota = &broker->limits->quota;
+    struct quota_refusal refusal;
+    uint64_t now_us = sti_now_us(broker->host);
+    uint32_t retry_after_ms = 0;
+    bool acknowledges = call_clear(call);
+    int rc = brk_request_enter(broker, call->request, now_us, &retry_after_ms, err);
+    if (rc == STI_OK && acknowledges) {
+        rc = brk_overdraft_check(broker, call->request, &retry_after_ms, err);
+    }
+    *fetches = call->max_records > 0;
+    if (rc == STI_OK && *fetches && quota_active(quota, QUOTA_FETCH_BYTES) &&
+        !quota_take(quota, call->request, QUOTA_FETCH_BYTES, 0, now_us, &refusal)) {
+        *fetches = false;
+        retry_after_ms = refusal.retry_after_ms;
+        rc = acknowledges ? STI_OK : brk_quota_refused(call->request, &refusal, err);
+    }
+    if (rc != STI_OK) {
+        brk_retry_after(call->request, retry_after_ms);
+    }
+    return rc;
+}
+
+int brk_queue_call(void *self, struct sti_queue_call *call, struct sti_err *err)
+{
+    struct broker *broker = self;
+    const struct sti_host *host = broker->host;
+    struct sti_queue_session *session = call->session;
+    int rc = call_admit(broker, call, &session->next_fetches, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    pthread_mutex_lock(&broker->queues->calls_mu);
+    que_call_state(call)->session = session;
+    pthread_mutex_unlock(&broker->queues->calls_mu);
+    session->next_call = call;
+    session->begin_task.run = begin_run;
+    if (call->row_count > INLINE_ROWS_MAX ||
+        !host->strand_try_run(host->ctx, &session->group->strand, &session->begin_task)) {
+        session->begin_task.run = begin_run_timed;
+        que_post(session->group, &session->begin_task);
+    }
+    return STI_OK;
+}
+
+void brk_queue_cancel(void *self, struct sti_queue_call *call)
+{
+    struct brk_queues *queues = ((struct broker *)self)->queues;
+    struct que_call_state *state = que_call_state(call);
+    pthread_mutex_lock(&queues->calls_mu);
+    atomic_store(&state->cancelled, true);
+    if (state->session != NULL) {
+        que_wake(state->session->group, &state->session->task);
+    }
+    pthread_mutex_unlock(&queues->calls_mu);
+}
+
+/* ---- the life of a session ------------------------------------------------------------------- */
+
+static void session_free(struct sti_queue_session *session)
+{
+    struct que_client *client = session->client;
+    que_free(client->account, session, sizeof *session);
+    que_client_unref(client);
+}
+
+static void session_run(struct sti_task *task)
+{
+    struct sti_queue_session *session = STI_CONTAINER_OF(task, struct sti_queue_session, task.task);
+    struct que_group *group = session->group;
+    atomic_store(&session->task.posted, false);
+    if (session->call != NULL) {
+        struct quota_timer timer;
+        quota_timer_start(&timer, &group->broker->limits->quota, &session->client->request);
+        que_enter(group);
+        que_continue(session);
+        quota_timer_stop(&timer);
+    } else if (session->closed && que_timer_stop(group, &session->timer)) {
+        session_free(session);
+        que_group_leave(group);
+    }
+}
+
+static void timer_run(struct sti_task *task)
+{
+    struct sti_queue_session *session =
+        STI_CONTAINER_OF(task, struct sti_queue_session, timer.timer.task);
+    session->timer.due_us = 0;
+    que_wake(session->group, &session->task);
+}
+
+static void close_run(struct sti_task *task)
+{
+    struct sti_queue_session *session =
+        STI_CONTAINER_OF(task, struct sti_queue_session, close_task);
+    STI_ASSERT(session->call == NULL);
+    que_enter(session->group);
+    que_read_free(session);
+    HASH_FOR_EACH (link, &session->links, struct que_link, by_partition) {
+        link_free(link);
+    }
+    hash_table_fini(&session->links);
+    pool_give(session->client->account, session->links_bytes);
+    list_remove(&session->node);
+    session->closed = true;
+    que_wake(session->group, &session->task);
+}
+
+void brk_queue_close(void *self, struct sti_queue_session *session)
+{
+    (void)self;
+    que_post(session->group, &session->close_task);
+}
+
+static int open_check(struct broker *broker, const struct sti_request *request, const char *name,
+                      struct sti_err *err)
+{
+    const struct cat_image *image = cat_get(broker->catalog);
+    bool supported = cat_level_finalized(image, CAT_LEVEL_QUEUES);
+    cat_unref(image);
+    int rc = brk_node_check_serving(broker, err);
+    if (rc == STI_OK) {
+        rc = brk_group_name_check(name, err);
+    }
+    if (rc == STI_OK) {
+        rc =
+            brk_authorize_action(broker, request, STI_OP_READ, STI_RESOURCE_GROUP, name, NULL, err);
+    }
+    if (rc == STI_OK && !supported) {
+        rc = sti_err_set(err, STI_E_UNSUPPORTED,
+                         "queue groups need feature level %d: finalize the upgrade",
+                         CAT_LEVEL_QUEUES);
+    }
+    return rc;
+}
+
+int brk_queue_open(void *self, const struct sti_request *request, const char *name,
+                   struct sti_queue_session **out, struct sti_err *err)
+{
+    struct sti_err own;
+    err = err != NULL ? err : &own;
+    *out = NULL;
+    struct que_client *client =
+        open_check(self, request, name, err) == STI_OK ? que_client_new(self, request, err) : NULL;
+    if (client == NULL) {
+        return err->code;
+    }
+    struct sti_queue_session *session = que_alloc(client->account, sizeof *session, err);
+    if (session == NULL) {
+        que_client_unref(client);
+        return err->code;
+    }
+    session->client = client;
+    session->task.task.run = session_run;
+    session->timer.timer.task.run = timer_run;
+    session->close_task.run = close_run;
+    if (!que_group_join(self, name, session, err)) {
+        session_free(session);
+        return err->code;
+    }
+    *out = session;
+    return STI_OK;
+}

@@ -1,0 +1,301 @@
+/* state.c -- keeps the state of a queue in step with its partition, and applies acknowledgements.
+ *
+ * A state is valid for one leader epoch. A log loses its tail only with a new epoch, so the state is
+ * compared with the log once, after its load. Each use begins with que_refresh, so correctness does
+ * not depend on any notification.
+ */
+#include <string.h>
+
+#include "broker/partition/remote/remote.h"
+#include "broker/queues/internal.h"
+
+enum { CAPACITY_MIN = 16 };
+
+void que_enter(struct que_group *group)
+{
+    STI_ASSERT_ON_STRAND(&group->strand);
+    const struct cat_image *image = cat_get(group->broker->catalog);
+    group_config_get(image, group->name, &group->config);
+    size_t len = strnlen(group->config.dead_letter_topic, STI_TOPIC_NAME_MAX);
+    memcpy(group->dead_letter_topic, group->config.dead_letter_topic, len);
+    group->dead_letter_topic[len] = '\0';
+    group->config.dead_letter_topic = group->config.dead_letter_principal = NULL;
+    cat_unref(image);
+    group->now_us = sti_now_us(group->broker->host);
+    if (atomic_exchange(&group->dropped, false)) {
+        HASH_FOR_EACH (queue, &group->queues, struct que_queue, node) {
+            que_unload(queue, NULL);
+            que_wake(group, &queue->task);
+        }
+    }
+}
+
+int que_reserve(struct que_queue *queue, uint64_t more, struct sti_err *err)
+{
+    struct que_records *records = &queue->activity->records;
+    if (more <= records->capacity - records->count) {
+        return STI_OK;
+    }
+    if (more > GRP_QUEUE_RANGES_MAX) {
+        return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "too many records are unfinished");
+    }
+    uint32_t capacity = records->count + MAX((uint32_t)more, records->count / 2 + CAPACITY_MIN);
+    size_t added = (capacity - records->capacity) * sizeof *records->entries;
+    int rc = que_charge(queue->client->account, added, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    struct que_record *entries = realloc(records->entries, capacity * sizeof *entries);
+    if (entries == NULL) {
+        pool_give(queue->client->account, added);
+        return que_no_memory(err);
+    }
+    records->entries = entries;
+    records->capacity = capacity;
+    return STI_OK;
+}
+
+void que_forget_records(struct que_queue *queue)
+{
+    struct que_records *records = &queue->activity->records;
+    pool_give(queue->client->account, records->capacity * sizeof *records->entries);
+    free(records->entries);
+    *records = (struct que_records){.due_us = BRK_NEVER};
+}
+
+void que_changed(struct que_queue *queue)
+{
+    queue->activity->changes++;
+    que_wake(queue->group, &queue->task);
+}
+
+/* ---- acknowledgements ------------------------------------------------------------------------ */
+
+void que_commit_end(struct que_commit *commit)
+{
+    struct sti_queue_session *session = commit->session;
+    if (commit->row->status != STI_OK) {
+        session->due_us = MIN(session->due_us, session->group->now_us); /* report it at once */
+    }
+    if (list_is_linked(&commit->node) && --session->commits_waiting == 0) {
+        que_wake(session->group, &session->task);
+    }
+    list_remove(&commit->node);
+}
+
+void que_commit_fail(struct que_commit *commit, const struct que_view *view)
+{
+    struct sti_queue_row *row = commit->row;
+    row->err = view->err;
+    switch (view->err.code) {
+    case STI_E_NOT_LEADER:
+        row->leader_hint = view->leader_hint;
+        row->leader_epoch = view->leader_epoch;
+        break;
+    case STI_E_NOT_FOUND:
+        row->err.code = STI_E_PRECONDITION;
+        break;
+    case STI_E_UNKNOWN_TOPIC:
+    case STI_E_UNKNOWN_PARTITION:
+    case STI_E_PERMISSION_DENIED:
+    case STI_E_NO_MEMORY:
+        break;
+    default: /* UNAVAILABLE promises that nothing was done */
+        (void)sti_err_set(&row->err, commit->change > 0 ? STI_E_TIMED_OUT : STI_E_UNAVAILABLE, "%s",
+                          view->err.msg);
+    }
+    row->err.traits |= commit->change > 0 ? STI_TRAIT_INDEFINITE : 0;
+    row->status = row->err.code;
+    que_commit_end(commit);
+}
+
+/* Apply a commit to a ready queue. Returns true if it must wait for a write. */
+static bool commit_apply(struct que_commit *commit)
+{
+    struct que_group *group = commit->queue->group;
+    struct que_activity *activity = commit->queue->activity;
+    struct sti_queue_row *row = commit->row;
+    uint32_t applied[STI_QUEUE_RENEW + 1] = {0};
+    row->status = que_records_acknowledge(&activity->records, row, commit->session->holder,
+                                          &group->config, group->now_us, applied);
+    que_count(group, QUE_ACCEPTS, applied[STI_QUEUE_ACCEPT]);
+    que_count(group, QUE_RELEASES, applied[STI_QUEUE_RELEASE]);
+    que_count(group, QUE_REJECTS, applied[STI_QUEUE_REJECT]);
+    if (applied[STI_QUEUE_GAP] + applied[STI_QUEUE_ACCEPT] + applied[STI_QUEUE_RELEASE] +
+            applied[STI_QUEUE_REJECT] >
+        0) {
+        struct que_client *former = activity->payer;
+        activity->payer = que_client_ref(commit->session->client);
+        que_client_unref(former);
+        que_changed(commit->queue);
+    }
+    /* The accept of a finished record waits too, because the first accept may not be stored. */
+    bool only_renews = true;
+    for (uint32_t i = 0; i < row->ack_count; i++) {
+        only_renews = only_renews && row->acks[i].type == STI_QUEUE_RENEW;
+    }
+    commit->change = activity->changes;
+    return row->status == STI_OK && !only_renews && activity->stored < commit->change;
+}
+
+void que_commit_begin(struct que_commit *commit)
+{
+    if (commit->queue->phase != QUE_READY || commit_apply(commit)) {
+        list_push_back(&commit->queue->activity->commits, &commit->node);
+        commit->session->commits_waiting++;
+    } else {
+        que_commit_end(commit);
+    }
+}
+
+/* ---- the partition --------------------------------------------------------------------------- */
+
+void que_unload(struct que_queue *queue, const struct que_view *view)
+{
+    struct que_activity *activity = queue->activity;
+    struct que_view replaced = {.leader_hint = -1};
+    queue->phase = QUE_UNLOADED;
+    if (activity == NULL) {
+        return;
+    }
+    (void)sti_err_set(&replaced.err, STI_E_UNAVAILABLE,
+                      "the state of the queue group must be loaded again");
+    LIST_FOR_EACH_SAFE (commit, &activity->commits, struct que_commit, node) {
+        que_commit_fail(commit, view != NULL ? view : &replaced);
+    }
+    for (struct que_lane *lane = activity->lanes; lane < activity->lanes + QUE_LANES; lane++) {
+        lane->obsolete = lane->running;
+        lane->retry_us = lane->failures = 0;
+    }
+    activity->stored = activity->changes;
+    activity->load_status = STI_OK;
+    que_forget_records(queue);
+    que_report_letters(queue, NULL);
+}
+
+/* Get the offsets and the role of the partition. With last_epoch >= 0, compare the end of the state
+ * with the log. @return as brk_readable_range */
+static int read_range(struct que_queue *queue, int32_t last_epoch, struct brk_range *range,
+                      struct que_view *view)
+{
+    struct brk_reader reader = {0};
+    struct sti_fetch_row row = {.offset = queue->activity->records.end,
+                                .leader_epoch = -1,
+                                .last_epoch = last_epoch,
+                                .leader_hint = -1};
+    *range = (struct brk_range){.committed = true};
+    *view = (struct que_view){.offset = -1};
+    int rc = brk_readable_range(queue->part, &reader, &row, range, &view->err);
+    view->leader_hint = row.leader_hint;
+    view->leader_epoch = row.current_leader_epoch;
+    view->opening = reader.opening;
+    return rc;
+}
+
+bool que_compare_with_log(struct que_queue *queue)
+{
+    struct que_activity *activity = queue->activity;
+    struct brk_range range;
+    struct que_view view;
+    if (read_range(queue, queue->last_epoch, &range, &view) != STI_OK ||
+        view.leader_epoch != queue->leader_epoch || range.needs_epochs) {
+        return false;
+    }
+    if (range.diverges) {
+        sti_log(queue->group->broker->host, STI_LOG_WARN, "queue_state_cut",
+                "the log lacks offsets that a queue group has passed: delivery continues earlier",
+                STI_F_STR("group", queue->group->name), STI_F_STR("topic", queue->part->topic),
+                STI_F_INT("partition", queue->part->index),
+                STI_F_INT("from", activity->records.end), STI_F_INT("to", range.diverging_offset));
+        que_records_cut(&activity->records, range.diverging_offset);
+        queue->last_epoch =
+            range.diverging_epoch >= 0 ? range.diverging_epoch : queue->leader_epoch;
+        que_changed(queue);
+    }
+    queue->phase = QUE_READY;
+    LIST_FOR_EACH_SAFE (commit, &activity->commits, struct que_commit, node) {
+        if (!commit_apply(commit)) {
+            que_commit_end(commit);
+        }
+    }
+    que_wake(queue->group, &queue->task);
+    return true;
+}
+
+static int64_t next_offset(struct que_records *records)
+{
+    const struct que_record *record = que_records_first_available(records);
+    return record != NULL ? record->offset : records->end;
+}
+
+/* End the locks that are due, and finish the records below the log start offset. A locked one stays,
+ * because its worker has it. */
+static void expire(struct que_queue *queue, int64_t log_start)
+{
+    struct que_group *group = queue->group;
+    struct que_records *records = &queue->activity->records;
+    uint32_t expired = que_records_expire(records, &group->config, group->now_us);
+    if (expired > 0) {
+        que_count(group, QUE_EXPIRED_LOCKS, expired);
+        que_changed(queue);
+    }
+    if (next_offset(records) < log_start && !brk_start_is_unknown(queue->part)) {
+        /* The epoch of a deleted record is unknown. A later one never causes a wrong cut. */
+        queue->last_epoch = records->end < log_start ? queue->leader_epoch : queue->last_epoch;
+        que_report_loss(queue, QUE_DELETED, que_records_skip(records, 0, log_start - 1),
+                        log_start - 1);
+        que_changed(queue);
+    }
+}
+
+/* Find the records that a ready queue can deliver below the last stable offset. */
+static void describe(struct que_queue *queue, int64_t stable, struct que_view *view)
+{
+    struct que_records *records = &queue->activity->records;
+    const struct que_record *first = que_records_first_available(records);
+    int64_t room = que_records_room(records, &queue->group->config);
+    view->offset = next_offset(records);
+    view->alone = first != NULL && first->delivery_count >= QUE_ALONE_AFTER;
+    if (view->offset < stable) {
+        int64_t fresh = MAX(stable - records->end, 0);
+        view->count = records->in_state[QUE_AVAILABLE] + (uint32_t)MIN(fresh, room);
+        view->limited = view->count == 0;
+    }
+    if (queue->group->now_us < queue->activity->reading_until_us) {
+        view->count = 0;
+    }
+}
+
+int que_refresh(struct que_queue *queue, struct que_view *view)
+{
+    struct brk_range range;
+    int rc = read_range(queue, -1, &range, view);
+    if (rc == STI_E_NOT_LEADER || (rc != STI_OK && brk_partition_snapshot(queue->part).closing) ||
+        brk_node_check_serving(queue->group->broker, &view->err) != STI_OK) {
+        que_unload(queue, view);
+        return view->err.code;
+    }
+    if (view->leader_epoch != queue->leader_epoch) {
+        que_unload(queue, NULL);
+        queue->leader_epoch = view->leader_epoch;
+    }
+    if (queue->phase == QUE_READY) {
+        expire(queue, rc == STI_OK ? range.start : 0);
+    }
+    if (view->opening) {
+        brk_open_queue_prioritize(queue->part);
+        return STI_OK;
+    }
+    if (rc == STI_OK && queue->activity->load_status == STI_E_PRECONDITION) {
+        return sti_err_set(&view->err, STI_E_NOT_FOUND,
+                           "%.100s is a consumer group, not a queue group", queue->group->name);
+    }
+    if (rc == STI_OK && range.stable < 0 &&
+        (range.stable = brk_stable_offset_load(queue->part)) < 0) {
+        rc = brk_stable_check(queue->part, &view->err);
+    }
+    if (rc == STI_OK && queue->phase == QUE_READY) {
+        describe(queue, range.stable, view);
+    }
+    return rc;
+}
