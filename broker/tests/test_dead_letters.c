@@ -205,6 +205,25 @@ static void test_unreadable_records(void **state)
     assert_says(letter(fix, 5), "- 0 t 0 5 g 1 " NOT_COPIED "is corrupted");
 }
 
+/* A mirror can append the batch that compaction leaves in place of records. */
+static void test_compacted_records(void **state)
+{
+    struct fixture *fix = start(state, "1M");
+    struct produce_call p;
+    uint8_t gap[STI_BATCH_HEADER_LEN];
+    assert_int_equal(fix_alter(fix, "t", -1, "append.mode", "mirror"), STI_OK);
+    sti_batch_gap(gap, 0, 1, -1);
+    produce_init(&p, STI_ACKS_QUORUM);
+    produce_add(&p, "t", 0, 1, 1, 0);
+    p.slices[0] = sti_slice_borrow(gap, sizeof gap);
+    p.rows[0].flags = STI_PRODUCE_CONDITIONAL | STI_PRODUCE_KEEP_OFFSETS;
+    produce_send(fix, &p);
+    produce_wait(&p);
+    produce_fini(&p);
+    reject_all(fix, 0, 1);
+    assert_says(letter(fix, 1), "- 0 t 0 1 g 1 " NOT_COPIED "is no longer in the log");
+}
+
 static void assert_refused(struct fixture *fix, int status, const char *text)
 {
     assert_int_equal(reject(fix, 0, 0), status);
@@ -381,6 +400,7 @@ int main(void)
         NODE_TEST(test_waits_for_the_replicas),
         NODE_TEST(test_sizes),
         NODE_TEST(test_unreadable_records),
+        NODE_TEST(test_compacted_records),
         NODE_TEST(test_unsuitable_topics),
         NODE_TEST(test_rights_and_quota),
         NODE_TEST(test_another_leader),

@@ -27,6 +27,7 @@ APPLIED = {"cleanup.policy": ["compact", "compact,delete"], "compression.type": 
            "remote.log.delete.on.disable": ["false"], "remote.storage.enable": ["false"], "retention.bytes": ["0"], "retention.ms": ["-1"],
            "segment.bytes": ["1073741824"], "segment.ms": ["1"], "unclean.leader.election.enable": ["true"]}
 REPORTED = {"compression.gzip.level": ["9"], "compression.lz4.level": ["1"], "compression.type": ["zstd", "uncompressed"], "compression.zstd.level": ["1"],
+            "errors.deadletterqueue.group.enable": ["true"],
             "file.delete.delay.ms": ["0"], "follower.replication.throttled.replicas": ["*"], "leader.replication.throttled.replicas": ["0:1"],
             "preallocate": ["true"], "remote.copy.lag.bytes": ["5"], "remote.copy.lag.ms": ["5"], "segment.index.bytes": ["1024"], "segment.jitter.ms": ["5"]}
 REFUSED = {"cleanup.policy": [""], "index.interval.bytes": ["0", "2147483647"], "max.decompressed.message.bytes": ["5000"],
