@@ -362,8 +362,9 @@ int grp_admit_queue_state(struct grp_shard *shard, struct grp_partition *p, size
     bool is_large = len > SMALL_STATE_BYTES;
     uint32_t unused;
     int rc = brk_backlog_admit(&shard->base.backlog, request, &unused, err);
-    if (rc == STI_OK && is_large) {
-        rc = brk_overdraft_check(shard->broker, request, &unused, err);
+    if (rc == STI_OK) {
+        rc = is_large ? brk_overdraft_check(shard->broker, request, &unused, err)
+                      : brk_reserve_check(shard->broker, request, &unused, err);
     }
     if (rc == STI_OK && is_large && cost > p->charge.bytes && is_far_over_limit(payer)) {
         rc = grp_check_room(&p->charge, payer, cost, err);

@@ -30,7 +30,8 @@ int grp_admit_worker(struct grp_shard *shard, struct grp_group *group,
                      struct pool_account *payer, struct sti_err *err);
 /* Check the limits for a state of `len` bytes in a partition of a queue group, and charge its memory.
  * Workers must be able to finish records. So a small state needs no room and no quota, and a large
- * one may overdraw both. @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_THROTTLED */
+ * one may overdraw both. A long log or a full disk slows all down.
+ * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_THROTTLED */
 int grp_admit_queue_state(struct grp_shard *shard, struct grp_partition *p, size_t len,
                           const struct sti_request *request, struct pool_account *payer,
                           struct sti_err *err);
