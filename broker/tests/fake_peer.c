@@ -2,7 +2,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "fakes.h"
+#include "fixture.h"
 
 /* A connection is the place of its node: the first thing that it points to is the fake. */
 struct sti_peer_connection {
@@ -62,7 +62,8 @@ static int fake_call(struct sti_peer_connection *connection, struct sti_peer_cal
         struct sti_peer_call **held = &node->held[strcmp(call->method, "ping") == 0];
         fp->violations += *held != NULL;
         bool either = strcmp(call->method, "ends") == 0;
-        bool is_query = strcmp(call->method, "positions") == 0;
+        bool is_query =
+            strncmp(call->method, "queue_", 6) == 0 || strcmp(call->method, "positions") == 0;
         fp->violations += !either && connection->queries != is_query;
         *held = call;
         node->calls++;
@@ -147,6 +148,7 @@ struct question {
     int status;
     uint8_t *out;
     size_t *out_len;
+    struct flag answered;
 };
 
 static void fake_respond(struct sti_peer_incoming *incoming, int status, const struct sti_err *err,
@@ -160,6 +162,7 @@ static void fake_respond(struct sti_peer_incoming *incoming, int status, const s
         memcpy(question->out + *question->out_len, response[i].data, response[i].len);
         *question->out_len += response[i].len;
     }
+    flag_raise(&question->answered);
 }
 
 int fp_ask(struct fake_peer *fp, const char *method, const void *data, size_t len, uint8_t *out,
@@ -177,6 +180,7 @@ int fp_ask(struct fake_peer *fp, const char *method, const void *data, size_t le
     struct sti_peer_service service = fp->service;
     pthread_mutex_unlock(&fp->mu);
     service.handle(service.ctx, &question.incoming);
+    flag_wait(&question.answered, 1);
     return question.status;
 }
 

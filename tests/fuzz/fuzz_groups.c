@@ -2,10 +2,12 @@
  *
  * Each record of the input has one byte (1: no value), a two-byte key length, a two-byte value
  * length, the key and the value. The decoded state is encoded and decoded again, and must be the
- * same. A classic group is also run through a rebalance, whatever its record says.
+ * same. A classic group is also run through a rebalance, whatever its record says. Each value is also
+ * decoded as the state of a queue, which nodes send to each other.
  */
 #include <string.h>
 
+#include "broker/groups/state/queue.h"
 #include "broker/groups/state/records.h"
 #include "fuzz.h"
 
@@ -21,6 +23,27 @@ static uint8_t *take(const uint8_t **data, size_t *left, uint32_t *len)
     *data += *len;
     *left -= *len;
     return copy;
+}
+
+static void check_queue_state(uint8_t *data, uint32_t len)
+{
+    struct grp_queue_record record;
+    struct grp_queue_range *ranges;
+    struct buffer again = {.len = 0};
+    if (grp_queue_decode(data, len, &record, &ranges) == STI_OK) {
+        const struct grp_partition p = {.metadata = (char *)data, .metadata_len = len};
+        int64_t last = -1, unfinished = 0;
+        for (uint32_t i = 0; i < record.state.range_count; i++) {
+            FUZZ_EXPECT(last < ranges[i].first && ranges[i].first <= ranges[i].last);
+            last = ranges[i].last;
+            unfinished += last - ranges[i].first + 1;
+        }
+        FUZZ_EXPECT(last < record.state.end && grp_queue_count(&p, 0).unfinished == unfinished);
+        grp_queue_encode(&again, &record);
+        FUZZ_EXPECT(again.len <= len && grp_queue_is_valid(again.data, again.len, record.offset));
+    }
+    free(again.data);
+    free(ranges);
 }
 
 static void read_input(struct grp_table *table, const uint8_t *data, size_t len)
@@ -39,6 +62,7 @@ static void read_input(struct grp_table *table, const uint8_t *data, size_t len)
                                           .value_len = gone ? 0 : value_len};
         int rc = grp_read_record(table, &record, &err);
         FUZZ_EXPECT(rc == STI_OK || rc == STI_E_UNSUPPORTED || rc == STI_E_CORRUPT_BATCH);
+        check_queue_state(value, value_len);
         free(key);
         free(value);
     }
