@@ -19,6 +19,7 @@ enum {
     READ_BYTES_MIN = 4096,
     RECORD_BYTES_GUESS = 1024, /* before the first read of a partition */
     SKIP_BYTES = 256 << 10,    /* the size of a read behind batches without deliveries */
+    SPREAD = 8, /* available records may lie this far apart, on average, in one read */
     PATIENCE_US = 50000,
     PAUSE_US = 100000,   /* after a read that a limit has refused */
     OVERTIME_US = 100000 /* a call may search for records this long after max_wait_ms */
@@ -48,6 +49,7 @@ struct que_read {
 /* The bytes of a row that its response keeps. */
 struct runs {
     uint32_t count;
+    uint32_t slice_count; /* that they need */
     struct {
         uint64_t pos, end;
     } of[STI_FETCH_SLICES_MAX];
@@ -118,6 +120,17 @@ static bool header_at(const struct sti_fetch_row *row, uint64_t pos,
            header->total_len <= row->bytes - pos;
 }
 
+/* The number of slices of a row that begin at `pos` or later, and before `end`. */
+static uint32_t slices_between(const struct sti_fetch_row *row, uint64_t pos, uint64_t end)
+{
+    uint32_t count = 0;
+    uint64_t base = 0;
+    for (uint32_t i = 0; i < row->slice_count && base < end; base += row->slices[i++].len) {
+        count += base >= pos ? 1 : 0;
+    }
+    return count;
+}
+
 /* Reduce the slices of a row to its runs. */
 static void keep_runs(struct sti_fetch_row *row, const struct runs *runs)
 {
@@ -158,7 +171,8 @@ static bool lock_batch(struct result *result, const struct sti_batch_header *hea
     int64_t fresh =
         MIN(last + 1 - records->end, (int64_t)que_records_room(records, &group->config));
     fresh = demand->exact ? MIN(fresh, (int64_t)demand->wanted) : fresh;
-    while (fresh > 0 && que_reserve(queue, (uint64_t)fresh, NULL) != STI_OK) {
+    while (fresh > 0 && que_reserve(queue, result->link->session->client->account, (uint64_t)fresh,
+                                    NULL) != STI_OK) {
         fresh /= 2; /* a client that is short of memory gets fewer records */
     }
     return que_records_lock(records, header->base_offset, last, demand, &group->config,
@@ -177,18 +191,21 @@ static void lock_row(struct result *result, struct que_demand *demand, struct ru
     for (uint64_t pos = 0; header_at(row, pos, &header); pos += header.total_len) {
         int64_t end = records->end;
         bool adjoins = runs->count > 0 && runs->of[runs->count - 1].end == pos;
+        uint32_t opened = adjoins ? 0 : 1;
+        uint32_t slice_count =
+            runs->slice_count + opened + slices_between(row, pos + opened, pos + header.total_len);
         if (header.record_count == 0 || !sti_batch_is_visible(&header, aborted, aborted_count)) {
             if (que_records_skip(records, header.base_offset, sti_batch_last_offset(&header)) > 0) {
                 que_changed(queue);
             }
-        } else if (demand->wanted == 0 ||
-                   (!adjoins && runs->count + row->slice_count > STI_FETCH_SLICES_MAX)) {
+        } else if (demand->wanted == 0 || slice_count > STI_FETCH_SLICES_MAX) {
             break;
         } else if (lock_batch(result, &header, demand)) {
             if (!adjoins) {
                 runs->of[runs->count++].pos = pos;
             }
             runs->of[runs->count - 1].end = pos + header.total_len;
+            runs->slice_count = slice_count;
             queue->record_bytes =
                 (uint16_t)MIN(header.total_len / (uint64_t)header.record_count + 1, UINT16_MAX);
         }
@@ -214,6 +231,9 @@ static bool result_finish(struct result *result, struct que_demand *demand)
         lock_row(result, demand, &runs);
     }
     keep_runs(row, &runs);
+    sti_metric_add(queue->group->broker->metrics.fetch_bytes, row->bytes);
+    (void)__atomic_fetch_add(&brk_partition_counts(queue->part)->fetched, row->bytes,
+                             __ATOMIC_RELAXED);
     if (row->status == STI_E_OFFSET_OUT_OF_RANGE) { /* que_refresh follows the log start offset */
         row->status = STI_OK;
     }
@@ -377,9 +397,10 @@ static int link_view(struct que_link *link, struct que_view *view)
             return view->err.code;
         }
         link->queue->link_count++;
-        if (link->queue->activity !=
-            NULL) { /* the heartbeat of a new worker creates a missing state */
+        if (link->queue->activity != NULL && link->queue->phase == QUE_UNLOADED) {
+            /* The heartbeat of a new worker may have created the state, and its client may have room. */
             link->queue->activity->lanes[QUE_LOADS].retry_us = 0;
+            que_set_payer(link->queue->activity, link->session->client);
         }
     }
     int rc = que_activate(link->queue, view);
@@ -428,7 +449,7 @@ static void choose(struct sti_queue_session *session)
         }
         if (rc == STI_OK) {
             row->offset = view.offset;
-            row->max_bytes = view.alone ? 1 : read_size(link, wanted);
+            row->max_bytes = view.alone ? 1 : read_size(link, MIN(wanted, SPREAD * view.count));
             wanted -= view.alone ? wanted : MIN(wanted, view.count);
             session->read->rows[session->read->fetch.row_count++] = row;
         } else {

@@ -98,16 +98,18 @@ struct que_group {
 /* What only a queue with unfinished records or with work in progress needs. */
 struct que_activity {
     struct que_records records;
+    struct pool_account *records_account; /* pays for their array; holds a reference, or is NULL */
     struct que_timer timer;
     struct que_lane lanes[QUE_LANES];
     uint64_t changes, stored; /* counts the changes that need a write; those that have one */
     struct list commits;      /* of struct que_commit, the oldest first */
-    struct que_client *payer; /* of the next write; holds a reference */
+    struct que_client *payer; /* of the next job; holds a reference */
     const struct sti_queue_session *reading; /* it waits for a read of this partition; or NULL */
     uint64_t reading_until_us;               /* other sessions do not read before this time */
     uint32_t dead_reported;                  /* its part of QUE_DEAD_LETTERS_WAITING */
     int load_status;                         /* of the last load */
-    bool failing;                            /* it counts in queues->failing */
+    bool reloads; /* it had dead letters when it was unloaded, so it loads even without workers */
+    bool failing; /* it counts in queues->failing */
 };
 
 enum que_phase {
@@ -259,10 +261,13 @@ void que_report_letters(struct que_queue *queue, const struct sti_err *err);
 
 /* Begin a task of the strand: read the clock and the settings, and follow brk_queues_drop. */
 void que_enter(struct que_group *group);
-/* Make room in an active queue for `more` records. @return as que_charge, STI_E_NO_MEMORY */
-int que_reserve(struct que_queue *queue, uint64_t more, struct sti_err *err);
+/* Make room in an active queue for `more` records. If the array grows, `account` pays for all of it.
+ * @return as que_charge, STI_E_NO_MEMORY */
+int que_reserve(struct que_queue *queue, struct pool_account *account, uint64_t more,
+                struct sti_err *err);
 /* Free the records of an active queue. */
 void que_forget_records(struct que_queue *queue);
+void que_set_payer(struct que_activity *activity, struct que_client *client);
 /* Note a change of an active queue that must be stored. */
 void que_changed(struct que_queue *queue);
 /* Forget the state and the locks, and fail the waiting acknowledgements.

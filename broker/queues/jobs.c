@@ -124,6 +124,7 @@ static bool load_apply(struct que_job *job)
     queue->activity->load_status = call->status;
     if (has_no_state(call->status)) { /* fetches wait, because a heartbeat may create the state */
         struct que_view view = {.leader_hint = -1};
+        queue->activity->reloads = false;
         (void)sti_err_set(&view.err, STI_E_NOT_FOUND, "the group has no locks in this partition");
         LIST_FOR_EACH_SAFE (commit, &queue->activity->commits, struct que_commit, node) {
             que_commit_fail(commit, &view);
@@ -133,7 +134,8 @@ static bool load_apply(struct que_job *job)
     for (uint32_t i = 0; call->status == STI_OK && i < call->state.range_count; i++) {
         unfinished += (uint64_t)(call->state.ranges[i].last - call->state.ranges[i].first) + 1;
     }
-    if (call->status != STI_OK || que_reserve(queue, unfinished, &call->err) != STI_OK) {
+    if (call->status != STI_OK ||
+        que_reserve(queue, job->payer->account, unfinished, &call->err) != STI_OK) {
         return store_failed(job, &call->err);
     }
     que_records_restore(&queue->activity->records, &call->state);
@@ -351,9 +353,8 @@ uint64_t que_jobs_start(struct que_queue *queue, bool serves)
 {
     const struct que_activity *activity = queue->activity;
     bool ready = queue->phase == QUE_READY;
-    bool is_used = queue->link_count > 0 || !list_is_empty(&activity->commits);
-    uint64_t load_us =
-        lane_run(queue, QUE_LOADS, serves && !ready && (is_used || queue->phase == QUE_LOADED));
+    bool is_used = queue->link_count > 0 || !list_is_empty(&activity->commits) || activity->reloads;
+    uint64_t load_us = lane_run(queue, QUE_LOADS, serves && !ready && is_used);
     uint64_t write_us = lane_run(queue, QUE_WRITES, activity->stored < activity->changes);
     uint64_t letters_us =
         lane_run(queue, QUE_LETTERS, serves && ready && activity->records.in_state[QUE_DEAD] > 0);

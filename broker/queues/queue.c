@@ -56,11 +56,13 @@ static bool is_idle(const struct que_queue *queue)
             return false;
         }
     }
-    if (activity->stored < activity->changes || !list_is_empty(&activity->commits)) {
+    if (activity->reloads || activity->stored < activity->changes ||
+        !list_is_empty(&activity->commits)) {
         return false;
     }
     return queue->link_count == 0
-               ? que_records_unfinished(records) == records->in_state[QUE_AVAILABLE]
+               ? queue->phase != QUE_READY ||
+                     que_records_unfinished(records) == records->in_state[QUE_AVAILABLE]
                : queue->phase == QUE_READY && que_records_unfinished(records) == 0 &&
                      activity->reading == NULL;
 }
@@ -133,7 +135,7 @@ static void plan(struct que_queue *queue, int status, const struct que_view *vie
 {
     struct que_group *group = queue->group;
     struct que_activity *activity = queue->activity;
-    uint32_t dead = activity->records.in_state[QUE_DEAD];
+    uint32_t dead = queue->phase == QUE_READY ? activity->records.in_state[QUE_DEAD] : 0;
     que_count(group, QUE_DEAD_LETTERS_WAITING, (int64_t)dead - activity->dead_reported);
     activity->dead_reported = dead;
     bool serves = (status == STI_OK || status == STI_E_NOT_FOUND) && !view->opening;
@@ -142,7 +144,8 @@ static void plan(struct que_queue *queue, int status, const struct que_view *vie
     if (group->now_us < activity->reading_until_us) {
         due_us = MIN(due_us, activity->reading_until_us);
     }
-    if ((view->limited && !list_is_empty(&queue->waiters)) || (!serves && dead > 0)) {
+    if ((view->limited && !list_is_empty(&queue->waiters)) ||
+        (!serves && (dead > 0 || activity->reloads))) {
         due_us = MIN(due_us, group->now_us + RECHECK_US);
     }
     if (!is_idle(queue)) {

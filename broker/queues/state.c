@@ -30,7 +30,18 @@ void que_enter(struct que_group *group)
     }
 }
 
-int que_reserve(struct que_queue *queue, uint64_t more, struct sti_err *err)
+static void records_uncharge(struct que_activity *activity)
+{
+    if (activity->records_account != NULL) {
+        pool_give(activity->records_account,
+                  activity->records.capacity * sizeof(struct que_record));
+        pool_close(activity->records_account);
+        activity->records_account = NULL;
+    }
+}
+
+int que_reserve(struct que_queue *queue, struct pool_account *account, uint64_t more,
+                struct sti_err *err)
 {
     struct que_records *records = &queue->activity->records;
     if (more <= records->capacity - records->count) {
@@ -40,16 +51,18 @@ int que_reserve(struct que_queue *queue, uint64_t more, struct sti_err *err)
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "too many records are unfinished");
     }
     uint32_t capacity = records->count + MAX((uint32_t)more, records->count / 2 + CAPACITY_MIN);
-    size_t added = (capacity - records->capacity) * sizeof *records->entries;
-    int rc = que_charge(queue->client->account, added, err);
+    size_t bytes = capacity * sizeof *records->entries;
+    int rc = que_charge(account, bytes, err);
     if (rc != STI_OK) {
         return rc;
     }
-    struct que_record *entries = realloc(records->entries, capacity * sizeof *entries);
+    struct que_record *entries = realloc(records->entries, bytes);
     if (entries == NULL) {
-        pool_give(queue->client->account, added);
+        pool_give(account, bytes);
         return que_no_memory(err);
     }
+    records_uncharge(queue->activity);
+    queue->activity->records_account = pool_ref(account);
     records->entries = entries;
     records->capacity = capacity;
     return STI_OK;
@@ -58,9 +71,16 @@ int que_reserve(struct que_queue *queue, uint64_t more, struct sti_err *err)
 void que_forget_records(struct que_queue *queue)
 {
     struct que_records *records = &queue->activity->records;
-    pool_give(queue->client->account, records->capacity * sizeof *records->entries);
+    records_uncharge(queue->activity);
     free(records->entries);
     *records = (struct que_records){.due_us = BRK_NEVER};
+}
+
+void que_set_payer(struct que_activity *activity, struct que_client *client)
+{
+    struct que_client *former = activity->payer;
+    activity->payer = que_client_ref(client);
+    que_client_unref(former);
 }
 
 void que_changed(struct que_queue *queue)
@@ -124,9 +144,7 @@ static bool commit_apply(struct que_commit *commit)
     if (applied[STI_QUEUE_GAP] + applied[STI_QUEUE_ACCEPT] + applied[STI_QUEUE_RELEASE] +
             applied[STI_QUEUE_REJECT] >
         0) {
-        struct que_client *former = activity->payer;
-        activity->payer = que_client_ref(commit->session->client);
-        que_client_unref(former);
+        que_set_payer(activity, commit->session->client);
         que_changed(commit->queue);
     }
     /* The accept of a finished record waits too, because the first accept may not be stored. */
@@ -169,6 +187,8 @@ void que_unload(struct que_queue *queue, const struct que_view *view)
     }
     activity->stored = activity->changes;
     activity->load_status = STI_OK;
+    activity->reloads =
+        view == NULL && (activity->reloads || activity->records.in_state[QUE_DEAD] > 0);
     que_forget_records(queue);
     que_report_letters(queue, NULL);
 }
@@ -213,6 +233,7 @@ bool que_compare_with_log(struct que_queue *queue)
         que_changed(queue);
     }
     queue->phase = QUE_READY;
+    activity->reloads = false;
     LIST_FOR_EACH_SAFE (commit, &activity->commits, struct que_commit, node) {
         if (!commit_apply(commit)) {
             que_commit_end(commit);

@@ -114,12 +114,14 @@ static void fetch_respond(struct brk_fetch *f)
     }
     brk_budget_leave(&broker->limits->fetch_budget, &f->claim);
     uint64_t now = sti_now_us(host);
-    if (f->bytes > 0 && quota_active(&broker->limits->quota, QUOTA_FETCH_BYTES) &&
-        (f->call->flags & BRK_FETCH_NESTED) == 0) {
+    bool nested = (f->call->flags & BRK_FETCH_NESTED) != 0;
+    if (!nested && f->bytes > 0 && quota_active(&broker->limits->quota, QUOTA_FETCH_BYTES)) {
         quota_charge(&broker->limits->quota, f->call->request, QUOTA_FETCH_BYTES,
                      f->bytes + f->listed, now);
     }
-    fetch_count(f);
+    if (!nested) {
+        fetch_count(f);
+    }
     sti_histogram_record(broker->metrics.fetch_us, now - f->started_us);
     brk_timings_fetched(broker, f->call, f->started_us, &f->times, f->bytes, now);
     STI_ASSERT(atomic_load(&f->state) == FETCH_RUNNING && !f->parked);

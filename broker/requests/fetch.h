@@ -13,8 +13,8 @@ enum {
     BRK_FETCH_EXCESS_MAX = 16 << 20 /* what storage may copy beyond the size of the response */
 };
 
-/* A flag of struct sti_fetch. The fetch is a part of another request, which has passed the quotas and
- * charges the bytes that it returns. */
+/* A flag of struct sti_fetch. The fetch is a part of another request, which has passed the quotas, and
+ * charges and counts the bytes that it returns. */
 #define BRK_FETCH_NESTED 0x80000000u
 
 enum fetch_state { FETCH_RUNNING = 0, FETCH_PARKED = 1 };
