@@ -1,5 +1,5 @@
 # The broker over plain fakes of its plugins: one program an area.
-add_library(broker_fixture STATIC EXCLUDE_FROM_ALL cluster_fixture.c fake_assignment.c fake_blobs.c fake_metadata.c fake_peer.c fake_replication.c fake_storage.c fake_storage_control.c fixture.c)
+add_library(broker_fixture STATIC EXCLUDE_FROM_ALL cluster_fixture.c fake_assignment.c fake_blobs.c fake_metadata.c fake_peer.c fake_replication.c fake_storage.c fake_storage_control.c fixture.c worker_fixture.c)
 target_link_libraries(broker_fixture PRIVATE streamit_flags
   PUBLIC streamit_broker streamit_test_host streamit_batch streamit_proto_internal PkgConfig::CMOCKA)
 target_include_directories(broker_fixture PUBLIC "${CMAKE_CURRENT_SOURCE_DIR}")
@@ -30,6 +30,12 @@ foreach(area heartbeats groups classic group_limits group_quota group_slices gro
   target_sources(test_broker_${area} PRIVATE group_fixture.c)
   target_link_libraries(test_broker_${area} PRIVATE streamit_virtual_host)
 endforeach()
+
+streamit_unit_test(test_broker_queue_records test_queue_records.c LINK broker_fixture)
+streamit_unit_test(test_broker_queue_threads test_queue_threads.c LINK broker_fixture)
+streamit_unit_test(test_broker_queue_delivery test_queue_delivery.c LINK broker_fixture streamit_virtual_host)
+target_sources(test_broker_queue_delivery PRIVATE group_fixture.c transaction_fixture.c)
+target_link_options(test_broker_queue_delivery PRIVATE "LINKER:--wrap=grp_queue_store")
 
 streamit_unit_test(test_broker_remote_format test_remote_format.c LINK streamit_broker)
 streamit_unit_test(test_broker_producers test_producers.c LINK streamit_broker)

@@ -6,6 +6,7 @@
 #include "broker/tiering/internal.h"
 #include "fixture.h"
 #include "virtual_host.h"
+#include "worker_fixture.h"
 
 enum { DELAY_US = 50000, SECOND_US = 1000000, DAY_MS = 86400000, OBJECTS = 1000, WIDE = 100 };
 
@@ -453,12 +454,32 @@ static void test_retention_of_a_backlog_drops_what_it_would_without_tiering(void
     }
 }
 
+static void test_workers_read_from_the_store(void **state)
+{
+    struct fixture *fix = *state;
+    struct worker w[3];
+    create_remote(fix, "t", 1, 3, 100, past_ms(fix));
+    queue_create(fix);
+    for (int i = 0; i < 3; i++) {
+        worker_open(fix, &w[i], NULL);
+        assert_int_equal(worker_send(&w[i], 1, 5000), STI_OK);
+    }
+    for (int i = 0; i < 3; i++) {
+        int64_t offset = strtol(worker_wait(&w[i]), NULL, 10);
+        ACK(&w[i], ACCEPT, offset, offset);
+        worker_close(&w[i]);
+    }
+    assert_int_equal(queue_metric(fix, "g", "accepts_total"), 3);
+    assert_true(store.gets > 0);
+}
+
 int main(void)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
     const struct CMUnitTest tests[] = {
         TEST(test_a_load_outlives_its_fetch_until_it_is_read),
         TEST(test_a_slow_consumer_reads_ahead),
+        TEST(test_workers_read_from_the_store),
         TEST(test_a_fast_consumer_does_not_evict_what_a_slow_one_waits_for),
         TEST(test_a_slow_consumer_gets_the_error_of_its_load),
         TEST(test_the_cache_is_charged_what_it_keeps),

@@ -9,6 +9,7 @@
 #include "broker/compaction/compaction.h"
 #include "broker/transactions/shard.h"
 #include "transaction_fixture.h"
+#include "worker_fixture.h"
 
 extern const struct sti_plugin sti_plugin; /* storage_memory */
 
@@ -445,6 +446,33 @@ static void test_aborted_records_go_first_and_markers_later(void **state)
     assert_string_equal(shape(fix), ".r....r..");
 }
 
+static void test_a_queue_finishes_what_compaction_has_removed(void **state)
+{
+    struct fixture *fix = *state;
+    struct produce_call c;
+    struct offsets o;
+    struct worker w;
+    queue_create(fix);
+    worker_open(fix, &w, NULL);
+    put(fix, "x");
+    TAKE(&w, 1, "0");
+    ACK(&w, RELEASE, 0, 0);
+    put(fix, "x");
+    produce_init(&c, STI_ACKS_QUORUM);
+    c.key = "x";
+    produce_add(&c, "t", 0, 2, 10, 1000);
+    produce_send(fix, &c);
+    produce_fini(&c);
+    virtual_host_run(vh, 3 * SECOND_US);
+    assert_int_equal(header_at(fix, 2).record_count, 1);
+    TAKE(&w, 9, "2-3");
+    ACK(&w, GAP, 2, 2);
+    ACK(&w, ACCEPT, 3, 3);
+    worker_close(&w);
+    assert_int_equal(operate(fix, &o, STI_GROUP_DESCRIBE), STI_OK);
+    assert_int_equal(o.out[0].offset, 4);
+}
+
 static void test_no_compaction_begins_during_a_load(void **state)
 {
     struct fixture *fix = *state;
@@ -793,6 +821,7 @@ int main(void)
         COMPACTED(test_no_compaction_begins_during_a_load),
         COMPACTED(test_extra_checks_do_not_repeat_retention),
         COMPACTED(test_a_fetch_overlaps_a_compaction),
+        COMPACTED(test_a_queue_finishes_what_compaction_has_removed),
         COMPACTED(test_an_old_snapshot_has_an_aborted_transaction),
         COMPACTED(test_an_old_snapshot_has_an_open_transaction),
         COMPACTED(test_offsets_survive_compaction),
