@@ -124,7 +124,8 @@ const struct sti_option *const brk_options[] = {
     OPTION_INT(CONF, "group_bytes_max", groups.bytes_max, "-1", -1, INT64_MAX, "bytes",
                "Limit on the memory of the consumer groups that this node coordinates: members, "
                "subscriptions, offsets and their metadata. A member takes about 2 KB, and a "
-               "partition of a group 200 bytes. 0: no limit." POOL_DEFAULT_HELP),
+               "partition of a group 200 bytes. The sessions and locks of queue groups count too, "
+               "on the leaders of their partitions. 0: no limit." POOL_DEFAULT_HELP),
     OPTION_INT(CONF, "group_initial_rebalance_delay_ms", groups.initial_delay_ms, "300", 0, 3600000,
                "ms",
                "How long an empty classic group waits for more members after each one that joins, "
@@ -184,7 +185,8 @@ const struct sti_option *const brk_options[] = {
     OPTION_INT(
         CONF, "metrics_topics_max", topics.metrics_topics_max, "200", 0, 100000, NULL,
         "Topics with metrics of their own; all others are summed under topic=\"*\". The same "
-        "number limits the pairs of group and topic. Clients get equal shares."),
+        "number limits the pairs of group and topic. Clients get equal shares. It also limits the "
+        "queue groups with metrics of their own."),
     OPTION_INT(CONF, "move_bytes_per_s", partitions.move_bytes_per_s, "128M", 1 << 20, INT64_MAX,
                "bytes",
                "Limit on the bytes per second that this node copies when it moves a topic to "
