@@ -11,6 +11,7 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 
 import grpc_client  # noqa: E402
 import harness  # noqa: E402
+import kafka_queue  # noqa: E402
 import kafka_transactions  # noqa: E402
 import kafka_wire  # noqa: E402
 import moves  # noqa: E402
@@ -60,6 +61,22 @@ class Moves(Case):
         stream.check()
         self.assertEqual(copies(self.server), {"disk2"})
         self.cli(None, "dump", "--verify", self.server.partition_dir("t", 0, "disk2"))
+
+    def test_a_worker_keeps_its_locks_and_follows_a_log_that_was_lost(self):
+        self.start("broker.offsets_partitions=1")
+        self.create()
+        self.fill(2)
+        self.assertEqual(kafka_queue.set_settings(self.server.kafka, "g", {"share.auto.offset.reset": "earliest"}), 0)
+        with kafka_queue.Worker(self.server.kafka, "g", ["t"]) as worker:
+            held = worker.take(BATCH)
+            self.move("storage_memory", "--allow-data-loss")
+            self.wait_moved("storage_memory")
+            held += worker.take(BATCH)
+            self.assertEqual([d.offset for d in worker.acknowledge(held)], list(range(2 * BATCH)))
+        self.restart()
+        self.fill(3)
+        with kafka_queue.Worker(self.server.kafka, "g", ["t"]) as worker:
+            self.assertEqual([(d.offset, d.count) for d in worker.take(3 * BATCH)], [(i, 1) for i in range(3 * BATCH)])
 
     def test_acknowledgements_wait_for_syncs_of_the_new_storage(self):
         self.start()
