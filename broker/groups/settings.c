@@ -207,8 +207,12 @@ int brk_group_settings(void *self, struct sti_group_settings *call, struct sti_e
         return rc;
     }
     sti_err_clear(&call->err);
-    rc = brk_request_enter(broker, call->request, sti_now_us(broker->host), &call->retry_after_ms,
-                           &call->err);
+    /* A description is small, and often follows that of its group in one request. If both counted,
+     * a client at its quota of requests would be refused the second one at every attempt. */
+    if (call->operation != STI_GROUP_SETTINGS_DESCRIBE) {
+        rc = brk_request_enter(broker, call->request, sti_now_us(broker->host),
+                               &call->retry_after_ms, &call->err);
+    }
     if (rc == STI_OK) {
         const struct cat_image *image = cat_get(broker->catalog);
         rc = settings_run(broker, image, call, &proposed);

@@ -154,6 +154,12 @@ class Quotas(Flow):
         read = self.cli(node, "consume", "--topic", "t", "--from", "beginning", "--until-end")
         self.assertEqual(read.out_bytes, data)
 
+    def test_a_group_and_its_settings_are_described_in_one_request(self):
+        node = self.node(config=self.config('quotas: ( { client_id = "slow"; requests_per_s = 1; } );')).start()
+        self.cli(node, "alter-group", "q", "--config", "share.retry.backoff.ms=1s")
+        for _ in range(2):  # the second one has no burst left
+            self.assertIn("config", self.cli(node, "describe-group", "q", "--json", "--client-id", "slow").json)
+
     def test_calls(self):
         node = self.node(config=self.config('quotas: ( { client_id = "*"; requests_per_s = 1; } );'))
         node.start()

@@ -671,6 +671,8 @@ static void reply_missing(struct gsv_rpc *rpc, const struct sti_group_call *call
     }
     if (response.settings_only) {
         gsv_rpc_reply(rpc, &response.base);
+    } else if (rc != STI_OK && rc != STI_E_UNSUPPORTED) {
+        gsv_rpc_finish(rpc, rc, &err);
     } else {
         gsv_rpc_finish(rpc, call->status, &call->err);
     }
