@@ -454,7 +454,8 @@ const struct cli_command cli_alter_group = {
     run_alter, alter_group_options};
 
 #define NEW_COORDINATOR_HELP                                                                       \
-    "After a restart or failover of its coordinator, a queue group refuses this for 45 s, so "     \
+    "After a restart or failover of its coordinator, a queue group that had workers refuses this " \
+    "for 45 s, so "                                                                                \
     "that its workers can join again.\n\n"
 
 static const struct cli_option reset_offsets_options[] = {

@@ -404,6 +404,9 @@ printf '%s\\n' "${{COMPREPLY[@]}}"
         self.assertEqual(self.complete(f"streamit --server {node.server} consume --topic a"), ["audit"])
         settings = self.cli(node, "describe-topic", "--name", "orders", options=["--json"]).json["config"]
         self.assertEqual({f"{key}=" for key in settings} - set(self.complete("streamit create-topic --config ")), set())
+        self.cli(node, "alter-group", "q", "--config", "share.retry.backoff.ms=1s")
+        settings = self.cli(node, "describe-group", "q", "--json").json["config"]
+        self.assertEqual({f"{key}=" for key in settings}, set(self.complete("streamit alter-group --config ")))
 
     def test_the_manual_pages_are_the_help(self):
         for program, section in ((harness.CLI, 1), (harness.DAEMON, 8)):

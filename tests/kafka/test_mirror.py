@@ -15,6 +15,7 @@ import harness
 import kafka_transactions
 import kafka_wire
 import mirrors
+import queue_states
 import record_batch
 from mirrors import commit, committed, create, offset, produce, read
 from record_batch import Record
@@ -65,6 +66,17 @@ class Move(Case):
         produce(self.new, "t", [b"first"])
         self.assertEqual([(row[0], row[3]) for row in read(self.new, "t")[-3:-1]], [(23, b"last"), (24, b"first")])
         self.assertIn("t: skipped, because it is open for producers", self.mirror("--finish", "--idle-ms", 1).end().err)
+
+    def test_queue_groups_are_left_alone(self):
+        self.start()
+        create(self.old, "t")
+        create(self.new, "jobs")
+        queue_states.half_done(self, self.source, self.old, "g-source", "t")
+        queue_states.half_done(self, self.target, self.new, "g-target", "jobs")
+        commit(self.old, "g-target", "t", 7)
+        self.assertIn("group g-target: skipped, because it is a queue group in the target", self.mirror("--until-end").end().err)
+        self.assertNotIn("g-source", self.cli(self.target, "list-groups").out)
+        self.assertEqual(len(queue_states.wait_for(self, self.target, "g-target", topic="jobs", lag=6)["partitions"]), 1)
 
 
 class Follow(Case):

@@ -188,6 +188,17 @@ class Case(harness.TestCase):
 
 
 class Wire(Case):
+    def test_the_settings_of_a_group_have_their_own_rights(self):
+        node, admin, eve = self.populated()
+        self.cli(node, "acl", "add", "--principal", "eve", "--allow", "alter_configs", "--group", "own",
+                 "--tls-ca", self.ca.file, "--user", "admin", "--password-file", self.password_file)
+        eve.call("AlterGroup", **CALLS["AlterGroup"][0])
+        harness.until("the group exists", lambda: eve.code("ResetOffsets", group="own", topic="own", offset=0) == "OK")
+        self.assertTrue(eve.call("DescribeGroup", group="own").config)
+        admin.call("AddAcls", acls=[rule("User:eve", "describe_configs", "group", "own", deny=True)])
+        group = eve.call("DescribeGroup", group="own")
+        self.assertEqual((group.type, len(group.partitions), len(group.config)), (pb.GROUP_QUEUE, 1, 0))
+
     def test_every_call_is_denied_and_audited(self):
         self.assertEqual({*CALLS, *FOR_ALL, "Login"}, set(SERVICE.methods_by_name), "a new call needs a row here")
         node, admin, eve = self.populated()

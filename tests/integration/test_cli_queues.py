@@ -1,0 +1,121 @@
+#!/usr/bin/python3
+"""What an operator sees of queue groups, and does with them: the command line, and the gRPC calls behind it."""
+
+import os
+import sys
+
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
+
+import grpc_client  # noqa: E402
+import harness  # noqa: E402
+import kafka_queue  # noqa: E402
+from cluster import ClusterCase  # noqa: E402
+from grpc_client import pb  # noqa: E402
+from queue_states import DEAD_LETTER_TOPIC, half_done, wait_for  # noqa: E402
+
+LOCK = "share.record.lock.duration.ms"
+
+
+class OneNode(harness.TestCase):
+    def setUp(self):
+        super().setUp()
+        self.server = self.node(sets=["broker.offsets_partitions=1"]).start()
+        self.cli(self.server, "create-topic", "t")
+
+    def ask(self, *words):
+        return self.cli(self.server, *words, "--json").json
+
+    def refused(self, code, *words):
+        return self.error(self.cli(self.server, *words, status=1), code)
+
+    def findings(self):
+        return {row["name"]: row["what"] for row in self.cli(self.server, "doctor", "--json", status=None).json["findings"]}
+
+    def test_settings_before_the_group_exists(self):
+        self.assertEqual(self.ask("alter-group", "--name", "q", "--config", f"{LOCK}=2m"), {"name": "q"})
+        for wrong in "colour=red", "share.delivery.count.limit=0", "share.isolation.level=read_uncommitted":
+            self.assertIn(wrong.split("=")[0], self.refused("INVALID_ARGUMENT", "alter-group", "q", "--config", f"{LOCK}=1s", "--config", wrong))
+        for words in ["q"], ["q", "--config", LOCK], ["--config", f"{LOCK}=1s"]:
+            self.cli(self.server, "alter-group", *words, status=2)
+        group = self.ask("describe-group", "q")
+        self.assertEqual((group["type"], group["state"], group["partitions"]), ("queue", "empty", []))
+        self.assertEqual([group["config"][key] for key in (LOCK, "share.delivery.count.limit")],
+                         [{"value": "120000", "source": "group"}, {"value": "5", "source": "default"}])
+        self.assertRegex(self.cli(self.server, "describe-group", "q").out, rf"(?s)has only settings.*{LOCK} +120000 \(2m\) +group")
+        self.ask("alter-group", "q", "--config", f"{LOCK}=")
+        self.refused("NOT_FOUND", "describe-group", "q")
+
+    def test_a_reset_creates_a_queue_group_if_the_name_has_settings(self):
+        self.cli(self.server, "produce", "t", data=b"a\nb\n")
+        self.ask("alter-group", "q", "--config", f"{LOCK}=2m")
+        self.ask("reset-offsets", "--group", "q", "--topic", "t", "--to", 1)
+        with kafka_queue.Worker(self.server.kafka, "q", ["t"]) as worker:
+            self.assertEqual(worker.take(1)[0].value, b"b")
+
+    def test_describe_reset_and_delete(self):
+        half_done(self, self.server, self.server.kafka, "q", "t")
+        wait_for(self, self.server, "q", committed=1, end=10, unfinished=2, dead=1, lag=6)
+        self.assertRegex(self.cli(self.server, "describe-group", "q").out, r"UNFINISHED +DEAD\nt +0 +1 +10 +6 +\S+ +2 +1\n")
+        self.assertEqual(self.ask("list-groups")["groups"], [{"group": "q", "state": "empty", "members": 0, "type": "queue"}])
+        self.assertIn("queue group q has no dead-letter topic, and has given up 1 record", self.findings()["records_dropped"])
+        reset = "reset-offsets", "--group", "q", "--topic", "t", "--to", 3
+        self.ask(*reset)
+        wait_for(self, self.server, "q", committed=3, unfinished=0, lag=7)
+        with kafka_queue.Worker(self.server.kafka, "q", ["t"]) as worker:
+            self.assertEqual([(got.offset, got.count) for got in worker.take(2)], [(3, 1), (4, 1)])
+            self.assertEqual(len(self.ask("describe-group", "q")["members"]), 1)
+            self.refused("PRECONDITION", *reset)
+            self.refused("PRECONDITION", "delete-group", "q")
+        self.ask("delete-group", "q", "--topic", "t")
+        self.assertEqual(self.ask("describe-group", "q")["partitions"], [])
+        self.ask(*reset)
+        self.ask("delete-group", "q")
+        self.assertEqual(self.ask("list-groups")["groups"], [])
+
+    def test_consumers_are_refused_and_change_nothing(self):
+        half_done(self, self.server, self.server.kafka, "q", "t")
+        self.cli(self.server, "create-topic", "other")
+        for words in ["consume", "t"], ["consume", "other", "--until-end"], ["copy", "t", "--to-topic", "other", "--until-end"]:
+            self.assertIn("queue group", self.refused("PRECONDITION", *words, "--group", "q"))
+        wait_for(self, self.server, "q", committed=1, unfinished=2, lag=6)
+
+    def test_a_new_coordinator_says_why_it_refuses(self):
+        half_done(self, self.server, self.server.kafka, "q", "t")
+        kafka_queue.Worker(self.server.kafka, "q", ["t"]).crash()
+        self.server.restart()
+        wait_for(self, self.server, "q", committed=1)
+        result = self.cli(self.server, "delete-group", "q", "--timeout-ms", 3000, status=1)
+        self.assertRegex(result.err, r"warning: .*coordinator.*\nerror: UNAVAILABLE: .*coordinator")
+
+    def test_doctor_says_why_dead_letters_fail(self):
+        half_done(self, self.server, self.server.kafka, "q", "t", f"{DEAD_LETTER_TOPIC}=graveyard")
+        self.assertIn("graveyard", harness.until("doctor has the finding", lambda: self.findings().get("dead_letters")))
+        wait_for(self, self.server, "q", unfinished=3, dead_waiting=1, dead=0)
+        self.assertIn("1 dead letter is not written yet", self.cli(self.server, "describe-group", "q").out)
+        self.cli(self.server, "create-topic", "graveyard")
+        wait_for(self, self.server, "q", unfinished=2, dead_waiting=0, dead=1)
+        harness.until("doctor has no finding", lambda: not {"dead_letters", "records_dropped"} & set(self.findings()))
+
+
+class Cluster(ClusterCase):
+    def test_any_node_answers_on_both_transports(self):
+        nodes = self.cluster(sets=["broker.offsets_partitions=1"])
+        nodes[2].sets.append("plugins.transport_grpc.file=transport_grpc_core.so")
+        nodes.start().wait_formed()
+        self.cli(nodes.servers, "create-topic", "t")
+        half_done(self, nodes.servers, nodes.kafka, "q", "t")
+        wait_for(self, nodes.servers, "q", dead=1, lag=6)
+        for number, node in nodes.nodes.items():
+            with grpc_client.Client(node) as client:
+                def describe():
+                    group = client.api.DescribeGroup(pb.DescribeGroupRequest(group="q"))
+                    return any((row.key, row.value, row.source) == (LOCK, f"{number}000", pb.CONFIG_GROUP) for row in group.config) and group
+                client.api.AlterGroup(pb.AlterGroupRequest(group="q", config=[{"key": LOCK, "value": f"{number}s"}]))
+                client.api.AlterGroup(pb.AlterGroupRequest(group="q", config=[{"key": LOCK, "reset": True}], validate_only=True))
+                group = harness.until("the coordinator has the setting", describe)
+                self.assertEqual(group.partitions[0].queue, pb.QueueProgress(delivered_end=6, unfinished=2, dead=1))
+                self.assertEqual([(row.group, row.type) for row in client.api.ListGroups(pb.ListGroupsRequest()).groups], [("q", pb.GROUP_QUEUE)])
+
+
+if __name__ == "__main__":
+    harness.main()
