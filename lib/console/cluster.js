@@ -196,13 +196,13 @@ async function loadTopic(name, signal) {
   })};
 }
 
-// All groups, or the readers of args.topic, by name: {name, word, members, keepsRebalancing, lag: [records, seconds] if known}.
+// All groups, or the readers of args.topic, by name: {name, word, members, isQueue, keepsRebalancing, lag: [records, seconds] if known}.
 async function loadGroups(args = {}) {
   const groups = new Map();
   for (const answer of await askAll('groups', args)) {
     const lags = new Map(Object.entries(answer.lag));  // a node of version 0.2.0 has other keys, and ignores the topic
     for (const [name, word, members, keepsRebalancing] of answer.groups) {
-      if (!args.topic || lags.has(name)) groups.set(name, {name, word, members, keepsRebalancing, lag: lags.get(name)});
+      if (!args.topic || lags.has(name)) groups.set(name, {name, word, members, isQueue: answer.queues?.includes(name), keepsRebalancing, lag: lags.get(name)});
     }
   }
   return [...groups.values()].sort((x, y) => x.name < y.name ? -1 : 1);
@@ -242,10 +242,15 @@ async function describeSuspects(groups) {
 
 const GROUP_COLUMNS = ['Group', 'State:nowrap', 'Members:n wide', 'Lag:n', 'Behind:n'];
 const groupState = word => ({text: word, cls: word === 'stable' ? 'good' : word === 'empty' ? 'dim' : 'warn'});
-const lagOf = ([, , offset, end, , , start]) => offset < 0 || end < 0 ? null : Math.max(0, end - Math.max(offset, start));
 
-function groupRow({name, word, members, lag}) {
-  return [name, [{text: name, href: {group: name}}, groupState(word), figure(members),
+// The records that a group has yet to finish in a partition, as in client/admin_groups.c.
+function lagOf([, , offset, end, , , start, [delivered, unfinished] = [0, 0]]) {
+  const first = Math.max(offset, start), next = Math.max(first, delivered);
+  return offset < 0 || end < 0 ? null : Math.min(unfinished, next - first) + Math.max(0, end - next);
+}
+
+function groupRow({name, word, members, isQueue, lag}) {
+  return [name, [{text: name, href: {group: name}, more: isQueue && 'queue'}, groupState(word), figure(members),
     lag ? figure(lag[0]) : {text: 'not known', cls: 'dim', sort: -1}, behind(lag?.[1] ?? -1)]];
 }
 

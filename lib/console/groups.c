@@ -1,5 +1,6 @@
-/* groups.c -- the queries about consumer groups. */
+/* groups.c -- the queries about consumer groups and queue groups. */
 #include "internal.h"
+#include "streamit/broker_queues.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -72,17 +73,20 @@ static void on_groups(struct sti_group_call *call)
         con_fail(q, rc, &err);
         return;
     }
-    json_t *rows = json_array(), *lag = json_object();
+    json_t *rows = json_array(), *lag = json_object(), *queues = json_array();
     for (uint32_t i = 0; i < call->group_count && i < CON_ROWS_MAX; i++) {
         const struct sti_group_info *group = call->groups[i];
         json_t *name = con_text(group->name);
         (void)json_object_set_new(lag, json_string_value(name), lag_of(group));
+        if (group->kind == STI_GROUP_QUEUE) {
+            (void)json_array_append(queues, name);
+        }
         (void)json_array_append_new(
             rows, json_pack("[o,s,i,o*]", name, state_of(group), (int)group->member_count,
                             has_causes(group) && group->keeps_rebalancing ? json_true() : NULL));
     }
-    json_t *out = json_pack("{s:I,s:o,s:o}", "count", (json_int_t)call->group_count, "groups", rows,
-                            "lag", lag);
+    json_t *out = json_pack("{s:I,s:o,s:o,s:o}", "count", (json_int_t)call->group_count, "groups",
+                            rows, "lag", lag, "queues", queues);
     free(call);
     con_finish(q, out);
 }
@@ -131,6 +135,49 @@ static json_t *rebalances_of(const struct sti_group_info *group)
                      (json_int_t)from->last_ms, con_text(from->departure));
 }
 
+/* The row of a queue group ends with [delivered end, unfinished records, dead records]. */
+static json_t *partition_of(const struct sti_group_info *group, const struct sti_group_row *row)
+{
+    json_t *queue = group->kind != STI_GROUP_QUEUE
+                        ? NULL
+                        : json_pack("[I,I,I]", (json_int_t)row->delivered_end,
+                                    (json_int_t)row->unfinished, (json_int_t)row->dead);
+    return json_pack("[o,i,I,I,I,o,I,o*]", con_text(row->topic), row->partition,
+                     (json_int_t)row->offset, (json_int_t)row->end, (json_int_t)row->lag_ms,
+                     con_text(row->member_id), (json_int_t)row->start, queue);
+}
+
+static void on_setting(void *rows, const struct sti_topic_config *config)
+{
+    (void)json_array_append_new(
+        rows, json_pack("[s,o,s,o]", config->key, con_text(config->value),
+                        config->source == STI_CONFIG_DEFAULT ? "default" : "group",
+                        con_text(config->help)));
+}
+
+/* This runs before the broker returns. After an error there are no rows. */
+static void on_settings(struct sti_group_settings *call)
+{
+    (void)call;
+}
+
+/* The settings that the user may see, or NULL unless this is a queue group. */
+static json_t *settings_of(struct con_query *q, const struct sti_group_info *group)
+{
+    if (group->kind != STI_GROUP_QUEUE) {
+        return NULL;
+    }
+    struct sti_group_settings call = {.struct_size = sizeof call,
+                                      .operation = STI_GROUP_SETTINGS_DESCRIBE,
+                                      .request = &q->request,
+                                      .group = group->name,
+                                      .visit_config = on_setting,
+                                      .done = on_settings,
+                                      .user = json_array()};
+    (void)con_broker(q)->group_settings(q->con->broker.self, &call, NULL);
+    return call.user;
+}
+
 static void on_group(struct sti_group_call *call)
 {
     struct con_query *q = call->user;
@@ -141,18 +188,14 @@ static void on_group(struct sti_group_call *call)
     if (rc == STI_OK && call->group_count > 0) {
         const struct sti_group_info *group = call->groups[0];
         for (uint32_t i = 0; i < group->row_count && i < CON_ROWS_MAX; i++) {
-            const struct sti_group_row *row = group->rows[i];
-            (void)json_array_append_new(
-                rows,
-                json_pack("[o,i,I,I,I,o,I]", con_text(row->topic), row->partition,
-                          (json_int_t)row->offset, (json_int_t)row->end, (json_int_t)row->lag_ms,
-                          con_text(row->member_id), (json_int_t)row->start));
+            (void)json_array_append_new(rows, partition_of(group, group->rows[i]));
         }
-        out = json_pack("{s:o,s:s,s:i,s:o,s:O,s:o,s:o,s:o*}", "name", con_text(group->name),
-                        "state", state_of(group), "count", (int)group->row_count, "members",
-                        members_of(group), "partitions", rows, "waits", waits_of(group),
-                        "rebalances", rebalances_of(group), "memberWaits",
-                        has_causes(group) && group->member_waits ? json_true() : NULL);
+        out =
+            json_pack("{s:o,s:s,s:i,s:o,s:O,s:o,s:o,s:o*,s:o*}", "name", con_text(group->name),
+                      "state", state_of(group), "count", (int)group->row_count, "members",
+                      members_of(group), "partitions", rows, "waits", waits_of(group), "rebalances",
+                      rebalances_of(group), "settings", settings_of(q, group), "memberWaits",
+                      has_causes(group) && group->member_waits ? json_true() : NULL);
     }
     json_decref(rows);
     free(call);

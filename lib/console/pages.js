@@ -7,7 +7,7 @@ const heading = (kind, name) => element('h1', '', element('span', 'dim', `${kind
 
 function overview() {
   const nodes = table('nodes', NODE_COLUMNS), load = charts(), topics = topicList(), list = table('groups', GROUP_COLUMNS), events = eventList(10);
-  const nodeBox = section('Nodes', [], nodes), groups = section('Consumer groups', [], list);
+  const nodeBox = section('Nodes', [], nodes), groups = section('Groups', [], list);
   const denied = element('p', 'dim', 'Nodes, charts and events need the permission to describe the cluster.');
   const causes = having(element('div'), {id: 'causes'});
   let explaining; // it may wait for a leader that hangs, so the page does not wait for it
@@ -22,11 +22,13 @@ function overview() {
       events.show();
       await Promise.all([topics.isDue(slow) && topics.load(), slow && loadGroups().then(all => {
         say(groups.note, all.length ? count(all.length) : '');
-        list.show(all.slice(0, ROWS_MAX).map(groupRow), 'There are no consumer groups.');
+        list.show(all.slice(0, ROWS_MAX).map(groupRow), 'There are no groups.');
         explaining ??= describeSuspects(all).then(answers => showCauses(causes, answers)).finally(() => { explaining = null; });
       })]);
     }};
 }
+
+const SETTING_COLUMNS = ['Setting:name', 'Value:name', 'Set by:nowrap', 'Meaning:wide'];
 
 function settingRow([name, value, source, help]) {
   const meaning = value === '-1' ? 'unlimited' : !(value >= 1000) ? '' : name.endsWith('.ms') ? duration(value / 1000) : name.endsWith('bytes') ? bytes(Number(value)) : '';
@@ -39,7 +41,7 @@ function topicPage(args, closed) {
   const tabs = ['Records', 'Partitions', 'Groups', 'Settings'].map(word =>
     having(link(word, {topic, tab: word === 'Records' ? '' : word.toLowerCase()}), {ariaCurrent: word.toLowerCase() === tab ? 'page' : null}));
   const partitions = table('partitions', ['Partition', 'Leader:nowrap', 'In sync', 'Not in sync', 'Records:n', 'First offset:n wide', 'Next offset:n wide', 'Size:n wide']);
-  const settings = table('settings', ['Setting:name', 'Value:name', 'Set by:nowrap', 'Meaning:wide']), groups = table('groups', GROUP_COLUMNS);
+  const settings = table('settings', SETTING_COLUMNS), groups = table('groups', GROUP_COLUMNS);
   const tiers = table('tiers', ['Partition', 'First local offset:n', 'Uploaded up to:n', 'Size in the store:n']), store = having(section('Object store', [], tiers), {hidden: true});
   let loading = loadTopic(topic, closed);
   const content = tab === 'partitions' ? [element('section', '', partitions), store, commands(['Add partitions', `alter-topic ${name} --partitions TOTAL`],
@@ -70,21 +72,29 @@ function topicPage(args, closed) {
 }
 
 function groupPage({group}) {
-  const summary = element('p', 'dim', '\u00a0'), actions = element('div'), members = table('members', ['Id', 'Client', 'Address:wide', 'Partitions:n']);
-  const partitions = table('partitions', ['Topic', 'Partition:n', 'Committed:n', 'End:n wide', 'Lag:n', 'Behind:n', 'Member:wide']);
-  const causes = having(element('div'), {id: 'causes'});
-  return {title: group, content: [heading('Group', group), summary, causes, section('Partitions', [], partitions), section('Members', [], members), actions],
+  const summary = element('p', 'dim', '\u00a0'), actions = element('div'), boxes = element('div', '', section('Partitions', []));
+  const causes = having(element('div'), {id: 'causes'}), settings = table('settings', SETTING_COLUMNS);
+  let partitions, members, isQueue;
+  return {title: group, content: [heading('Group', group), summary, causes, boxes, actions],
     async refresh() {
       const answer = await ask('group', {name: group}), rows = answer.partitions, topics = [...new Set(rows.map(row => row[0]))].slice(0, 5);
-      say(summary, `${answer.state} · ${plural(answer.members.length, 'member')} · lag ${plural(sum(rows, row => lagOf(row) ?? 0), 'record')}${
+      if (isQueue !== !!answer.settings) {
+        isQueue = !!answer.settings;
+        partitions = table('partitions', ['Topic', 'Partition:n', 'Committed:n', 'End:n wide', 'Lag:n', 'Behind:n', ...isQueue ? ['Unfinished:n wide', 'Dead:n'] : ['Member:wide']]);
+        members = table('members', ['Id', 'Client', 'Address:wide', ...isQueue ? [] : ['Partitions:n']]);
+        boxes.replaceChildren(section('Partitions', [], partitions), section('Members', [], members), isQueue ? section('Settings', [], settings) : '');
+      }
+      settings.show(answer.settings?.map(settingRow) ?? [], 'You may not see the settings.');
+      say(summary, `${isQueue ? 'queue group · ' : ''}${answer.state} · ${plural(answer.members.length, 'member')} · lag ${plural(sum(rows, row => lagOf(row) ?? 0), 'record')}${
         answer.count > rows.length ? ` in the first ${count(rows.length)} of ${count(answer.count)} partitions` : ''}`);
       partitions.show(rows.map(row => {
-        const [topic, partition, offset, end, ms, member] = row;
+        const [topic, partition, offset, end, ms, member, , queue] = row;
         return [`${topic} ${partition}`, [{text: topic, href: {topic}}, partition, offset < 0 ? {text: 'nothing', cls: 'dim', sort: -1} : {text: offset, href: {topic, partition, offset}},
-          figure(end < 0 ? null : end, String), figure(lagOf(row)), behind(ms / 1000), member]];
+          figure(end < 0 ? null : end, String), figure(lagOf(row)), behind(ms / 1000), ...queue ? [figure(queue[1]), figure(queue[2])] : [member]]];
       }), 'No partitions.');
-      members.show(answer.members.map(member => [member[0], [...member, rows.filter(row => row[5] === member[0]).length]]), 'No members.');
-      sync(actions, [{key: topics.join()}], () => commands(
+      members.show(answer.members.map(member => [member[0], isQueue ? member : [...member, rows.filter(row => row[5] === member[0]).length]]), 'No members.');
+      sync(actions, [{key: `${isQueue} ${topics}`}], () => commands(
+        ...isQueue ? [['Change a setting', `alter-group --group ${quoted(group)} --config SETTING=VALUE`]] : [],
         ...topics.map(topic => [`Reset offsets in ${topic} (dry run)`, `reset-offsets --group ${quoted(group)} --topic ${quoted(topic)} --to beginning --dry-run`]),
         ['Delete the group', `delete-group --group ${quoted(group)}`]));
       await showCauses(causes, [answer]);

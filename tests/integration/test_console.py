@@ -15,6 +15,7 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 
 import browser  # noqa: E402
 import harness  # noqa: E402
+import queue_states  # noqa: E402
 from cluster import ClusterCase  # noqa: E402
 from grpc_client import Client, pb  # noqa: E402
 
@@ -279,6 +280,17 @@ class Page(InBrowser, harness.TestCase):
         page.wait(f"{rows('#tiers')}[0].slice(0, 3).join() === '0,2,2' && $('tiers').offsetParent && $('page').innerText.includes('in the object store')")
         self.go(page, topic="t", text="tw")
         self.assertEqual(self.shown(page, "Searched"), ["two"])
+
+    def test_a_queue_group(self):
+        node = self.node().start()
+        self.cli(node, "create-topic", "t")
+        queue_states.half_done(self, node, node.kafka, "q", "t")
+        page = self.page(node)
+        page.wait(f"{rows('#groups')}[0][0] === 'q queue'")
+        self.go(page, group="q")
+        page.wait(f"{rows('#partitions')}.some(row => row.filter((_, i) => i !== 5).join() === 't,0,1,10,6,2,1')")
+        self.assertIn(["share.auto.offset.reset", "earliest", "group"], [row[:3] for row in page.run(rows("#settings"))])
+        self.assertEqual(page.complaints(), [])
 
     def test_hostile_texts_are_texts(self):
         node = self.node().start()
