@@ -137,3 +137,12 @@ groups:
         annotations:
           summary: "{{ $labels.resource }} on {{ $labels.instance }} is at {{ $value | humanizePercentage }} of its limit"
           runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamitlimitnearlyused"
+
+      # A group that keeps rejecting records can always have some that wait, but it also writes some.
+      - alert: StreamItDeadLettersFailing
+        expr: streamit_queue_dead_letters_waiting > 0 unless increase(streamit_queue_dead_letters_total[2m]) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot write {{ $value }} dead letters of the queue group {{ $labels.group }}"
+          runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamitdeadlettersfailing"

@@ -9,6 +9,8 @@ tests:
   - name: a rolling restart
     interval: 15s
     input_series:
+      - { series: 'streamit_queue_dead_letters_waiting{group="q",instance="a"}', values: "0x39 stale _x7 0x7 3x8 0x130" }
+      - { series: 'streamit_queue_dead_letters_total{group="q",instance="a"}', values: "0x39 stale _x7 0x16 3x130" }
       - { series: 'streamit_remote_partitions_failing{instance="a"}', values: "0x39 stale _x7 0x150" }
       - { series: 'streamit_remote_damage_total{instance="a"}', values: "0x39 stale _x7 0x150" }
       - { series: 'streamit_audit_failing{instance="a"}', values: "0x1000" }
@@ -52,6 +54,7 @@ tests:
           - { labels: '{alertname="StreamItNoController"}', value: 1 }
           - { labels: '{alertname="StreamItPartitionsOffline"}', value: 1 }
           - { labels: '{alertname="StreamItPartitionsUnderReplicated"}', value: 1 }
+          - { labels: '{alertname="StreamItDeadLettersFailing"}', value: 1 }
           - { labels: '{alertname="StreamItLagGrowing"}', value: 1 }
 
   # In each of the others, the failure begins after an hour (sample 60).
@@ -295,3 +298,22 @@ tests:
               summary: topics on a is at 85% of its limit
               runbook_url: /user/OPERATIONS.md#streamitlimitnearlyused
       - { alertname: StreamItLimitNearlyUsed, eval_time: 45m, exp_alerts: [] }
+
+  # The dead letters of one group wait from minute 11 to minute 31. The other group always has some that wait, but writes them.
+  - name: StreamItDeadLettersFailing
+    interval: 1m
+    input_series:
+      - { series: 'streamit_queue_dead_letters_waiting{group="stuck",instance="a"}', values: "0x10 3x20 0x10" }
+      - { series: 'streamit_queue_dead_letters_total{group="stuck",instance="a"}', values: "0x31 3x10" }
+      - { series: 'streamit_queue_dead_letters_waiting{group="busy",instance="a"}', values: "2x42" }
+      - { series: 'streamit_queue_dead_letters_total{group="busy",instance="a"}', values: "0+100x42" }
+    alert_rule_test:
+      - { alertname: StreamItDeadLettersFailing, eval_time: 15m, exp_alerts: [] }
+      - alertname: StreamItDeadLettersFailing
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { group: stuck, instance: a, severity: warning }
+            exp_annotations:
+              summary: a cannot write 3 dead letters of the queue group stuck
+              runbook_url: /user/OPERATIONS.md#streamitdeadlettersfailing
+      - { alertname: StreamItDeadLettersFailing, eval_time: 35m, exp_alerts: [] }

@@ -17,6 +17,7 @@ import cluster  # noqa: E402
 import grpc_client  # noqa: E402
 import harness  # noqa: E402
 import prometheus  # noqa: E402
+import queue_states  # noqa: E402
 
 RULES = os.path.join(harness.ROOT, "deploy", "prometheus", "alerts.yml")
 TESTS = os.path.join(harness.ROOT, "tests", "deploy", "alerts.yml")
@@ -102,6 +103,7 @@ class Live(cluster.ClusterCase):
         self.addCleanup(self.server.close)
         harness.until("all nodes are scraped", lambda: len(self.server.query("up == 1")) == 3)
         self.cli(self.brokers.servers, "create-topic", "--name", "orders", "--partitions", "6", "--replication", "3")
+        queue_states.half_done(self, self.brokers.servers, self.brokers.kafka, "q", "orders", f"{queue_states.DEAD_LETTER_TOPIC}=absent")
 
     def traffic(self):
         self.cli(self.brokers.servers, "produce", "--topic", "orders", "--size", "100", "--count", "1000")
@@ -119,6 +121,7 @@ class Live(cluster.ClusterCase):
         for alert in alerts():
             for selector in re.findall(r"\b(?:up|streamit_\w+)\b(?:{.*?})?", alert["expr"]):
                 harness.until(f"{alert['alert']}: {selector}", lambda text=selector: self.server.query(text))
+        harness.until("the missing dead-letter topic is reported", lambda: "StreamItDeadLettersFailing" in self.firing())
         down = {"StreamItNodeDown", "StreamItPartitionsUnderReplicated"}
         harness.until("no alert fires", lambda: not self.firing() & down)
         self.brokers[2].kill()

@@ -284,7 +284,7 @@ class Compose(Case):
         """Prometheus has data for every panel."""
         harness.until("four nodes are scraped", lambda: [row["value"][1] for row in self.query('sum(up{job="streamit"})')] == ["4"])
         for title, query, _ in prometheus.dashboard():
-            if title != "Failed requests by code" and not title.startswith("Object store"):  # test_alerts.py has failures and a store
+            if title != "Failed requests by code" and not title.startswith(("Object store", "Queue groups")):  # test_alerts.py has these
                 harness.until(f"data for {title}: {query}", lambda text=query: self.query(text))
         self.assertEqual({row["metric"]["cluster"] for row in self.query("streamit_build_info")}, {"compose"}, "the values of the variable")
         self.assertIn("\n### StreamItNodeDown\n", curl("http://localhost:9091/user/OPERATIONS.md"))
