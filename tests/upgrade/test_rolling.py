@@ -13,10 +13,15 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(
 
 import cluster  # noqa: E402
 import harness  # noqa: E402
+import kafka_queue  # noqa: E402
+import kafka_wire  # noqa: E402
+import queue_states  # noqa: E402
 from cluster_load import LoadCase  # noqa: E402
 
 OLD_DAEMON = os.path.join(os.path.abspath(os.environ.get("STREAMIT_OLD_BUILD") or harness.BUILD), "bin", "streamitd")
 OLD_ETC = os.path.join(os.path.dirname(os.path.abspath(os.environ["STREAMIT_OLD_BUILD"])) if os.environ.get("STREAMIT_OLD_BUILD") else harness.ROOT, "etc")
+QUEUES_LEVEL = 5
+UNSUPPORTED_VERSION, INVALID_CONFIG = 35, 40  # Kafka's error codes
 
 
 class Upgrade(LoadCase):
@@ -61,6 +66,32 @@ class Upgrade(LoadCase):
     def not_finalized(self, node):
         return "not_finalized" in [finding["name"] for finding in self.cli(node, "doctor", options=["--json"], status=None).json["findings"]]
 
+    def queues_refused(self, node):
+        """A node of the new version says what to do, if the feature level is too low for queue groups."""
+        if self.level(node) >= QUEUES_LEVEL:
+            return
+        self.assertIn("finalize-upgrade", self.error(self.cli(node, "alter-group", "q", "--config", "share.retry.backoff.ms=1", status=1), "UNSUPPORTED"))
+        change = {"resource_type": kafka_queue.GROUP, "resource_name": "q", "configs": [{"name": "share.retry.backoff.ms", "value": "1"}]}
+        with kafka_wire.Connection(node.kafka) as wire:
+            answers = [wire.call("IncrementalAlterConfigs", 1, resources=[change])["responses"][0],
+                       wire.call("ShareGroupHeartbeat", 1, group_id="q", member_id="m", member_epoch=0, subscribed_topic_names=["t"])]
+        self.assertEqual([answer["error_code"] for answer in answers], [INVALID_CONFIG, UNSUPPORTED_VERSION])
+        for answer in answers:
+            self.assertIn("finalize-upgrade", answer["error_message"])
+
+    def queues_work(self, node):
+        self.cli(node, "create-topic", "jobs")
+        queue_states.half_done(self, node, node.kafka, "q", "jobs")
+        queue_states.wait_for(self, node, "q", unfinished=2, dead=1, lag=6)
+
+    def test_queues_wait_for_their_level(self):
+        node = self.install(self.node(), QUEUES_LEVEL - 1).start()
+        self.install(node, QUEUES_LEVEL).start()
+        self.assertEqual(self.level(node), QUEUES_LEVEL - 1)
+        self.queues_refused(node)
+        self.finalize(node)
+        self.queues_work(node)
+
     def test_a_new_node_has_the_highest_level(self):
         node = self.install(self.node(), 9).start()
         self.assertEqual(self.level(node), 9)
@@ -80,12 +111,15 @@ class Upgrade(LoadCase):
         for level in (old + 1, None, old + 1):
             self.install(node, level).start()
             self.cli(node, "create-topic", f"t{node.starts}")
+            if level:
+                self.queues_refused(node)
         self.assertTrue(self.not_finalized(node))
         self.finalize(node)
         self.assertFalse(self.not_finalized(node))
         self.too_old(node, old)
         self.install(node, old + 1).start()
         self.assertEqual([topic["name"] for topic in self.cli(node, "list-topics", options=["--json"]).json["topics"]], ["t2", "t3", "t4"])
+        self.queues_work(node)
 
     def test_rolling(self):
         self.servers, load = self.loaded()
@@ -98,16 +132,19 @@ class Upgrade(LoadCase):
         self.refused("node 3")
         self.cli(self.servers.servers, "create-topic", "mixed", "--partitions", 3, "--replication", 3)
         self.servers.wait_in_sync("mixed")
+        self.queues_refused(one)
         self.replace(one, None)
         self.refused("node 1, node 3")
         self.replace(one, self.new)
         self.replace(three, self.new)
         self.assertIn(f"Every node supports feature level {self.new}:", self.cli(one, "cluster").out)
         self.assertEqual(self.servers.ask("cluster")["feature_level"], old)
+        self.queues_refused(three)
         self.finalize(one)
         self.finalize(two)  # again: as it is
         harness.until("every node has the new level", lambda: all(
             self.servers.ask("cluster", server=node.server)["feature_level"] == self.new for node in self.servers.running))
+        self.queues_work(one)
         self.too_old(two, old)
         self.replace(two, self.new)
         self.settle(self.servers, load)
