@@ -19,6 +19,8 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(
 
 import grpc_client  # noqa: E402
 import harness  # noqa: E402
+import kafka_queue  # noqa: E402
+import queue_states  # noqa: E402
 import record_batch  # noqa: E402
 from cluster import ClusterCase  # noqa: E402
 from grpc_client import pb  # noqa: E402
@@ -66,6 +68,11 @@ class Folders(ClusterCase):
         return {"partitions": len(out["partitions"]), "log_start": [row["log_start"] for row in out["partitions"]],
                 "config": {key: row["value"] for key, row in out["config"].items() if row["source"] == "topic"}}
 
+    def queue(self, servers):
+        out = self.cli(servers, "describe-group", "workers", options=["--json"]).json
+        return {"partitions": [{name: row[name] for name in ("topic", "committed", "unfinished", "dead")} for row in out["partitions"]],
+                "config": {key: row["value"] for key, row in out["config"].items() if row["source"] == "group"}}
+
     def batch(self, producer, sequence):
         """A batch of an idempotent producer; its offset will be the sequence."""
         record = record_batch.Record(value=b"%d" % sequence, timestamp=WRITTEN_MS + sequence)
@@ -79,6 +86,7 @@ class Folders(ClusterCase):
         def create(topic, partitions, *args):
             self.cli(servers, "create-topic", topic, "--partitions", partitions, "--replication", replication, *SMALL, *args)
 
+        self.cli(servers, "alter-group", "workers", "--config", "share.delivery.count.limit=7")  # early, so that a snapshot has it
         create("mixed", 2)
         for number, codec in enumerate(CODECS):
             if number == 3:
@@ -95,14 +103,19 @@ class Folders(ClusterCase):
         for round_ in range(10):
             self.lines(servers, "compacted", [{"key": f"k{i}", "value": None if round_ == i else f"{round_} {i} ".ljust(900, "v")} for i in range(20)])
         harness.until("the topic is compacted", lambda: len(self.everything(servers, "compacted")) <= 100)
+        create("jobs", 1)
+        create("failed", 1)
+        queue_states.half_done(self, servers, leader("jobs").kafka, "workers", "jobs", f"{queue_states.DEAD_LETTER_TOPIC}=failed")
+        queue_states.wait_for(self, servers, "workers", unfinished=2, dead=1)
         create("exact", 1)
         with grpc_client.Client(leader("exact")) as client:
             producer, batches = client.api.InitProducer(pb.InitProducerRequest()).producer_id, []
             for sequence in range(BATCHES):
                 batch = self.batch(producer, sequence)
                 batches.append([base64.b64encode(batch).decode(), client.produce("exact", 0, batch, acks=pb.ACKS_QUORUM).base_offset])
-        return {"records": {topic: self.everything(servers, topic) for topic in ("mixed", "stamped", "exact")},
-                "settings": {topic: self.settings(servers, topic) for topic in ("mixed", "stamped", "exact", "compacted")},
+        return {"records": {topic: self.everything(servers, topic) for topic in ("mixed", "stamped", "exact", "jobs", "failed")},
+                "settings": {topic: self.settings(servers, topic) for topic in ("mixed", "stamped", "exact", "compacted", "jobs", "failed")},
+                "queue": self.queue(servers),
                 "last_values": self.last_values(servers), "producer": producer, "batches": batches[-REMEMBERED:]}
 
     def archive(self, kind, node, written):
@@ -130,6 +143,8 @@ class Folders(ClusterCase):
         for topic, settings in written["settings"].items():
             self.assertEqual(self.settings(servers, topic), settings, topic)
         self.assertEqual(self.last_values(servers), written["last_values"])
+        if "queue" in written:  # from version 0.3.0 on
+            self.assertEqual(self.queue(servers), written["queue"])
         with grpc_client.Client(leader("exact")) as client:
             for batch, offset in written["batches"]:
                 row = client.produce("exact", 0, base64.b64decode(batch))
@@ -139,6 +154,12 @@ class Folders(ClusterCase):
     def write_on(self, servers, leader, written):
         """Add to every topic, as its clients would. `written` then has that too."""
         self.assertEqual([row["value"] for row in self.read(servers, "stamped", "--group", "readers")], ["c"])
+        if "queue" in written:
+            with kafka_queue.Worker(leader("jobs").kafka, "workers", ["jobs"]) as worker:
+                got = worker.take(6)
+                self.assertEqual(sorted((job.offset, job.count) for job in got), [(1, 2), (4, 2), (6, 1), (7, 1), (8, 1), (9, 1)])
+                self.assertEqual(len(worker.acknowledge(got)), 6)
+            written["queue"]["partitions"][0].update(committed=10, unfinished=0)
         with grpc_client.Client(leader("exact")) as client:
             sequence = written["batches"][-1][1] + 1
             batch = self.batch(written["producer"], sequence)
