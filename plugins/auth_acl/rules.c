@@ -69,8 +69,7 @@ bool acl_rule_needs_mark(const struct sti_acl *rule)
         return strcmp(rule->principal, ACL_USER "*") == 0 ||
                strcmp(rule->principal, KAFKA_ANONYMOUS) == 0;
     }
-    bool has_settings =
-        rule->resource == STI_RESOURCE_TOPIC || rule->resource == STI_RESOURCE_CLUSTER;
+    bool has_settings = rule->resource != STI_RESOURCE_TRANSACTIONAL_ID;
     return (own_operations(rule) & ~kafka_operations(rule) & (has_settings ? ~0u : ~CONFIGS)) != 0;
 }
 

@@ -500,7 +500,7 @@ class KafkasMeaning(Case):
         admin, stored, new = self.admin(), rule(TOPIC, "stored", ALTER), rule(TOPIC, "new", ALTER)
         self.assertEqual(admin.set_user("eve"), 0)
         self.own("acl", "add", "--principal", "eve", "--allow", "alter", "--topic", "stored")
-        rules = [stored, rule(GROUP, "g", READ), rule(TOPIC, "x", READ, permission=DENY), new, rule(GROUP, "g", READ, principal="User:CN=app"),
+        rules = [stored, rule(GROUP, "g", ALL), rule(TOPIC, "x", READ, permission=DENY), new, rule(GROUP, "g", READ, principal="User:CN=app"),
                  rule(TOPIC, "x", READ, principal="User:*", permission=DENY), rule(GROUP, "g", READ, principal="Oidc:app")]
         self.assertEqual([admin.create(each)[0] for each in rules], [0, 0, 0, 35, 35, 35, 35])
         self.host.stop()
