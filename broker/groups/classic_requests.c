@@ -243,6 +243,9 @@ static int leave(struct grp_shard *shard, struct sti_group_classic *call, struct
 {
     struct grp_group *group = grp_find(&shard->groups, call->group);
     struct grp_member *member = NULL;
+    if (group != NULL && group->kind == GRP_QUEUE) {
+        return sti_err_set(err, STI_E_UNKNOWN_MEMBER, "a queue group has no consumers");
+    }
     if (group != NULL && call->member_id[0] == '\0') {
         member = grp_find_instance(group, call->instance_id);
     }
