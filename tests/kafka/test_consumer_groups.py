@@ -187,7 +187,7 @@ class ConsumerGroups(Case):
         self.assertEqual((m.join("t", group_id="theirs"), m.join("t", "secret"), m.join("t", server_assignor="other")), (30, 29, 112))
         self.assertEqual(m.join(subscribed_topic_regex=".*"), 0)
         m.wait(1)
-        self.assertEqual((self.describe()["authorized_operations"], self.describe("theirs")["error_code"]), (264, 30))
+        self.assertEqual((self.describe()["authorized_operations"], self.describe("theirs")["error_code"]), (1288, 30))
         self.assertNotIn("secret", self.cli_admin("describe-group", "g").out)
         self.allow(("describe", "topic", "secret"))
         self.assertEqual(m.beat(subscribed_topic_names=["secret", "t"]), 0)

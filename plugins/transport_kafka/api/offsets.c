@@ -363,12 +363,15 @@ static void fetch_answer(struct kfk_request *request)
     struct kfk_offset_fetch_response *response = request->response;
     struct kfk_offset_fetch_response_groups *out = &response->groups[state->index];
     const struct sti_group_row *const *rows = (const struct sti_group_row *const *)call->rows;
-    uint32_t count = call->status == STI_OK || request->version == 1 ? call->row_count : 0;
+    /* As in Kafka, a queue group has no offsets here. Monitoring tools ask for every listed group. */
+    bool succeeds = call->status == STI_OK || call->status == STI_E_NOT_FOUND;
+    uint32_t count = succeeds || request->version == 1 ? call->row_count : 0;
     uint32_t topics = 0;
     uint64_t bytes = 0;
-    out->error_code = kfk_group_call_error(call);
     if (call->status == STI_E_STALE_EPOCH || call->status == STI_E_UNKNOWN_EPOCH) {
         out->error_code = KFK_STALE_MEMBER_EPOCH;
+    } else {
+        out->error_code = (int16_t)(succeeds ? KFK_NONE : kfk_group_call_error(call));
     }
     if (call->status == STI_OK && rows == NULL) {
         rows = call->groups[0]->rows;

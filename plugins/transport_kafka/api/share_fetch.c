@@ -509,6 +509,9 @@ static bool add_rows(struct kfk_request *request, struct counts counts)
         kfk_seen_topic(&seen, "", body->topics[t].topic_id);
         for (uint32_t i = 0; i < body->topics[t].partitions_count; i++) {
             const struct kfk_share_fetch_request_partitions *in = &body->topics[t].partitions[i];
+            if (!is_fetch(request) && in->acknowledgement_batches_count == 0) {
+                continue;
+            }
             struct row *row =
                 add_row(share, &seen, in->partition_index, adds ? STI_QUEUE_ROW_ADD : 0);
             acks += add_batches(row, in, body->is_renew_ack, acks);

@@ -67,7 +67,11 @@ int16_t kfk_share_session_continue(struct kfk_request *request, const char *grou
     if (session == NULL || strcmp(session->group, group) != 0 ||
         strcmp(session->member_id, member_id) != 0 ||
         session->logged_in != request->session->logged_in) {
-        return KFK_SHARE_SESSION_NOT_FOUND;
+        struct sti_err err;
+        int rc = kfk_broker(request)->authorize(kfk_broker_self(request), &request->context,
+                                                STI_OP_READ, STI_RESOURCE_GROUP, group, &err);
+        return rc == STI_E_PERMISSION_DENIED ? KFK_GROUP_AUTHORIZATION_FAILED
+                                             : KFK_SHARE_SESSION_NOT_FOUND;
     }
     if (epoch != session->epoch && epoch != KFK_SHARE_CLOSE) {
         return KFK_INVALID_SHARE_SESSION_EPOCH;

@@ -22,7 +22,8 @@ int kfk_share_session_open(struct kfk_request *request, const char *group, const
                            struct sti_queue_session **out, struct sti_err *err);
 
 /* Find the session for a later request, and advance its epoch.
- * @return KFK_NONE, KFK_SHARE_SESSION_NOT_FOUND or KFK_INVALID_SHARE_SESSION_EPOCH */
+ * @return KFK_NONE; KFK_INVALID_SHARE_SESSION_EPOCH; KFK_SHARE_SESSION_NOT_FOUND, or instead
+ * KFK_GROUP_AUTHORIZATION_FAILED if the client could not open one */
 int16_t kfk_share_session_continue(struct kfk_request *request, const char *group,
                                    const char *member_id, int32_t epoch,
                                    struct sti_queue_session **out);
