@@ -73,7 +73,9 @@ def kafka():
     for name, version in (("Produce", 7), ("Produce", 13), ("Fetch", 4), ("Fetch", 17), ("Metadata", 12), ("JoinGroup", 5),
                           ("OffsetCommit", 9), ("ConsumerGroupHeartbeat", 1), ("CreateTopics", 7), ("AlterClientQuotas", 1),
                           ("ListTransactions", 2), ("ApiVersions", 5), ("DescribeQuorum", 2), ("DescribeTopicPartitions", 0),
-                          ("ListConfigResources", 1), ("AlterReplicaLogDirs", 2), ("CreateDelegationToken", 3)):
+                          ("ListConfigResources", 1), ("AlterReplicaLogDirs", 2), ("CreateDelegationToken", 3), ("ShareGroupHeartbeat", 1),
+                          ("ShareGroupDescribe", 1), ("ShareFetch", 2), ("ShareAcknowledge", 1), ("DescribeShareGroupOffsets", 1),
+                          ("AlterShareGroupOffsets", 0), ("DeleteShareGroupOffsets", 0)):
         fields = {field.name: example(field) for field in kafka_wire.APIS[name].request}
         seed("kafka", f"{name}-{version}", b"\0" + kafka_wire.encode_request(name, version, fields)[4:])
 

@@ -21,7 +21,7 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 import harness  # noqa: E402
 import kafka_java  # noqa: E402
 import kafka_wire  # noqa: E402
-from oracle import admin, groups, records, security, transactions  # noqa: E402, F401
+from oracle import admin, groups, queues, records, security, transactions  # noqa: E402, F401
 from oracle.accepted import ACCEPTED  # noqa: E402
 from oracle.peer import PASSWORDS, SCENARIOS, Peer  # noqa: E402
 

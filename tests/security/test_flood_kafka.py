@@ -12,6 +12,7 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 
 import harness  # noqa: E402
 import kafka_flood  # noqa: E402
+import kafka_queue  # noqa: E402
 import kafka_transactions  # noqa: E402
 import kafka_wire  # noqa: E402
 import test_flood  # noqa: E402
@@ -19,6 +20,8 @@ from test_authorization import PASSWORD  # noqa: E402
 from test_flood import LARGE_BATCH, MB, PARTITIONS, SMALL_BATCH, Flood, Plan, setUpModule, tearDownModule  # noqa: E402, F401
 
 INVALID, DENIED = {42}, {29, 30, 31, 53}  # error codes
+SESSION_LIMIT = 133
+LOCKS = 2000  # of one worker
 ALWAYS_INVALID = {"AlterReplicaLogDirs"}
 ITEMS_MAX = 100000 - 8  # in all arrays of a request, of which the other arrays need some
 SOME = 500  # rows: few enough for the broker's own limits
@@ -54,6 +57,7 @@ VALUES = {
     **dict.fromkeys(["ShareGroupHeartbeat.member_id", "ShareFetch.member_id", "ShareAcknowledge.member_id"], "m"),
     **dict.fromkeys(["ShareFetch.group_id", "ShareAcknowledge.group_id", "DescribeShareGroupOffsets.group_id"], "eve-queue"),
     "ShareFetch.acknowledgement_batches": [], "acknowledge_types": 1, "max_records": 500, "topic_name": TOPIC,
+    "ShareAcknowledge.share_session_epoch": 1, "first_offset": NUMBER, "last_offset": NUMBER,
     "DescribeQuorum.topic_name": "__cluster_metadata", "resource_types": 2,
     "states_filter": "Empty", "types_filter": "classic",
     "num_partitions": 1, "replication_factor": 1, "CreateTopics.assignments": [], "CreatePartitions.assignments": None,
@@ -84,9 +88,14 @@ def shapes(api):
             out.append(Shape(name, version, values=((field.name, not field.default),)))
         if field.kind == "ARRAY" and version >= field.nullable_from:
             out.append(Shape(f"null {name}", version, values=((f"{api.name}.{field.name}", None),)))
-    if api.name == "Fetch":
+    if api.name in ("Fetch", "ShareFetch"):
         waits = (("min_bytes", 2**31 - 1), ("max_wait_ms", 300000))
         out += [shape._replace(name=shape.name + ", waits", values=waits) for shape in out if shape.name.startswith(("plain", "padded", "some"))]
+    if api.name == "ShareFetch":
+        out.append(Shape("many groups", newest, values=(("ShareFetch.group_id", NEW_NAME),)))
+    if api.name == "IncrementalAlterConfigs":
+        values = ("resource_type", kafka_queue.GROUP), ("resource_name", NEW_NAME), ("configs.name", "share.delivery.count.limit"), ("configs.value", "3")
+        out.append(Shape("many groups", newest, (api.request[0],), values, kafka_flood.ROWS_ENCODED))
     if api.name == "Produce":
         out += [Shape("inflating", newest, values=(("Produce.records", test_flood.inflating_batch()),)),
                 Shape("no acks", newest, values=(("acks", 0),))]
@@ -123,9 +132,10 @@ def connect(address, user):
 class OtherUser:
     errors = (AssertionError, OSError)
 
-    def __init__(self, address):
+    def __init__(self, address, topic_id):
         self.wire = connect(address, "shop")
         self.close = self.wire.close
+        self.queue, self.key = kafka_queue.Session(self.wire, "shop-queue"), (topic_id, 0)
 
     def work(self, records):
         answer = self.wire.call("Produce", 9, acks=-1, topic_data=[{"name": "shop", "partition_data": [{"records": records}]}])
@@ -137,6 +147,11 @@ class OtherUser:
         assert len(row["records"]) == len(records), f"Fetch: error {row['error_code']}, {len(row['records'])} bytes"
         answer = self.wire.call("OffsetCommit", 8, group_id="shop", topics=[{"name": "shop", "partitions": [{"committed_offset": offset}]}])
         assert error_codes(answer) == {0}, f"OffsetCommit: {answer}"
+        answer = self.queue.fetch({self.key: []}, max_wait_ms=300000)
+        locks = kafka_queue.locks_of(kafka_queue.rows_of(answer)[self.key]) if error_codes(answer) == {0} else {}
+        assert locks, f"ShareFetch: no records, errors {error_codes(answer)}"
+        answer = self.queue.acknowledge({self.key: [(min(locks), max(locks), kafka_queue.ACCEPT)]})
+        assert error_codes(answer) == {0}, f"ShareAcknowledge: {answer}"
 
 
 class Target(test_flood.Target):
@@ -151,8 +166,11 @@ class Target(test_flood.Target):
     def other_job(self, test):
         with connect(self.node.kafka, "admin") as wire:
             self.topic_ids = {row["name"]: row["topic_id"] for row in wire.call("Metadata", 12, topics=None)["topics"]}
+            for topic in "eve", "shop":
+                answer = wire.call("AlterShareGroupOffsets", 0, group_id=f"{topic}-queue", topics=[{"topic_name": topic, "partitions": [{}]}])
+                assert error_codes(answer) == {0}, answer
         self.frames, self.allowed_user = {}, functools.cache(self.find_allowed_user)
-        return OtherUser, self.node.kafka
+        return OtherUser, self.node.kafka, self.topic_ids["shop"]
 
     def requests(self, method, shape):
         topic_id = self.topic_ids["eve-sink" if method.name == "Produce" else "eve"]
@@ -202,6 +220,8 @@ class Target(test_flood.Target):
         frame = self.body(method, shape, size)
         if (user, method.name) == ("stranger", "SaslAuthenticate"):
             frame = kafka_wire.encode_request("SaslHandshake", 1, {"mechanism": "PLAIN"}) + frame
+        if method.name == "ShareAcknowledge":  # it needs a session
+            frame = self.requests(Method("ShareFetch"), Shape("plain", shape.version)).frame(None, 0) + frame
         return user, map(self.numbered, itertools.repeat(frame, count))
 
     def connect(self, calls, reading):
@@ -225,6 +245,32 @@ class Quick(test_flood.FloodCase):
             return (row.role, row.reading) == ("allowed", "unread") and row.shape.name.startswith("many" if has_array else "padded")
 
         self.check(filter(is_quick, all_floods()), node_of=lambda row: 0)
+
+    def test_share_sessions_and_locks_end_at_the_share_of_their_client(self):
+        target = Target(self)
+        key = target.topic_ids["eve"], 0
+        target.admin.call("Produce", partitions=[{"topic": "eve", "batch": kafka_wire.batch([b""] * LOCKS)}])
+
+        def session(number):
+            return kafka_queue.Session(self.enterContext(connect(target.node.kafka, "eve")), f"eve-{number}")
+
+        def fragment(number):
+            """Leave every second record of a new group locked. Returns the error codes."""
+            worker = session(number)
+            answer = worker.wire.call("AlterShareGroupOffsets", 0, group_id=worker.group, topics=[{"topic_name": "eve", "partitions": [{}]}])
+            if error_codes(answer) == {0}:
+                answer = worker.fetch({key: []}, max_records=LOCKS, max_wait_ms=300000)
+            if error_codes(answer) == {0}:
+                locks = sorted(kafka_queue.locks_of(kafka_queue.rows_of(answer)[key]))
+                answer = worker.acknowledge({key: [(offset, offset, kafka_queue.ACCEPT) for offset in locks[::2]]})
+            return error_codes(answer)
+
+        test_flood.OTHER.start(target.job)
+        self.assertTrue(any(fragment(number) != {0} for number in range(20)), "the locks have no limit")
+        partitions = {(key[0], number): [] for number in range(SOME)}
+        self.assertIn(SESSION_LIMIT, (session(number).fetch(partitions, max_records=0)["error_code"] for number in range(20)))
+        test_flood.OTHER.wait_rounds(3)
+        self.assertEqual(test_flood.OTHER.stop(), [])
 
 
 class Complete(test_flood.FloodCase):

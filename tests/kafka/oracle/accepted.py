@@ -8,7 +8,7 @@ SPECIFIC = "gets a specific error"
 OWN_DEFAULTS = r".*\[(segment.bytes\].value|local.retention.ms\].value|max.message.bytes\].value|min.insync.replicas\].config_source): "
 
 ACCEPTED = [
-    ("ApiVersions", r"valid: (supported|finalized)_features(_epoch|\[(?!transaction|group))", "The only features"),
+    ("ApiVersions", r"valid: (supported|finalized)_features(_epoch|\[(?!transaction|group|share))", "The only features"),
     ("DescribeQuorum", r"metadata: .*(_timestamp: .* StreamIt -1$|listeners\[CONTROLLER\]: Kafka an item)", "from its own state"),
     ("DescribeQuorum", r"other topic: error_code: Kafka 0, StreamIt 3", "fails the whole request"),
     ("AlterReplicaLogDirs", r"unknown directory: .* Kafka 57, StreamIt 42", "INVALID_REQUEST"),
@@ -32,7 +32,7 @@ ACCEPTED = [
     ("CreateTopics", OWN_DEFAULTS, "Defaults and documentation are StreamIt's"),
     ("DescribeConfigs", OWN_DEFAULTS, "Defaults and documentation are StreamIt's"),
     ("DescribeConfigs", r"synonyms: .*\[log.retention.ms\]: Kafka nothing", "Defaults and documentation are StreamIt's"),
-    ("DescribeConfigs", r"all: .*\[(storage|flush.policy|flush.interval.ms|remote.upload.ms|producers?\.[a-z.]+)\]: Kafka nothing", "Its own settings"),
+    ("DescribeConfigs", r"all: .*\[(storage|append.mode|validator(.config)?|flush.policy|flush.interval.ms|remote.upload.ms|producers?\.[a-z.]+)\]: Kafka nothing", "Its own settings"),
     ("IncrementalAlterConfigs", r"unknown operation: .*error_code: Kafka -1, StreamIt 42", SPECIFIC),
     ("IncrementalAlterConfigs", r"one broker: .*error_code: Kafka 0, StreamIt 42", "A single broker accepts only the rates"),
 
@@ -40,11 +40,24 @@ ACCEPTED = [
     ("OffsetCommit", r"KIP-848(, future epoch)?: .*error_code: Kafka 35, StreamIt (0|113)$", "a version below 9"),
     ("OffsetCommit", r"after (a commit|odd commits): .*partitions\[1\]: Kafka an item", "A negative offset deletes"),
     ("DescribeGroups", r"each kind: groups\[\$.consumer\]", "Kafka shows it as `Dead`"),
-    ("DescribeGroups", r".*authorized_operations: Kafka 3400, StreamIt 328", "never include DESCRIBE_CONFIGS"),
     ("DeleteGroups", r"again: .* StreamIt an item", "one item for each item"),
     ("ConsumerGroupHeartbeat", r"unknown group: error_code: Kafka 69, StreamIt 25", "a group that does not exist"),
     ("ConsumerGroupHeartbeat", r".*heartbeat_interval_ms: Kafka 5000, StreamIt 1000?$", "The interval is 1 s"),
-    ("ConsumerGroupDescribe", r".*authorized_operations: Kafka 3400, StreamIt 328", "never include DESCRIBE_CONFIGS"),
+
+    ("ShareGroupHeartbeat", r"unknown group: error_code: Kafka 69, StreamIt 25", "a group that does not exist"),
+    ("ShareGroupHeartbeat", r"join: assignment.* Kafka nothing", "in its first response"),
+    ("ShareFetch", r"batch size: .*acquired_records", "`batch_size` is ignored"),
+    *((api, *entry) for api in ("ShareFetch", "ShareAcknowledge") for entry in (
+        (r"not delivered: .* Kafka 42, StreamIt 121", "that was not delivered"),
+        (r"accept again: .* Kafka 121, StreamIt 0", "Accepting a finished record"),
+        (r"unknown topic: error_code: Kafka -1, StreamIt 0", SPECIFIC))),
+    ("ShareAcknowledge", r"other connection: error_code: Kafka 0, StreamIt 122", "belongs to its connection"),
+    ("DescribeShareGroupOffsets", r"consumer group: .* Kafka 0, StreamIt 69", "GROUP_ID_NOT_FOUND"),
+    ("DescribeShareGroupOffsets", r"other topic: .*topic_id", "The topic id is zero"),
+    ("AlterShareGroupOffsets", r"unknown partition: .*topic_id", "The topic id is zero"),
+    ("DescribeConfigs", r"group defaults: .*\[(consumer\.|streams\.|share.assignment|share.retry)", "only the settings of queue groups"),
+    ("DescribeConfigs", r"group defaults: .*\[share.(isolation.level|partition.max.record.locks)\].value", "only the settings of queue groups"),
+    ("IncrementalAlterConfigs", r"group, uncommitted: .* Kafka 0, StreamIt 40", "read_uncommitted"),
 
     ("InitProducerId", r"open transaction: producer_epoch", "the epoch rises once"),
     ("AddPartitionsToTxn", r"internal topic: .* Kafka 29, StreamIt 17", "INVALID_TOPIC_EXCEPTION"),

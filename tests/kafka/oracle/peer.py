@@ -14,7 +14,7 @@ SCENARIOS = []
 IDENTITY = ("api_key", "resource_name", "name", "topic", "topic_name", "group_id", "key", "transactional_id", "user", "member_id", "index",
             "partition", "partition_index", "topic_id", "mechanism", "entity_type")
 # Free text, and figures that depend on time or on the machine.
-IGNORED = ("error_message", "batch_index_error_message", "documentation", "log_dir", "total_bytes", "usable_bytes")
+IGNORED = ("error_message", "acknowledge_error_message", "batch_index_error_message", "documentation", "log_dir", "total_bytes", "usable_bytes")
 
 
 def scenario(api, secured=False):

@@ -180,6 +180,9 @@ def denied_requests(peer):
     """A valid request of each API that needs a right."""
     (topic, topic_id), group = peer.topic(), peer.group()
     commit(peer, group, topic)
+    queue = peer.name("queue")
+    peer.call("AlterShareGroupOffsets", 0, group_id=queue, topics=[{"topic_name": topic, "partitions": [{}]}])
+    worker, of_group = {"group_id": peer.name("workers"), "member_id": "m"}, {"resource_type": 32, "resource_name": queue}
     named = {"name": topic, "topic_id": topic_id}
     rows, resource = [{"name": topic, "partitions": [{}]}], {"resource_type": TOPIC, "resource_name": topic}
     offsets = {"group_id": group, "topics": [{"name": topic, "partition_indexes": [0]}]}
@@ -198,14 +201,19 @@ def denied_requests(peer):
         "CreateTopics": {"timeout_ms": 60000, "topics": [{"name": peer.name("new"), "num_partitions": 1, "replication_factor": 1}]},
         "DeleteTopics": {"timeout_ms": 60000, "topic_names": [topic], "topics": [{"name": topic}]},
         "CreatePartitions": {"timeout_ms": 60000, "topics": [{"name": topic, "count": 3, "assignments": None}]},
-        "DescribeConfigs": {"resources": [resource, {"resource_type": 4, "resource_name": "1"}]},
-        "AlterConfigs": {"resources": [resource]}, "IncrementalAlterConfigs": {"resources": [resource]},
+        "DescribeConfigs": {"resources": [resource, of_group, {"resource_type": 4, "resource_name": "1"}]},
+        "AlterConfigs": {"resources": [resource]}, "IncrementalAlterConfigs": {"resources": [resource, of_group]},
         "FindCoordinator": {"key": group, "coordinator_keys": [group]}, "OffsetCommit": {"group_id": group, "topics": rows},
         "OffsetFetch": {**offsets, "groups": [offsets]}, "OffsetDelete": {"group_id": group, "topics": rows},
         "JoinGroup": join_fields(group), "Heartbeat": {"group_id": group}, "LeaveGroup": {"group_id": group, "members": [{}]},
         "SyncGroup": {"group_id": group, "protocol_type": "test", "protocol_name": "range"},
         "DescribeGroups": {"groups": [group]}, "ListGroups": {}, "DeleteGroups": {"groups_names": [group]},
         "ConsumerGroupHeartbeat": heartbeat_fields(group, topic), "ConsumerGroupDescribe": {"group_ids": [group]},
+        "ShareGroupHeartbeat": {**worker, "subscribed_topic_names": [topic]}, "ShareGroupDescribe": {"group_ids": [queue]},
+        "ShareFetch": worker, "ShareAcknowledge": {**worker, "share_session_epoch": 1},
+        "DescribeShareGroupOffsets": {"groups": [{"group_id": queue, "topics": [{"topic_name": topic, "partitions": [0]}]}]},
+        "DeleteShareGroupOffsets": {"group_id": queue, "topics": [{"topic_name": topic}]},
+        "AlterShareGroupOffsets": {"group_id": queue, "topics": [{"topic_name": topic, "partitions": [{}]}]},
         "DescribeAcls": ANY_RULE, "CreateAcls": {"creations": [rule(peer)]}, "DeleteAcls": {"filters": [ANY_RULE]},
         "DescribeUserScramCredentials": {"users": [{"name": "admin"}]}, "AlterUserScramCredentials": {"upsertions": [credential("x")]},
         "DescribeClientQuotas": {}, "AlterClientQuotas": {"entries": [quota({"user": "x"})]},
