@@ -110,10 +110,11 @@ static bool loaded(struct coordinator_shard *base, int status, const struct sti_
     return true;
 }
 
-static const struct grp_kind *const kinds[GRP_KINDS] = {[GRP_SERVER_DRIVEN] =
-                                                            &grp_server_driven_kind,
-                                                        [GRP_CLASSIC] = &grp_classic_kind,
-                                                        [GRP_QUEUE] = &grp_queue_kind};
+static const struct grp_kind *const kinds[GRP_KINDS] = {
+    [GRP_SERVER_DRIVEN] = &grp_server_driven_kind,
+    [GRP_CLASSIC] = &grp_classic_kind,
+    [GRP_QUEUE] = &grp_queue_kind,
+};
 
 static void check(struct coordinator_shard *base)
 {

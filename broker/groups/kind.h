@@ -43,8 +43,8 @@ struct grp_kind {
     void (*describe_member)(const struct grp_group *group, const struct grp_member *member,
                             struct sti_group_member *info);
     /* These two are NULL if an offset says all about the progress in a partition. The first corrects
- * a row that has the offset and its metadata. The second counts the records from `from` to
- * before `end` that the group has not finished. */
+     * a row that has the offset and its metadata. The second counts the records from `from` to
+     * before `end` that the group has not finished. */
     void (*describe_offset)(const struct grp_partition *p, struct sti_group_row *row);
     int64_t (*lag_records)(const struct grp_partition *p, int64_t from, int64_t end);
 };

@@ -61,8 +61,8 @@ static void add_topic(struct assignment *a, const struct cat_topic *cat,
         }
         a->count++;
     }
-    if (a->count >
-        before) { /* a topic with workers only gains offsets, so their number is enough */
+    /* A topic with workers only gains offsets, so their number is enough. */
+    if (a->count > before) {
         a->hash = siphash_slot(a->hash + a->count, cat->id, sizeof cat->id);
     }
 }

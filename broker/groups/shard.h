@@ -140,7 +140,8 @@ struct grp_shard {
     struct sti_err failure; /* why the last finished write has failed; STI_OK if it has not */
     struct list stores; /* queue_store.c: the calls that wait for their write, the oldest first */
     struct list drops;  /* queue_resets.c: the calls that wait to ask a node again */
-                        /* transactional_offsets.c */
+
+    /* transactional_offsets.c */
     struct list unwritten, writing; /* commits in transactions, before and during their writes */
     struct list unmarked;           /* the first one of each producer that awaits its marker */
     uint64_t txn_serial;            /* counts these commits */

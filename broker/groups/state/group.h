@@ -244,7 +244,8 @@ struct grp_group {
     bool has_workers;      /* stored: it has members, or `rejoin_us` is set */
     bool deleting_offsets; /* a client's tombstones are queued or being written */
     uint64_t rejoin_us;    /* since when it waits for the workers of an earlier coordinator; or 0 */
-                           /* The shard manages the following fields. */
+
+    /* The shard manages the following fields. */
     struct grp_group *sent_next;
     bool dirty; /* the group must be reconciled, and any change stored */
     enum grp_refresh refresh;
