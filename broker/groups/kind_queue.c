@@ -379,6 +379,7 @@ static bool refresh(struct grp_shard *shard, struct grp_group *group, const stru
 {
     struct sti_group_start start = {.timestamp_ms = STI_OFFSET_LATEST, .offset = -1};
     struct group_config config;
+    int64_t now_ms = sti_now_ms(shard->broker->host);
     if (!grp_match_members(shard, group, image, true)) {
         *left = GRP_REFRESH_UNFINISHED;
         return false;
@@ -387,7 +388,6 @@ static bool refresh(struct grp_shard *shard, struct grp_group *group, const stru
     if (config.offset_reset == GROUP_RESET_EARLIEST) {
         start.timestamp_ms = STI_OFFSET_EARLIEST;
     } else if (config.offset_reset == GROUP_RESET_BY_DURATION) {
-        int64_t now_ms = sti_now_ms(shard->broker->host);
         start.timestamp_ms = MAX(now_ms - config.offset_reset_ms, 0);
     }
     for (uint32_t i = 0; i < group->member_count; i++) {
@@ -396,6 +396,14 @@ static bool refresh(struct grp_shard *shard, struct grp_group *group, const stru
     grp_mark_subscribed(group);
     group->stale = false;
     *left = grp_init_offsets(shard, group, image);
+    for (uint32_t t = 0; t < group->topic_count; t++) {
+        struct grp_topic *topic = group->topics[t];
+        if (!topic->subscribed || topic->ready) {
+            topic->joined_ms = 0;
+        } else if (topic->joined_ms == 0) {
+            topic->joined_ms = now_ms;
+        }
+    }
     return true;
 }
 

@@ -407,6 +407,40 @@ static void a_partition_without_a_leader_delays_no_worker(void **state)
     assert_true(w.beat.interval_ms < 1000);
 }
 
+static void produce_now(struct fixture *fix, const char *topic)
+{
+    struct produce_call p;
+    produce_init(&p, STI_ACKS_QUORUM);
+    produce_add(&p, topic, 0, 4, 1, sti_now_ms(&fix->host));
+    produce_send(fix, &p);
+    produce_wait(&p);
+    assert_int_equal(p.rows[0].status, STI_OK);
+    produce_fini(&p);
+    virtual_host_run(vh, 5 * TICK_US);
+}
+
+static void a_partition_without_a_leader_starts_at_the_time_of_the_join(void **state)
+{
+    struct fixture *fix = *state;
+    for (int32_t count = 1; count <= 2; count++) {
+        const char *topic = count == 1 ? "t" : "u";
+        struct worker w;
+        assert_int_equal(fix_create(fix, topic, count, NULL, NULL), STI_OK);
+        assert_int_equal(worker_join(fix, &w, "missing"), 0); /* this creates the offsets topic */
+        produce_now(fix, topic);
+        const struct cat_image *image = cat_get(((struct broker *)fix->self)->catalog);
+        int32_t *leader = (int32_t *)(uintptr_t)&cat_find(image, topic)->partitions[0].leader;
+        *leader = -1; /* a single node has no elections */
+        assert_int_equal(worker_join(fix, &w, topic), count - 1);
+        produce_now(fix, topic);
+        *leader = SELF;
+        cat_unref(image);
+        virtual_host_run(vh, TICK_US);
+        assert_int_equal(worker_beat(fix, &w), count);
+        assert_int_equal(w.r.rows[0].offset, 4);
+    }
+}
+
 static void a_reset_waits_until_each_node_has_confirmed_or_is_fenced(void **state)
 {
     struct fixture *fix = *state;
@@ -483,6 +517,7 @@ int main(void)
         TEST(only_large_states_wait_for_the_quota),
         TEST(lag_counts_unfinished_and_undelivered_records),
         TEST(a_partition_without_a_leader_delays_no_worker),
+        TEST(a_partition_without_a_leader_starts_at_the_time_of_the_join),
         TEST(a_reset_waits_until_each_node_has_confirmed_or_is_fenced),
         TEST(calls_between_nodes_survive_bad_messages_and_a_kill),
     };

@@ -5,6 +5,9 @@
  * A partition without a leader does not keep a group from starting with the others. Its offset is
  * looked up later; "latest" then means the time of the start, so that no newer record is skipped.
  * A new coordinator does not know that time, and starts the partition at its beginning.
+ *
+ * A worker has joined even if no partition could start. So for a queue group, "latest" means the time
+ * of that join, unless the first lookup succeeds.
  */
 #include "broker/groups/admission.h"
 #include "broker/groups/commits.h"
@@ -78,6 +81,7 @@ static void init_stored(struct sti_group_call *call)
         topic->start_query = NULL;
         topic->ready = true;
         topic->start_us = 0;
+        topic->joined_ms = 0;
         grp_mark_dirty(query->shard, group);
         if (group->refresh == GRP_REFRESH_LOOKUPS) { /* other clients can delay the next round */
             grp_refresh_later(query->shard, group, "");
@@ -183,7 +187,10 @@ static bool start_topic(struct grp_shard *shard, struct grp_group *group, struct
         grp_spend(shard, &member->charge, steps);
         topic->start_count = earliest || is_newer ? 0 : topic->count;
         topic->start = *from;
-        if (latest) {
+        if (latest && topic->joined_ms != 0) {
+            topic->start.timestamp_ms = topic->joined_ms;
+            from = &topic->start;
+        } else if (latest) {
             topic->start.timestamp_ms = sti_now_ms(shard->broker->host);
         }
         if (topic->start_us == 0) {

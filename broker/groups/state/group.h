@@ -190,6 +190,7 @@ struct grp_topic {
     int32_t start_count;
     struct sti_group_start start;
     uint64_t start_us; /* monotonic time of the first lookup that has not succeeded; 0: none */
+    int64_t joined_ms; /* wall-clock time since which workers wait for `ready`; or 0 */
     int64_t used_ms;   /* wall-clock time of the last commit, or when it was last subscribed to */
     struct grp_partition *partitions;
     struct grp_sparse *sparse;
