@@ -91,6 +91,7 @@ struct que_group {
         uint32_t running;
         struct list waiting; /* of struct que_lane */
     } lanes[QUE_LANES];
+    uint64_t paced_us; /* when its large writes would have ended at their allowed rate */
     struct que_loss losses[QUE_LOSS_KINDS];
     char name[BRK_GROUP_NAME_MAX + 1];
 };

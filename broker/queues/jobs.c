@@ -15,7 +15,10 @@ enum {
     PAUSE_MAX_US = 2000000,
     QUICK_RETRIES = 24, /* they last longer than a failover */
     QUIET_FAILURES = 8, /* a failure is reported only after this many */
-    LETTERS_MAX = 4096  /* records in one job */
+    LETTERS_MAX = 4096, /* records in one job */
+    SMALL_RANGES = 64,  /* a larger state is paced: see pace_writes */
+    RANGES_PER_US = 2,  /* about 6 MB/s, a tenth of the default broker.compaction_bytes_per_s */
+    BURST_US = 100000
 };
 
 static const uint32_t running_max[QUE_LANES] = {
@@ -292,6 +295,20 @@ static void job_end(struct sti_task *task)
     free(job);
 }
 
+/* Delay the write after a large one, so that it gathers more changes. Each write has the whole state.
+ * So a group could otherwise outrun the compaction of the offsets topic, and stall for seconds. */
+static void pace_writes(const struct que_job *job)
+{
+    struct que_group *group = job->queue->group;
+    uint32_t count;
+    (void)ranges_of(job, &count);
+    if (count > SMALL_RANGES) {
+        group->paced_us = MAX(group->paced_us, group->now_us) + count / RANGES_PER_US;
+        job->queue->activity->lanes[QUE_WRITES].retry_us =
+            MAX(group->paced_us, (uint64_t)BURST_US) - BURST_US;
+    }
+}
+
 /* Returns false if memory has run out. */
 static bool job_start(struct que_queue *queue, enum que_lane_kind kind)
 {
@@ -312,6 +329,7 @@ static bool job_start(struct que_queue *queue, enum que_lane_kind kind)
     } else if (kind == QUE_WRITES) {
         job->apply = write_apply;
         que_records_snapshot(&queue->activity->records, &job->ranges);
+        pace_writes(job);
         store_start(job, GRP_QUEUE_WRITE);
     } else if (queue->phase == QUE_UNLOADED) {
         job->apply = load_apply;

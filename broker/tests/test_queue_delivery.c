@@ -245,6 +245,35 @@ static void the_limit_counts_records_and_not_their_distance(void **state)
     assert_string_equal(got_within(&b, 1000), "43");
 }
 
+static void only_the_writes_of_large_states_are_paced(void **state)
+{
+    enum { RANGES = 4000, WRITES = 100 };
+    static struct sti_queue_ack odd[RANGES];
+    (void)state;
+    put(1, 2 * RANGES);
+    TAKE(&a, 2 * RANGES, "0-7999");
+    for (int64_t i = 0; i < RANGES; i++) {
+        odd[i] =
+            (struct sti_queue_ack){.first = 2 * i + 1, .last = 2 * i + 1, .type = STI_QUEUE_ACCEPT};
+    }
+    a.row.acks = odd;
+    a.row.ack_count = RANGES;
+    a.call.row_count = 1;
+    TAKE(&a, 0, "");
+    uint64_t began_us = virtual_host_now_us(vh);
+    for (int64_t i = 0; i < WRITES; i++) {
+        ACK(&a, ACCEPT, 2 * i, 2 * i);
+    }
+    assert_in_range(virtual_host_now_us(vh) - began_us, 95000,
+                    110000); /* 2 ms each, less the burst */
+    ACK(&a, ACCEPT, 0, 2 * RANGES - WRITES - 1);
+    began_us = virtual_host_now_us(vh);
+    for (int64_t i = 2 * RANGES - WRITES; i < 2 * RANGES; i += 2) {
+        ACK(&a, ACCEPT, i, i);
+    }
+    assert_in_range(virtual_host_now_us(vh) - began_us, 0, 25000);
+}
+
 static void cancelled_and_returned_deliveries_do_not_count(void **state)
 {
     (void)state;
@@ -715,6 +744,7 @@ int main(void)
         QUEUE_TEST(a_third_delivery_is_alone),
         QUEUE_TEST(a_backoff_doubles_and_outlives_the_sessions),
         QUEUE_TEST(the_limit_counts_records_and_not_their_distance),
+        QUEUE_TEST(only_the_writes_of_large_states_are_paced),
         QUEUE_TEST(cancelled_and_returned_deliveries_do_not_count),
         QUEUE_TEST(a_forgotten_partition_keeps_its_locks),
         QUEUE_TEST(a_thousand_workers_take_turns),
