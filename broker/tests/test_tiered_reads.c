@@ -473,6 +473,44 @@ static void test_workers_read_from_the_store(void **state)
     assert_true(store.gets > 0);
 }
 
+static void test_dead_letters_are_copied_from_the_store(void **state)
+{
+    enum { LEN = 5000 };
+    struct fixture *fix = *state;
+    struct fetch_call f;
+    struct worker w;
+    create_remote(fix, "t", 1, 3, LEN, past_ms(fix));
+    queue_create(fix);
+    queue_set(fix, "errors.deadletterqueue.topic.name", "dead");
+    queue_set(fix, "errors.deadletterqueue.copy.record.enable", "true");
+    assert_int_equal(fix_create(fix, "dead", 1, "cleanup.policy", "compact"), STI_OK); /* refused */
+    worker_open(fix, &w, NULL);
+    for (int64_t offset = 0; offset < 3; offset++) {
+        assert_int_equal(worker_send(&w, 1, 5000), STI_OK);
+        (void)worker_wait(&w);
+        ACK(&w, REJECT, offset, offset);
+    }
+    worker_close(&w);
+    fix_restart(fix); /* this empties the cache */
+    run_s(5);
+    assert_int_equal(fix_alter(fix, "dead", -1, "cleanup.policy", "delete"), STI_OK);
+    store.gets = 0;
+    worker_open(fix, &w, NULL);
+    TAKE(&w, 1, "");
+    run_s(2);
+    assert_int_equal(queue_metric(fix, "g", "dead_letters_total"), 3);
+    assert_true(store.gets > 0);
+    worker_close(&w);
+    for (int64_t offset = 0; offset < 3; offset++) {
+        fetch_init(&f, 0);
+        fetch_add(&f, "dead", 0, offset);
+        fetch_send(fix, &f);
+        fetch_wait(&f);
+        assert_true((int64_t)f.rows[0].bytes > (f.rows[0].next_offset - offset) * LEN);
+        fetch_fini(&f);
+    }
+}
+
 int main(void)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
@@ -480,6 +518,7 @@ int main(void)
         TEST(test_a_load_outlives_its_fetch_until_it_is_read),
         TEST(test_a_slow_consumer_reads_ahead),
         TEST(test_workers_read_from_the_store),
+        TEST(test_dead_letters_are_copied_from_the_store),
         TEST(test_a_fast_consumer_does_not_evict_what_a_slow_one_waits_for),
         TEST(test_a_slow_consumer_gets_the_error_of_its_load),
         TEST(test_the_cache_is_charged_what_it_keeps),
