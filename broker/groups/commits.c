@@ -74,6 +74,26 @@ void grp_hold_row(const struct grp_group *group, const struct sti_group_row *row
     }
 }
 
+/* Give an epoch to each start or reset of a queue that lacks one: no record before its offset is newer
+ * than the current leader. Without an epoch, a later leader cannot tell that the log has lost its tail,
+ * and skips the records that have got those offsets again. */
+static void set_last_epochs(struct broker *broker, struct sti_group_call *call)
+{
+    for (uint32_t i = 0; i < call->row_count; i++) {
+        struct sti_group_row *row = call->rows[i];
+        if (row->status != STI_OK || row->offset <= 0 || row->last_epoch >= 0 ||
+            grp_metadata_len(row) > 0) {
+            continue;
+        }
+        const struct cat_image *image = cat_get(broker->catalog);
+        const struct cat_topic *topic = cat_find_id(image, row->topic_id);
+        if (topic != NULL && row->partition < topic->partition_count) {
+            row->last_epoch = topic->partitions[row->partition].leader_epoch;
+        }
+        cat_unref(image);
+    }
+}
+
 /* Like grp_commit. @param payer  is charged `bytes` while the call waits; may be NULL */
 static void commit_for(struct grp_shard *shard, struct sti_group_call *call,
                        struct pool_account *payer, size_t bytes)
@@ -81,6 +101,9 @@ static void commit_for(struct grp_shard *shard, struct sti_group_call *call,
     STI_ASSERT_ON_STRAND(&shard->base.strand);
     struct grp_group *group = grp_find(&shard->groups, call->group);
     STI_ASSERT(group != NULL);
+    if (group->kind == GRP_QUEUE && call->operation == STI_GROUP_COMMIT) {
+        set_last_epochs(shard->broker, call);
+    }
     for (uint32_t i = 0; i < call->row_count; i++) {
         grp_hold_row(group, call->rows[i], grp_transaction_of(call) != NULL);
     }
