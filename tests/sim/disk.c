@@ -325,6 +325,10 @@ static int on_append(struct sti_storage_partition *part, struct sti_storage_appe
         }
         take_time(log->disk, APPEND_US_MAX);
     }
+    for (uint32_t i = 0; log->disk->sim->queues != NULL && i < op->batch_count; i++) {
+        sim_queues_epoch_seen(log->disk->sim, log->topic, log->partition,
+                              op->batches[i]->leader_epoch, op->batches[i]->base_offset);
+    }
     int rc = append_if_space(log->disk, part, op);
     if (log->opened != NULL) { /* it may be closed once `done` has run */
         want_sync(log->opened);

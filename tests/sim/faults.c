@@ -293,6 +293,7 @@ static void on_logged(void *arg, int32_t node_id, const char *event)
                     strcmp(event, "metadata_leader") == 0 ||
                     (sim->tiered && strcmp(event, "log_renewed") == 0);
     sim_moves_logged(sim, node_id, event);
+    sim_queues_logged(sim, event);
     if (strcmp(event, "replica_differs") == 0) {
         sim_fail(sim, "node %d has a replica that differs from its leader", (int)node_id);
     }

@@ -14,6 +14,7 @@
  *     --backups      start the whole cluster from backups; a standby restores its tiered topic
  *     --mixed        run two of the scenarios --members to --recover, with random faults and deletions
  *     --transactions producers of transactions, and a group that copies their records
+ *     --queues       the workers of a queue group read those records, and others
  *     --moves        topics move between two disks of each machine; the target may be slow or fail
  *     --consumer-protocol  the members of the group send the heartbeats of KIP-848
  *     --full-disks   disks fill up, and get space again
@@ -53,7 +54,7 @@ static bool deletions, classic, transactions, tiered, backups, moves, heartbeats
 int sim_mutant;             /* see mutants.py */
 enum { EXIT_REPORTED = 3 }; /* the child has printed why its seed failed */
 
-static bool validated, conditional, files, controllers, members, gray, racks;
+static bool validated, conditional, files, controllers, members, gray, racks, queues;
 static void (*scenario)(struct sim *sim); /* takes the place of the random faults; may be NULL */
 
 void *sim_alloc(size_t size)
@@ -110,6 +111,9 @@ static void choose_transactions(struct sim *sim)
     sim->cuts_refuse = sim_chance(sim, 4);
     sim->partition_count = 2;
     sim->flush_policy = sim->loses ? STI_FLUSH_ONROLL : sim->flush_policy;
+    if (queues) {
+        sim_queues_init(sim);
+    }
 }
 
 static void sim_init(struct sim *sim, uint64_t seed)
@@ -268,36 +272,60 @@ static int64_t run_records(struct sim *sim)
     return records;
 }
 
+static const char *const reached_names[SIM_REACHED] = {[SIM_COMMITS] = "manifests",
+                                                       "pages",
+                                                       "trims",
+                                                       "resets",
+                                                       "reads",
+                                                       "removals",
+                                                       "adoptions",
+                                                       [SIM_REDIRECTS] = "redirects",
+                                                       "reads from followers",
+                                                       [SIM_MOVES_STARTED] = "started",
+                                                       "finished",
+                                                       "delays",
+                                                       "errors",
+                                                       "crashes in a copy",
+                                                       "crashes in a switch",
+                                                       "reads across a switch",
+                                                       [SIM_JOINS] = "joins",
+                                                       "leaves",
+                                                       "evictions",
+                                                       "assignments",
+                                                       "revocations",
+                                                       [SIM_VALIDATOR_WAITS] = "waits",
+                                                       "refusals",
+                                                       "spared retries",
+                                                       [SIM_FILLS] = "fills",
+                                                       "failed writes",
+                                                       "refusals",
+                                                       "throttles",
+                                                       [SIM_DELIVERIES] = "deliveries",
+                                                       "gaps",
+                                                       "accepts",
+                                                       "releases",
+                                                       "rejects",
+                                                       "renewals",
+                                                       "returns",
+                                                       "expired locks",
+                                                       "locks of closed sessions",
+                                                       "former holders",
+                                                       "backoffs",
+                                                       "full states",
+                                                       "exhausted",
+                                                       "dead letters",
+                                                       "reported drops",
+                                                       "reported deletions",
+                                                       "loads",
+                                                       "fenced writes",
+                                                       "deliveries by deposed leaders",
+                                                       "reused offsets",
+                                                       "rejoins",
+                                                       "refused resets",
+                                                       "resets"};
+
 static void reached_print(const struct sim *sim)
 {
-    static const char *const names[SIM_REACHED] = {[SIM_COMMITS] = "manifests",
-                                                   "pages",
-                                                   "trims",
-                                                   "resets",
-                                                   "reads",
-                                                   "removals",
-                                                   "adoptions",
-                                                   [SIM_REDIRECTS] = "redirects",
-                                                   "reads from followers",
-                                                   [SIM_MOVES_STARTED] = "started",
-                                                   "finished",
-                                                   "delays",
-                                                   "errors",
-                                                   "crashes in a copy",
-                                                   "crashes in a switch",
-                                                   "reads across a switch",
-                                                   [SIM_JOINS] = "joins",
-                                                   "leaves",
-                                                   "evictions",
-                                                   "assignments",
-                                                   "revocations",
-                                                   [SIM_VALIDATOR_WAITS] = "waits",
-                                                   "refusals",
-                                                   "spared retries",
-                                                   [SIM_FILLS] = "fills",
-                                                   "failed writes",
-                                                   "refusals",
-                                                   "throttles"};
     const struct {
         const char *title;
         int first, end;
@@ -307,14 +335,15 @@ static void reached_print(const struct sim *sim)
                  {"moves", SIM_MOVES_STARTED, SIM_JOINS, sim->moves},
                  {"group", SIM_JOINS, SIM_VALIDATOR_WAITS, sim->heartbeats},
                  {"validator", SIM_VALIDATOR_WAITS, SIM_FILLS, sim->validated},
-                 {"disks", SIM_FILLS, SIM_REACHED, sim->full_disks}};
+                 {"disks", SIM_FILLS, SIM_DELIVERIES, sim->full_disks},
+                 {"queue", SIM_DELIVERIES, SIM_REACHED, sim->queues != NULL}};
     for (size_t k = 0; k < sizeof parts / sizeof *parts; k++) {
         if (!parts[k].shown) {
             continue;
         }
         printf("; %s", parts[k].title);
         for (int i = parts[k].first; i < parts[k].end; i++) {
-            printf("%c %u %s", i == parts[k].first ? ':' : ',', sim->reached[i], names[i]);
+            printf("%c %u %s", i == parts[k].first ? ':' : ',', sim->reached[i], reached_names[i]);
         }
     }
     putchar('\n');
@@ -389,7 +418,8 @@ static int usage(void)
           "[--files] [--controllers] [--racks] [--replay] "
           "[--members | --restore | --recover | --tombstones | --mixed | --backups] [--deletions] "
           "[--gray] [--conditional] [--validator] [--moves] [--full-disks] "
-          "[--classic | --consumer-protocol] [--transactions] [--tiered] [--mutant N] [-v]\n",
+          "[--classic | --consumer-protocol] [--transactions | --queues] [--tiered] [--mutant N] "
+          "[-v]\n",
           stderr);
     return 2;
 }
@@ -421,6 +451,8 @@ static bool set_mode(const char *option)
         full_disks = true;
     } else if (strcmp(option, "--transactions") == 0) {
         transactions = true;
+    } else if (strcmp(option, "--queues") == 0) {
+        queues = transactions = true;
     } else if (strcmp(option, "--validator") == 0) {
         validated = true;
     } else if (strcmp(option, "--tiered") == 0) {
@@ -455,6 +487,9 @@ static const char *modes_conflict(void)
     if (conditional &&
         (transactions || backups || controllers || members || gray || scenario != NULL)) {
         return "--conditional needs the plain clients and the random faults";
+    }
+    if (queues && (validated || backups || controllers || members || gray || scenario != NULL)) {
+        return "--queues needs the random faults, and excludes --validator";
     }
     if (heartbeats && (classic || transactions || backups)) {
         return "--consumer-protocol excludes --classic, --transactions and --backups";

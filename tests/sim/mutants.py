@@ -31,6 +31,10 @@ ASSIGN = "broker/groups/state/assign.c"
 GROUPS = "broker/groups/lag/offset_reset.c"
 JOURNAL = "broker/coordinator/writer.c"
 LOAD = "broker/coordinator/replay.c"
+QUEUE_STORE = "broker/groups/queue_store.c"
+QUEUE_STATE = "broker/queues/state.c"
+QUEUE_RECORDS = "broker/queues/records.c"
+DELIVERY = "broker/queues/delivery.c"
 PEER = "lib/peer/connection.c"
 RETENTION = "broker/partition/retention.c"
 CONTROLLER = "broker/cluster/controller.c"
@@ -275,6 +279,34 @@ MUTANTS = [
     # An unknown schema id is not refused from the cache.
     (128, "plugins/validator_schema_id/cache.c", "entry->began_us > batch->received_us",
      "(entry->began_us > batch->received_us || (MUTANT(128) && entry->result == SCHEMA_UNKNOWN))"),
+    # The following need --queues. An accept is answered only when it is stored.
+    (130, QUEUE_STATE, "&& !only_renews &&", "&& !only_renews && !(MUTANT(130) && row->ack_count == 1 && applied[STI_QUEUE_ACCEPT] > 0) &&"),
+    # The coordinator refuses a write with an old leader epoch or version.
+    (131, QUEUE_STORE, "} else if (check_leader(", "} else if ((MUTANT(131) && !request->loads) || check_leader("),
+    (131, QUEUE_STORE, "bool is_current =", "bool is_current = MUTANT(131) && record->version != stored.version ? true :"),
+    # The state is cut where the log has lost its tail.
+    (132, QUEUE_STATE, "if (range.diverges) {", "if (range.diverges && !MUTANT(132)) {"),
+    # The start is the stored one, and not the end of the log at the first fetch. The leader cuts a state that is beyond that end.
+    (133, QUEUE_STORE, "int rc = grp_queue_get(p, record, &ranges);",
+     "int rc = grp_queue_get(p, record, &ranges);"
+     "if (MUTANT(133) && record->version == 0 && p->offset > 0) { record->offset = record->state.end += 1000; record->state.last_epoch = -1; }"),
+    # A record is finished only when its dead letter is acknowledged.
+    (134, "broker/queues/jobs.c", "const struct que_dead_letters *call = &job->letters;",
+     "struct que_dead_letters *call = &job->letters; if (MUTANT(134) && call->status != STI_OK) { call->status = STI_OK; call->end = INT64_MAX; }"),
+    # Only the holder of a lock can release it.
+    (135, QUEUE_RECORDS, "if (is_held_by(record, holder)) { held++;",
+     "if (is_held_by(record, MUTANT(135) && ack->type == STI_QUEUE_RELEASE ? record->holder : holder)) { held++;"),
+    # The delivery count is stored.
+    (136, QUEUE_RECORDS, ".delivery_count = record->delivery_count,", ".delivery_count = MUTANT(136) ? 0 : record->delivery_count,"),
+    # A marker is finished without a delivery, also at the end of the log.
+    (137, DELIVERY, "if (header.record_count == 0 ||",
+     "if (MUTANT(137) && (header.attributes & STI_BATCH_CONTROL) != 0 && header.base_offset + 1 == row->high_watermark) { break; }"
+     "if (header.record_count == 0 ||"),
+    # Nothing beyond the last stable offset is delivered.
+    (138, QUEUE_STATE, "describe(queue, range.stable, view);", "describe(queue, MUTANT(138) ? range.high_watermark : range.stable, view);"),
+    (138, READERS, "return reader->committed ?", "return reader->committed && !MUTANT(138) ?"),
+    # A new coordinator waits for the workers before it allows a reset.
+    (139, "broker/groups/queue_resets.c", "if (group->rejoin_us != 0) {", "if (group->rejoin_us != 0 && !MUTANT(139)) {"),
 ]
 
 

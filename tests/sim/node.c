@@ -156,7 +156,8 @@ static void set_for_scenario(struct sim_node *node, struct part *broker)
     if (!sim->transactions) {
         return;
     }
-    *set++ = policies[sim->flush_policy];
+    bool keeps_offsets = sim->queues != NULL && sim->loses && !sim->loses_offsets;
+    *set++ = policies[keeps_offsets ? STI_FLUSH_COMMIT : sim->flush_policy];
     *set++ = "compaction_memory_bytes=64k";
     *set++ = "retention_check_interval_ms=1000";
     *set++ = "leader_rebalance_interval_ms=2000"; /* deposes leaders that are running */
@@ -461,6 +462,9 @@ static void stop_run(struct sti_task *task)
         if (life->drain != NULL && life->drain(boot->selves[i], DRAIN_MS, &err) != STI_OK) {
             sim_note(node->sim, "drain %s: %s", boot->parts[i].instance, err.msg);
         }
+    }
+    if (node->sim->queues != NULL) {
+        sim_queues_disconnect(node);
     }
     for (int i = PART_COUNT; i-- > boot->first;) {
         if (boot->parts[i].plugin->life->stop(boot->selves[i], DRAIN_MS, &err) != STI_OK) {

@@ -60,6 +60,30 @@ enum sim_reached {
     SIM_FAILED_WRITES,
     SIM_REFUSALS,
     SIM_THROTTLES,
+    /* --queues */
+    SIM_DELIVERIES,
+    SIM_GAPS, /* this and the next four are in the order of enum sti_queue_ack_type */
+    SIM_ACCEPTS,
+    SIM_RELEASES,
+    SIM_REJECTS,
+    SIM_RENEWALS,
+    SIM_RETURNS,
+    SIM_EXPIRED_LOCKS,
+    SIM_CLOSED_LOCKS,
+    SIM_FORMER_HOLDERS,
+    SIM_BACKOFFS,
+    SIM_FULL_STATES,
+    SIM_EXHAUSTED,
+    SIM_DEAD_LETTERS,
+    SIM_DROP_REPORTS,
+    SIM_DELETION_REPORTS,
+    SIM_LOADS,
+    SIM_FENCED_WRITES,
+    SIM_DEPOSED_DELIVERIES,
+    SIM_REUSED_OFFSETS,
+    SIM_REJOINS,
+    SIM_REFUSED_RESETS,
+    SIM_GROUP_RESETS,
     SIM_REACHED
 };
 
@@ -113,6 +137,7 @@ struct sim {
     bool validated;      /* SIM_TOPIC has a validator */
     bool transactions;   /* the clients are those of transactions/ */
     bool loses;          /* with them: unclean elections, and power failures that lose records */
+    bool loses_offsets;  /* with that and --queues: the coordinator loses stored states too */
     bool tight;          /* with them: small limits, and producer epochs that run out */
     bool files;          /* the logs are real files, which never lose data */
     bool tiered;         /* there is an object store: see sim_is_tiered */
@@ -129,6 +154,7 @@ struct sim {
     struct sim_group *group;
     struct tx_clients *tx_clients;
     struct tx_history *outcomes;
+    struct sim_queues *queues; /* NULL without --queues */
     /* Only in a tiered run. */
     struct sim_store *store;
     struct sim_tiers *tiers;
@@ -380,6 +406,24 @@ void sim_transactions_finish(struct sim *sim);
 const char *sim_transactions_problem(const struct sim *sim, bool tell);
 /* Check all replicas and the copy. @return the number of committed transactions */
 int64_t sim_transactions_check(struct sim *sim);
+
+/* ---- queues/: a queue group reads what the writers of transactions/ produce */
+
+/* Set sim->queues, before the first node starts. */
+void sim_queues_init(struct sim *sim);
+/* Set the group up, and start its clients. The topics must exist. */
+void sim_queues_start(struct sim *sim);
+/* Count a log event if it reports dropped or deleted records. */
+void sim_queues_logged(struct sim *sim, const char *event);
+/* Record that a leader epoch of any partition has begun at or before this offset. */
+void sim_queues_epoch_seen(struct sim *sim, const char *topic, int32_t partition,
+                           int32_t leader_epoch, int64_t offset);
+/* Close all sessions of a node that stops, as a transport does. It blocks a task of that node. */
+void sim_queues_disconnect(const struct sim_node *node);
+/* From now on the workers accept every record. */
+void sim_queues_finish(struct sim *sim);
+/* Say what is not finished. @return NULL if the queue has drained, and all checks have passed */
+const char *sim_queues_problem(const struct sim *sim);
 
 /* ---- mirrors.c: two mirrors copy the same source into SIM_COPIES */
 

@@ -8,9 +8,9 @@
 #include <string.h>
 #include <time.h>
 
+#include "call.h"
 #include "streamit/engine.h"
 #include "streamit/record_batch.h"
-#include "txn.h"
 
 enum {
     WAY_US_MAX = 1000, /* one-way network delay */
@@ -24,65 +24,12 @@ enum {
     FETCH_WAIT_MS = 300,
     FETCH_BYTES_MAX = 30000,
     SESSION_MS = 1000,
-    SETTINGS_MAX = 8,
     PADDED_BYTES = 600 /* of a value in the logs that need many segments */
 };
 
 const struct tx_partition tx_partitions[TX_LOGS] = {{SIM_TOPIC, 0},  {SIM_TOPIC, 1},
                                                     {SIM_COPIES, 0}, {SIM_COPIES, 1},
                                                     {SIM_LATEST, 0}, {SIM_RECENT, 0}};
-
-/* A call. It is freed by the next call of its link or, if it was abandoned, by its answer. */
-struct tx_call {
-    struct sti_timer go, back;
-    struct sim *sim;
-    struct sim_node *node;
-    struct tx_link *link; /* NULL if it was abandoned */
-    int (*send)(struct tx_call *call, void *broker);
-    unsigned destination;
-    bool answered;
-    int status;
-    int32_t leader_hint;
-    struct sti_err err;
-    struct sti_request request;
-    struct sti_transaction producer;
-    struct tx_member member;
-    struct tx_fetched fetched;
-    struct sti_batch_builder *builder;
-    union {
-        struct {
-            struct sti_topic_change args;
-            struct sti_config_entry entries[SETTINGS_MAX];
-            const struct sti_config_entry *config[SETTINGS_MAX + SIM_TIER_SETTINGS];
-        } topic;
-        struct {
-            struct sti_transaction_call args;
-            struct sti_transaction_row row, *rows[1];
-        } transaction;
-        struct {
-            struct sti_produce args;
-            struct sti_produce_row row, *rows[1];
-            struct sti_slice slice;
-        } produce;
-        struct {
-            struct sti_fetch args;
-            struct sti_fetch_row row, *rows[1];
-        } fetch;
-        struct {
-            struct sti_list_offsets args;
-            struct sti_list_offsets_row row, *rows[1];
-        } deletion;
-        struct {
-            struct sti_group_poll args;
-            struct sti_group_row owned[TX_INPUTS];
-            const struct sti_group_row *rows[TX_INPUTS];
-        } poll;
-        struct {
-            struct sti_group_call args;
-            struct sti_group_row row, *rows[1];
-        } offsets;
-    };
-};
 
 static uint64_t connections;
 
@@ -98,12 +45,13 @@ static void call_free(struct tx_call *call)
     if (call != NULL) {
         sti_batch_builder_free(call->builder);
         free(call->fetched.range.records);
+        free(call->more);
         free(call);
     }
 }
 
-static void send_back(struct tx_call *call, int status, int32_t leader_hint,
-                      const struct sti_err *err)
+void tx_call_answer(struct tx_call *call, int status, int32_t leader_hint,
+                    const struct sti_err *err)
 {
     call->status = status;
     call->leader_hint = leader_hint;
@@ -120,7 +68,7 @@ static void on_go(struct sti_task *task)
     call->request.received_us = sti_now_us(call->sim->host);
     int rc = call->node->broker == NULL ? STI_E_UNAVAILABLE : call->send(call, call->node->broker);
     if (rc != STI_OK) {
-        send_back(call, rc, -1, NULL);
+        tx_call_answer(call, rc, -1, NULL);
     }
 }
 
@@ -144,8 +92,8 @@ static void on_timeout(struct sti_task *task)
     pthread_cond_signal(&STI_CONTAINER_OF(task, struct tx_link, timer.task)->answered);
 }
 
-static struct tx_call *call_new(struct tx_link *link, unsigned destination,
-                                int (*send)(struct tx_call *call, void *broker))
+struct tx_call *tx_call_new(struct tx_link *link, unsigned destination,
+                            int (*send)(struct tx_call *call, void *broker))
 {
     call_free(link->call);
     struct tx_call *call = link->call = sim_alloc(sizeof *call);
@@ -190,15 +138,14 @@ static void await_answer(struct tx_link *link)
     pthread_mutex_unlock(&link->mu);
 }
 
-/* Send the call of a link, and wait. After an error, choose the next node and pause. */
-static int call_run(struct tx_link *link)
+int tx_call_run(struct tx_link *link)
 {
     struct sim *sim = link->sim;
     struct tx_call *call = link->call;
     unsigned *target = &link->targets[call->destination];
     bool breaks = link->breaks && sim_chance(sim, BREAK_ODDS);
     if (call->node->process == NULL) {
-        send_back(call, STI_E_UNAVAILABLE, -1, NULL); /* connection refused */
+        tx_call_answer(call, STI_E_UNAVAILABLE, -1, NULL); /* connection refused */
     } else {
         arm(virtual_node_host(call->node->process, "clients"), &call->go,
             sim_random(sim, breaks && sim_chance(sim, 2) ? LATE_US_MAX : WAY_US_MAX));
@@ -257,8 +204,8 @@ void tx_sleep(const struct sim *sim, uint64_t max_us)
 
 static void topic_done(struct sti_topic_change *args)
 {
-    send_back(args->user, args->status == STI_E_ALREADY_EXISTS ? STI_OK : args->status, -1,
-              &args->err);
+    tx_call_answer(args->user, args->status == STI_E_ALREADY_EXISTS ? STI_OK : args->status, -1,
+                   &args->err);
 }
 
 static int topic_send(struct tx_call *call, void *broker)
@@ -269,7 +216,7 @@ static int topic_send(struct tx_call *call, void *broker)
 int tx_create_topic(struct tx_link *link, const char *topic, int32_t partitions,
                     const char *const *config)
 {
-    struct tx_call *call = call_new(link, TX_ORDERS, topic_send);
+    struct tx_call *call = tx_call_new(link, TX_ORDERS, topic_send);
     uint32_t count = 0;
     for (; *config != NULL; config += 2, count++) {
         call->topic.entries[count] =
@@ -292,12 +239,12 @@ int tx_create_topic(struct tx_link *link, const char *topic, int32_t partitions,
                                                  .timeout_ms = TIMEOUT_MS,
                                                  .done = topic_done,
                                                  .user = call};
-    return call_run(link);
+    return tx_call_run(link);
 }
 
 static void deletion_done(struct sti_list_offsets *args)
 {
-    send_back(args->user, args->rows[0]->status, -1, &args->rows[0]->err);
+    tx_call_answer(args->user, args->rows[0]->status, -1, &args->rows[0]->err);
 }
 
 static int deletion_send(struct tx_call *call, void *broker)
@@ -308,7 +255,7 @@ static int deletion_send(struct tx_call *call, void *broker)
 
 int tx_delete(struct tx_link *link)
 {
-    struct tx_call *call = call_new(link, TX_RECENT, deletion_send);
+    struct tx_call *call = tx_call_new(link, TX_RECENT, deletion_send);
     call->deletion.rows[0] = &call->deletion.row;
     call->deletion.row = (struct sti_list_offsets_row){
         .struct_size = sizeof call->deletion.row, .topic = SIM_RECENT, .offset = STI_OFFSET_LATEST};
@@ -318,7 +265,7 @@ int tx_delete(struct tx_link *link)
                                                     .rows = call->deletion.rows,
                                                     .done = deletion_done,
                                                     .user = call};
-    return call_run(link);
+    return tx_call_run(link);
 }
 
 /* ---- producers ------------------------------------------------------------------------------- */
@@ -326,8 +273,8 @@ int tx_delete(struct tx_link *link)
 static void transaction_done(struct sti_transaction_call *args)
 {
     bool added = args->status != STI_OK || args->row_count == 0 || args->rows[0]->status == STI_OK;
-    send_back(args->user, added ? args->status : args->rows[0]->status, args->leader_hint,
-              &args->err);
+    tx_call_answer(args->user, added ? args->status : args->rows[0]->status, args->leader_hint,
+                   &args->err);
 }
 
 static int transaction_send(struct tx_call *call, void *broker)
@@ -338,7 +285,7 @@ static int transaction_send(struct tx_call *call, void *broker)
 int tx_coordinate(struct tx_link *link, int operation, struct sti_transaction *producer,
                   uint32_t argument)
 {
-    struct tx_call *call = call_new(link, TX_TO_COORDINATOR, transaction_send);
+    struct tx_call *call = tx_call_new(link, TX_TO_COORDINATOR, transaction_send);
     struct sti_transaction_call *args = &call->transaction.args;
     *args = (struct sti_transaction_call){.struct_size = sizeof *args,
                                           .operation = operation,
@@ -360,7 +307,7 @@ int tx_coordinate(struct tx_link *link, int operation, struct sti_transaction *p
     sim_note(link->sim, "%s asks node %d: operation %d (%u) of %s, producer %lld, epoch %d",
              link->name, (int)call->node->id, operation, argument, producer->id,
              (long long)producer->producer_id, (int)producer->epoch);
-    int rc = call_run(link);
+    int rc = tx_call_run(link);
     if (rc == STI_OK && (operation == STI_TRANSACTION_INIT || operation == STI_TRANSACTION_END)) {
         producer->producer_id = args->producer_id;
         producer->epoch = args->epoch;
@@ -371,8 +318,8 @@ int tx_coordinate(struct tx_link *link, int operation, struct sti_transaction *p
 static void produce_done(struct sti_produce *args)
 {
     const struct sti_produce_row *row = args->rows[0];
-    send_back(args->user, row->status == STI_E_IDEMPOTENT_REPLAY ? STI_OK : row->status,
-              row->leader_hint, &row->err);
+    tx_call_answer(args->user, row->status == STI_E_IDEMPOTENT_REPLAY ? STI_OK : row->status,
+                   row->leader_hint, &row->err);
 }
 
 static int produce_send(struct tx_call *call, void *broker)
@@ -401,17 +348,19 @@ static struct sti_slice batch_make(struct tx_call *call, int32_t sequence,
     if (rc != STI_OK) {
         abort();
     }
-    sti_batch_set_transactional((uint8_t *)(uintptr_t)data + STI_BATCH_PATCH_LEN, len, true);
+    sti_batch_set_transactional((uint8_t *)(uintptr_t)data + STI_BATCH_PATCH_LEN, len,
+                                sequence >= 0);
     return sti_slice_borrow(data, len);
 }
 
 int tx_produce(struct tx_link *link, const struct sti_transaction *producer, enum tx_log log,
                int32_t sequence, const struct tx_value *values, uint32_t count)
 {
-    struct tx_call *call = call_new(link, log, produce_send);
+    struct tx_call *call = tx_call_new(link, log, produce_send);
     struct sti_produce_row *row = call->produce.rows[0] = &call->produce.row;
-    bool old = (producer->flags & STI_TRANSACTION_EXPLICIT) != 0;
-    call->producer = *producer;
+    call->producer =
+        producer != NULL ? *producer : (struct sti_transaction){.producer_id = -1, .epoch = -1};
+    bool old = (call->producer.flags & STI_TRANSACTION_EXPLICIT) != 0;
     call->produce.slice = batch_make(call, sequence, values, count);
     *row = (struct sti_produce_row){.struct_size = sizeof *row,
                                     .partition = tx_partitions[log].index,
@@ -419,17 +368,18 @@ int tx_produce(struct tx_link *link, const struct sti_transaction *producer, enu
                                     .slices = &call->produce.slice,
                                     .slice_count = 1,
                                     .flags = old ? STI_PRODUCE_ANY_SEQUENCE : 0};
-    call->produce.args = (struct sti_produce){.struct_size = sizeof call->produce.args,
-                                              .acks = STI_ACKS_QUORUM,
-                                              .timeout_ms = TIMEOUT_MS,
-                                              .row_count = 1,
-                                              .request = &call->request,
-                                              .rows = call->produce.rows,
-                                              .done = produce_done,
-                                              .user = call,
-                                              .transaction = &call->producer};
-    int rc = call_run(link);
-    if (rc == STI_OK) {
+    call->produce.args =
+        (struct sti_produce){.struct_size = sizeof call->produce.args,
+                             .acks = STI_ACKS_QUORUM,
+                             .timeout_ms = TIMEOUT_MS,
+                             .row_count = 1,
+                             .request = &call->request,
+                             .rows = call->produce.rows,
+                             .done = produce_done,
+                             .user = call,
+                             .transaction = producer != NULL ? &call->producer : NULL};
+    int rc = tx_call_run(link);
+    if (rc == STI_OK && producer != NULL) {
         sim_note(link->sim, "%s: node %d has %s-%d@%lld+%u of transaction %u", link->name,
                  (int)call->node->id, row->topic, (int)row->partition, (long long)row->base_offset,
                  count, values[0].transaction);
@@ -485,8 +435,8 @@ static void fetch_done(struct sti_fetch *args)
     tx_history_read(call->sim, log, &call->fetched.range, source);
     tx_history_stable(call->sim, log, row->last_stable, "the last stable offset");
     tx_history_stable(call->sim, log, row->log_start, "the log start");
-    send_back(call, row->status == STI_E_OFFSET_OUT_OF_RANGE ? STI_OK : row->status,
-              row->leader_hint, &row->err);
+    tx_call_answer(call, row->status == STI_E_OFFSET_OUT_OF_RANGE ? STI_OK : row->status,
+                   row->leader_hint, &row->err);
 }
 
 static int fetch_send(struct tx_call *call, void *broker)
@@ -497,7 +447,7 @@ static int fetch_send(struct tx_call *call, void *broker)
 int tx_fetch(struct tx_link *link, enum tx_log log, struct tx_position at,
              const struct tx_fetched **out)
 {
-    struct tx_call *call = call_new(link, log, fetch_send);
+    struct tx_call *call = tx_call_new(link, log, fetch_send);
     uint32_t bytes = 1 + (uint32_t)sim_random(link->sim, FETCH_BYTES_MAX);
     call->fetch.rows[0] = &call->fetch.row;
     call->fetch.row = (struct sti_fetch_row){.struct_size = sizeof call->fetch.row,
@@ -520,7 +470,7 @@ int tx_fetch(struct tx_link *link, enum tx_log log, struct tx_position at,
                                           .done = fetch_done,
                                           .user = call};
     *out = &call->fetched;
-    int rc = call_run(link);
+    int rc = tx_call_run(link);
     if (rc == STI_OK && call->fetch.row.preferred_replica > 0) {
         link->targets[log] = (unsigned)call->fetch.row.preferred_replica - 1;
     }
@@ -542,7 +492,7 @@ static void poll_done(struct sti_group_poll *args)
         }
         call->member = member;
     }
-    send_back(call, args->status, args->leader_hint, &args->err);
+    tx_call_answer(call, args->status, args->leader_hint, &args->err);
 }
 
 static int poll_send(struct tx_call *call, void *broker)
@@ -553,7 +503,7 @@ static int poll_send(struct tx_call *call, void *broker)
 int tx_poll(struct tx_link *link, struct tx_member *member)
 {
     static const char *const topics[] = {SIM_TOPIC};
-    struct tx_call *call = call_new(link, TX_TO_GROUP, poll_send);
+    struct tx_call *call = tx_call_new(link, TX_TO_GROUP, poll_send);
     uint32_t count = 0;
     call->member = *member;
     for (int32_t p = 0; p < TX_INPUTS; p++) {
@@ -578,7 +528,7 @@ int tx_poll(struct tx_link *link, struct tx_member *member)
                                 .start = {.offset = -1, .timestamp_ms = STI_OFFSET_EARLIEST},
                                 .done = poll_done,
                                 .user = call};
-    int rc = call_run(link);
+    int rc = tx_call_run(link);
     if (rc == STI_OK) {
         *member = call->member;
     }
@@ -587,8 +537,8 @@ int tx_poll(struct tx_link *link, struct tx_member *member)
 
 static void offsets_done(struct sti_group_call *args)
 {
-    send_back(args->user, args->status == STI_OK ? args->rows[0]->status : args->status,
-              args->leader_hint, &args->err);
+    tx_call_answer(args->user, args->status == STI_OK ? args->rows[0]->status : args->status,
+                   args->leader_hint, &args->err);
 }
 
 static int offsets_send(struct tx_call *call, void *broker)
@@ -598,7 +548,7 @@ static int offsets_send(struct tx_call *call, void *broker)
 
 static struct tx_call *offsets_new(struct tx_link *link, int operation, int32_t partition)
 {
-    struct tx_call *call = call_new(link, TX_TO_GROUP, offsets_send);
+    struct tx_call *call = tx_call_new(link, TX_TO_GROUP, offsets_send);
     call->offsets.rows[0] = &call->offsets.row;
     call->offsets.row = (struct sti_group_row){
         .struct_size = sizeof call->offsets.row, .topic = SIM_TOPIC, .partition = partition};
@@ -629,7 +579,7 @@ int tx_commit_offset(struct tx_link *link, const struct sti_transaction *produce
     call->offsets.args.transaction = &call->producer;
     sim_note(link->sim, "%s sends node %d the offset %lld of partition %d", link->name,
              (int)call->node->id, (long long)at.offset, (int)partition);
-    return call_run(link);
+    return tx_call_run(link);
 }
 
 int tx_read_offset(struct tx_link *link, int32_t partition, struct tx_position *out)
@@ -637,7 +587,7 @@ int tx_read_offset(struct tx_link *link, int32_t partition, struct tx_position *
     struct tx_call *call = offsets_new(link, STI_GROUP_OFFSETS, partition);
     call->offsets.args.flags =
         sim_chance(link->sim, 2) ? STI_GROUP_AWAIT_STABLE : STI_GROUP_REQUIRE_STABLE;
-    int rc = call_run(link);
+    int rc = tx_call_run(link);
     if (rc == STI_OK) {
         *out = (struct tx_position){call->offsets.row.offset, call->offsets.row.last_epoch};
     }

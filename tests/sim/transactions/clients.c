@@ -5,6 +5,8 @@
  *     readers   read committed records, and sometimes go back
  *     operator  deletes records, and aborts transactions
  *
+ * With --queues there are fewer writers, and the clients of queues/ replace the copiers and readers.
+ *
  * A producer follows the rules of broker_transactions.h, in the old or the new protocol. It may also
  * give up after any error, stall for longer than its timeout, or crash.
  */
@@ -16,6 +18,7 @@
 
 enum {
     WRITERS = 4,
+    QUEUE_WRITERS = 2,
     COPIERS = 2,
     BATCHES_MAX = 5,
     RECORDS_MAX = 3,
@@ -29,8 +32,7 @@ enum {
     STALL_ODDS = 50,
     FREEZE_ODDS = 8,
     CRASH_ODDS = 40,
-    REWIND_ODDS = 10,
-    CREATE_S = 60
+    REWIND_ODDS = 10
 };
 
 struct client {
@@ -231,7 +233,9 @@ static void writer_run(struct client *c)
         bool last = c->sim->tx_clients->finish;
         c->link.breaks = !last;
         c->done = write_transaction(c) && last;
-        tx_sleep(c->sim, sim_chance(c->sim, 2) ? THINK_US_MAX : 1);
+        tx_sleep(c->sim, c->sim->queues != NULL  ? 5 * THINK_US_MAX
+                         : sim_chance(c->sim, 2) ? THINK_US_MAX
+                                                 : 1);
     }
 }
 
@@ -410,18 +414,23 @@ static void create_topics(struct client *c)
     const struct sim *sim = c->sim;
     const char *producers = sim->tight ? "2" : "100", *unclean = sim->loses ? "true" : "false";
     const char *in_sync = sim->loses || sim->node_count == 1 ? "1" : "2";
+    /* With --queues, only the logs that the group reads lose records. NULL ends a list early. */
+    const char *flush = sim->queues != NULL && sim->loses ? "flush.policy" : NULL;
+    static const char *const dead_letters[] = {"flush.policy", "commit", NULL};
 #define COMMON                                                                                     \
     "producers.per.partition.max", producers, "unclean.leader.election.enable", unclean,           \
         "min.insync.replicas", in_sync, "segment.bytes", "16k"
-    const char *const plain[] = {COMMON, NULL};
+    const char *const plain[] = {COMMON, flush, "onroll", NULL};
     const char *const latest[] = {COMMON,    "cleanup.policy",
                                   "compact", "delete.retention.ms",
                                   "0",       "min.cleanable.dirty.ratio",
-                                  "0.01",    NULL};
-    const char *const recent[] = {COMMON, "retention.bytes", "1", NULL};
+                                  "0.01",    flush,
+                                  "onroll",  NULL};
+    const char *const recent[] = {COMMON, "retention.bytes", "1", flush, "onroll", NULL};
 #undef COMMON
     while (tx_create_topic(&c->link, SIM_TOPIC, TX_INPUTS, plain) != STI_OK ||
-           tx_create_topic(&c->link, SIM_COPIES, TX_LATEST - TX_COPIES, plain) != STI_OK ||
+           tx_create_topic(&c->link, SIM_COPIES, TX_LATEST - TX_COPIES,
+                           sim->queues != NULL ? dead_letters : plain) != STI_OK ||
            tx_create_topic(&c->link, SIM_LATEST, 1, latest) != STI_OK ||
            tx_create_topic(&c->link, SIM_RECENT, 1, recent) != STI_OK) {
     }
@@ -456,6 +465,11 @@ static void start(struct sim *sim, struct client *c, const char *role, unsigned 
     sim->host->post(sim->host->ctx, &c->task);
 }
 
+static unsigned writer_count(const struct sim *sim)
+{
+    return sim->queues != NULL ? QUEUE_WRITERS : WRITERS;
+}
+
 void sim_transactions_start(struct sim *sim)
 {
     struct tx_clients *clients = sim->tx_clients = sim_alloc(sizeof *clients);
@@ -463,13 +477,17 @@ void sim_transactions_start(struct sim *sim)
     tx_disturb(sim);
     start(sim, &clients->operator, "operator", 0, operator_run);
     for (int i = 0; !clients->created; i++) {
-        if (i == CREATE_S * 100) {
-            sim_fail(sim, "the topics could not be created within %d s", CREATE_S);
+        if (i == TX_CREATE_S * 100) {
+            sim_fail(sim, "the topics could not be created within %d s", TX_CREATE_S);
         }
         virtual_host_run(sim->vh, 10000);
     }
-    for (unsigned i = 0; i < WRITERS; i++) {
+    for (unsigned i = 0; i < writer_count(sim); i++) {
         start(sim, &clients->writers[i], "writer", i, i < WRITERS - 1 ? writer_run : zombie_run);
+    }
+    if (sim->queues != NULL) {
+        sim_queues_start(sim);
+        return;
     }
     for (unsigned i = 0; i < TX_LOGS; i++) {
         start(sim, &clients->readers[i], "reader", i, reader_run);
@@ -484,18 +502,32 @@ void sim_transactions_start(struct sim *sim)
 void sim_transactions_finish(struct sim *sim)
 {
     sim->tx_clients->finish = true;
+    if (sim->queues != NULL) {
+        sim_queues_finish(sim);
+    }
+}
+
+bool tx_writers_done(const struct sim *sim)
+{
+    for (unsigned i = 0; i < writer_count(sim); i++) {
+        if (!sim->tx_clients->writers[i].done) {
+            return false;
+        }
+    }
+    return true;
 }
 
 const char *sim_transactions_problem(const struct sim *sim, bool tell)
 {
     const struct tx_clients *clients = sim->tx_clients;
-    for (unsigned i = 0; i < WRITERS; i++) {
-        if (!clients->writers[i].done) {
-            return "a producer cannot commit";
-        }
+    if (!tx_writers_done(sim)) {
+        return "a producer cannot commit";
     }
     if (!tx_replicas_settled(sim, tell)) {
         return "a transaction is open, or the replicas differ";
+    }
+    if (sim->queues != NULL) {
+        return sim_queues_problem(sim);
     }
     for (int32_t p = 0; p < TX_INPUTS; p++) {
         if (clients->copied[p] != tx_replicas_end(sim, (enum tx_log)(TX_ORDERS + p))) {
@@ -511,6 +543,8 @@ const char *sim_transactions_problem(const struct sim *sim, bool tell)
 int64_t sim_transactions_check(struct sim *sim)
 {
     tx_replicas_check(sim);
-    tx_history_check_copies(sim);
+    if (sim->queues == NULL) {
+        tx_history_check_copies(sim);
+    }
     return tx_history_count(sim, STI_OUTCOME_COMMIT);
 }

@@ -141,7 +141,9 @@ void tx_range_add(const struct sim *sim, struct tx_range *range, const uint8_t *
         if (range->records == NULL || record.value_len < sizeof range->records->value) {
             sim_fail(sim, "offset %lld has no record of a client", (long long)record.offset);
         }
-        range->records[range->count].offset = record.offset;
+        range->records[range->count] = (struct tx_record){.offset = record.offset,
+                                                          .timestamp_ms = record.timestamp,
+                                                          .leader_epoch = iter.header.leader_epoch};
         memcpy(&range->records[range->count].value, record.value, sizeof range->records->value);
         range->count += record.offset >= range->from;
     }
@@ -180,6 +182,9 @@ static void check_visible(struct sim *sim, enum tx_log log, const struct tx_reco
                           const char *source)
 {
     const struct tx_value *value = &record->value;
+    if (sim->queues != NULL && value->transaction == 0) {
+        return;
+    }
     if (!sim->loses || !sim->outcomes->transactions[value->transaction].commits) {
         conclude(sim, value->transaction, STI_OUTCOME_COMMIT, source, log, record->offset);
     }
@@ -216,6 +221,12 @@ void tx_history_read(struct sim *sim, enum tx_log log, const struct tx_range *ra
 static bool is_committed(const struct tx_history *history, const struct tx_value *value)
 {
     return history->transactions[value->transaction].outcome == STI_OUTCOME_COMMIT;
+}
+
+uint32_t tx_history_committed_at(const struct sim *sim, enum tx_log log, int64_t offset)
+{
+    const struct tx_value *value = &sim->outcomes->logs[log].values[offset];
+    return is_committed(sim->outcomes, value) ? value->transaction : 0;
 }
 
 void tx_history_check_copies(struct sim *sim)

@@ -27,8 +27,7 @@ struct replica {
     size_t count;
 };
 
-/* Return the partition of a running node with a reference, or NULL. */
-static struct brk_partition *partition_of(const struct sim_node *node, struct tx_partition of)
+struct brk_partition *tx_partition_of(const struct sim_node *node, struct tx_partition of)
 {
     static const uint8_t any[16];
     struct brk_partition *part = NULL;
@@ -58,7 +57,7 @@ static bool is_settled(const struct sim *sim, struct tx_partition of, bool tell)
 {
     bool settled = true;
     for (int32_t i = 0; i < sim->node_count; i++) {
-        struct brk_partition *part = partition_of(&sim->nodes[i], of);
+        struct brk_partition *part = tx_partition_of(&sim->nodes[i], of);
         int64_t end = end_of(&sim->nodes[i], of), stable = -1;
         struct brk_partition_snapshot snapshot = {.leads = true};
         uint32_t open = 0;
@@ -184,7 +183,7 @@ static bool check_replica(struct sim *sim, const struct sim_node *node, enum tx_
                         .log = log,
                         .store = sim_disk_find_topic(node->disk, of.topic, of.index),
                         .state.struct_size = sizeof r.state};
-    struct brk_partition *part = partition_of(node, of);
+    struct brk_partition *part = tx_partition_of(node, of);
     struct buffer aborted = {0};
     uint64_t version = atomic_load(&part->transactions.version);
     (void)snprintf(r.name, sizeof r.name, "the log of node %d for %s-%d", (int)node->id, of.topic,
@@ -211,7 +210,8 @@ static bool check_replica(struct sim *sim, const struct sim_node *node, enum tx_
 void tx_replicas_check(struct sim *sim)
 {
     for (enum tx_log log = 0; log < TX_LOGS; log++) {
-        for (int32_t i = 0; i < sim->node_count; i++) {
+        bool has_dead_letters = sim->queues != NULL && log >= TX_COPIES && log < TX_LATEST;
+        for (int32_t i = 0; i < sim->node_count && !has_dead_letters; i++) {
             while (!check_replica(sim, &sim->nodes[i], log)) {
             }
         }

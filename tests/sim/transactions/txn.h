@@ -20,7 +20,7 @@ enum tx_log {
     TX_LOGS = 6
 };
 
-enum { TX_INPUTS = TX_COPIES - TX_ORDERS, TX_ID_SIZE = 64 };
+enum { TX_INPUTS = TX_COPIES - TX_ORDERS, TX_ID_SIZE = 64, TX_CREATE_S = 60 };
 
 extern const struct tx_partition {
     const char *topic;
@@ -29,7 +29,7 @@ extern const struct tx_partition {
 
 /* The beginning of the value of each record. */
 struct tx_value {
-    uint32_t transaction; /* its number in the history; never 0 */
+    uint32_t transaction; /* its number in the history; 0: outside of a transaction */
     uint32_t serial;      /* of the record in its transaction */
     uint32_t source;      /* of a copy: the offset of its input */
     uint16_t source_log;
@@ -37,7 +37,8 @@ struct tx_value {
 };
 
 struct tx_record {
-    int64_t offset;
+    int64_t offset, timestamp_ms;
+    int32_t leader_epoch; /* of its batch */
     struct tx_value value;
 };
 
@@ -98,7 +99,8 @@ int tx_create_topic(struct tx_link *link, const char *topic, int32_t partitions,
  * @param argument  INIT: the timeout in ms; ADD: the log; END: 1 to commit */
 int tx_coordinate(struct tx_link *link, int operation, struct sti_transaction *producer,
                   uint32_t argument);
-/* Send a batch, and record its acknowledgement in the history. A duplicate is STI_OK. */
+/* Send a batch, and record its acknowledgement in the history. A duplicate is STI_OK. Without
+ * `producer` and with the sequence -1, the batch is in no transaction and not in the history. */
 int tx_produce(struct tx_link *link, const struct sti_transaction *producer, enum tx_log log,
                int32_t sequence, const struct tx_value *values, uint32_t count);
 /* Read committed records, and check them against the history. `out` is valid after STI_OK, until the
@@ -113,6 +115,11 @@ int tx_poll(struct tx_link *link, struct tx_member *member);
 int tx_commit_offset(struct tx_link *link, const struct sti_transaction *producer,
                      const struct tx_member *member, int32_t partition, struct tx_position at);
 int tx_read_offset(struct tx_link *link, int32_t partition, struct tx_position *out);
+
+/* ---- clients.c */
+
+/* True if each writer has ended, after the last fault. */
+bool tx_writers_done(const struct sim *sim);
 
 /* ---- between.c */
 
@@ -138,6 +145,8 @@ void tx_history_read(struct sim *sim, enum tx_log log, const struct tx_range *ra
                      const char *source);
 /* Check that each committed input has one committed copy. All logs must have been read. */
 void tx_history_check_copies(struct sim *sim);
+/* The committed transaction that has a record at this offset; 0 if none is known. */
+uint32_t tx_history_committed_at(const struct sim *sim, enum tx_log log, int64_t offset);
 /* The number of transactions with this outcome. */
 uint32_t tx_history_count(const struct sim *sim, enum sti_outcome outcome);
 /* Append the records of a batch to a range, unless they are before its start. */
@@ -145,6 +154,8 @@ void tx_range_add(const struct sim *sim, struct tx_range *range, const uint8_t *
 
 /* ---- replicas.c */
 
+/* Return the partition of a running node with a reference, or NULL. */
+struct brk_partition *tx_partition_of(const struct sim_node *node, struct tx_partition of);
 /* True if the replicas of each log have the same end, and no transaction is open. With
  * `tell`, log what is missing. */
 bool tx_replicas_settled(const struct sim *sim, bool tell);
