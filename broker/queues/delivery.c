@@ -46,7 +46,7 @@ struct que_read {
     struct sti_queue_delivery deliveries[RESULTS_MAX];
 };
 
-/* The bytes of a row that its response keeps. */
+/* The bytes of a row that its response keeps, as runs of adjacent batches. */
 struct runs {
     uint32_t count;
     uint32_t slice_count; /* that they need */
@@ -179,21 +179,27 @@ static bool lock_batch(struct result *result, const struct sti_batch_header *hea
                             group->now_us, &result->locks) > 0;
 }
 
-/* Lock the records of a row, and finish its markers, aborted batches and batches without records. */
+/* Lock the records of a row, and finish its markers, aborted batches and batches without records.
+ * Markers do not end a run, or each small transaction would take one of the few slices of the row. */
 static void lock_row(struct result *result, struct que_demand *demand, struct runs *runs)
 {
     struct que_queue *queue = result->link->queue;
     struct que_records *records = &queue->activity->records;
     const struct sti_fetch_row *row = &result->row;
     struct sti_batch_header header;
+    uint64_t markers_end = 0; /* from the last run to this position, there are only markers */
     size_t aborted_count;
     const struct sti_aborted *aborted = sti_fetch_aborted(row, &aborted_count);
     for (uint64_t pos = 0; header_at(row, pos, &header); pos += header.total_len) {
         int64_t end = records->end;
-        bool adjoins = runs->count > 0 && runs->of[runs->count - 1].end == pos;
-        uint32_t opened = adjoins ? 0 : 1;
+        uint64_t next = pos + header.total_len;
+        bool adjoins = runs->count > 0 && markers_end == pos;
         uint32_t slice_count =
-            runs->slice_count + opened + slices_between(row, pos + opened, pos + header.total_len);
+            runs->slice_count + (adjoins ? slices_between(row, runs->of[runs->count - 1].end, next)
+                                         : 1 + slices_between(row, pos + 1, next));
+        if (adjoins && header.record_count > 0 && (header.attributes & STI_BATCH_CONTROL) != 0) {
+            markers_end = next;
+        }
         if (header.record_count == 0 || !sti_batch_is_visible(&header, aborted, aborted_count)) {
             if (que_records_skip(records, header.base_offset, sti_batch_last_offset(&header)) > 0) {
                 que_changed(queue);
@@ -204,7 +210,7 @@ static void lock_row(struct result *result, struct que_demand *demand, struct ru
             if (!adjoins) {
                 runs->of[runs->count++].pos = pos;
             }
-            runs->of[runs->count - 1].end = pos + header.total_len;
+            runs->of[runs->count - 1].end = markers_end = next;
             runs->slice_count = slice_count;
             queue->record_bytes =
                 (uint16_t)MIN(header.total_len / (uint64_t)header.record_count + 1, UINT16_MAX);

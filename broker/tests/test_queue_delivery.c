@@ -560,19 +560,20 @@ static void only_committed_records_are_delivered(void **state)
     park(&a, 1);
     assert_int_equal(end(fix, &p, false), STI_OK);
     assert_string_equal(got_within(&a, 100), "200");
-    for (int i = 0; i < 20; i++) { /* more runs of batches than a row has slices */
+    for (int i = 0; i < 45; i++) { /* later, aborts make more runs than a row has slices */
         SEND(&p, 0);
-        assert_int_equal(end(fix, &p, true), STI_OK);
+        assert_int_equal(end(fix, &p, i < 5 || i % 2 == 0), STI_OK);
         run_ms(50);
     }
-    TAKE(&a, 3, "202 204 206");
+    TAKE(&a, 5, "202 204 206 208 210");
+    assert_int_equal(a.batches, 9); /* the markers between them stay */
     while (worker_take(&a, 100)[0] != '\0') {
         assert_int_equal(a.batches, a.records);
     }
-    METRIC("deliveries_total", 21);
-    ACK(&a, ACCEPT, 200, 240);
+    METRIC("deliveries_total", 26);
+    ACK(&a, ACCEPT, 200, 290);
     assert_int_equal(operate(fix, &o, STI_GROUP_DESCRIBE), STI_OK);
-    assert_int_equal(o.out[0].offset, 242);
+    assert_int_equal(o.out[0].offset, 292);
 }
 
 static void a_drain_ends_all_waits(void **state)

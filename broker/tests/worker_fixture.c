@@ -102,7 +102,8 @@ STI_PRINTF(2, 3) static void describe(struct worker *w, const char *format, ...)
     }
 }
 
-/* Check that each batch has a locked offset, and release it. @return the number of these offsets */
+/* Check that each batch is a marker or has a locked offset, and release it.
+ * @return the number of these offsets */
 static int64_t check_batches(struct worker *w, struct sti_fetch_row *row,
                              const struct sti_queue_delivery *delivery)
 {
@@ -124,7 +125,8 @@ static int64_t check_batches(struct worker *w, struct sti_fetch_row *row,
             int64_t last = MIN(delivery->locks[i].last, sti_batch_last_offset(&header));
             covered += MAX(last + 1 - first, 0);
         }
-        assert_true(covered > before && header.total_len <= all.len - pos);
+        assert_int_equal(covered == before, (header.attributes & STI_BATCH_CONTROL) != 0);
+        assert_true(header.total_len <= all.len - pos);
     }
     free(all.data);
     return covered;

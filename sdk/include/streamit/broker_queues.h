@@ -103,8 +103,9 @@ struct sti_queue_call {
     uint32_t max_wait_ms; /* longest wait for a record; 0: respond at once */
     /* Results. The partitions of the session that have records or an error, with the row statuses
      * of `fetch`, and NOT_FOUND (the name is that of a consumer group). The slices are whole
-     * batches, of which only the locked offsets count; the caller releases them. `aborted` is
-     * empty. The rows and both arrays are valid until the next call or the close of the session. */
+     * batches, of which only the locked offsets count; the caller releases them. They are in
+     * memory. They may include markers, but no aborted batch, so `aborted` is empty. The rows and
+     * both arrays are valid until the next call or the close of the session. */
     struct sti_fetch_row *const *fetched;
     const struct sti_queue_delivery *deliveries; /* one for each of `fetched` */
     uint32_t fetched_count;
