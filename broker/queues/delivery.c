@@ -21,7 +21,7 @@ enum {
     SKIP_BYTES = 256 << 10,    /* the size of a read behind batches without deliveries */
     SPREAD = 8, /* available records may lie this far apart, on average, in one read */
     PATIENCE_US = 50000,
-    PAUSE_US = 100000,   /* after a read that a limit has refused */
+    PAUSE_US = 100000,   /* after an error, or a read that a limit has refused */
     OVERTIME_US = 100000 /* a call may search for records this long after max_wait_ms */
 };
 
@@ -246,6 +246,18 @@ static bool result_finish(struct result *result, struct que_demand *demand)
     return runs.count > 0 || que_activate(queue, &view) != STI_OK || view.offset != row->offset;
 }
 
+/* Put a link that is in a response behind the others. After an error it pauses, because clients fetch
+ * again at once. The other partitions of the session are served meanwhile. */
+static void link_end_turn(struct que_link *link, int status)
+{
+    struct sti_queue_session *session = link->session;
+    if (status != STI_OK && list_is_empty(&session->failed)) {
+        session->retry_us = session->group->now_us + PAUSE_US;
+    }
+    list_remove(&link->node);
+    list_push_back(status == STI_OK ? &session->ready : &session->failed, &link->node);
+}
+
 /* Lock what a read has found, and respond. Without records and errors, the call continues later. */
 static void read_finish(struct que_read *read)
 {
@@ -272,8 +284,7 @@ static void read_finish(struct que_read *read)
             read->deliveries[call->fetched_count++] = (struct sti_queue_delivery){
                 .locks = (const void *)result->locks.data,
                 .lock_count = (uint32_t)(result->locks.len / sizeof(struct sti_queue_lock))};
-            list_remove(&result->link->node); /* it has had its turn */
-            list_push_back(&session->ready, &result->link->node);
+            link_end_turn(result->link, result->row.status);
         }
     }
     if (call->fetched_count == 0) {
@@ -512,6 +523,9 @@ void que_continue(struct sti_queue_session *session)
         respond(session);
         return;
     }
+    if (group->now_us >= MIN(session->retry_us, session->due_us)) {
+        list_move_all(&session->ready, &session->failed);
+    }
     bool paused = group->now_us < session->paused_until_us;
     if (!paused) {
         choose(session);
@@ -521,8 +535,9 @@ void que_continue(struct sti_queue_session *session)
     } else if (!paused && !list_is_empty(&session->ready)) {
         que_wake(group, &session->task);
     } else if (group->now_us < session->due_us) {
-        que_timer_set(group, &session->timer,
-                      paused ? MIN(session->paused_until_us, session->due_us) : session->due_us);
+        uint64_t retry_us = list_is_empty(&session->failed) ? BRK_NEVER : session->retry_us;
+        uint64_t wake_us = paused ? session->paused_until_us : retry_us;
+        que_timer_set(group, &session->timer, MIN(wake_us, session->due_us));
     } else {
         respond(session);
     }

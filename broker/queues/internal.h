@@ -140,7 +140,8 @@ struct que_queue {
 
 struct que_link {
     struct hash_node by_partition;
-    /* In session->ready or queue->waiters. In neither if it is forgotten, but still has locks. */
+    /* In session->ready, session->failed or queue->waiters. In none if it is forgotten, but still
+     * has locks. */
     struct list_node node;
     struct sti_queue_session *session;
     struct que_queue *queue; /* NULL before the first use, and after some errors */
@@ -168,6 +169,8 @@ struct sti_queue_session {
     struct hash_table links;
     size_t links_bytes; /* what is charged for its buckets, which never shrink */
     struct list ready;  /* links that may have records or an error, in the order of their turns */
+    struct list failed; /* links that have reported an error */
+    uint64_t retry_us;  /* when these are ready again */
     struct que_task task;
     struct que_timer timer;
     struct sti_task begin_task, close_task;

@@ -372,6 +372,21 @@ static void idle_partitions_cost_little_and_busy_ones_take_turns(void **state)
     open_both();
 }
 
+static void a_lasting_error_is_repeated_after_a_pause(void **state)
+{
+    (void)state;
+    grow(2);
+    fix_role(fix, "t", 1, 2, 2);
+    TAKE(&a, 1, "NOT_LEADER");
+    park(&a, 1);
+    assert_string_equal(got_within(&a, 100), "NOT_LEADER");
+    park(&a, 1);
+    put(1, 1);
+    assert_string_equal(got_within(&a, 1), "0");
+    assert_int_equal(worker_send(&a, 1, 0), STI_OK);
+    assert_string_equal(got_within(&a, 1), "NOT_LEADER");
+}
+
 static void a_slow_read_delays_others_only_briefly(void **state)
 {
     (void)state;
@@ -662,6 +677,7 @@ static void rights_are_checked_after_a_wait(void **state)
         assert_string_equal(got_within(&a, 1), i == 0 ? "PERMISSION_DENIED" : "");
         assert_string_equal(got_within(&b, 1), i == 0 ? "0" : "1");
         REFUSED(&a, ACCEPT, 0, PERMISSION_DENIED);
+        run_ms(100); /* the pause after an error */
     }
     assert_int_equal(fix->vt->queue_open(fix->self, &eve, "g", &session, NULL),
                      STI_E_PERMISSION_DENIED);
@@ -750,6 +766,7 @@ int main(void)
         QUEUE_TEST(a_forgotten_partition_keeps_its_locks),
         QUEUE_TEST(a_thousand_workers_take_turns),
         QUEUE_TEST(idle_partitions_cost_little_and_busy_ones_take_turns),
+        QUEUE_TEST(a_lasting_error_is_repeated_after_a_pause),
         QUEUE_TEST(a_slow_read_delays_others_only_briefly),
         QUEUE_TEST(acknowledgements_wait_for_their_write),
         QUEUE_TEST(locks_outlive_the_coordinator),
