@@ -18,8 +18,8 @@ static const char no_memory[] = "out of memory";
 /* The records that are not finished, or not delivered yet; -1 if that is not known. */
 static int64_t lag_of(const struct sti_group_row *row)
 {
-    int64_t next = MAX(row->delivered_end, row->start);
-    return row->end < 0 ? -1 : row->unfinished + MAX(row->end - next, 0);
+    int64_t first = MAX(row->offset, row->start), next = MAX(row->delivered_end, first);
+    return row->end < 0 ? -1 : MIN(row->unfinished, next - first) + MAX(row->end - next, 0);
 }
 
 /* Copy all offsets of a group with at most `topic_count` topics.
