@@ -6,7 +6,7 @@
  *
  * A read reserves nothing. When it has ended, the call locks what is still available in its batches.
  * Most reads end at once. While one waits for the disk or the object store, other workers leave its
- * partitions alone, because they would read the same batches. They do so for at most PATIENCE_US.
+ * partitions alone, because they would read the same batches. They do so for at most EXCLUSIVE_READ_US.
  */
 #include <string.h>
 
@@ -20,9 +20,9 @@ enum {
     RECORD_BYTES_GUESS = 1024, /* before the first read of a partition */
     SKIP_BYTES = 256 << 10,    /* the size of a read behind batches without deliveries */
     SPREAD = 8, /* available records may lie this far apart, on average, in one read */
-    PATIENCE_US = 50000,
-    PAUSE_US = 100000,   /* after an error, or a read that a limit has refused */
-    OVERTIME_US = 100000 /* a call may search for records this long after max_wait_ms */
+    EXCLUSIVE_READ_US = 50000,
+    PAUSE_US = 100000,       /* after an error, or a read that a limit has refused */
+    SEARCH_EXTRA_US = 100000 /* a call may search for records this long after max_wait_ms */
 };
 
 /* One partition of a read. */
@@ -80,9 +80,9 @@ static void respond(struct sti_queue_session *session)
 {
     struct brk_queues *queues = session->group->broker->queues;
     struct sti_queue_call *call = session->call;
-    STI_ASSERT(session->commits_waiting == 0 && !session->is_reading);
-    free(session->commits);
-    session->commits = NULL;
+    STI_ASSERT(session->acks_waiting == 0 && !session->is_reading);
+    free(session->pending_acks);
+    session->pending_acks = NULL;
     session->call = NULL;
     call->lock_ms = session->group->config.lock_ms;
     pthread_mutex_lock(&queues->calls_mu);
@@ -291,7 +291,7 @@ static void read_finish(struct que_read *read)
         que_read_free(session);
         session->skips = advanced;
         session->paused_until_us = advanced ? 0 : group->now_us + PAUSE_US;
-        session->fetches = group->now_us < session->due_us + OVERTIME_US;
+        session->fetches = group->now_us < session->due_us + SEARCH_EXTRA_US;
         que_wake(group, &session->task);
         return;
     }
@@ -366,7 +366,7 @@ static void read_start(struct que_read *read)
     for (uint32_t i = 0; i < read->fetch.row_count; i++) {
         struct que_queue *queue = STI_CONTAINER_OF(read->rows[i], struct result, row)->link->queue;
         queue->activity->reading = session;
-        queue->activity->reading_until_us = session->group->now_us + PATIENCE_US;
+        queue->activity->reading_until_us = session->group->now_us + EXCLUSIVE_READ_US;
     }
 }
 
@@ -483,16 +483,16 @@ static void choose(struct sti_queue_session *session)
 
 /* ---- the call -------------------------------------------------------------------------------- */
 
-static void commits_time_out(struct sti_queue_session *session)
+static void acks_time_out(struct sti_queue_session *session)
 {
     for (uint32_t i = 0; i < session->call->row_count; i++) {
-        struct que_commit *commit = &session->commits[i];
-        if (list_is_linked(&commit->node)) {
-            commit->row->status = sti_err_set(
-                &commit->row->err, STI_E_TIMED_OUT,
+        struct que_pending_ack *pending = &session->pending_acks[i];
+        if (list_is_linked(&pending->node)) {
+            pending->row->status = sti_err_set(
+                &pending->row->err, STI_E_TIMED_OUT,
                 "the coordinator of the group has not stored the acknowledgements in time");
-            que_wake(session->group, &commit->queue->task);
-            que_commit_end(commit);
+            que_wake(session->group, &pending->queue->task);
+            que_ack_end(pending);
         }
     }
 }
@@ -509,12 +509,12 @@ void que_continue(struct sti_queue_session *session)
         }
         return;
     }
-    if (session->commits_waiting > 0) {
-        if (group->now_us < session->commits_due_us) {
-            que_timer_set(group, &session->timer, session->commits_due_us);
+    if (session->acks_waiting > 0) {
+        if (group->now_us < session->acks_due_us) {
+            que_timer_set(group, &session->timer, session->acks_due_us);
             return;
         }
-        commits_time_out(session);
+        acks_time_out(session);
     }
     /* The permission may have been revoked during the wait. The next call reports that. */
     if (!session->fetches || is_cancelled(session) ||

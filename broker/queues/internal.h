@@ -3,6 +3,7 @@
  *     group --- session --- link --- queue --- activity --- job
  *
  * A *queue* is the state of one group for one partition. A *link* says that a session reads a partition.
+ * A *job* loads or stores a state, or writes dead letters. A *lane* runs the jobs of one kind in order.
  * All fields and functions belong to the strand of the group, unless they say otherwise.
  */
 #ifndef STREAMIT_BROKER_QUEUES_INTERNAL_H
@@ -103,7 +104,7 @@ struct que_activity {
     struct que_timer timer;
     struct que_lane lanes[QUE_LANES];
     uint64_t changes, stored; /* counts the changes that need a write; those that have one */
-    struct list commits;      /* of struct que_commit, the oldest first */
+    struct list pending_acks; /* of struct que_pending_ack, the oldest first */
     struct que_client *payer; /* of the next job; holds a reference */
     const struct sti_queue_session *reading; /* it waits for a read of this partition; or NULL */
     uint64_t reading_until_us;               /* other sessions do not read before this time */
@@ -153,7 +154,7 @@ _Static_assert(sizeof(struct que_queue) + sizeof(struct que_link) <= 300,
                "an idle partition with one worker must stay small");
 
 /* A row of a call, while its acknowledgements wait for a load or a write. */
-struct que_commit {
+struct que_pending_ack {
     struct list_node node;
     struct sti_queue_session *session;
     struct sti_queue_row *row;
@@ -178,11 +179,11 @@ struct sti_queue_session {
     bool next_fetches;                /* like this */
     bool closed;
 
-    struct sti_queue_call *call; /* NULL between calls; the other fields are about it */
-    struct que_commit *commits;  /* one for each row */
-    uint32_t commits_waiting;
-    uint64_t commits_due_us, due_us; /* the ends of the waits for writes, and for records */
-    uint64_t paused_until_us;        /* after a read that a limit has refused */
+    struct sti_queue_call *call;          /* NULL between calls; the other fields are about it */
+    struct que_pending_ack *pending_acks; /* one for each row */
+    uint32_t acks_waiting;
+    uint64_t acks_due_us, due_us; /* the ends of the waits for writes, and for records */
+    uint64_t paused_until_us;     /* after a read that a limit has refused */
     bool fetches;
     bool skips;            /* its last read had nothing to deliver */
     bool is_reading;       /* `read` has not ended */
@@ -283,11 +284,11 @@ int que_refresh(struct que_queue *queue, struct que_view *view);
 /* Cut a state in QUE_LOADED where the log differs from it, and make it ready.
  * @return false if the leader epochs of the log must be loaded first */
 bool que_compare_with_log(struct que_queue *queue);
-/* Apply the acknowledgements of a commit to its active queue, now or after the load. */
-void que_commit_begin(struct que_commit *commit);
-/* End a commit with the status in its row, or with the error of a view. */
-void que_commit_end(struct que_commit *commit);
-void que_commit_fail(struct que_commit *commit, const struct que_view *view);
+/* Apply pending acknowledgements to their active queue, now or after the load. */
+void que_ack_begin(struct que_pending_ack *pending);
+/* Answer them with the status in their row, or with the error of a view. */
+void que_ack_end(struct que_pending_ack *pending);
+void que_ack_fail(struct que_pending_ack *pending, const struct que_view *view);
 
 /* ---- jobs.c */
 

@@ -129,8 +129,8 @@ static bool load_apply(struct que_job *job)
         struct que_view view = {.leader_hint = -1};
         queue->activity->reloads = false;
         (void)sti_err_set(&view.err, STI_E_NOT_FOUND, "the group has no locks in this partition");
-        LIST_FOR_EACH_SAFE (commit, &queue->activity->commits, struct que_commit, node) {
-            que_commit_fail(commit, &view);
+        LIST_FOR_EACH_SAFE (pending, &queue->activity->pending_acks, struct que_pending_ack, node) {
+            que_ack_fail(pending, &view);
         }
         return false;
     }
@@ -162,11 +162,11 @@ static bool write_apply(struct que_job *job)
     }
     activity->stored = job->change;
     que_records_stored(&activity->records);
-    LIST_FOR_EACH_SAFE (commit, &activity->commits, struct que_commit, node) {
-        if (commit->change > activity->stored) {
+    LIST_FOR_EACH_SAFE (pending, &activity->pending_acks, struct que_pending_ack, node) {
+        if (pending->change > activity->stored) {
             break;
         }
-        que_commit_end(commit);
+        que_ack_end(pending);
     }
     return true;
 }
@@ -371,7 +371,8 @@ uint64_t que_jobs_start(struct que_queue *queue, bool serves)
 {
     const struct que_activity *activity = queue->activity;
     bool ready = queue->phase == QUE_READY;
-    bool is_used = queue->link_count > 0 || !list_is_empty(&activity->commits) || activity->reloads;
+    bool is_used =
+        queue->link_count > 0 || !list_is_empty(&activity->pending_acks) || activity->reloads;
     uint64_t load_us = lane_run(queue, QUE_LOADS, serves && !ready && is_used);
     uint64_t write_us = lane_run(queue, QUE_WRITES, activity->stored < activity->changes);
     uint64_t letters_us =

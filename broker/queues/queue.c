@@ -57,7 +57,7 @@ static bool is_idle(const struct que_queue *queue)
         }
     }
     if (activity->reloads || activity->stored < activity->changes ||
-        !list_is_empty(&activity->commits)) {
+        !list_is_empty(&activity->pending_acks)) {
         return false;
     }
     return queue->link_count == 0
@@ -165,7 +165,7 @@ static void queue_run(struct sti_task *task)
     if (queue->link_count > 0 || queue->activity != NULL) {
         /* The reader is linked before the partition is read, so that no change is missed. */
         bool waits = !list_is_empty(&queue->waiters) || queue->link_count == 0 ||
-                     (queue->activity != NULL && !list_is_empty(&queue->activity->commits));
+                     (queue->activity != NULL && !list_is_empty(&queue->activity->pending_acks));
         if (waits && !atomic_exchange(&queue->watching, true)) {
             brk_reader_link(queue->part, &queue->reader, NULL, strand_owner(&queue->group->strand),
                             false);

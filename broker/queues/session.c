@@ -4,8 +4,8 @@
 #include "broker/queues/internal.h"
 
 enum {
-    INLINE_ROWS_MAX = 8,         /* of a call that may begin on the caller's thread */
-    COMMIT_TIMEOUT_US = 10000000 /* the longest wait until acknowledgements are stored */
+    INLINE_ROWS_MAX = 8,      /* of a call that may begin on the caller's thread */
+    ACK_TIMEOUT_US = 10000000 /* the longest wait until acknowledgements are stored */
 };
 
 /* ---- links ----------------------------------------------------------------------------------- */
@@ -67,10 +67,10 @@ static void link_update(struct que_link *link, uint32_t flags)
 
 /* ---- the start of a call --------------------------------------------------------------------- */
 
-static int commit_compare(const void *left, const void *right)
+static int ack_compare(const void *left, const void *right)
 {
-    const struct sti_queue_row *a = ((const struct que_commit *)left)->row;
-    const struct sti_queue_row *b = ((const struct que_commit *)right)->row;
+    const struct sti_queue_row *a = ((const struct que_pending_ack *)left)->row;
+    const struct sti_queue_row *b = ((const struct que_pending_ack *)right)->row;
     int order = memcmp(a->topic_id, b->topic_id, sizeof a->topic_id);
     return order != 0 ? order : (a->partition > b->partition) - (a->partition < b->partition);
 }
@@ -83,17 +83,18 @@ static int call_prepare(struct sti_queue_session *session, struct sti_queue_call
     if (rc != STI_OK || call->row_count == 0) {
         return rc;
     }
-    struct que_commit *commits = session->commits = calloc(call->row_count, sizeof *commits);
-    if (commits == NULL) {
+    struct que_pending_ack *pending_acks = session->pending_acks =
+        calloc(call->row_count, sizeof *pending_acks);
+    if (pending_acks == NULL) {
         return que_no_memory(&call->err);
     }
     for (uint32_t i = 0; i < call->row_count; i++) {
-        commits[i] = (struct que_commit){.session = session, .row = call->rows[i]};
+        pending_acks[i] = (struct que_pending_ack){.session = session, .row = call->rows[i]};
     }
-    qsort(commits, call->row_count, sizeof *commits, commit_compare);
+    qsort(pending_acks, call->row_count, sizeof *pending_acks, ack_compare);
     for (uint32_t i = 0; rc == STI_OK && i < call->row_count; i++) {
-        const struct sti_queue_row *row = commits[i].row;
-        if (i > 0 && commit_compare(&commits[i - 1], &commits[i]) == 0) {
+        const struct sti_queue_row *row = pending_acks[i].row;
+        if (i > 0 && ack_compare(&pending_acks[i - 1], &pending_acks[i]) == 0) {
             rc = sti_err_set(&call->err, STI_E_INVALID_ARGUMENT, "partition %d is listed twice",
                              row->partition);
         } else if ((row->flags & STI_QUEUE_ROW_ADD) != 0 && link_find(session, row) == NULL) {
@@ -103,15 +104,15 @@ static int call_prepare(struct sti_queue_session *session, struct sti_queue_call
     return rc;
 }
 
-static void acknowledge(struct que_commit *commit)
+static void acknowledge(struct que_pending_ack *pending)
 {
     struct que_view view;
-    commit->queue =
-        que_queue_get(commit->session, commit->row->topic_id, commit->row->partition, &view);
-    if (commit->queue != NULL && que_activate(commit->queue, &view) == STI_OK) {
-        que_commit_begin(commit);
+    pending->queue =
+        que_queue_get(pending->session, pending->row->topic_id, pending->row->partition, &view);
+    if (pending->queue != NULL && que_activate(pending->queue, &view) == STI_OK) {
+        que_ack_begin(pending);
     } else {
-        que_commit_fail(commit, &view);
+        que_ack_fail(pending, &view);
     }
 }
 
@@ -131,15 +132,14 @@ static void begin_run(struct sti_task *task)
     }
     session->call = call;
     session->due_us = MIN(group->now_us + wait_ms * 1000, brk_deadline_us(call->request));
-    session->commits_due_us =
-        MIN(group->now_us + COMMIT_TIMEOUT_US, brk_deadline_us(call->request));
+    session->acks_due_us = MIN(group->now_us + ACK_TIMEOUT_US, brk_deadline_us(call->request));
     session->paused_until_us = 0;
     session->skips = false;
     call->status = call_prepare(session, call);
     session->fetches = session->next_fetches && call->status == STI_OK;
     for (uint32_t i = 0; call->status == STI_OK && i < call->row_count; i++) {
-        if (session->commits[i].row->ack_count > 0) {
-            acknowledge(&session->commits[i]);
+        if (session->pending_acks[i].row->ack_count > 0) {
+            acknowledge(&session->pending_acks[i]);
         }
     }
     for (uint32_t i = 0; i < call->row_count; i++) {

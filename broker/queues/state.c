@@ -91,21 +91,21 @@ void que_changed(struct que_queue *queue)
 
 /* ---- acknowledgements ------------------------------------------------------------------------ */
 
-void que_commit_end(struct que_commit *commit)
+void que_ack_end(struct que_pending_ack *pending)
 {
-    struct sti_queue_session *session = commit->session;
-    if (commit->row->status != STI_OK) {
+    struct sti_queue_session *session = pending->session;
+    if (pending->row->status != STI_OK) {
         session->due_us = MIN(session->due_us, session->group->now_us); /* report it at once */
     }
-    if (list_is_linked(&commit->node) && --session->commits_waiting == 0) {
+    if (list_is_linked(&pending->node) && --session->acks_waiting == 0) {
         que_wake(session->group, &session->task);
     }
-    list_remove(&commit->node);
+    list_remove(&pending->node);
 }
 
-void que_commit_fail(struct que_commit *commit, const struct que_view *view)
+void que_ack_fail(struct que_pending_ack *pending, const struct que_view *view)
 {
-    struct sti_queue_row *row = commit->row;
+    struct sti_queue_row *row = pending->row;
     row->err = view->err;
     switch (view->err.code) {
     case STI_E_NOT_LEADER:
@@ -121,22 +121,22 @@ void que_commit_fail(struct que_commit *commit, const struct que_view *view)
     case STI_E_NO_MEMORY:
         break;
     default: /* UNAVAILABLE promises that nothing was done */
-        (void)sti_err_set(&row->err, commit->change > 0 ? STI_E_TIMED_OUT : STI_E_UNAVAILABLE, "%s",
-                          view->err.msg);
+        (void)sti_err_set(&row->err, pending->change > 0 ? STI_E_TIMED_OUT : STI_E_UNAVAILABLE,
+                          "%s", view->err.msg);
     }
-    row->err.traits |= commit->change > 0 ? STI_TRAIT_INDEFINITE : 0;
+    row->err.traits |= pending->change > 0 ? STI_TRAIT_INDEFINITE : 0;
     row->status = row->err.code;
-    que_commit_end(commit);
+    que_ack_end(pending);
 }
 
-/* Apply a commit to a ready queue. Returns true if it must wait for a write. */
-static bool commit_apply(struct que_commit *commit)
+/* Apply acknowledgements to a ready queue. Returns true if they must wait for a write. */
+static bool ack_apply(struct que_pending_ack *pending)
 {
-    struct que_group *group = commit->queue->group;
-    struct que_activity *activity = commit->queue->activity;
-    struct sti_queue_row *row = commit->row;
+    struct que_group *group = pending->queue->group;
+    struct que_activity *activity = pending->queue->activity;
+    struct sti_queue_row *row = pending->row;
     uint32_t applied[STI_QUEUE_RENEW + 1] = {0};
-    row->status = que_records_acknowledge(&activity->records, row, commit->session->holder,
+    row->status = que_records_acknowledge(&activity->records, row, pending->session->holder,
                                           &group->config, group->now_us, applied);
     que_count(group, QUE_ACCEPTS, applied[STI_QUEUE_ACCEPT]);
     que_count(group, QUE_RELEASES, applied[STI_QUEUE_RELEASE]);
@@ -144,25 +144,25 @@ static bool commit_apply(struct que_commit *commit)
     if (applied[STI_QUEUE_GAP] + applied[STI_QUEUE_ACCEPT] + applied[STI_QUEUE_RELEASE] +
             applied[STI_QUEUE_REJECT] >
         0) {
-        que_set_payer(activity, commit->session->client);
-        que_changed(commit->queue);
+        que_set_payer(activity, pending->session->client);
+        que_changed(pending->queue);
     }
     /* The accept of a finished record waits too, because the first accept may not be stored. */
     bool only_renews = true;
     for (uint32_t i = 0; i < row->ack_count; i++) {
         only_renews = only_renews && row->acks[i].type == STI_QUEUE_RENEW;
     }
-    commit->change = activity->changes;
-    return row->status == STI_OK && !only_renews && activity->stored < commit->change;
+    pending->change = activity->changes;
+    return row->status == STI_OK && !only_renews && activity->stored < pending->change;
 }
 
-void que_commit_begin(struct que_commit *commit)
+void que_ack_begin(struct que_pending_ack *pending)
 {
-    if (commit->queue->phase != QUE_READY || commit_apply(commit)) {
-        list_push_back(&commit->queue->activity->commits, &commit->node);
-        commit->session->commits_waiting++;
+    if (pending->queue->phase != QUE_READY || ack_apply(pending)) {
+        list_push_back(&pending->queue->activity->pending_acks, &pending->node);
+        pending->session->acks_waiting++;
     } else {
-        que_commit_end(commit);
+        que_ack_end(pending);
     }
 }
 
@@ -178,8 +178,8 @@ void que_unload(struct que_queue *queue, const struct que_view *view)
     }
     (void)sti_err_set(&replaced.err, STI_E_UNAVAILABLE,
                       "the state of the queue group must be loaded again");
-    LIST_FOR_EACH_SAFE (commit, &activity->commits, struct que_commit, node) {
-        que_commit_fail(commit, view != NULL ? view : &replaced);
+    LIST_FOR_EACH_SAFE (pending, &activity->pending_acks, struct que_pending_ack, node) {
+        que_ack_fail(pending, view != NULL ? view : &replaced);
     }
     for (struct que_lane *lane = activity->lanes; lane < activity->lanes + QUE_LANES; lane++) {
         lane->obsolete = lane->running;
@@ -234,9 +234,9 @@ bool que_compare_with_log(struct que_queue *queue)
     }
     queue->phase = QUE_READY;
     activity->reloads = false;
-    LIST_FOR_EACH_SAFE (commit, &activity->commits, struct que_commit, node) {
-        if (!commit_apply(commit)) {
-            que_commit_end(commit);
+    LIST_FOR_EACH_SAFE (pending, &activity->pending_acks, struct que_pending_ack, node) {
+        if (!ack_apply(pending)) {
+            que_ack_end(pending);
         }
     }
     que_wake(queue->group, &queue->task);
