@@ -21,9 +21,6 @@
 extern "C" {
 #endif
 
-/* The feature level that a cluster needs for queue groups and the settings of groups. */
-#define STI_QUEUES_FEATURE_LEVEL 5
-
 /* One worker of one group at one node: the partitions that it reads there, and its locks. A session
  * has one user and one call at a time. The broker charges its memory to the client that opened it. */
 struct sti_queue_session;
@@ -83,7 +80,6 @@ struct sti_queue_delivery {
 };
 
 #define STI_QUEUE_RECORD_LIMIT 0x1u /* do not round max_records up to whole batches */
-#define STI_QUEUE_MEMORY       0x2u /* as STI_FETCH_MEMORY */
 
 /* Acknowledge records, and then fetch and lock others, as a long poll. `done` runs only when the
  * acknowledgements are stored or have failed. Caller's memory until `done`.
@@ -93,7 +89,7 @@ struct sti_queue_delivery {
  * acknowledgement was applied. */
 struct sti_queue_call {
     uint32_t struct_size;
-    uint32_t flags; /* STI_QUEUE_RECORD_LIMIT, STI_QUEUE_MEMORY */
+    uint32_t flags; /* STI_QUEUE_RECORD_LIMIT */
     const struct sti_request *request;
     struct sti_queue_session *session;
     struct sti_queue_row *const *rows;

@@ -319,7 +319,7 @@ static bool exchange(struct worker *w, enum tx_log wanted)
                                       .rows = x->listed,
                                       .done = exchange_done,
                                       .user = call};
-    x->args.flags = STI_QUEUE_MEMORY | (sim_chance(sim, 2) ? STI_QUEUE_RECORD_LIMIT : 0);
+    x->args.flags = sim_chance(sim, 2) ? STI_QUEUE_RECORD_LIMIT : 0;
     x->args.max_records = (uint32_t)sim_random(sim, RECORDS_MAX + 1);
     x->args.max_bytes = 1 + (uint32_t)sim_random(sim, BYTES_MAX);
     x->args.max_wait_ms = sim_chance(sim, 4) ? 0 : (uint32_t)sim_random(sim, WAIT_MS_MAX);
