@@ -267,8 +267,10 @@ static void read_finish(struct que_read *read)
     struct sti_queue_call *call = session->call;
     bool cancelled = is_cancelled(session), advanced = false;
     struct que_demand demand = {.holder = session->holder,
-                                .wanted = cancelled ? 0 : call->max_records,
-                                .exact = (call->flags & STI_QUEUE_RECORD_LIMIT) != 0};
+                                .wanted =
+                                    cancelled ? 0 : MIN(call->max_records, session->records_max),
+                                .exact = (call->flags & STI_QUEUE_RECORD_LIMIT) != 0 ||
+                                         session->records_max < group->config.unfinished_max};
     uint64_t bytes = 0;
     session->is_reading = false;
     for (uint32_t i = 0; i < read->fetch.row_count; i++) {
@@ -297,6 +299,10 @@ static void read_finish(struct que_read *read)
     }
     if (bytes > 0 && quota_active(quota, QUOTA_FETCH_BYTES)) {
         (void)quota_charge(quota, call->request, QUOTA_FETCH_BYTES, bytes, group->now_us);
+    }
+    if (demand.taken > 0) {
+        session->locked_us = group->now_us;
+        session->delivered = demand.taken;
     }
     que_count(group, QUE_DELIVERIES, demand.taken);
     call->fetched = read->rows;

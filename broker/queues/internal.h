@@ -178,6 +178,10 @@ struct sti_queue_session {
     struct sti_queue_call *next_call; /* the caller's thread writes it for begin_task, */
     bool next_fetches;                /* like this */
     bool closed;
+    /* For adapt_to_worker: */
+    uint64_t locked_us;   /* the time of its last delivery or renewal */
+    uint32_t delivered;   /* the records of that delivery */
+    uint32_t records_max; /* in one response; UINT32_MAX: no limit */
 
     struct sti_queue_call *call;          /* NULL between calls; the other fields are about it */
     struct que_pending_ack *pending_acks; /* one for each row */

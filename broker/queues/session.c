@@ -116,6 +116,31 @@ static void acknowledge(struct que_pending_ack *pending)
     }
 }
 
+/* Limit a worker that acknowledges too late to the records that it can finish in half a lock. Otherwise
+ * all its locks would expire, and each record would be processed again until it is delivered alone.
+ * Later acknowledgements adjust the limit. It at most doubles, because one quick record proves little. */
+static void adapt_to_worker(struct sti_queue_session *session, const struct sti_queue_call *call)
+{
+    const struct que_group *group = session->group;
+    uint64_t lock_us = group->config.lock_ms * UINT64_C(1000);
+    uint64_t took_us = MAX(group->now_us - session->locked_us, 1);
+    bool acknowledges = false, renews = false, late = took_us > lock_us;
+    for (uint32_t i = 0; i < call->row_count; i++) {
+        for (uint32_t k = 0; k < call->rows[i]->ack_count; k++) {
+            acknowledges = true;
+            renews = renews || call->rows[i]->acks[k].type == STI_QUEUE_RENEW;
+        }
+    }
+    if (renews && !late && group->config.may_renew) {
+        session->locked_us = group->now_us;
+    } else if (acknowledges && session->delivered > 0 &&
+               (late || session->records_max < UINT32_MAX)) {
+        uint64_t fitting = MAX(session->delivered * lock_us / 2 / took_us, 1);
+        uint64_t doubled = MIN(session->records_max * UINT64_C(2), UINT32_MAX);
+        session->records_max = (uint32_t)MIN(fitting, doubled);
+    }
+}
+
 static void begin_run(struct sti_task *task)
 {
     struct sti_queue_session *session =
@@ -135,6 +160,7 @@ static void begin_run(struct sti_task *task)
     session->acks_due_us = MIN(group->now_us + ACK_TIMEOUT_US, brk_deadline_us(call->request));
     session->paused_until_us = 0;
     session->skips = false;
+    adapt_to_worker(session, call);
     call->status = call_prepare(session, call);
     session->fetches = session->next_fetches && call->status == STI_OK;
     for (uint32_t i = 0; call->status == STI_OK && i < call->row_count; i++) {
@@ -342,6 +368,7 @@ int brk_queue_open(void *self, const struct sti_request *request, const char *na
         return err->code;
     }
     session->client = client;
+    session->records_max = UINT32_MAX;
     session->task.task.run = session_run;
     session->timer.timer.task.run = timer_run;
     session->close_task.run = close_run;

@@ -257,6 +257,9 @@ static void expire(struct que_queue *queue, int64_t log_start)
     struct que_records *records = &queue->activity->records;
     uint32_t expired = que_records_expire(records, &group->config, group->now_us);
     if (expired > 0) {
+        que_warn(queue, "queue_locks_expired",
+                 "a worker has not acknowledged its records in time: raise "
+                 "share.record.lock.duration.ms, or take fewer records with each poll");
         que_count(group, QUE_EXPIRED_LOCKS, expired);
         que_changed(queue);
     }

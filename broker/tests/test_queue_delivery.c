@@ -22,6 +22,7 @@ static struct seen {
     unsigned loss_lines, not_stored_lines, cut_lines;
     uint64_t lost; /* the sum in the log */
     char condition[500];
+    int expired_lines;
     int denied; /* an enum sti_resource */
 } seen;
 
@@ -62,6 +63,7 @@ static void on_log(void *ctx, int level, const char *event, const char *msg,
 {
     (void)ctx, (void)level, (void)msg;
     seen.not_stored_lines += strcmp(event, "queue_state_not_stored") == 0;
+    seen.expired_lines += strcmp(event, "queue_locks_expired") == 0;
     seen.cut_lines += strcmp(event, "queue_state_cut") == 0;
     if (strstr(event, "queue_records_") == event) {
         seen.loss_lines++;
@@ -193,6 +195,32 @@ static void a_lock_ends_by_time_or_with_its_session(void **state)
     TAKE(&b, 2, "1x2");
     worker_open(fix, &a, &eve);
     METRIC("expired_locks_total", 2);
+}
+
+static void a_late_worker_gets_what_it_can_finish(void **state)
+{
+    (void)state;
+    queue_set(fix, "share.record.lock.duration.ms", "1000");
+    queue_set(fix, "share.partition.max.record.locks", "20");
+    put(3, 20);
+    a.call.flags = 0;
+    TAKE(&a, 15, "0-19");
+    run_ms(900);
+    ACK(&a, RENEW, 0, 19);
+    run_ms(900);
+    ACK(&a, ACCEPT, 0, 19);
+    TAKE(&a, 15, "20-39");
+    run_ms(1800);
+    REFUSED(&a, ACCEPT, 20, PRECONDITION);
+    assert_int_equal(seen.expired_lines, 1);
+    TAKE(&a, 15, "20-24x2");
+    run_ms(450);
+    ACK(&a, ACCEPT, 20, 24);
+    TAKE(&a, 15, "25-29x2");
+    ACK(&a, ACCEPT, 25, 29); /* it is quick again */
+    TAKE(&a, 15, "30-39x2");
+    ACK(&a, ACCEPT, 30, 39);
+    TAKE(&a, 15, "40-59");
 }
 
 static void a_third_delivery_is_alone(void **state)
@@ -758,6 +786,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         QUEUE_TEST(workers_share_a_partition),
         QUEUE_TEST(a_lock_ends_by_time_or_with_its_session),
+        QUEUE_TEST(a_late_worker_gets_what_it_can_finish),
         QUEUE_TEST(a_third_delivery_is_alone),
         QUEUE_TEST(a_backoff_doubles_and_outlives_the_sessions),
         QUEUE_TEST(the_limit_counts_records_and_not_their_distance),
