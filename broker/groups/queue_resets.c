@@ -65,8 +65,10 @@ static int check_no_workers(struct grp_shard *shard, const struct grp_group *gro
                             struct sti_err *err)
 {
     if (group->member_count > 0) {
-        return sti_err_set(err, STI_E_PRECONDITION, "group %.80s has %u members: stop them first",
-                           group->name, group->member_count);
+        return sti_err_set(err, STI_E_PRECONDITION,
+                           "group %.80s has %u worker%s: stop all workers first; one that was "
+                           "killed counts until share.session.timeout.ms has passed",
+                           group->name, group->member_count, group->member_count == 1 ? "" : "s");
     }
     if (group->rejoin_us != 0) {
         return sti_err_set(

@@ -104,7 +104,9 @@ static int poll_apply(struct grp_shard *shard, struct grp_group *group, struct s
     char id[33];
     new_id(shard->broker, id);
     int rc = grp_check_kind(group, grp_is_queue_heartbeat(call), STI_E_PRECONDITION, err);
-    if (rc != STI_OK) {
+    if (rc != STI_OK) { /* librdkafka shows only "The group id does not exist" */
+        sti_log(shard->broker->host, STI_LOG_WARN, "group_type_mismatch", err->msg,
+                STI_F_STR("group", group->name));
         return rc;
     }
     if (grp_is_queue_heartbeat(call)) {

@@ -9,6 +9,7 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 import grpc_client  # noqa: E402
 import harness  # noqa: E402
 import kafka_queue  # noqa: E402
+import kafka_wire  # noqa: E402
 from cluster import ClusterCase  # noqa: E402
 from grpc_client import pb  # noqa: E402
 from queue_states import DEAD_LETTER_TOPIC, half_done, wait_for  # noqa: E402
@@ -65,7 +66,7 @@ class OneNode(harness.TestCase):
             self.assertEqual([(got.offset, got.count) for got in worker.take(2)], [(3, 1), (4, 1)])
             self.assertEqual(len(self.ask("describe-group", "q")["members"]), 1)
             self.refused("PRECONDITION", *reset)
-            self.refused("PRECONDITION", "delete-group", "q")
+            self.assertRegex(self.refused("PRECONDITION", "delete-group", "q"), "has 1 worker: .*killed")
         self.ask("delete-group", "q", "--topic", "t")
         self.assertEqual(self.ask("describe-group", "q")["partitions"], [])
         self.ask(*reset)
@@ -78,6 +79,13 @@ class OneNode(harness.TestCase):
         for words in ["consume", "t"], ["consume", "other", "--until-end"], ["copy", "t", "--to-topic", "other", "--until-end"]:
             self.assertIn("queue group", self.refused("PRECONDITION", *words, "--group", "q"))
         wait_for(self, self.server, "q", committed=1, unfinished=2, lag=6)
+
+    def test_the_log_says_why_a_worker_cannot_join_a_consumer_group(self):
+        self.ask("reset-offsets", "--group", "c", "--topic", "t", "--to", "end")
+        with kafka_wire.Connection(self.server.kafka) as wire:
+            answer = wire.call("ShareGroupHeartbeat", 1, group_id="c", member_id="w", member_epoch=0, subscribed_topic_names=["t"])
+        self.assertIn("is a consumer group", answer["error_message"])
+        self.server.wait_log("group_type_mismatch", group="c")
 
     def test_a_new_coordinator_says_why_it_refuses(self):
         half_done(self, self.server, self.server.kafka, "q", "t")
