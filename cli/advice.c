@@ -143,6 +143,9 @@ const struct advice advice[] = {
      "Create a topic, and run `streamit alter-group GROUP --config "
      "errors.deadletterqueue.topic.name=TOPIC`. The log event queue_records_dropped says where "
      "records were dropped; their topic keeps them until its retention ends."},
+    {"records_deleted", false, "Records were deleted before a worker had finished them.",
+     "Start workers, and keep retention.ms and retention.bytes above the longest backlog. If the "
+     "group is no longer used, run `streamit delete-group`."},
     {"member_waits", false, "That consumer reads nothing.",
      "Finish the deployment, or take it back. The log event group_member_waits names the "
      "consumer."},

@@ -559,6 +559,39 @@ static void check_queue(struct doctor *d, const struct sti_admin_group_descripti
     }
 }
 
+/* Report the first partition that has deleted unfinished records of a queue group. Without workers,
+ * its leader does not notice that, and the lag falls as if the work was done. */
+static void check_queue_retention(struct doctor *d, struct sti_client *client,
+                                  const struct sti_admin_group_description *group)
+{
+    struct sti_admin_description *topic = NULL;
+    for (size_t i = 0; sti_admin_group_queue(group) != NULL && i < group->offset_count; i++) {
+        const struct sti_admin_group_offset *p = &group->offsets[i];
+        if (p->committed < 0 || p->committed + p->lag >= p->end) {
+            continue;
+        }
+        if (topic == NULL || strcmp(topic->name, p->topic) != 0) {
+            sti_admin_description_free(topic);
+            if (sti_admin_describe_topic(client, p->topic, &topic, &(struct sti_err){0}) !=
+                STI_OK) {
+                return;
+            }
+        }
+        long long start = (size_t)p->partition < topic->partition_count
+                              ? topic->partitions[p->partition].log_start
+                              : -1;
+        if (p->committed < start) {
+            json_t *finding =
+                add(d, "records_deleted",
+                    "queue group %s is at offset %lld of %s-%d, which now starts at %lld",
+                    group->name, (long long)p->committed, p->topic, p->partition, start);
+            json_object_set_new(finding, "group", cli_json_name(group->name));
+            break;
+        }
+    }
+    sti_admin_description_free(topic);
+}
+
 static void check_groups(struct doctor *d, struct sti_client *client,
                          const struct sti_admin_transactions *open)
 {
@@ -574,6 +607,7 @@ static void check_groups(struct doctor *d, struct sti_client *client,
         if (group != NULL) {
             check_group(d, group, open);
             check_queue(d, group);
+            check_queue_retention(d, client, group);
             sti_admin_group_description_free(group);
         }
         rc = rc == STI_E_NOT_FOUND ? STI_OK : rc; /* it was deleted meanwhile */

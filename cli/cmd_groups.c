@@ -267,6 +267,62 @@ static int run_describe(struct cli *cli, int argc, char **argv)
 
 /* ---- alter-group ---- */
 
+/* @param group  NULL if it cannot be described */
+static void warn_of_dead_letter_topic(struct sti_client *client,
+                                      const struct sti_admin_group_description *group,
+                                      const char *name)
+{
+    struct sti_admin_description *topic = NULL;
+    if (sti_admin_describe_topic(client, name, &topic, &(struct sti_err){0}) ==
+        STI_E_UNKNOWN_TOPIC) {
+        cli_line(stderr, "warning: topic %s does not exist; create it for the dead letters", name);
+    }
+    sti_admin_description_free(topic);
+    for (size_t i = 0; group != NULL && i < group->offset_count; i++) {
+        if (strcmp(group->offsets[i].topic, name) == 0) {
+            cli_line(stderr,
+                     "warning: the workers get no more records of %s, because a group cannot read "
+                     "its own dead-letter topic",
+                     name);
+            break;
+        }
+    }
+}
+
+/* Warn of settings that are valid, but probably a mistake. A lookup that fails gives no warning. */
+static void warn_of_settings(const struct cli *cli, const char *name,
+                             const struct cli_settings *settings)
+{
+    enum { LOOKUP_WAIT_MS = 5000 };
+    struct sti_admin_group_description *group = NULL;
+    struct cli impatient = *cli;
+    impatient.timeout_ms = MIN(cli->timeout_ms, LOOKUP_WAIT_MS);
+    if (cli_client_new(&impatient, &impatient.client) != CLI_OK) {
+        return;
+    }
+    (void)sti_admin_describe_group(impatient.client, name, &group, &(struct sti_err){0});
+    for (const struct sti_admin_setting *row = settings->rows;
+         row < settings->rows + settings->count; row++) {
+        if (row->value == NULL) {
+            continue;
+        }
+        if (group != NULL && sti_admin_group_queue(group) == NULL) {
+            cli_line(stderr, "warning: %s is a consumer group, so %s has no effect", name,
+                     row->key);
+        } else if (strcmp(row->key, "errors.deadletterqueue.topic.name") == 0) {
+            warn_of_dead_letter_topic(impatient.client, group, row->value);
+        } else if (strcmp(row->key, "share.auto.offset.reset") == 0 && group != NULL &&
+                   group->offset_count > 0) {
+            cli_line(stderr,
+                     "warning: group %s keeps the offsets that it has; `streamit reset-offsets` "
+                     "changes them",
+                     name);
+        }
+    }
+    sti_admin_group_description_free(group);
+    sti_client_free(impatient.client);
+}
+
 static int run_alter(struct cli *cli, int argc, char **argv)
 {
     struct cli_settings settings = {.count = 0};
@@ -288,6 +344,7 @@ static int run_alter(struct cli *cli, int argc, char **argv)
     } else {
         cli_line(stdout, "altered group %s", name);
     }
+    warn_of_settings(cli, name, &settings);
     return CLI_OK;
 }
 

@@ -87,6 +87,23 @@ class OneNode(harness.TestCase):
         self.assertIn("is a consumer group", answer["error_message"])
         self.server.wait_log("group_type_mismatch", group="c")
 
+    def test_alter_group_warns_of_likely_mistakes(self):
+        half_done(self, self.server, self.server.kafka, "q", "t")
+        self.ask("reset-offsets", "--group", "c", "--topic", "t", "--to", "end")
+        for group, setting, warning in [("c", f"{LOCK}=1s", "is a consumer group"), ("c", f"{LOCK}=", "^$"),
+                                        ("q", f"{DEAD_LETTER_TOPIC}=typo", "typo does not exist"), ("q", f"{DEAD_LETTER_TOPIC}=t", "no more records of t"),
+                                        ("q", "share.auto.offset.reset=earliest", "reset-offsets"),
+                                        ("new", "share.auto.offset.reset=earliest", "^$"), ("new", f"{DEAD_LETTER_TOPIC}=t", "^$")]:
+            self.assertRegex(self.cli(self.server, "alter-group", group, "--config", setting).err, warning)
+
+    def test_doctor_reports_records_that_were_deleted_while_no_worker_ran(self):
+        half_done(self, self.server, self.server.kafka, "q", "t")
+        wait_for(self, self.server, "q", committed=1, dead=1)
+        self.ask("delete-records", "t", "--before", 1)
+        self.assertNotIn("records_deleted", self.findings())
+        self.ask("delete-records", "t", "--before", 10)
+        self.assertIn("offset 1 of t-0, which now starts at 10", self.findings()["records_deleted"])
+
     def test_a_new_coordinator_says_why_it_refuses(self):
         half_done(self, self.server, self.server.kafka, "q", "t")
         kafka_queue.Worker(self.server.kafka, "q", ["t"]).crash()
