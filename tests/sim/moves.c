@@ -288,6 +288,7 @@ static void on_logged_while_slow(void *arg, int32_t node_id, const char *event)
         sim_fail(arg, "a node is fenced, although only the target of a move is slow");
     }
     sim_moves_logged(arg, node_id, event);
+    sim_queues_logged(arg, event);
 }
 
 void sim_moves_run_slow(struct sim *sim)

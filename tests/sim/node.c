@@ -113,13 +113,14 @@ static void boot_run(struct sti_task *task)
         }
         provide(boot, i);
     }
-    node->peer = node->sim->network = boot->selves[1];
+    node->peer = boot->selves[1];
     for (int i = boot->first; i < PART_COUNT; i++) {
         if (boot->parts[i].plugin->life->start(boot->selves[i], &err) != STI_OK) {
             sim_fail(node->sim, "node %d: start %s: %s", (int)node->id, boot->parts[i].instance,
                      err.msg);
         }
     }
+    node->sim->network = boot->selves[1]; /* it has joined the network only with its start */
     if (node->sim->racks) {
         sim_racks_started(node->sim, boot->selves[PART_COUNT - 1]);
     }

@@ -277,7 +277,8 @@ static bool is_emptied(const struct sim_node *node, int64_t offset)
 {
     struct sti_storage_partition *store = sim_disk_find_topic(node->disk, SIM_LATEST, 0);
     struct sti_err err;
-    return sim_disk_storage->headers(store, offset, offset + 1, stop_if_empty, NULL, &err) == 1;
+    return store != NULL &&
+           sim_disk_storage->headers(store, offset, offset + 1, stop_if_empty, NULL, &err) == 1;
 }
 
 /* All zero if the node lacks the partition. */
