@@ -10,7 +10,7 @@ streamit_test(kafka_mirror_move LABELS integration kafka COMMAND test_mirror.py 
 streamit_test(kafka_mirror_faults LABELS integration kafka COMMAND test_mirror.py Follow Stops Crashes)
 
 # These download Kafka's jars and other clients.
-streamit_scripts(kafka rack_clients LABELS integration kafka extra TIMEOUT 3600)
+streamit_scripts(kafka rack_clients queue_clients LABELS integration kafka extra TIMEOUT 3600)
 streamit_scripts(kafka tables LABELS kafka extra)
 streamit_scripts(kafka oracle java_clients streams applications exactly_once tools mirror_maker moving connect librdkafka libraries oauth rsyslog validators
   LABELS integration kafka extra TIMEOUT 3600)

@@ -7,6 +7,7 @@ import functools
 import glob
 import hashlib
 import os
+import re
 import select
 import shutil
 import subprocess
@@ -150,3 +151,22 @@ class Case(cluster.ClusterCase):
         text = base64.b64decode(printed).decode(errors="replace")
         self.assertIn(status, (None, int(code)), f"{main_class} {args}:\n{text[:2000]}\n{text[2000:][-2000:]}")
         return text
+
+
+class ToolCase(Case):
+    """Runs Kafka's tools with the properties in the file `self.client`."""
+
+    def tool(self, name, line, *more, **options):
+        return self.main(f"org.apache.kafka.tools.{name}", "--bootstrap-server", self.brokers.kafka, "--command-config", self.client,
+                         *line.split(), *more, **options)
+
+    def shows(self, name, line, pattern):
+        """Waits until the output matches: the tool may ask a node that does not have a change yet."""
+        text = []
+        harness.until(lambda: f"{name} {line} shows {pattern}:\n{text[-1]}",
+                      lambda: text.append(self.tool(name, line, status=None)) or re.search(pattern, text[-1], re.S), timeout=30)
+
+    def judge(self, *checks):
+        for check in checks:
+            with self.subTest(check.__name__), judged("Kafka's tools", check.__doc__):
+                check()

@@ -10,17 +10,7 @@ import java_case  # first: it sets the path
 import harness
 
 
-class Tools(java_case.Case):
-    def tool(self, name, line, *more, **options):
-        return self.main(f"org.apache.kafka.tools.{name}", "--bootstrap-server", self.brokers.kafka, "--command-config", self.client,
-                         *line.split(), *more, **options)
-
-    def shows(self, name, line, pattern):
-        """Waits until the output matches: the tool may ask a node that does not have a change yet."""
-        text = []
-        harness.until(lambda: f"{name} {line} shows {pattern}:\n{text[-1]}",
-                      lambda: text.append(self.tool(name, line, status=None)) or re.search(pattern, text[-1], re.S), timeout=30)
-
+class Tools(java_case.ToolCase):
     def topic(self, name, layout="--partitions 2"):
         self.tool("TopicCommand", f"--create --topic {name} {layout}")
         self.brokers.wait_in_sync(name)
@@ -161,11 +151,6 @@ class Tools(java_case.Case):
         self.main("org.apache.kafka.tools.ClientCompatibilityTest", "--bootstrap-server", self.brokers.kafka, "--topic", "compatibility",
                   "--num-cluster-nodes", 3, "--expect-record-too-large-exception", "false",
                   *(word for feature in features for word in (f"--{feature}-supported", "true")))
-
-    def judge(self, *checks):
-        for check in checks:
-            with self.subTest(check.__name__), java_case.judged("Kafka's tools", check.__doc__):
-                check()
 
     def test_with_tls_and_scram(self):
         self.three_nodes(secure=True)

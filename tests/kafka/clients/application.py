@@ -4,6 +4,7 @@ import asyncio
 import os
 import select
 import sys
+import time
 
 LIBRARY, SERVER, COMMAND, TOPIC, *ARGUMENTS = sys.argv[1:]
 MECHANISM, PASSWORD = os.environ.get("MECHANISM"), os.environ.get("PASSWORD")
@@ -70,6 +71,28 @@ class Confluent:
         while running():
             self.show(consumer.consume(100, 0.1))
         consumer.close()
+
+    def worker(self):
+        def answer(message):
+            kind = message.value().decode().split("-")[0].replace("retry", "release" if message.delivery_count() == 1 else "accept")
+            return self.lib.AcknowledgeType[kind.upper()]
+
+        def report(kind, message, at):
+            print(kind, message.value().decode(), f"{message.partition()},{message.delivery_count()},{int(at * 1000)}", flush=True)
+
+        with self.lib.ShareConsumer({**self.options, "group.id": TOPIC, "share.acknowledgement.mode": "explicit", "max.poll.records": 10}) as worker:
+            worker.subscribe([TOPIC])
+            while running():
+                messages, polled = list(worker.poll(0.5)), time.time()
+                for message in messages:
+                    assert not message.error(), message.error()
+                    report("delivered", message, polled)
+                    time.sleep(0.005)
+                    worker.acknowledge(message, answer(message))
+                stored = {row.partition for row, error in worker.commit_sync().items() if error is None}
+                for message in messages:
+                    if message.partition() in stored and answer(message) == self.lib.AcknowledgeType.ACCEPT:
+                        report("confirmed", message, time.time())
 
     def copy(self, count):
         producer = self.lib.Producer({**self.options, "transactional.id": TOPIC})

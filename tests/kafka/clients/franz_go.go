@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"strings"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -25,7 +27,7 @@ func (franzGo) connect(options ...kgo.Opt) *kgo.Client {
 			"OAUTHBEARER":   oauth.Auth{Token: password}.AsMechanism(),
 		}[mechanism]))
 	}
-	return must(kgo.NewClient(append(options, kgo.SeedBrokers(server))...))
+	return must(kgo.NewClient(append(options, kgo.SeedBrokers(strings.Split(server, ",")...))...))
 }
 
 func (f franzGo) write(codec string, records [][]string) {
@@ -69,6 +71,49 @@ func (f franzGo) member(ctx context.Context, mode, name string) {
 		check(fetches.Err())
 		_ = client.CommitUncommittedOffsets(background) // may fail during a rebalance
 		fetches.EachRecord(func(record *kgo.Record) { show(record.Partition, record.Offset, record.Key, record.Value) })
+	}
+	client.Close()
+}
+
+func answer(record *kgo.Record) kgo.AckStatus {
+	switch kind, _, _ := strings.Cut(string(record.Value), "-"); {
+	case kind == "reject":
+		return kgo.AckReject
+	case kind == "release" || kind == "retry" && record.DeliveryCount() == 1:
+		return kgo.AckRelease
+	}
+	return kgo.AckAccept
+}
+
+func (f franzGo) worker(ctx context.Context) {
+	var failed sync.Map // the partitions in which an acknowledgement of this poll has failed
+	client := f.connect(kgo.ConsumeTopics(topic), kgo.ShareGroup(topic), kgo.ShareMaxRecords(10),
+		kgo.WithLogger(kgo.BasicLogger(os.Stderr, kgo.LogLevelInfo, nil)),
+		kgo.ShareAckCallback(func(_ *kgo.Client, results kgo.ShareAckResults) {
+			for _, result := range results {
+				if result.Err != nil {
+					failed.Store(result.Partition, true)
+				}
+			}
+		}))
+	report := func(kind string, record *kgo.Record, at time.Time) {
+		fmt.Printf("%s %s %d,%d,%d\n", kind, record.Value, record.Partition, record.DeliveryCount(), at.UnixMilli())
+	}
+	for fetches := client.PollFetches(ctx); ctx.Err() == nil; fetches = client.PollFetches(ctx) {
+		check(fetches.Err())
+		polled := time.Now()
+		failed.Clear()
+		for _, record := range fetches.Records() {
+			report("delivered", record, polled)
+			time.Sleep(5 * time.Millisecond)
+			record.Ack(answer(record))
+		}
+		check(client.FlushAcks(background))
+		for _, record := range fetches.Records() {
+			if _, lost := failed.Load(record.Partition); !lost && answer(record) == kgo.AckAccept {
+				report("confirmed", record, time.Now())
+			}
+		}
 	}
 	client.Close()
 }

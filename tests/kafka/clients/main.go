@@ -57,6 +57,13 @@ func main() {
 			cancel()
 		}()
 		client.member(ctx, os.Args[5], os.Args[6])
+	case "worker":
+		ctx, cancel := context.WithCancel(background)
+		go func() {
+			bufio.NewScanner(os.Stdin).Scan()
+			cancel()
+		}()
+		franzGo{}.worker(ctx)
 	case "copy":
 		client.(interface{ copy(count int) }).copy(must(strconv.Atoi(os.Args[5])))
 	case "each":
