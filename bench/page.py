@@ -1,4 +1,4 @@
-"""docs/PERFORMANCE.md and its charts, from the measured values of figures.py and applications.py."""
+"""docs/PERFORMANCE.md and its charts, from the measured values of figures.py, applications.py and queues.py."""
 
 import html
 import os
@@ -25,6 +25,17 @@ LINES = (
     ("Idle memory", "MB", "start", "resident_mb", True),
 )
 APPLICATIONS = "applications"  # the entry of applications.py in the results
+QUEUES = "queues"  # that of queues.py
+# Title, row of queues.py, metric.
+QUEUE_LINES = (
+    ("8 workers, 500 records at a time, records/s", "rate", "per_s"),
+    ("CPU time for a million of these records, s", "rate", "cpu_s"),
+    ("One record and its confirmed accept: p50, ms", "single", "commit_ms"),
+    ("First record of a new group, ms", "join", "first_ms"),
+    ("1,000 workers, 100 ms for a record, records/s", "crowd", "all_per_s"),
+    ("The same while one worker never answers, records/s", "crowd", "per_s"),
+    ("Wait after kill -9 of the leader, ms", "failover", "leader_ms"),
+)
 # The background is transparent. These colors have a contrast of at least 3.5 on white, and on GitHub's dark background.
 TEXT, OURS, THEIRS = "#737d87", "#2f81f7", "#737d87"
 PANEL_WIDTH, LABEL_WIDTH, BAR_WIDTH, LINE_HEIGHT = 420, 150, 200, 21
@@ -71,7 +82,7 @@ is acknowledged. The README and the full results compare round by round, so thei
 - **To all:** a load lasts a few seconds at most, and there is no real network. On a virtual machine, the host can stop the CPUs for
   milliseconds, and tail latencies then differ several times between rounds. Trust factors, not percents.
 
-{applications}## Repeat it
+{applications}{queues}## Repeat it
 
     make bench BENCH_ARGS='--rows figures'
 
@@ -91,6 +102,15 @@ With 10,000 partitions it needs most of two cores. Those bars show mostly its la
 Kafka gets 15 s of load to compile its code. A star means that it was still compiling, so a Kafka that has run longer does better.
 A latency of seconds means that the cores were too few for the load, and says nothing about larger machines. A missing bar was not measured.
 `bench/applications.py build --write` repeats this. Measured on {when:.10}, at commit {commit}.
+
+"""
+QUEUES_TEXT = """## Queues
+
+[Queue groups](guides/queues.md) beside Kafka's share groups, with records of 100 B in one partition and the same client.
+
+{table}
+
+A star means that Kafka was still compiling its code. `bench/queues.py build --write` repeats this. Measured on {when:.10}, at commit {commit}.
 
 """
 
@@ -156,6 +176,15 @@ def applications_chart(rows):
     return svg("StreamIt beside Kafka with many partitions", panels, "Each label has the number of partitions. * Kafka was still compiling its code.")
 
 
+def queues_text(rows, facts):
+    def cell(row, system, metric):
+        rounds = [r for r in rows.get(row, []) if f"{system}.{metric}" in r]
+        star = "\\*" if all(table.disturbed(r, system) for r in rounds) else ""
+        return table.number(table.median(rounds, f"{system}.{metric}")) + star if rounds else ""
+    lines = [[title, cell(row, "streamit", metric), cell(row, "kafka", metric)] for title, row, metric in QUEUE_LINES]
+    return QUEUES_TEXT.format(table=table.markdown(lines, ["", "StreamIt", "Kafka"]), **facts)
+
+
 def text(results):
     lines = []
     for title, unit, group, metric, _ in LINES:
@@ -167,7 +196,8 @@ def text(results):
         return " and ".join(sorted({one[name][:length] for one in facts}))
     where = f"Measured on {all_of('when', 10)}, at commit {all_of('commit')}. The machine: {all_of('machine')}." if facts else "Not measured yet."
     return PAGE.format(table=table.markdown(lines, ["", *PLAYERS.values()]), facts=where, kafka=measure.kafka_java.VERSION,
-                       applications=APPLICATIONS_TEXT.format(**results[APPLICATIONS]["facts"]) if APPLICATIONS in results else "")
+                       applications=APPLICATIONS_TEXT.format(**results[APPLICATIONS]["facts"]) if APPLICATIONS in results else "",
+                       queues=queues_text(**results[QUEUES]) if QUEUES in results else "")
 
 
 def write(results):

@@ -201,7 +201,7 @@ class Kafka(Servers):
     CREATED_AT_ONCE = 5000  # partitions; its controller refuses a request that writes more than 10,000 records
     SYNC_CONFIG = {"flush.messages": 1}
 
-    def __init__(self, folder, count):
+    def __init__(self, folder, count, more_settings=None):
         self.folder, self.processes = folder, {}
         self.warm_up = None  # its seconds, once it is done
         self.addresses, voters = ({i: f"127.0.0.1:{harness.reserve_port()}" for i in range(1, count + 1)} for _ in range(2))
@@ -213,7 +213,7 @@ class Kafka(Servers):
                         "transaction.state.log.replication.factor": count, "transaction.state.log.min.isr": min(count, 2),
                         "transaction.state.log.num.partitions": 1, "group.initial.rebalance.delay.ms": 0, "log.segment.delete.delay.ms": 0}
             with open(f"{folder}/kafka{i}.properties", "w", encoding="ascii") as file:
-                file.writelines(f"{key}={value}\n" for key, value in settings.items())
+                file.writelines(f"{key}={value}\n" for key, value in {**settings, **(more_settings or {})}.items())
             kafka_java.run("kafka.tools.StorageTool", "format", "-t", "c3RyZWFtaXQtYmVuY2ghIQ", "-c", file.name)
         begin = time.monotonic()
         for i in self.addresses:
@@ -241,15 +241,15 @@ class Kafka(Servers):
 class Java:
     """Kafka's own load tools, in one JVM that stays warm: KafkaLoad.java."""
 
-    def __init__(self, folder, client=None):
-        """`client`: the Maven coordinates of another version of the client, which has no tools."""
+    def __init__(self, folder, client=None, source="KafkaLoad.java"):
+        """`client`: the Maven coordinates of another version of the client, which has no tools. `source`: another program for `ask`."""
         try:
             libs = kafka_java.fetched(client) if client else kafka_java.libs()
         except unittest.SkipTest as why:
             raise Skipped(str(why)) from None
         self.payload = os.path.join(folder, "payload")
         self.groups = itertools.count()
-        command = ["java", "-Xms1g", "-Xmx1g", "-cp", os.path.join(libs, "*"), os.path.join(measure.HERE, "KafkaLoad.java")]
+        command = ["java", "-Xms1g", "-Xmx1g", "-cp", os.path.join(libs, "*"), os.path.join(measure.HERE, source)]
         self.process = harness.spawn(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
 
     def ask(self, *words):
