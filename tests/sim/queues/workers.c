@@ -264,6 +264,32 @@ static void hang_up(struct worker *w, const struct sim_node *node)
     w->sessions[node->id - 1] = NULL;
 }
 
+/* Return a record of a session that another one has locked since, or NULL. */
+static const struct qu_record *taken_from(const struct qu_session *session)
+{
+    for (size_t i = 0; i < session->held_count; i++) {
+        const struct qu_lock *lock = &session->held[i].record->locks[session->node->id - 1];
+        if (lock->holder != NULL && lock->holder != session && !lock->ending) {
+            return session->held[i].record;
+        }
+    }
+    return NULL;
+}
+
+/* Pause with the locks of all sessions. Wake up at the worst time: when another worker has one. */
+static void stall(const struct worker *w)
+{
+    const struct sim *sim = w->link->sim;
+    uint64_t until_us = sti_now_us(sim->host) + sim_random(sim, PAUSE_US_MAX);
+    for (; sti_now_us(sim->host) < until_us; tx_sleep(sim, THINK_US_MAX)) {
+        for (int32_t i = 0; i < sim->node_count; i++) {
+            if (w->sessions[i] != NULL && taken_from(w->sessions[i]) != NULL) {
+                return;
+            }
+        }
+    }
+}
+
 /* Choose the acknowledgement of a record. @return false if the worker keeps it for now */
 static bool decide(const struct sim *sim, struct qu_held *held)
 {
@@ -281,6 +307,8 @@ static struct qu_exchange *exchange_new(const struct sim *sim, struct qu_session
 {
     size_t room = session->held_count, ack_count = 0;
     struct qu_exchange *x = sim_alloc(sizeof *x + room * (sizeof *x->acks + sizeof *x->sent));
+    /* Such a record is released alone, so that no other one causes the refusal. */
+    const struct qu_record *taken = qu_misbehaves(sim, 2) ? taken_from(session) : NULL;
     x->session = session;
     x->sent = (struct qu_held *)(void *)&x->acks[room];
     session->held_count = 0;
@@ -288,7 +316,8 @@ static struct qu_exchange *exchange_new(const struct sim *sim, struct qu_session
         struct qu_held held = session->held[i];
         struct sti_queue_row *row = &x->rows[held.record->log];
         int64_t offset = held.record->is.offset;
-        if (!decide(sim, &held)) {
+        held.type = STI_QUEUE_RELEASE;
+        if (taken != NULL ? held.record != taken : !decide(sim, &held)) {
             session->held[session->held_count++] = held;
             continue;
         }
@@ -469,7 +498,7 @@ void qu_worker_run(struct tx_link *link)
         if (!exchange(&w, log) || sim_chance(sim, WANDER_ODDS)) {
             log = qu_random_log(sim);
         } else if (qu_misbehaves(sim, PAUSE_ODDS)) {
-            tx_sleep(sim, PAUSE_US_MAX);
+            stall(&w);
         } else if (qu_misbehaves(sim, CRASH_ODDS)) {
             for (int32_t i = 0; i < sim->node_count; i++) {
                 hang_up(&w, &sim->nodes[i]);
