@@ -15,7 +15,7 @@
 
 enum {
     RESULTS_MAX = 32, /* partitions in one response */
-    VISITS_MAX = 128, /* links that one task visits */
+    VISITS_MAX = 128, /* attachments that one task visits */
     READ_BYTES_MIN = 4096,
     RECORD_BYTES_GUESS = 1024, /* before the first read of a partition */
     SKIP_BYTES = 256 << 10,    /* the size of a read behind batches without deliveries */
@@ -28,7 +28,7 @@ enum {
 /* One partition of a read. */
 struct result {
     struct sti_fetch_row row;
-    struct que_link *link;
+    struct que_attachment *attachment;
     struct buffer locks; /* of struct sti_queue_lock */
     struct sti_task return_task;
     bool returned; /* belongs to the user of the session */
@@ -164,15 +164,15 @@ static void keep_runs(struct sti_fetch_row *row, const struct runs *runs)
 static bool lock_batch(struct result *result, const struct sti_batch_header *header,
                        struct que_demand *demand)
 {
-    struct que_queue *queue = result->link->queue;
+    struct que_queue *queue = result->attachment->queue;
     const struct que_group *group = queue->group;
     struct que_records *records = &queue->activity->records;
     int64_t last = sti_batch_last_offset(header);
     int64_t fresh =
         MIN(last + 1 - records->end, (int64_t)que_records_room(records, &group->config));
     fresh = demand->exact ? MIN(fresh, (int64_t)demand->wanted) : fresh;
-    while (fresh > 0 && que_reserve(queue, result->link->session->client->account, (uint64_t)fresh,
-                                    NULL) != STI_OK) {
+    while (fresh > 0 && que_reserve(queue, result->attachment->session->client->account,
+                                    (uint64_t)fresh, NULL) != STI_OK) {
         fresh /= 2; /* a client that is short of memory gets fewer records */
     }
     return que_records_lock(records, header->base_offset, last, demand, &group->config,
@@ -183,7 +183,7 @@ static bool lock_batch(struct result *result, const struct sti_batch_header *hea
  * Markers do not end a run, or each small transaction would take one of the few slices of the row. */
 static void lock_row(struct result *result, struct que_demand *demand, struct runs *runs)
 {
-    struct que_queue *queue = result->link->queue;
+    struct que_queue *queue = result->attachment->queue;
     struct que_records *records = &queue->activity->records;
     const struct sti_fetch_row *row = &result->row;
     struct sti_batch_header header;
@@ -223,11 +223,11 @@ static void lock_row(struct result *result, struct que_demand *demand, struct ru
  * @return true if another read of its partition would begin at another offset */
 static bool result_finish(struct result *result, struct que_demand *demand)
 {
-    struct que_queue *queue = result->link->queue;
+    struct que_queue *queue = result->attachment->queue;
     struct sti_fetch_row *row = &result->row;
     struct runs runs = {0};
     struct que_view view;
-    if (queue->activity != NULL && queue->activity->reading == result->link->session) {
+    if (queue->activity != NULL && queue->activity->reading == result->attachment->session) {
         queue->activity->reading = NULL;
         queue->activity->reading_until_us = 0;
     }
@@ -246,16 +246,16 @@ static bool result_finish(struct result *result, struct que_demand *demand)
     return runs.count > 0 || que_activate(queue, &view) != STI_OK || view.offset != row->offset;
 }
 
-/* Put a link that is in a response behind the others. After an error it pauses, because clients fetch
+/* Put an attachment that is in a response behind the others. After an error it pauses, because clients fetch
  * again at once. The other partitions of the session are served meanwhile. */
-static void link_end_turn(struct que_link *link, int status)
+static void attachment_end_turn(struct que_attachment *attachment, int status)
 {
-    struct sti_queue_session *session = link->session;
+    struct sti_queue_session *session = attachment->session;
     if (status != STI_OK && list_is_empty(&session->failed)) {
         session->retry_us = session->group->now_us + PAUSE_US;
     }
-    list_remove(&link->node);
-    list_push_back(status == STI_OK ? &session->ready : &session->failed, &link->node);
+    list_remove(&attachment->node);
+    list_push_back(status == STI_OK ? &session->ready : &session->failed, &attachment->node);
 }
 
 /* Lock what a read has found, and respond. Without records and errors, the call continues later. */
@@ -286,7 +286,7 @@ static void read_finish(struct que_read *read)
             read->deliveries[call->fetched_count++] = (struct sti_queue_delivery){
                 .locks = (const void *)result->locks.data,
                 .lock_count = (uint32_t)(result->locks.len / sizeof(struct sti_queue_lock))};
-            link_end_turn(result->link, result->row.status);
+            attachment_end_turn(result->attachment, result->row.status);
         }
     }
     if (call->fetched_count == 0) {
@@ -313,10 +313,11 @@ static void read_finish(struct que_read *read)
 static void return_run(struct sti_task *task)
 {
     struct result *result = STI_CONTAINER_OF(task, struct result, return_task);
-    struct que_queue *queue = result->link->queue;
+    struct que_queue *queue = result->attachment->queue;
     const struct sti_queue_lock *locks = (const void *)result->locks.data;
     for (size_t i = 0; i < result->locks.len / sizeof *locks && queue->activity != NULL; i++) {
-        que_records_return(&queue->activity->records, &locks[i], result->link->session->holder);
+        que_records_return(&queue->activity->records, &locks[i],
+                           result->attachment->session->holder);
         que_wake(queue->group, &queue->task);
     }
 }
@@ -370,7 +371,8 @@ static void read_start(struct que_read *read)
     }
     session->is_reading = true;
     for (uint32_t i = 0; i < read->fetch.row_count; i++) {
-        struct que_queue *queue = STI_CONTAINER_OF(read->rows[i], struct result, row)->link->queue;
+        struct que_queue *queue =
+            STI_CONTAINER_OF(read->rows[i], struct result, row)->attachment->queue;
         queue->activity->reading = session;
         queue->activity->reading_until_us = session->group->now_us + EXCLUSIVE_READ_US;
     }
@@ -379,9 +381,9 @@ static void read_start(struct que_read *read)
 /* ---- choosing partitions --------------------------------------------------------------------- */
 
 /* Add a partition to the read of its session. Returns NULL if memory has run out. */
-static struct sti_fetch_row *row_add(struct que_link *link)
+static struct sti_fetch_row *row_add(struct que_attachment *attachment)
 {
-    struct sti_queue_session *session = link->session;
+    struct sti_queue_session *session = attachment->session;
     if (session->read == NULL && (session->read = calloc(1, sizeof *session->read)) != NULL) {
         session->read->session = session;
         read_charge(session->read, sizeof *session->read);
@@ -392,87 +394,91 @@ static struct sti_fetch_row *row_add(struct que_link *link)
     }
     read_charge(session->read, sizeof *result);
     session->read->results[session->read->count++] = result;
-    result->link = link;
+    result->attachment = attachment;
     struct sti_fetch_row *row = &result->row;
     row->struct_size = sizeof *row;
     row->topic = ""; /* a refusal must not reveal the name */
-    memcpy(row->topic_id, link->topic_id, sizeof row->topic_id);
-    row->partition = link->partition;
+    memcpy(row->topic_id, attachment->topic_id, sizeof row->topic_id);
+    row->partition = attachment->partition;
     row->leader_epoch = row->last_epoch = -1;
     row_clear(row);
     return row;
 }
 
 /* The bytes to read for `count` records, with a margin. The first batch always comes whole. */
-static uint32_t read_size(const struct que_link *link, uint32_t count)
+static uint32_t read_size(const struct que_attachment *attachment, uint32_t count)
 {
-    uint64_t each = link->queue->record_bytes > 0 ? link->queue->record_bytes : RECORD_BYTES_GUESS;
-    uint64_t least = link->session->skips ? SKIP_BYTES : READ_BYTES_MIN;
+    uint64_t each =
+        attachment->queue->record_bytes > 0 ? attachment->queue->record_bytes : RECORD_BYTES_GUESS;
+    uint64_t least = attachment->session->skips ? SKIP_BYTES : READ_BYTES_MIN;
     return (uint32_t)MIN(MAX(2 * each * count, least), UINT32_MAX);
 }
 
-/* Describe the queue of a link. @return as que_refresh */
-static int link_view(struct que_link *link, struct que_view *view)
+/* Describe the queue of an attachment. @return as que_refresh */
+static int attachment_view(struct que_attachment *attachment, struct que_view *view)
 {
-    if (link->queue == NULL) {
-        link->queue = que_queue_get(link->session, link->topic_id, link->partition, view);
-        if (link->queue == NULL) {
+    if (attachment->queue == NULL) {
+        attachment->queue =
+            que_queue_get(attachment->session, attachment->topic_id, attachment->partition, view);
+        if (attachment->queue == NULL) {
             return view->err.code;
         }
-        link->queue->link_count++;
-        if (link->queue->activity != NULL && link->queue->phase == QUE_UNLOADED) {
+        attachment->queue->attachment_count++;
+        if (attachment->queue->activity != NULL && attachment->queue->phase == QUE_UNLOADED) {
             /* The heartbeat of a new worker may have created the state, and its client may have room. */
-            link->queue->activity->lanes[QUE_LOADS].retry_us = 0;
-            que_set_payer(link->queue->activity, link->session->client);
+            attachment->queue->activity->runners[QUE_LOADS].retry_us = 0;
+            que_set_payer(attachment->queue->activity, attachment->session->client);
         }
     }
-    int rc = que_activate(link->queue, view);
-    if (rc != STI_OK && rc != STI_E_NOT_FOUND && link->queue->phase == QUE_UNLOADED) {
-        que_link_detach(link); /* the next call may find another replica */
-    } else if (strcmp(link->queue->part->topic, link->session->group->dead_letter_topic) == 0) {
+    int rc = que_activate(attachment->queue, view);
+    if (rc != STI_OK && rc != STI_E_NOT_FOUND && attachment->queue->phase == QUE_UNLOADED) {
+        que_detach(attachment); /* the next call may find another replica */
+    } else if (strcmp(attachment->queue->part->topic,
+                      attachment->session->group->dead_letter_topic) == 0) {
         rc = sti_err_set(&view->err, STI_E_PERMISSION_DENIED,
                          "a queue group may not read its own dead-letter topic");
     }
     return rc;
 }
 
-static void link_wait(struct que_link *link, const struct que_view *view)
+static void attachment_wait(struct que_attachment *attachment, const struct que_view *view)
 {
-    list_remove(&link->node);
-    list_push_back(&link->queue->waiters, &link->node);
+    list_remove(&attachment->node);
+    list_push_back(&attachment->queue->waiters, &attachment->node);
     if (view->limited) {
-        que_count(link->queue->group, QUE_LIMITED_FETCHES, 1);
-        que_warn(link->queue, "queue_limit_reached",
+        que_count(attachment->queue->group, QUE_LIMITED_FETCHES, 1);
+        que_warn(attachment->queue, "queue_limit_reached",
                  "workers wait, because share.partition.max.record.locks records are unfinished");
     }
 }
 
-/* Put the first ready links that have records or an error into session->read, until they promise
- * max_records. Links that have neither begin to wait for their queues. */
+/* Put the first ready attachments that have records or an error into session->read, until they promise
+ * max_records. Attachments that have neither begin to wait for their queues. */
 static void choose(struct sti_queue_session *session)
 {
     uint32_t wanted = session->call->max_records, visits = 0;
-    LIST_FOR_EACH_SAFE (link, &session->ready, struct que_link, node) {
+    LIST_FOR_EACH_SAFE (attachment, &session->ready, struct que_attachment, node) {
         struct que_view view;
         if (visits++ == VISITS_MAX) {
             return;
         }
-        int rc = link_view(link, &view);
+        int rc = attachment_view(attachment, &view);
         if (rc == STI_OK && view.count == 0) {
-            link_wait(link, &view);
+            attachment_wait(attachment, &view);
             continue;
         }
         if (rc == STI_OK && view.alone && wanted < session->call->max_records) {
             return; /* it is the first in the next call */
         }
-        struct sti_fetch_row *row = row_add(link);
+        struct sti_fetch_row *row = row_add(attachment);
         if (row == NULL) {
             session->fetches = false;
             return;
         }
         if (rc == STI_OK) {
             row->offset = view.offset;
-            row->max_bytes = view.alone ? 1 : read_size(link, MIN(wanted, SPREAD * view.count));
+            row->max_bytes =
+                view.alone ? 1 : read_size(attachment, MIN(wanted, SPREAD * view.count));
             wanted -= view.alone ? wanted : MIN(wanted, view.count);
             session->read->rows[session->read->fetch.row_count++] = row;
         } else {

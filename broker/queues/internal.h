@@ -1,9 +1,9 @@
 /* internal.h -- what the files of this folder share.
  *
- *     group --- session --- link --- queue --- activity --- job
+ *     group --- session --- attachment --- queue --- activity --- job
  *
- * A *queue* is the state of one group for one partition. A *link* says that a session reads a partition.
- * A *job* loads or stores a state, or writes dead letters. A *lane* runs the jobs of one kind in order.
+ * A *queue* is the state of one group for one partition. An *attachment* says that a session reads a partition.
+ * A *job* loads or stores a state, or writes dead letters. A *runner* runs the jobs of one kind in order.
  * All fields and functions belong to the strand of the group, unless they say otherwise.
  */
 #ifndef STREAMIT_BROKER_QUEUES_INTERNAL_H
@@ -58,13 +58,13 @@ struct que_loss {
 
 enum que_loss_kind { QUE_DROPPED, QUE_DELETED, QUE_LOSS_KINDS };
 
-/* A queue runs at most one job of each lane at a time. */
-enum que_lane_kind { QUE_LOADS, QUE_WRITES, QUE_LETTERS, QUE_LANES };
+/* A queue runs at most one job of each runner at a time. */
+enum que_runner_kind { QUE_LOADS, QUE_WRITES, QUE_LETTERS, QUE_RUNNERS };
 
-struct que_lane {
+struct que_runner {
     bool running;
     bool obsolete;         /* the running job is about a state that was unloaded */
-    struct list_node node; /* in group->lanes, while the group has too many such jobs */
+    struct list_node node; /* in group->runners, while the group has too many such jobs */
     struct que_queue *queue;
     uint64_t retry_us; /* no job starts before this time */
     uint32_t failures; /* in a row */
@@ -90,8 +90,8 @@ struct que_group {
     struct hash_table queues;
     struct {
         uint32_t running;
-        struct list waiting; /* of struct que_lane */
-    } lanes[QUE_LANES];
+        struct list waiting; /* of struct que_runner */
+    } runners[QUE_RUNNERS];
     uint64_t paced_us; /* when its large writes would have ended at their allowed rate */
     struct que_loss losses[QUE_LOSS_KINDS];
     char name[BRK_GROUP_NAME_MAX + 1];
@@ -102,7 +102,7 @@ struct que_activity {
     struct que_records records;
     struct pool_account *records_account; /* pays for their array; holds a reference, or is NULL */
     struct que_timer timer;
-    struct que_lane lanes[QUE_LANES];
+    struct que_runner runners[QUE_RUNNERS];
     uint64_t changes, stored; /* counts the changes that need a write; those that have one */
     struct list pending_acks; /* of struct que_pending_ack, the oldest first */
     struct que_client *payer; /* of the next job; holds a reference */
@@ -128,18 +128,18 @@ struct que_queue {
     struct que_activity *activity; /* NULL only in QUE_READY and QUE_UNLOADED */
     struct que_task task;
     struct brk_reader reader;
-    struct list waiters;        /* links that have found nothing to deliver, the oldest first */
-    int64_t idle_end;           /* records.end while there is no activity */
-    int64_t dead;               /* see struct grp_queue_state, also for last_epoch */
+    struct list waiters; /* attachments that have found nothing to deliver, the oldest first */
+    int64_t idle_end;    /* records.end while there is no activity */
+    int64_t dead;        /* see struct grp_queue_state, also for last_epoch */
     uint64_t version, sequence; /* see struct grp_queue_store */
     int32_t leader_epoch, last_epoch;
-    uint32_t link_count;
+    uint32_t attachment_count;
     uint16_t record_bytes; /* the mean of the last read; it saturates */
     uint8_t phase;         /* enum que_phase */
     _Atomic bool watching; /* `reader` is linked */
 };
 
-struct que_link {
+struct que_attachment {
     struct hash_node by_partition;
     /* In session->ready, session->failed or queue->waiters. In none if it is forgotten, but still
      * has locks. */
@@ -150,7 +150,7 @@ struct que_link {
     int32_t partition;
 };
 
-_Static_assert(sizeof(struct que_queue) + sizeof(struct que_link) <= 300,
+_Static_assert(sizeof(struct que_queue) + sizeof(struct que_attachment) <= 300,
                "an idle partition with one worker must stay small");
 
 /* A row of a call, while its acknowledgements wait for a load or a write. */
@@ -167,10 +167,11 @@ struct sti_queue_session {
     struct que_client *client; /* holds a reference */
     uint32_t holder;           /* names it in locks */
     struct list_node node;
-    struct hash_table links;
-    size_t links_bytes; /* what is charged for its buckets, which never shrink */
-    struct list ready;  /* links that may have records or an error, in the order of their turns */
-    struct list failed; /* links that have reported an error */
+    struct hash_table attachments;
+    size_t attachments_bytes; /* what is charged for its buckets, which never shrink */
+    struct list
+        ready; /* attachments that may have records or an error, in the order of their turns */
+    struct list failed; /* attachments that have reported an error */
     uint64_t retry_us;  /* when these are ready again */
     struct que_task task;
     struct que_timer timer;
@@ -299,8 +300,8 @@ void que_ack_fail(struct que_pending_ack *pending, const struct que_view *view);
 /* Start the jobs that an active queue needs. @param serves  the partition can be read
  * @return the time of the next retry, or BRK_NEVER */
 uint64_t que_jobs_start(struct que_queue *queue, bool serves);
-/* Wake a queue that waits for each lane with room. */
-void que_lanes_wake(struct que_group *group);
+/* Wake a queue that waits for each runner with room. */
+void que_runners_wake(struct que_group *group);
 
 /* ---- queue.c */
 
@@ -310,8 +311,8 @@ struct que_queue *que_queue_get(struct sti_queue_session *session, const uint8_t
                                 int32_t partition, struct que_view *view);
 /* Give a queue its activity, until the task ends or longer, and call que_refresh. */
 int que_activate(struct que_queue *queue, struct que_view *view);
-/* End the locks of a link, and give up its queue, if it has one. */
-void que_link_detach(struct que_link *link);
+/* End the locks of an attachment, and give up its queue, if it has one. */
+void que_detach(struct que_attachment *attachment);
 
 /* ---- delivery.c */
 

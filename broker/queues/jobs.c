@@ -1,8 +1,8 @@
 /* jobs.c -- what a queue does outside its strand: loads and writes of its state, and dead letters.
  *
- * Each of the three has a lane, with one job at a time. A job takes all work that has gathered. After
- * a failure the lane pauses, twice as long each time. Locks stay meanwhile, so workers do not notice
- * a new coordinator. The jobs of a group in each lane are limited too.
+ * Each of the three has a runner, with one job at a time. A job takes all work that has gathered. After
+ * a failure the runner pauses, twice as long each time. Locks stay meanwhile, so workers do not notice
+ * a new coordinator. The jobs of a group in each runner are limited too.
  */
 #include <string.h>
 
@@ -21,13 +21,13 @@ enum {
     BURST_US = 100000
 };
 
-static const uint32_t running_max[QUE_LANES] = {
+static const uint32_t running_max[QUE_RUNNERS] = {
     [QUE_LOADS] = 64, [QUE_WRITES] = 256, [QUE_LETTERS] = 4};
 
 struct que_job {
     struct sti_task task; /* ends it on the strand */
     struct que_queue *queue;
-    enum que_lane_kind kind;
+    enum que_runner_kind kind;
     /* Apply the result. Returns false after a failure. */
     bool (*apply)(struct que_job *job);
     struct que_client *payer; /* holds a reference */
@@ -52,7 +52,7 @@ static const struct grp_queue_range *ranges_of(const struct que_job *job, uint32
 
 static bool keeps_failing(const struct que_job *job)
 {
-    return job->queue->activity->lanes[job->kind].failures >= QUIET_FAILURES;
+    return job->queue->activity->runners[job->kind].failures >= QUIET_FAILURES;
 }
 
 /* Charge a job whose ranges are complete. It frees memory in the end, so it is never refused. */
@@ -254,23 +254,23 @@ static void letters_start(struct que_job *job)
     }
 }
 
-/* ---- lanes ----------------------------------------------------------------------------------- */
+/* ---- runners --------------------------------------------------------------------------------- */
 
-static void lane_pause(struct que_lane *lane, uint64_t now_us)
+static void runner_pause(struct que_runner *runner, uint64_t now_us)
 {
-    uint64_t most_us = lane->failures < QUICK_RETRIES ? PAUSE_SHORT_US : PAUSE_MAX_US;
-    uint64_t pause_us = (uint64_t)PAUSE_MIN_US << MIN(lane->failures, (uint32_t)QUICK_RETRIES);
-    lane->retry_us = now_us + MIN(pause_us, most_us);
-    lane->failures++;
+    uint64_t most_us = runner->failures < QUICK_RETRIES ? PAUSE_SHORT_US : PAUSE_MAX_US;
+    uint64_t pause_us = (uint64_t)PAUSE_MIN_US << MIN(runner->failures, (uint32_t)QUICK_RETRIES);
+    runner->retry_us = now_us + MIN(pause_us, most_us);
+    runner->failures++;
 }
 
-void que_lanes_wake(struct que_group *group)
+void que_runners_wake(struct que_group *group)
 {
-    for (int kind = 0; kind < QUE_LANES; kind++) {
-        struct que_lane *lane =
-            LIST_OBJECT(list_first(&group->lanes[kind].waiting), struct que_lane, node);
-        if (lane != NULL && group->lanes[kind].running < running_max[kind]) {
-            que_wake(group, &lane->queue->task);
+    for (int kind = 0; kind < QUE_RUNNERS; kind++) {
+        struct que_runner *runner =
+            LIST_OBJECT(list_first(&group->runners[kind].waiting), struct que_runner, node);
+        if (runner != NULL && group->runners[kind].running < running_max[kind]) {
+            que_wake(group, &runner->queue->task);
         }
     }
 }
@@ -279,16 +279,16 @@ static void job_end(struct sti_task *task)
 {
     struct que_job *job = STI_CONTAINER_OF(task, struct que_job, task);
     struct que_group *group = job->queue->group;
-    struct que_lane *lane = &job->queue->activity->lanes[job->kind];
+    struct que_runner *runner = &job->queue->activity->runners[job->kind];
     que_enter(group);
     que_wake(group, &job->queue->task); /* first, so that waiting workers get released records */
-    if (lane->obsolete || job->apply(job)) {
-        lane->failures = 0;
+    if (runner->obsolete || job->apply(job)) {
+        runner->failures = 0;
     } else {
-        lane_pause(lane, group->now_us);
+        runner_pause(runner, group->now_us);
     }
-    lane->running = lane->obsolete = false;
-    group->lanes[job->kind].running--;
+    runner->running = runner->obsolete = false;
+    group->runners[job->kind].running--;
     pool_give(job->payer->account, job->charged);
     que_client_unref(job->payer);
     free(job->ranges.data);
@@ -304,13 +304,13 @@ static void pace_writes(const struct que_job *job)
     (void)ranges_of(job, &count);
     if (count > SMALL_RANGES) {
         group->paced_us = MAX(group->paced_us, group->now_us) + count / RANGES_PER_US;
-        job->queue->activity->lanes[QUE_WRITES].retry_us =
+        job->queue->activity->runners[QUE_WRITES].retry_us =
             MAX(group->paced_us, (uint64_t)BURST_US) - BURST_US;
     }
 }
 
 /* Returns false if memory has run out. */
-static bool job_start(struct que_queue *queue, enum que_lane_kind kind)
+static bool job_start(struct que_queue *queue, enum que_runner_kind kind)
 {
     struct que_job *job = calloc(1, sizeof *job);
     if (job == NULL) {
@@ -321,8 +321,8 @@ static bool job_start(struct que_queue *queue, enum que_lane_kind kind)
     job->kind = kind;
     job->payer = que_client_ref(queue->activity->payer);
     job->change = queue->activity->changes;
-    queue->activity->lanes[kind].running = true;
-    queue->group->lanes[kind].running++;
+    queue->activity->runners[kind].running = true;
+    queue->group->runners[kind].running++;
     if (kind == QUE_LETTERS) {
         job->apply = letters_apply;
         letters_start(job);
@@ -342,26 +342,26 @@ static bool job_start(struct que_queue *queue, enum que_lane_kind kind)
 }
 
 /* Start a job if it is needed and has its turn. @return as que_jobs_start */
-static uint64_t lane_run(struct que_queue *queue, enum que_lane_kind kind, bool needed)
+static uint64_t runner_run(struct que_queue *queue, enum que_runner_kind kind, bool needed)
 {
     struct que_group *group = queue->group;
-    struct que_lane *lane = &queue->activity->lanes[kind];
-    struct list *waiting = &group->lanes[kind].waiting;
-    if (!needed || lane->running) {
-        list_remove(&lane->node);
+    struct que_runner *runner = &queue->activity->runners[kind];
+    struct list *waiting = &group->runners[kind].waiting;
+    if (!needed || runner->running) {
+        list_remove(&runner->node);
         return BRK_NEVER;
     }
-    if (group->now_us < lane->retry_us) {
-        return lane->retry_us;
+    if (group->now_us < runner->retry_us) {
+        return runner->retry_us;
     }
-    if (!list_is_linked(&lane->node)) {
-        list_push_back(waiting, &lane->node);
+    if (!list_is_linked(&runner->node)) {
+        list_push_back(waiting, &runner->node);
     }
-    if (list_first(waiting) == &lane->node && group->lanes[kind].running < running_max[kind]) {
-        list_remove(&lane->node);
+    if (list_first(waiting) == &runner->node && group->runners[kind].running < running_max[kind]) {
+        list_remove(&runner->node);
         if (!job_start(queue, kind)) {
-            lane_pause(lane, group->now_us);
-            return lane->retry_us;
+            runner_pause(runner, group->now_us);
+            return runner->retry_us;
         }
     }
     return BRK_NEVER;
@@ -372,10 +372,10 @@ uint64_t que_jobs_start(struct que_queue *queue, bool serves)
     const struct que_activity *activity = queue->activity;
     bool ready = queue->phase == QUE_READY;
     bool is_used =
-        queue->link_count > 0 || !list_is_empty(&activity->pending_acks) || activity->reloads;
-    uint64_t load_us = lane_run(queue, QUE_LOADS, serves && !ready && is_used);
-    uint64_t write_us = lane_run(queue, QUE_WRITES, activity->stored < activity->changes);
+        queue->attachment_count > 0 || !list_is_empty(&activity->pending_acks) || activity->reloads;
+    uint64_t load_us = runner_run(queue, QUE_LOADS, serves && !ready && is_used);
+    uint64_t write_us = runner_run(queue, QUE_WRITES, activity->stored < activity->changes);
     uint64_t letters_us =
-        lane_run(queue, QUE_LETTERS, serves && ready && activity->records.in_state[QUE_DEAD] > 0);
+        runner_run(queue, QUE_LETTERS, serves && ready && activity->records.in_state[QUE_DEAD] > 0);
     return MIN(load_us, MIN(write_us, letters_us));
 }

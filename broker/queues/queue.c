@@ -13,7 +13,7 @@ enum {
 static void timer_run(struct sti_task *task)
 {
     struct que_activity *activity = STI_CONTAINER_OF(task, struct que_activity, timer.timer.task);
-    struct que_queue *queue = activity->lanes[0].queue;
+    struct que_queue *queue = activity->runners[0].queue;
     activity->timer.due_us = 0;
     que_wake(queue->group, &queue->task);
 }
@@ -31,8 +31,8 @@ static int activate(struct que_queue *queue, struct que_view *view)
         activity->records = (struct que_records){.end = queue->idle_end, .due_us = BRK_NEVER};
         activity->timer.timer.task.run = timer_run;
         activity->payer = que_client_ref(queue->client);
-        for (int kind = 0; kind < QUE_LANES; kind++) {
-            activity->lanes[kind].queue = queue;
+        for (int kind = 0; kind < QUE_RUNNERS; kind++) {
+            activity->runners[kind].queue = queue;
         }
         queue->activity = activity;
     }
@@ -45,14 +45,14 @@ int que_activate(struct que_queue *queue, struct que_view *view)
     return activate(queue, view);
 }
 
-/* True if the activity has nothing that must be kept. Without links, a later load brings the available
+/* True if the activity has nothing that must be kept. Without attachments, a later load brings the available
  * records back. It would not bring back a backoff, and nobody would write the dead letters. */
 static bool is_idle(const struct que_queue *queue)
 {
     const struct que_activity *activity = queue->activity;
     const struct que_records *records = &activity->records;
-    for (int kind = 0; kind < QUE_LANES; kind++) {
-        if (activity->lanes[kind].running || list_is_linked(&activity->lanes[kind].node)) {
+    for (int kind = 0; kind < QUE_RUNNERS; kind++) {
+        if (activity->runners[kind].running || list_is_linked(&activity->runners[kind].node)) {
             return false;
         }
     }
@@ -60,7 +60,7 @@ static bool is_idle(const struct que_queue *queue)
         !list_is_empty(&activity->pending_acks)) {
         return false;
     }
-    return queue->link_count == 0
+    return queue->attachment_count == 0
                ? queue->phase != QUE_READY ||
                      que_records_unfinished(records) == records->in_state[QUE_AVAILABLE]
                : queue->phase == QUE_READY && que_records_unfinished(records) == 0 &&
@@ -71,7 +71,7 @@ static void deactivate(struct que_queue *queue)
 {
     struct que_activity *activity = queue->activity;
     STI_ASSERT(!activity->failing && activity->dead_reported == 0);
-    if (queue->link_count == 0) {
+    if (queue->attachment_count == 0) {
         queue->phase = QUE_UNLOADED;
     }
     queue->idle_end = activity->records.end;
@@ -82,7 +82,7 @@ static void deactivate(struct que_queue *queue)
     queue->activity = NULL;
 }
 
-/* Free a queue without links and activity, unless its task will run again. */
+/* Free a queue without attachments and activity, unless its task will run again. */
 static void queue_free(struct que_queue *queue)
 {
     struct que_group *group = queue->group;
@@ -108,7 +108,7 @@ void brk_queues_on_news(struct brk_reader *reader)
     que_wake(queue->group, &queue->task);
 }
 
-/* Give the waiting links their turns, while there are records or an error. The link of a session
+/* Give the waiting attachments their turns, while there are records or an error. The attachment of a session
  * without a call becomes ready too, so it costs nothing until the next call. @return as que_refresh */
 static int serve_waiters(struct que_queue *queue, struct que_view *view)
 {
@@ -118,11 +118,11 @@ static int serve_waiters(struct que_queue *queue, struct que_view *view)
             que_wake(queue->group, &queue->task);
             break;
         }
-        struct que_link *link =
-            STI_CONTAINER_OF(list_pop_front(&queue->waiters), struct que_link, node);
-        list_push_back(&link->session->ready, &link->node);
-        if (link->session->call != NULL) {
-            que_continue(link->session);
+        struct que_attachment *attachment =
+            STI_CONTAINER_OF(list_pop_front(&queue->waiters), struct que_attachment, node);
+        list_push_back(&attachment->session->ready, &attachment->node);
+        if (attachment->session->call != NULL) {
+            que_continue(attachment->session);
             rc = activate(queue, view);
             served++;
         }
@@ -153,7 +153,7 @@ static void plan(struct que_queue *queue, int status, const struct que_view *vie
     } else if (que_timer_stop(group, &activity->timer)) {
         deactivate(queue);
     }
-    que_lanes_wake(group);
+    que_runners_wake(group);
 }
 
 static void queue_run(struct sti_task *task)
@@ -162,9 +162,9 @@ static void queue_run(struct sti_task *task)
     struct que_view view;
     atomic_store(&queue->task.posted, false);
     que_enter(queue->group);
-    if (queue->link_count > 0 || queue->activity != NULL) {
+    if (queue->attachment_count > 0 || queue->activity != NULL) {
         /* The reader is linked before the partition is read, so that no change is missed. */
-        bool waits = !list_is_empty(&queue->waiters) || queue->link_count == 0 ||
+        bool waits = !list_is_empty(&queue->waiters) || queue->attachment_count == 0 ||
                      (queue->activity != NULL && !list_is_empty(&queue->activity->pending_acks));
         if (waits && !atomic_exchange(&queue->watching, true)) {
             brk_reader_link(queue->part, &queue->reader, NULL, strand_owner(&queue->group->strand),
@@ -175,7 +175,7 @@ static void queue_run(struct sti_task *task)
             plan(queue, rc, &view);
         }
     }
-    if (queue->link_count == 0 && queue->activity == NULL) {
+    if (queue->attachment_count == 0 && queue->activity == NULL) {
         queue_free(queue);
     }
 }
@@ -234,23 +234,23 @@ struct que_queue *que_queue_get(struct sti_queue_session *session, const uint8_t
     return queue;
 }
 
-void que_link_detach(struct que_link *link)
+void que_detach(struct que_attachment *attachment)
 {
-    struct que_queue *queue = link->queue;
+    struct que_queue *queue = attachment->queue;
     if (queue == NULL) {
         return;
     }
     struct que_group *group = queue->group;
-    uint32_t ended =
-        queue->activity == NULL
-            ? 0
-            : que_records_abandon(&queue->activity->records, link->session->holder, &group->config);
+    uint32_t ended = queue->activity == NULL
+                         ? 0
+                         : que_records_abandon(&queue->activity->records,
+                                               attachment->session->holder, &group->config);
     if (ended > 0) {
         que_count(group, QUE_EXPIRED_LOCKS, ended);
         que_changed(queue);
     }
-    link->queue = NULL;
-    if (--queue->link_count == 0) {
+    attachment->queue = NULL;
+    if (--queue->attachment_count == 0) {
         que_wake(group, &queue->task);
     }
 }

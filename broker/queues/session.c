@@ -1,4 +1,4 @@
-/* session.c -- the life of a session, and the start of its calls: checks, links, acknowledgements. */
+/* session.c -- the life of a session, and the start of its calls: checks, attachments, acknowledgements. */
 #include <string.h>
 
 #include "broker/queues/internal.h"
@@ -8,60 +8,63 @@ enum {
     ACK_TIMEOUT_US = 10000000 /* the longest wait until acknowledgements are stored */
 };
 
-/* ---- links ----------------------------------------------------------------------------------- */
+/* ---- attachments ----------------------------------------------------------------------------- */
 
-static struct que_link *link_find(const struct sti_queue_session *session,
-                                  const struct sti_queue_row *row)
+static struct que_attachment *attachment_find(const struct sti_queue_session *session,
+                                              const struct sti_queue_row *row)
 {
     uint64_t hash = que_hash(session->group, row->topic_id, row->partition);
-    HASH_FOR_BUCKET (link, &session->links, hash, struct que_link, by_partition) {
-        if (link->partition == row->partition &&
-            memcmp(link->topic_id, row->topic_id, sizeof link->topic_id) == 0) {
-            return link;
+    HASH_FOR_BUCKET (attachment, &session->attachments, hash, struct que_attachment, by_partition) {
+        if (attachment->partition == row->partition &&
+            memcmp(attachment->topic_id, row->topic_id, sizeof attachment->topic_id) == 0) {
+            return attachment;
         }
     }
     return NULL;
 }
 
-/* Create the link of a row, in no list. @return STI_OK, or as que_alloc */
-static int link_new(struct sti_queue_session *session, const struct sti_queue_row *row,
-                    struct sti_err *err)
+/* Create the attachment of a row, in no list. @return STI_OK, or as que_alloc */
+static int attachment_new(struct sti_queue_session *session, const struct sti_queue_row *row,
+                          struct sti_err *err)
 {
-    struct que_link *link = que_alloc(session->client->account, sizeof *link, err);
-    if (link == NULL) {
+    struct que_attachment *attachment =
+        que_alloc(session->client->account, sizeof *attachment, err);
+    if (attachment == NULL) {
         return err->code;
     }
-    if (!hash_table_add(&session->links, &link->by_partition,
+    if (!hash_table_add(&session->attachments, &attachment->by_partition,
                         que_hash(session->group, row->topic_id, row->partition))) {
-        que_free(session->client->account, link, sizeof *link);
+        que_free(session->client->account, attachment, sizeof *attachment);
         return que_no_memory(err);
     }
-    link->session = session;
-    link->partition = row->partition;
-    memcpy(link->topic_id, row->topic_id, sizeof link->topic_id);
+    attachment->session = session;
+    attachment->partition = row->partition;
+    memcpy(attachment->topic_id, row->topic_id, sizeof attachment->topic_id);
     return STI_OK;
 }
 
-static void link_free(struct que_link *link)
+static void attachment_free(struct que_attachment *attachment)
 {
-    que_link_detach(link);
-    list_remove(&link->node);
-    hash_table_remove(&link->session->links, &link->by_partition);
-    que_free(link->session->client->account, link, sizeof *link);
+    que_detach(attachment);
+    list_remove(&attachment->node);
+    hash_table_remove(&attachment->session->attachments, &attachment->by_partition);
+    que_free(attachment->session->client->account, attachment, sizeof *attachment);
 }
 
-/* Apply the flags of a row. A link that the session does not read stays only for its locks. */
-static void link_update(struct que_link *link, uint32_t flags)
+/* Apply the flags of a row. An attachment that the session does not read stays only for its locks. */
+static void attachment_update(struct que_attachment *attachment, uint32_t flags)
 {
-    const struct que_activity *activity = link->queue == NULL ? NULL : link->queue->activity;
+    const struct que_activity *activity =
+        attachment->queue == NULL ? NULL : attachment->queue->activity;
     if ((flags & STI_QUEUE_ROW_FORGET) != 0) {
-        list_remove(&link->node);
-    } else if ((flags & STI_QUEUE_ROW_ADD) != 0 && !list_is_linked(&link->node)) {
-        list_push_back(&link->session->ready, &link->node);
+        list_remove(&attachment->node);
+    } else if ((flags & STI_QUEUE_ROW_ADD) != 0 && !list_is_linked(&attachment->node)) {
+        list_push_back(&attachment->session->ready, &attachment->node);
     }
-    if (!list_is_linked(&link->node) &&
-        (activity == NULL || !que_records_held_by(&activity->records, link->session->holder))) {
-        link_free(link);
+    if (!list_is_linked(&attachment->node) &&
+        (activity == NULL ||
+         !que_records_held_by(&activity->records, attachment->session->holder))) {
+        attachment_free(attachment);
     }
 }
 
@@ -97,8 +100,8 @@ static int call_prepare(struct sti_queue_session *session, struct sti_queue_call
         if (i > 0 && ack_compare(&pending_acks[i - 1], &pending_acks[i]) == 0) {
             rc = sti_err_set(&call->err, STI_E_INVALID_ARGUMENT, "partition %d is listed twice",
                              row->partition);
-        } else if ((row->flags & STI_QUEUE_ROW_ADD) != 0 && link_find(session, row) == NULL) {
-            rc = link_new(session, row, &call->err);
+        } else if ((row->flags & STI_QUEUE_ROW_ADD) != 0 && attachment_find(session, row) == NULL) {
+            rc = attachment_new(session, row, &call->err);
         }
     }
     return rc;
@@ -169,15 +172,15 @@ static void begin_run(struct sti_task *task)
         }
     }
     for (uint32_t i = 0; i < call->row_count; i++) {
-        struct que_link *link = link_find(session, call->rows[i]);
-        if (link != NULL) {
-            link_update(link, call->status == STI_OK ? call->rows[i]->flags : 0);
+        struct que_attachment *attachment = attachment_find(session, call->rows[i]);
+        if (attachment != NULL) {
+            attachment_update(attachment, call->status == STI_OK ? call->rows[i]->flags : 0);
         }
     }
-    size_t links_bytes = session->links.bucket_count * sizeof(void *);
-    if (links_bytes > session->links_bytes) {
-        pool_force(session->client->account, links_bytes - session->links_bytes);
-        session->links_bytes = links_bytes;
+    size_t attachments_bytes = session->attachments.bucket_count * sizeof(void *);
+    if (attachments_bytes > session->attachments_bytes) {
+        pool_force(session->client->account, attachments_bytes - session->attachments_bytes);
+        session->attachments_bytes = attachments_bytes;
     }
     que_continue(session);
 }
@@ -313,11 +316,11 @@ static void close_run(struct sti_task *task)
     STI_ASSERT(session->call == NULL);
     que_enter(session->group);
     que_read_free(session);
-    HASH_FOR_EACH (link, &session->links, struct que_link, by_partition) {
-        link_free(link);
+    HASH_FOR_EACH (attachment, &session->attachments, struct que_attachment, by_partition) {
+        attachment_free(attachment);
     }
-    hash_table_fini(&session->links);
-    pool_give(session->client->account, session->links_bytes);
+    hash_table_fini(&session->attachments);
+    pool_give(session->client->account, session->attachments_bytes);
     list_remove(&session->node);
     session->closed = true;
     que_wake(session->group, &session->task);

@@ -181,9 +181,10 @@ void que_unload(struct que_queue *queue, const struct que_view *view)
     LIST_FOR_EACH_SAFE (pending, &activity->pending_acks, struct que_pending_ack, node) {
         que_ack_fail(pending, view != NULL ? view : &replaced);
     }
-    for (struct que_lane *lane = activity->lanes; lane < activity->lanes + QUE_LANES; lane++) {
-        lane->obsolete = lane->running;
-        lane->retry_us = lane->failures = 0;
+    for (struct que_runner *runner = activity->runners; runner < activity->runners + QUE_RUNNERS;
+         runner++) {
+        runner->obsolete = runner->running;
+        runner->retry_us = runner->failures = 0;
     }
     activity->stored = activity->changes;
     activity->load_status = STI_OK;

@@ -338,7 +338,7 @@ static void a_forgotten_partition_keeps_its_locks(void **state)
     TAKE(&b, 9, "2");
     a.row.flags = 0;
     ACK(&a, ACCEPT, 1, 1);
-    assert_int_equal(a.call.session->links.count, 0);
+    assert_int_equal(a.call.session->attachments.count, 0);
     a.row.partition = 7;
     REFUSED(&a, ACCEPT, 0, UNKNOWN_PARTITION);
 }
