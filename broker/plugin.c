@@ -161,7 +161,7 @@ static const struct brk_module modules[] = {
      .peer_methods = {{"positions", brk_groups_serve_log_offsets},
                       {"lags", brk_groups_serve_lags},
                       {"queue_store", brk_groups_serve_queue_store},
-                      {"queue_drop", brk_groups_serve_queue_drop}}},
+                      {"queue_change", brk_groups_serve_broadcast}}},
     {STATE(transactions), CONF(transactions), .init = brk_transactions_init,
      .start = brk_transactions_start, .drain = brk_transactions_drain,
      .stop = brk_transactions_stop, .wait = brk_transactions_stopped, .fini = brk_transactions_fini,

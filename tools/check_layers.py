@@ -83,7 +83,7 @@ FILE_ORDER = {
 
     "broker/groups": ["state/memory", "state/churn", "state/pattern", "state/member_index", "state/topics", "state/group", "state/assign", "state/classic",
         "state/classic_records", "state/queue", "state/record_writer", "state/records", "shard", "admission", "reply", "subscriptions/topic_changes", "subscriptions/matching",
-        "eviction", "commits", "transactional_offsets", "queue_resets", "queue_store", "refresh", "lag/log_offsets", "lag/offset_reset", "lag/lag", "lag/cluster_lag",
+        "eviction", "commits", "transactional_offsets", "broadcast", "queue_resets", "queue_store", "refresh", "lag/log_offsets", "lag/offset_reset", "lag/lag", "lag/cluster_lag",
         "kind_server_driven", "kind_classic", "kind_queue", "writer", "timeouts", "coordinator", "offsets", "consumer_heartbeat", "describe", "requests",
         "classic_requests", "settings", "groups"],
 

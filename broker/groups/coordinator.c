@@ -50,7 +50,6 @@ static void unload(struct coordinator_shard *base, int32_t leader, const struct 
     }
     grp_fail_commits(shard, err->code, leader, err);
     grp_queue_stores_expire(shard, GRP_NEVER);
-    grp_queue_drops_retry(shard);
     grp_txn_clear(shard);
     grp_changes_clear(shard);
     grp_clear(&shard->groups);

@@ -86,8 +86,8 @@ void brk_groups_serve_log_offsets(struct broker *broker, struct sti_peer_incomin
 void brk_groups_serve_lags(struct broker *broker, struct sti_peer_incoming *incoming);
 /* Load or store the state of a queue for a leader on another node: the peer method "queue_store". */
 void brk_groups_serve_queue_store(struct broker *broker, struct sti_peer_incoming *incoming);
-/* Run `drop_queue` for the coordinator of a group: the peer method "queue_drop". */
-void brk_groups_serve_queue_drop(struct broker *broker, struct sti_peer_incoming *incoming);
+/* Confirm a change of a queue group (broadcast.h): the peer method "queue_change". */
+void brk_groups_serve_broadcast(struct broker *broker, struct sti_peer_incoming *incoming);
 /* Register the metrics and, in a cluster, start the maintenance of the offsets topic. */
 void brk_groups_start(struct broker *broker);
 /* Unload all shards. Waiting and later calls fail with STI_E_UNAVAILABLE. */

@@ -39,8 +39,6 @@ int grp_queue_delete_offsets(struct grp_shard *shard, struct sti_group_call *cal
                              struct sti_err *err);
 /* Have all leaders drop their state after a stored reset or deletion, and then complete its call. */
 void grp_queue_drop(struct grp_shard *shard, struct sti_group_call *call);
-/* Ask the nodes again that have not confirmed that. If the shard is unloaded, the calls fail. */
-void grp_queue_drops_retry(struct grp_shard *shard);
 
 /* ---- kind_queue.c ---- */
 

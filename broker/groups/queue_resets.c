@@ -2,7 +2,7 @@
  *
  * A reset is a commit without a state, so the coordinator refuses the next write of each leader. But
  * a delivery waits for no write. So the client is answered only when each node that can lead has
- * dropped its state. A node that does not confirm this is asked again, until it is fenced.
+ * dropped its state.
  */
 #include "broker/groups/queue_groups.h"
 
@@ -10,12 +10,9 @@
 #include <string.h>
 
 #include "broker/catalog/group_config.h"
-#include "broker/cluster/cluster.h"
 #include "broker/groups/admission.h"
+#include "broker/groups/broadcast.h"
 #include "broker/groups/commits.h"
-#include "streamit/internal/control.pb-c.h"
-
-enum { TIMEOUT_MS = 2000 /* of one call */, PATIENCE_US = 10000000 /* for all nodes */ };
 
 /* ---- kinds ---------------------------------------------------------------------------------- */
 
@@ -209,122 +206,40 @@ int grp_queue_delete_offsets(struct grp_shard *shard, struct sti_group_call *cal
 
 /* ---- the state at the leaders --------------------------------------------------------------- */
 
-/* A stored reset or deletion. It visits the other nodes in the order of their ids. */
+/* A stored reset or deletion. */
 struct drop {
     struct coordinator_operation operation;
-    struct sti_peer_call sent;
-    struct list_node node; /* in shard->drops, while it waits for a retry */
+    struct grp_broadcast broadcast;
     struct sti_group_call *call;
-    int32_t confirmed, asked; /* node ids, or -1 */
-    uint64_t due_us;
 };
 
-static void drop_here(struct broker *broker, const char *group)
-{
-    if (broker->groups->drop_queue != NULL) {
-        broker->groups->drop_queue(broker, group);
-    }
-}
-
-void brk_groups_serve_queue_drop(struct broker *broker, struct sti_peer_incoming *incoming)
-{
-    Streamit__Internal__QueueDropRequest *m =
-        brk_peer_unpack(&streamit__internal__queue_drop_request__descriptor, incoming->request,
-                        incoming->request_count);
-    if (m != NULL) {
-        drop_here(broker, m->group);
-    }
-    sti_peer_of(&broker->cluster->peer)
-        ->respond(incoming, m != NULL ? STI_OK : STI_E_UNAVAILABLE, NULL, NULL, 0);
-    streamit__internal__queue_drop_request__free_unpacked(m, NULL);
-}
-
-/* The first other node after the id `after` that can lead partitions, or -1. */
-static int32_t next_node(struct broker *broker, int32_t after)
-{
-    const struct cat_image *image = cat_get(broker->catalog);
-    uint32_t count = broker->clustered && image->nodes != NULL ? image->nodes->count : 0;
-    int32_t next = -1;
-    for (uint32_t i = 0; next < 0 && i < count; i++) {
-        const struct cat_node *node = image->nodes->rows[i];
-        if (node->id > after && node->id != broker->host->node->node_id && !node->fenced &&
-            !node->controller_only) {
-            next = node->id;
-        }
-    }
-    cat_unref(image);
-    return next;
-}
-
-static void drop_answered(struct sti_peer_call *sent, int status, const struct sti_err *err)
-{
-    struct drop *drop = STI_CONTAINER_OF(sent, struct drop, sent);
-    (void)err;
-    drop->confirmed = status == STI_OK ? drop->asked : drop->confirmed;
-    coordinator_operation_end(&drop->operation, NULL);
-}
-
-static void drop_continue(struct grp_shard *shard, struct drop *drop);
-
-static void drop_resumed(struct coordinator_operation *operation)
+static void drop_end(struct coordinator_operation *operation)
 {
     struct drop *drop = STI_CONTAINER_OF(operation, struct drop, operation);
-    struct grp_shard *shard = grp_shard_of(operation->shard);
-    if (drop->confirmed != drop->asked && shard->base.state == COORDINATOR_SERVING) {
-        list_push_back(&shard->drops, &drop->node);
-        coordinator_schedule(&shard->base, sti_now_us(shard->broker->host) + GRP_RETRY_US);
-    } else {
-        drop_continue(shard, drop);
-    }
+    grp_call_end(drop->call, drop->broadcast.err.code, -1, &drop->broadcast.err);
+    free(drop);
 }
 
-/* Ask the next node, or complete the call. */
-static void drop_continue(struct grp_shard *shard, struct drop *drop)
+/* @thread any */
+static void on_dropped(struct grp_broadcast *broadcast)
 {
-    Streamit__Internal__QueueDropRequest m = STREAMIT__INTERNAL__QUEUE_DROP_REQUEST__INIT;
-    struct sti_err err = {.code = STI_OK};
-    bool may_retry =
-        shard->base.state == COORDINATOR_SERVING && sti_now_us(shard->broker->host) < drop->due_us;
-    int32_t node = next_node(shard->broker, drop->confirmed);
-    if (node >= 0 && node == drop->asked && !may_retry) {
-        sti_err_set(&err, STI_E_UNAVAILABLE,
-                    "the change is stored, but node %d has not confirmed it; try again", node);
-    }
-    if (node < 0 || err.code != STI_OK) {
-        grp_call_end(drop->call, err.code, -1, &err);
-        free(drop);
-        return;
-    }
-    m.group = (char *)(uintptr_t)drop->call->group;
-    drop->asked = node;
-    drop->sent = (struct sti_peer_call){
-        .timeout_ms = TIMEOUT_MS, .method = "queue_drop", .done = drop_answered};
-    coordinator_operation_begin(&shard->base, &drop->operation, drop_resumed);
-    if (!coordinator_peer_send(shard->base.coordinator, node, client_key_of(drop->call->request),
-                               &drop->sent, &m.base)) {
-        coordinator_operation_end(&drop->operation, NULL);
-    }
+    struct drop *drop = STI_CONTAINER_OF(broadcast, struct drop, broadcast);
+    coordinator_operation_end(&drop->operation, NULL);
 }
 
 void grp_queue_drop(struct grp_shard *shard, struct sti_group_call *call)
 {
     struct drop *drop = malloc(sizeof *drop);
     struct sti_err err;
-    drop_here(shard->broker, call->group);
     if (drop == NULL) {
         grp_call_end(call, sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory"), -1, &err);
         return;
     }
     *drop = (struct drop){.call = call,
-                          .confirmed = -1,
-                          .asked = -1,
-                          .due_us = sti_now_us(shard->broker->host) + PATIENCE_US};
-    drop_continue(shard, drop);
-}
-
-void grp_queue_drops_retry(struct grp_shard *shard)
-{
-    for (struct list_node *node; (node = list_pop_front(&shard->drops)) != NULL;) {
-        drop_continue(shard, STI_CONTAINER_OF(node, struct drop, node));
-    }
+                          .broadcast = {.broker = shard->broker,
+                                        .drop_group = call->group,
+                                        .owner = client_key_of(call->request),
+                                        .done = on_dropped}};
+    coordinator_operation_begin(&shard->base, &drop->operation, drop_end);
+    grp_broadcast_start(&drop->broadcast);
 }

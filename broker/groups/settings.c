@@ -10,6 +10,7 @@
 #include "broker/catalog/group_config.h"
 #include "broker/common/propose.h"
 #include "broker/coordinator/record_fields.h"
+#include "broker/groups/broadcast.h"
 #include "broker/limits/limits.h"
 #include "broker/topics/topics.h"
 
@@ -20,6 +21,7 @@ enum { CHANGE_COST_BYTES = 1 << 20 };
 /* A change that is being committed. */
 struct alteration {
     struct brk_proposal proposal;
+    struct grp_broadcast broadcast;
     struct sti_group_settings *call;
     bool limited; /* the client may not alter the cluster, and holds `claim` */
     struct brk_claim claim;
@@ -101,30 +103,46 @@ static int entries_read(struct sti_group_settings *call, struct cat_group_change
     return STI_OK;
 }
 
-static void on_committed(struct brk_proposal *proposal, int status, const struct sti_err *err)
+static void alteration_end(struct alteration *alteration, const struct sti_err *err)
 {
-    struct alteration *alteration = STI_CONTAINER_OF(proposal, struct alteration, proposal);
     struct sti_group_settings *call = alteration->call;
-    struct broker *broker = proposal->broker;
-    call->status = status;
-    if (status == STI_OK) {
-        brk_audit_done(broker, call->request, STI_OP_ALTER_CONFIGS, STI_RESOURCE_GROUP,
-                       call->group);
-        sti_log(broker->host, STI_LOG_INFO | STI_LOG_EVERY, "group_altered",
-                "changed the settings of a group", STI_F_STR("group", call->group),
-                STI_F_STR("principal", principal_of(call->request)));
-    } else {
-        call->err = *err;
-        call->retry_after_ms = status == STI_E_UNAVAILABLE ? BRK_RETRY_AFTER_MS : 0;
-    }
+    call->status = err->code;
+    call->err = *err;
+    call->retry_after_ms = err->code == STI_E_UNAVAILABLE ? BRK_RETRY_AFTER_MS : 0;
     if (alteration->limited) {
-        brk_admission_leave(broker, &alteration->claim);
+        brk_admission_leave(alteration->proposal.broker, &alteration->claim);
     }
     free(alteration);
     call->done(call);
 }
 
-/* Charge and propose a checked change. After STI_OK, on_committed answers the call. */
+static void on_applied(struct grp_broadcast *broadcast)
+{
+    alteration_end(STI_CONTAINER_OF(broadcast, struct alteration, broadcast), &broadcast->err);
+}
+
+static void on_committed(struct brk_proposal *proposal, int status, const struct sti_err *err)
+{
+    struct alteration *alteration = STI_CONTAINER_OF(proposal, struct alteration, proposal);
+    const struct sti_group_settings *call = alteration->call;
+    struct broker *broker = proposal->broker;
+    if (status != STI_OK) {
+        alteration_end(alteration, err);
+        return;
+    }
+    brk_audit_done(broker, call->request, STI_OP_ALTER_CONFIGS, STI_RESOURCE_GROUP, call->group);
+    sti_log(broker->host, STI_LOG_INFO | STI_LOG_EVERY, "group_altered",
+            "changed the settings of a group", STI_F_STR("group", call->group),
+            STI_F_STR("principal", principal_of(call->request)));
+    alteration->broadcast = (struct grp_broadcast){.broker = broker,
+                                                   .drop_group = "",
+                                                   .metadata_index = proposal->proposal.index,
+                                                   .owner = client_key_of(call->request),
+                                                   .done = on_applied};
+    grp_broadcast_start(&alteration->broadcast);
+}
+
+/* Charge and propose a checked change. After STI_OK, alteration_end answers the call. */
 static int change_propose(struct broker *broker, struct sti_group_settings *call,
                           const struct cat_group_change *change)
 {

@@ -139,7 +139,6 @@ struct grp_shard {
     uint64_t retry_us;             /* after a failed write, the time of the next attempt */
     struct sti_err failure; /* why the last finished write has failed; STI_OK if it has not */
     struct list stores; /* queue_store.c: the calls that wait for their write, the oldest first */
-    struct list drops;  /* queue_resets.c: the calls that wait to ask a node again */
 
     /* transactional_offsets.c */
     struct list unwritten, writing; /* commits in transactions, before and during their writes */

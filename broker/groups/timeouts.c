@@ -136,7 +136,6 @@ uint64_t grp_tick(struct coordinator_shard *base, uint64_t *visited)
     }
     grp_txn_settle(shard, true);
     grp_queue_stores_expire(shard, now);
-    grp_queue_drops_retry(shard);
     if (not_serving == NULL) {
         grp_evict_transactions(shard, now);
     }

@@ -1,6 +1,7 @@
 /* test_dead_letters.c -- the dead letters of group "g" for partition 0 of "t", in the topic "dead". */
 #include <time.h>
 
+#include "broker/catalog/group_config.h"
 #include "broker/queues/dead_letter.h"
 #include "group_settings_fixture.h"
 #include "lib/base/cursor.h"
@@ -327,6 +328,22 @@ static int serve(struct fixture *fix, size_t len)
     return status;
 }
 
+/* Change a setting as Eve, through another node. */
+static void commit_setting(struct fixture *fix, const char *key, const char *value)
+{
+    const struct cat_group_change change = {.name = "g",
+                                            .owner = "",
+                                            .principal = eve.principal,
+                                            .settings = {{key, value}},
+                                            .setting_count = 1};
+    struct sti_err err;
+    uint64_t index;
+    size_t len;
+    uint8_t *command = cat_encode_group(&change, &len);
+    assert_int_equal(fm_commit(fix->fm, command, len, &index, &err), STI_OK);
+    free(command);
+}
+
 /* The second node leads partition 0 of "dead", and this node partition 1. One call has been sent. */
 static struct fixture *start_cluster(void **state)
 {
@@ -348,7 +365,7 @@ static struct fixture *start_cluster(void **state)
     t.call.replica_count = 1;
     t.call.replication = 1;
     assert_int_equal(topic_call_run(fix, fix->vt->create_topic, &t), STI_OK);
-    set(fix, &eve, DEAD_TOPIC, "dead");
+    commit_setting(fix, DEAD_TOPIC, "dead");
     for (int i = 0; i < FIX_PATIENCE_S * 1000 && reject(fix, 0, 0) == STI_E_UNAVAILABLE; i++) {
         nanosleep(&moment, NULL); /* until the node is dialed */
     }
@@ -359,7 +376,7 @@ static struct fixture *start_cluster(void **state)
 static void test_another_leader(void **state)
 {
     struct fixture *fix = start_cluster(state);
-    set(fix, &eve, COPIES, "true");
+    commit_setting(fix, COPIES, "true");
     produce(fix, STI_CODEC_NONE, 4, 500);
     produce(fix, STI_CODEC_NONE, 1, 2000);
     assert_int_equal(reject(fix, 0, 3), STI_OK);

@@ -493,9 +493,9 @@ static void calls_between_nodes_survive_bad_messages_and_a_kill(void **state)
     assert_int_equal(store(fix, &call, &some), PENDING);
     fp_state(fix->fp, SECOND, STI_PEER_GONE, 0);
     assert_int_equal(call.status, STI_E_CONNECTION_LOST);
-    assert_int_equal(fp_ask(fix->fp, "queue_drop", "\n\1g", 2, answer, &answer_len),
+    assert_int_equal(fp_ask(fix->fp, "queue_change", "\n\1g", 2, answer, &answer_len),
                      STI_E_UNAVAILABLE);
-    assert_int_equal(fp_ask(fix->fp, "queue_drop", "\n\1g", 3, answer, &answer_len), STI_OK);
+    assert_int_equal(fp_ask(fix->fp, "queue_change", "\n\1g", 3, answer, &answer_len), STI_OK);
     assert_int_equal(drops, 2);
 }
 

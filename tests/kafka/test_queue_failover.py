@@ -65,6 +65,19 @@ class Failover(cluster.ClusterCase):
                 self.assertEqual((row["error_code"], row["current_leader"]), (6, {"leader_id": leader.id, "leader_epoch": topic["partitions"][0]["leader_epoch"]}))
                 self.assertEqual([f"{node['host']}:{node['port']}" for node in answer["node_endpoints"]], [leader.kafka])
 
+    def test_new_settings_apply_on_all_nodes_at_once(self):
+        """Otherwise the coordinator could start a new group at `latest`, right after it was set to `earliest`."""
+        brokers = self.cluster()
+        brokers.start()
+        brokers.wait_voters()
+        key = "share.delivery.count.limit"
+        resources = [{"resource_type": kafka_queue.GROUP, "resource_name": "g", "configuration_keys": [key]}]
+        wires = [self.enterContext(kafka_wire.Connection(node.kafka)) for node in brokers.running]
+        for value, node in enumerate(3 * list(brokers.running), 1):
+            self.assertEqual(kafka_queue.set_settings(node.kafka, "g", {key: value}), 0)
+            seen = [wire.call("DescribeConfigs", 4, resources=resources)["results"][0]["configs"][0]["value"] for wire in wires]
+            self.assertEqual(seen, 3 * [str(value)])
+
     def test_every_record_is_accepted_or_a_dead_letter(self):
         brokers = self.cluster(sets=["broker.offsets_partitions=1", "broker.leader_rebalance_interval_ms=0"])  # a deposed leader may deliver again
         brokers.start()

@@ -127,7 +127,8 @@ enum sti_group_settings_operation {
 #define STI_GROUP_SETTINGS_VALIDATE_ONLY 0x1u /* ALTER: change nothing */
 
 /* Read or change the settings of groups, at any node. DESCRIBE and LIST run their visits and `done`
- * before the call returns. ALTER is done when the change is committed and applies on this node.
+ * before the call returns. ALTER is done when the change applies on all nodes that are not fenced. If
+ * one does not confirm that, the status is UNAVAILABLE, although the change is committed.
  *
  * Statuses: INVALID_ARGUMENT (the name or the operation), CONFIG (a key or a value),
  * PERMISSION_DENIED, RESOURCE_EXHAUSTED (the client has settings for too many groups), UNSUPPORTED
