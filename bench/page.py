@@ -179,7 +179,7 @@ def applications_chart(rows):
 def queues_text(rows, facts):
     def cell(row, system, metric):
         rounds = [r for r in rows.get(row, []) if f"{system}.{metric}" in r]
-        star = "\\*" if all(table.disturbed(r, system) for r in rounds) else ""
+        star = "\\*" if any(table.disturbed(r, system) for r in rounds) else ""
         return table.number(table.median(rounds, f"{system}.{metric}")) + star if rounds else ""
     lines = [[title, cell(row, "streamit", metric), cell(row, "kafka", metric)] for title, row, metric in QUEUE_LINES]
     return QUEUES_TEXT.format(table=table.markdown(lines, ["", "StreamIt", "Kafka"]), **facts)
