@@ -134,7 +134,7 @@ class Tools(Case, java_case.ToolCase):
         self.shows(self.GROUPS, "--describe --group g --members --verbose", r"console-share-consumer .* g:0")
         self.shows(self.GROUPS, "--describe --group g", r"\ng +g +0 +10 +0\b")
         for change in "--delete", "--delete-offsets --topic g", "--reset-offsets --topic g --to-earliest --execute":
-            self.assertRegex(self.tool(self.GROUPS, f"--group g {change}", status=None), "(?i)not ?empty|member")
+            self.assertRegex(self.tool(self.GROUPS, f"--group g {change}", status=None), "(?i)not ?empty|stop all workers")
         worker.process.terminate()
         worker.process.wait(harness.WAIT_S)
         self.shows(self.GROUPS, "--describe --group g --state", r"Empty +0\b")
