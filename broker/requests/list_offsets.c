@@ -104,7 +104,7 @@ static bool turn_yield(struct brk_list_offsets *o)
     if (moves) {
         o->turns = o->large ? &queues->large : &queues->reads;
     }
-    turn_enter(o);
+    fair_queue_enter_limited(o->turns, &o->turn, queues->cpu.per_owner_max);
     return true;
 }
 
