@@ -257,6 +257,9 @@ static bool is_drained(struct tx_link *link, int64_t *dead)
     for (enum tx_log log = 0; log < TX_LOGS; log = qu_next(log)) {
         const struct sti_group_row *row = &rows->of[log];
         dead[log] = row->dead;
+        if (sim->queues->logs[log].assigned_ms == 0) {
+            return false; /* workers also fetch without an assignment, but the checks need its time */
+        }
         if (row->unfinished != 0 || row->offset != tx_replicas_end(sim, log)) {
             sim_note(sim, "%s-%d is finished up to %lld of %lld, with %lld unfinished records",
                      tx_partitions[log].topic, (int)row->partition, (long long)row->offset,
