@@ -474,12 +474,15 @@ bool qu_history_check(struct sim *sim, enum tx_log log, const struct tx_record *
         sim->reached[SIM_EXHAUSTED] += record->rejects == 0;
         return !deleted;
     }
+    if (is_lost(sim, log, is)) {
+        return false; /* an unclean election has brought it back: see decision 0116 */
+    }
     if (!deleted || sim->reached[SIM_DELETION_REPORTS] == 0) {
         FAIL(sim, log, is->offset, "of epoch %d is finished, but %s", (int)is->leader_epoch,
-             deleted                 ? "its deletion was not reported"
-             : is_lost(sim, log, is) ? "was lost and has come back"
-             : record == NULL        ? "was never delivered"
-                                     : "has no accept and no dead letter");
+             deleted ? "its deletion was not reported"
+
+             : record == NULL ? "was never delivered"
+                              : "has no accept and no dead letter");
     }
     return false;
 }
