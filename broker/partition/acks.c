@@ -293,6 +293,13 @@ static bool may_replicate(const struct brk_partition *part)
            !brk_awaits_remote_end(part);
 }
 
+/* The log start for replication. Followers delete the records below that of their leader, so one that
+ * still looks for its remote log must not report its local start. @locks part->mu held */
+static int64_t replicated_start(const struct brk_partition *part)
+{
+    return part->leads && brk_start_is_unknown(part) ? 0 : brk_log_start(part);
+}
+
 struct sti_replication_role brk_replication_role(struct brk_partition *part)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
@@ -311,7 +318,7 @@ struct sti_replication_role brk_replication_role(struct brk_partition *part)
                                        .isr_count = role->isr_count,
                                        .min_insync = part->role->min_insync,
                                        .last_epoch = part->offsets.last_epoch,
-                                       .log_start = brk_log_start(part),
+                                       .log_start = replicated_start(part),
                                        .written_end = brk_log_end(part),
                                        .synced_end = atomic_load(&part->offsets.synced_end),
                                        .high_watermark = brk_high_watermark(part),

@@ -85,6 +85,9 @@ static int read_prepare(struct brk_partition *part, struct sti_replica_read *op)
         }
         diverges = diverges || (op->diverging_offset >= 0 && op->diverging_epoch != op->last_epoch);
     }
+    if (!diverges && brk_start_is_unknown(part)) {
+        op->log_start = 0; /* a follower would take the local start for a deletion */
+    }
     if (diverges && !divergence_is_certain(part, op)) {
         diverges = false;
         rc = STI_E_UNAVAILABLE;
