@@ -254,19 +254,26 @@ class Quick(test_flood.FloodCase):
         def session(number):
             return kafka_queue.Session(self.enterContext(connect(target.node.kafka, "eve")), f"eve-{number}")
 
+        def at_limit():
+            return target.node.events("limit_reached", client="User:eve", option="node.client_share_percent of broker.group_bytes_max")
+
         def fragment(number):
-            """Leave every second record of a new group locked. Returns the error codes."""
-            worker = session(number)
+            """Leave every second record of a new group locked. A client without room for a lock gets an empty answer."""
+            worker, locks = session(number), []
             answer = worker.wire.call("AlterShareGroupOffsets", 0, group_id=worker.group, topics=[{"topic_name": "eve", "partitions": [{}]}])
-            if error_codes(answer) == {0}:
-                answer = worker.fetch({key: []}, max_records=LOCKS, max_wait_ms=300000)
-            if error_codes(answer) == {0}:
-                locks = sorted(kafka_queue.locks_of(kafka_queue.rows_of(answer)[key]))
-                answer = worker.acknowledge({key: [(offset, offset, kafka_queue.ACCEPT) for offset in locks[::2]]})
-            return error_codes(answer)
+
+            def fetch():
+                for row in kafka_queue.rows_of(worker.fetch({key: []}, max_records=LOCKS, max_wait_ms=100)).values():
+                    locks.extend(kafka_queue.locks_of(row))
+                return locks
+
+            harness.until(f"locks, or the limit, after {answer}", lambda: at_limit() or fetch())
+            if locks:
+                worker.acknowledge({key: [(offset, offset, kafka_queue.ACCEPT) for offset in locks[::2]]})
+            return at_limit()
 
         test_flood.OTHER.start(target.job)
-        self.assertTrue(any(fragment(number) != {0} for number in range(20)), "the locks have no limit")
+        self.assertTrue(any(map(fragment, range(20))), "the locks have no limit")
         partitions = {(key[0], number): [] for number in range(SOME)}
         self.assertIn(SESSION_LIMIT, (session(number).fetch(partitions, max_records=0)["error_code"] for number in range(20)))
         test_flood.OTHER.wait_rounds(3)
