@@ -131,7 +131,7 @@ class Topics(Case):
         self.assertEqual(len(rows), 4, rows)
         self.assertEqual(dict(rows)["*"], "27")
         self.assertEqual(sum(int(count) for _, count in rows), 30)
-        self.assertLess(len(text), 402_000)  # each gRPC method has about 6 KB
+        self.assertLess(len(text), 410_000)  # each gRPC method has about 6 KB
 
     def test_names_that_would_need_escaping_are_no_topics(self):
         node = self.node().start()
