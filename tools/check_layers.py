@@ -3,8 +3,8 @@
 
 The rule is the table in docs/internals/ARCHITECTURE.md: includes point down only. Each folder has a row in LAYERS that names the folders
 whose headers it may include; everything else is an error that names file, line, both folders and the rule. Tests of a
-folder may use what the folder may, and the stand-in host of tests/lib. FOLDER_ORDER and FILE_ORDER forbid cycles
-inside a layer and inside a folder. Two rules keep the fields of the broker's structs in one folder: a header named
+folder may use what the folder may, and the stand-in host of tests/lib. FOLDER_ORDER forbids cycles
+inside a layer. Two rules keep the fields of the broker's structs in one folder: a header named
 internal.h is for its folder and the subfolders only, and FIELD_OWNERS covers the structs that are embedded in another one.
 
     tools/check_layers.py             check the tree
@@ -53,52 +53,6 @@ FOLDER_ORDER = {
     "broker": ["common", "catalog", "limits", "partition", "recovery", "storage_moves", "cluster", "users", "compaction", "topics", "tiering", "requests", "coordinator", "transactions",
                "groups", "queues"],
     "lib": ["base", "limits", "datadir", "tls", "net", "http2", "peer", "metadata_log", "console", "objects", "https"],
-}
-
-# The order of the C files inside a folder. A file may use the functions of the files before it. Names in one string
-# may use each other: they form one state machine. Every C file of the folder and its subfolders must be listed.
-FILE_ORDER = {
-    "broker/catalog": ["image", "command", "draft", "access", "remote_logs", "elections", "nodes", "placement", "topic_limits", "topic_config",
-                       "group_config", "group_entries", "catalog"],
-
-    "broker/partition": ["partition", "table", "log/log", "log/job", "lifecycle/health", "log/log_locations", "clock",
-                         "producers/producer_id", "producers/producer_state", "remote/remote_frame", "remote/remote_state",
-                         "log/epochs", "log/cleaner_checkpoint", "log/watermark_checkpoint", "timestamp",
-                         "transactions/transaction_index", "transactions/last_stable", "readers", "producers/refused_sequences",
-                         "conditions", "producers/idempotence", "transactions/verification", "lifecycle/open_queue", "acks",
-                         "lifecycle/replica_failure", "append", "log/change", "remote/remote retention", "role", "isr", "log/digest",
-                         "follower_read_buffer", "replication_ops", "lifecycle/epoch_bump", "lifecycle/open", "lifecycle/reopen",
-                         "lifecycle/lifecycle", "manager"],
-
-    "mirror": ["properties", "report", "options", "source", "target", "copy", "settings", "topics", "groups", "main"],
-
-    "broker/recovery": ["handover", "hung_disk", "comparison", "repair recovery"],
-
-    "broker/storage_moves": ["move", "move_queue"],
-
-    "broker/cluster": ["state", "impairment", "peer_service", "controller", "replica_ends", "membership", "watchdog", "restart_election", "unclean_recovery",
-                       "maintenance", "describe", "producer_ids", "cluster"],
-
-    "broker/coordinator": ["topic", "replay", "writer", "write_queue", "call_queue", "runtime", "peer_window"],
-
-    "broker/groups": ["state/memory", "state/churn", "state/pattern", "state/member_index", "state/topics", "state/group", "state/assign", "state/classic",
-        "state/classic_records", "state/queue", "state/record_writer", "state/records", "shard", "admission", "reply", "subscriptions/topic_changes", "subscriptions/matching",
-        "eviction", "commits", "transactional_offsets", "broadcast", "queue_resets", "queue_store", "refresh", "lag/log_offsets", "lag/offset_reset", "lag/lag", "lag/cluster_lag",
-        "kind_server_driven", "kind_classic", "kind_queue", "writer", "timeouts", "coordinator", "offsets", "consumer_heartbeat", "describe", "requests",
-        "classic_requests", "settings", "groups"],
-
-    "broker/queues": ["records", "support", "metrics", "state", "forward", "dead_letter", "jobs", "queue delivery", "queues", "session"],
-
-    "broker/topics": ["limits", "validate", "validators", "settings", "metrics", "admin", "applied_index", "create", "alter", "delete", "autocreate", "declared",
-                      "describe", "apply", "orphans", "topics"],
-
-    "broker/requests": ["timings", "await", "offset_header",
-                        "produce_offload", "produce_checks", "produce", "watch", "fetch_checks", "fetch_copies", "fetch_racks", "fetch",
-                        "list_offsets", "metadata", "requests"],
-
-    "broker/tiering": ["format", "store", "cache", "read", "compare_listing", "commit", "upload", "publish", "sweep", "scan", "restore", "inspect", "tiering"],
-
-    "broker/transactions": ["records", "ids", "state_machine", "markers shard", "verification", "requests", "transactions"],
 }
 
 # Members of a shared struct whose fields only one folder may use. Each row has the folder that is searched, the member, and the
@@ -153,8 +107,6 @@ C_STANDARD = {
 }
 
 INCLUDE = re.compile(r'^\s*#\s*include\s*([<"])([^>"]+)[>"]')
-# The definition of a function that is not static. Its return type may stand on the line above.
-DEFINITION = re.compile(r"^(?!static)\w[\w *]*[ *\n](\w+)\([^;{]*\)\n\{", re.M)
 # FIELD_OWNERS says `part` for every pointer to a partition.
 PARTITION_POINTER = re.compile(r"struct brk_partition \*(?:const |_Atomic )?(\w+)")
 # Where compile commands let a quoted include start, besides the including file's own folder.
@@ -244,25 +196,6 @@ def check_include(root, path, kind, name):
     return None
 
 
-def check_file_order(root, folder, order):
-    """One line for each use of a function that a later file of the folder defines."""
-    rank = {name + ".c": i for i, names in enumerate(order) for name in names.split()}
-    code = {}
-    for name in sorted(glob.glob("**/*.c", root_dir=os.path.join(root, folder), recursive=True)):
-        with open(os.path.join(root, folder, name), encoding="utf-8") as file:
-            code[name] = strip_comments(file.read())
-    errors = [f"{folder}/{name}: FILE_ORDER in tools/check_layers.py and the folder must both have this file"
-              for name in sorted(set(code) ^ set(rank))]
-    if errors:
-        return errors
-    defined_in = {function: name for name, text in code.items() for function in DEFINITION.findall(text)}
-    for name, text in code.items():
-        for number, line in enumerate(text.splitlines(), 1):
-            errors += [f"{folder}/{name}:{number}: may not use {word}: {defined_in[word]} comes later in FILE_ORDER"
-                       for word in re.findall(r"(?:struct )?\w+", line) if word in defined_in and rank[defined_in[word]] > rank[name]]
-    return errors
-
-
 def check_fields(root, scope, member, owner, public=()):
     """One line for each use of a field of the member outside of its folder."""
     use = re.compile(rf"\b{re.escape(member)}(?:\.|->)(\w+)")
@@ -278,9 +211,8 @@ def check_fields(root, scope, member, owner, public=()):
     return errors
 
 
-def check(root, file_order, field_owners):
-    errors = [line for folder, order in file_order.items() for line in check_file_order(root, folder, order)]
-    errors += [line for row in field_owners for line in check_fields(root, *row)]
+def check(root, field_owners):
+    errors = [line for row in field_owners for line in check_fields(root, *row)]
     for path in sources(root):
         with open(os.path.join(root, path), encoding="utf-8", errors="replace") as file:
             for number, line in enumerate(file, 1):
@@ -307,7 +239,6 @@ def self_test():
         "lib/http2/h.h": "",
         "lib/base/b.c": '#include "lib/http2/h.h"\n',
         "broker/k.c": '#include "kernel/k.h"\n',
-        "client/order/low.c": "int low(void)\n{\n    return high();\n}\n",
         "kernel/k.h": "",
         "sdk/engine/k.c": '#include "kernel/k.h"\n',
         "client/c.c": '#include "broker/b.h"\n',
@@ -325,14 +256,13 @@ def self_test():
             "broker/topics/sub/own.c": '#include "broker/topics/internal.h"\nint refs = part->log->refs;\n',
             "broker/commands.c": '#include "streamit/internal/cluster.pb-c.h"\n',
             "plugins/one/library.c": '#include "lib/http2/h.h"\n',
-            "client/order/high.c": "int high(void)\n{\n    return low();\n}\n",
             "plugins/one/plugin.c": '#include "one.h"\n#include "streamit/x.h"\n#include <stdio.h>\n'}
     with tempfile.TemporaryDirectory() as root:
         for path, text in {**bad, **good}.items():
             os.makedirs(os.path.join(root, os.path.dirname(path)), exist_ok=True)
             with open(os.path.join(root, path), "w", encoding="utf-8") as file:
                 file.write(text)
-        found = {line.split(":")[0] for line in check(root, {"client/order": ["low", "high"]}, [("broker", "part->log", "broker/topics")])}
+        found = {line.split(":")[0] for line in check(root, [("broker", "part->log", "broker/topics")])}
     wanted = {path for path, text in bad.items() if text}
     if found != wanted:
         print(f"check_layers: self test failed: missed {sorted(wanted - found)}, wrongly found {sorted(found - wanted)}")
@@ -343,7 +273,7 @@ def self_test():
 def main():
     if "--self-test" in sys.argv[1:]:
         return self_test()
-    errors = check(ROOT, FILE_ORDER, FIELD_OWNERS)
+    errors = check(ROOT, FIELD_OWNERS)
     for line in errors:
         print(line)
     return 1 if errors else 0

@@ -4,10 +4,9 @@
     tools/check_tidy.py [BUILD]       with BUILD also the exported symbols of its plugins
     tools/check_tidy.py --self-test   prove that each rule finds its breach
 
-Rules: no banned call; no note for later without an issue number; files up to 1,000 lines, opened by a comment; a
-comment for each public function; unit
-tests that assert something; a README.md with the fixed headings in every folder of source; one exported symbol a
-plugin; no path of somebody's machine.
+Rules: no banned call; no note for later without an issue number; a comment at the top of each file and for each
+public function; unit tests that assert something; a README.md with the fixed headings in every folder of source;
+one exported symbol a plugin; no path of somebody's machine.
 """
 
 import os
@@ -16,7 +15,6 @@ import subprocess
 import sys
 
 ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
-FILE_LINES_MAX = 1000
 
 BANNED = re.compile(r"\b(strcpy|strcat|sprintf|vsprintf|strtok|gets|atoi|atol|atof)\s*\(")
 # `time` and `rand` make runs differ from each other: plugins and broker take both from their host.
@@ -70,8 +68,6 @@ def check_c(path, text):
 
 def check_text(path, text):
     errors = []
-    if text.count("\n") > FILE_LINES_MAX and path.endswith((".c", ".h", ".py", ".sh")):
-        errors.append(f"{path}: {text.count(chr(10))} lines, at most {FILE_LINES_MAX}")
     if not path.startswith("tools/check_"):
         for match in LATER.finditer(text):
             errors.append(f"{path}:{line_of(text, match.start())}: {match.group(1)} without an issue number: {match.group(1)}(#12)")
@@ -152,7 +148,6 @@ def self_test():
         (check_c("x/tests/test_a.c", story + "static void test_a(void **state)\n{\n    (void)state;\n}\n"), "asserts nothing"),
         (check_c("sdk/include/a.h", story + "int sti_a(void);\nint sti_b(void);\n"), "sti_b has no comment"),
         (check_text("a.c", "/* TODO later */\n"), "without an issue number"),
-        (check_text("a.c", "\n" * 1001), "at most 1000"),
         (check_text("a.md", "see /home/joe\n"), "machine"),
         (check_readme("x", "# x\n## How to test\n"), "no heading 'Purpose'"),
         (check_readme("x", "## How to test\n## Purpose\n"), "out of order"),

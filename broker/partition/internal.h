@@ -1,5 +1,4 @@
-/* internal.h -- what the files of this folder share, in the order of FILE_ORDER (check_layers.py).
- */
+/* internal.h -- what the files of this folder share. */
 #ifndef STREAMIT_BROKER_PARTITION_INTERNAL_H
 #define STREAMIT_BROKER_PARTITION_INTERNAL_H
 

@@ -1,4 +1,4 @@
-/* internal.h -- what the files of this folder share, in the order of FILE_ORDER (check_layers.py).
+/* internal.h -- what the files of this folder share.
  *
  * A *job* is a chain of steps. Each step runs on the executor, and ends by starting one request of
  * a struct tier_io that names the next step. So a job holds no thread while it waits, and needs no
