@@ -68,5 +68,12 @@ if(TARGET transport_grpc_core)
   transport_test(transport_grpc_core grpc slow)
 endif()
 
+# sdk_install checks the templates without sanitizers. The peer suite also stops one node while another one still uses the plugin.
+streamit_module(template_peer ../sdk/template/peer.c)
+target_link_libraries(template_peer PRIVATE streamit_sdk)
+set_target_properties(template_peer PROPERTIES PREFIX "" LIBRARY_OUTPUT_DIRECTORY "${CMAKE_CURRENT_BINARY_DIR}")
+streamit_test(conformance_template_peer LABELS conformance slow COMMAND streamit-conform "$<TARGET_FILE:template_peer>"
+  --with "${STREAMIT_PLUGIN_DIR}/peer_sim.so" --set through=with1 --case unreachable --case restart --seed 1)
+
 streamit_test(conformance_tool LABELS conformance COMMAND tests/test_conform.py)
 add_subdirectory(tests/mutants)

@@ -18,12 +18,14 @@ struct peer {
     const struct sti_host *host;
     const struct conf *conf;
     struct sti_binding other;
+    struct sti_metric *dials;
 };
 
 /* Connections and incoming calls belong to the other plugin and have no pointer to our instance.
- * These two variables are therefore shared by all instances in the process. */
+ * Its table of functions is therefore shared by all instances in the process. Never keep a metric
+ * or anything else from the host in a static variable: it is freed with its node, and tests run
+ * several nodes in one process. */
 static const struct sti_peer *other_vt;
-static struct sti_metric *request_bytes;
 
 /* ---- serving */
 
@@ -48,13 +50,15 @@ static void respond(struct sti_peer_incoming *incoming, int status, const struct
 static int dial(void *self, const struct sti_peer_dial *args, struct sti_peer_connection **out,
                 struct sti_err *err)
 {
-    return other_vt->dial(((struct peer *)self)->other.self, args, out, err);
+    struct peer *peer = (struct peer *)self;
+
+    sti_metric_add(peer->dials, 1);
+    return other_vt->dial(peer->other.self, args, out, err);
 }
 
 static int call(struct sti_peer_connection *connection, struct sti_peer_call *request,
                 struct sti_err *err)
 {
-    sti_metric_add(request_bytes, sti_slices_len(request->request, request->request_count));
     return other_vt->call(connection, request, err);
 }
 
@@ -98,12 +102,14 @@ static int start(void *self, struct sti_err *err)
     const struct sti_host *host = peer->host;
     int rc = host->bind(host->ctx, STI_PEER_ID, peer->conf->through, STI_PEER_MAJOR, 0,
                         &peer->other, err);
-    if (rc == STI_OK) {
-        other_vt = sti_peer_of(&peer->other);
-        request_bytes = host->metric(host->ctx, STI_METRIC_COUNTER, "myplugin_request_bytes_total",
-                                     NULL, "Bytes of calls to other nodes.");
+    if (rc != STI_OK) {
+        return rc;
     }
-    return rc;
+
+    other_vt = sti_peer_of(&peer->other);
+    peer->dials = host->metric(host->ctx, STI_METRIC_COUNTER, "myplugin_dials_total", NULL,
+                               "Connections to other nodes that were requested.");
+    return STI_OK;
 }
 
 static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
