@@ -5,7 +5,7 @@
  * share the next sync. C-Raft assumes that term and vote are durable as soon as it has set them, so
  * later messages are held until their record is synced.
  *
- * C-Raft 0.22.1 has nine bugs that lose data or stop a cluster. io.c, message.c and fsm.c prevent
+ * C-Raft 0.22.1 has ten bugs that lose data or stop a cluster. io.c, message.c and fsm.c prevent
  * the messages and timings that trigger them: search for "Guard", and see
  * docs/internals/decisions/0035-raft.md. The library also has rules that it does not check:
  *

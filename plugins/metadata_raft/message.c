@@ -350,6 +350,13 @@ void mra_io_receive(struct mra_io *io, raft_id from, const uint8_t *data, size_t
         }
         return;
     case RAFT_REQUEST_VOTE_RESULT:
+        /* Guard: the library reads a candidate's flag from a union in any state. On a follower that
+         * byte is part of a pointer. If it is 0, the node adopts the future term of a late
+         * pre-vote, and deposes a healthy leader. Only a candidate needs the message. */
+        if (raft_state(raft_of(io)) != RAFT_CANDIDATE) {
+            return;
+        }
+
         m.request_vote_result.version = cursor_get8(&in);
         m.request_vote_result.term = term = cursor_get64(&in);
         m.request_vote_result.vote_granted = cursor_get8(&in) != 0;

@@ -425,6 +425,37 @@ static void test_resign(void **state)
     cluster_free(cluster);
 }
 
+/* The response to a pre-vote carries a term that no node has yet. */
+static void receive_late_pre_vote(struct mra *mra, struct mra_event *event)
+{
+    (void)event;
+    struct raft_message message = {.type = RAFT_REQUEST_VOTE_RESULT};
+    message.request_vote_result = (struct raft_request_vote_result){
+        .version = 2, .term = raft_current_term(&mra->raft) + 1, .pre_vote = true};
+    struct buffer bytes = MRA_BUFFER;
+
+    mra_message_put(&mra->io, &message, &bytes);
+    mra_io_receive(&mra->io, mra->self.raft_id + 1, bytes.data, bytes.len);
+    mra_buffer_fini(&bytes);
+}
+
+static void test_late_pre_vote_starts_no_election(void **state)
+{
+    (void)state;
+    struct cluster *cluster = formed(3, 3, 3);
+    const struct node *leader = cluster_leader(cluster);
+    uint64_t term = leader->leads;
+
+    struct mra_event events[3];
+    for (unsigned i = 0; i < 3; i++) {
+        mra_post(cluster->nodes[i].metadata, &events[i], receive_late_pre_vote);
+    }
+    cluster_run(cluster, 3000);
+
+    assert_int_equal(leader->leads, term);
+    cluster_free(cluster);
+}
+
 /* The others begin an election when the process of the leader has ended, and do not wait for their
  * timers. */
 static void test_fast_failover(void **state)
@@ -642,6 +673,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_two_nodes),
         cmocka_unit_test(test_new_disks),
         cmocka_unit_test(test_resign),
+        cmocka_unit_test(test_late_pre_vote_starts_no_election),
         cmocka_unit_test(test_fast_failover),
         cmocka_unit_test(test_the_voters_lead_in_turn),
         cmocka_unit_test(test_a_long_message_is_split),
