@@ -78,6 +78,31 @@ class ConsumerGroups(Case):
         a.wait(0)
         self.assertEqual((a.beat(member_epoch=-1), self.describe()["group_state"]), (0, "Empty"))
 
+    def test_a_member_gets_nothing_until_it_has_released(self):
+        self.start(a=1, b=2, c=4)
+        member, other = Member(self, "member"), Member(self, "other")
+        self.assertEqual(member.join("b", "c"), 0)
+        member.wait(6)
+
+        def change(topics, kept, finally_assigned):
+            before = member.assigned
+            self.assertEqual(member.beat(subscribed_topic_names=topics), 0)
+            harness.until("another assignment", lambda: member.assigned != before or self.assertEqual(member.beat(), 0))
+            self.assertEqual((len(member.partitions()), member.beat(), len(member.partitions())), (kept, 0, kept))
+            member.wait(kept)
+            member.wait(finally_assigned)
+
+        change(["a", "b"], 2, 3)
+
+        # A partition that was assigned between two heartbeats waits too.
+        self.assertEqual(other.join("b"), 0)
+        harness.until("a revocation", lambda: member.beat() == 0 and len(member.partitions()) < 3)
+        count = len(member.partitions())
+        member.wait(count)
+        self.assertEqual(other.beat(member_epoch=-1), 0)
+        harness.until("the partitions are back", lambda: self.owners()["member"].get("b") == [0, 1])
+        change(["b"], count - 1, 2)
+
     def test_tools_remove_members_with_leave_group(self):
         self.start(t=3)
         static, other, last = Member(self, "static", instance_id="i"), Member(self, "other"), Member(self, "last")

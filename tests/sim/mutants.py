@@ -201,7 +201,7 @@ MUTANTS = [
     # A marker is removed only when all replicas are compacted up to it.
     (86, FILTER, "return young || record->offset >= filter->markers_end;", "return young || (record->offset >= filter->markers_end && !MUTANT(86));"),
     # A partition with an offset in an open transaction goes to no member.
-    (87, ASSIGN, "(p->target->kafka ? p->txn_pending : 0)", "(p->target->kafka || MUTANT(87) ? p->txn_pending : 0)"),
+    (87, ASSIGN, "commits_pending == 0 && has_start", "commits_pending == (MUTANT(87) ? p->txn_pending : 0) && has_start"),
     # A transaction that is open across a loss of records does not get the outcome of a later one.
     (88, VERIFICATION, "*lost = first.leader_epoch <", "*lost = !MUTANT(88) && first.leader_epoch <"),
     # The following need --tiered. No key is written twice.

@@ -177,29 +177,74 @@ static bool reconcile_assignee(const struct grp_group *group, struct grp_partiti
     return true;
 }
 
+/* Kafka never revokes and assigns in one response, and its clients rely on that. */
+static bool must_release_first(const struct grp_member *member)
+{
+    return member->kafka && member->revoking > 0;
+}
+
+/* True if the free partition `index` can go to its target now. */
+static bool may_assign(const struct grp_topic *topic, int32_t index)
+{
+    const struct grp_partition *p = &topic->partitions[index];
+    if (p->target == NULL || must_release_first(p->target)) {
+        return false;
+    }
+    if (p->target->kafka) {
+        return p->commits_pending == p->txn_pending;
+    }
+
+    bool has_start = topic->ready && (p->offset >= 0 || index >= topic->start_count);
+    return p->commits_pending == 0 && has_start;
+}
+
+/* Assign a free partition, or take back an assignment that would be sent with a revocation.
+ * @return true if the assignment of a member has changed */
+static bool reconcile_target(const struct grp_group *group, struct grp_topic *topic, int32_t index,
+                             int32_t epoch)
+{
+    struct grp_partition *p = &topic->partitions[index];
+    struct grp_member *assignee = p->assignee;
+
+    if (assignee == NULL && may_assign(topic, index)) {
+        p->assignee = p->target;
+        p->assign_epoch = p->assignee->epoch = epoch;
+        return true;
+    }
+
+    bool unsent = assignee != NULL && p->assign_epoch > assignee->notified_epoch;
+    if (unsent && must_release_first(assignee)) {
+        assignee->epoch = epoch;
+        grp_release(group, p);
+        return true;
+    }
+    return false;
+}
+
 void grp_reconcile(struct grp_group *group, uint64_t now_us)
 {
     int32_t epoch = grp_next_epoch(group);
     bool changed = false;
+
+    /* All revocations come first, because they decide which members can get partitions. */
+    for (uint32_t t = 0; t < group->topic_count; t++) {
+        for (int32_t i = 0; i < group->topics[t]->count; i++) {
+            struct grp_partition *p = &group->topics[t]->partitions[i];
+            if (p->assignee != NULL) {
+                changed |= reconcile_assignee(group, p, epoch, now_us);
+            }
+        }
+    }
+
     group->moving = 0;
     for (uint32_t t = 0; t < group->topic_count; t++) {
-        struct grp_topic *topic = group->topics[t];
-        for (int32_t i = 0; i < topic->count; i++) {
-            struct grp_partition *p = &topic->partitions[i];
-            if (p->assignee != NULL) {
-                changed = reconcile_assignee(group, p, epoch, now_us) || changed;
-            }
-            if (p->assignee == NULL && p->target != NULL &&
-                p->commits_pending == (p->target->kafka ? p->txn_pending : 0) &&
-                (p->target->kafka ||
-                 (topic->ready && (p->offset >= 0 || i >= topic->start_count)))) {
-                p->assignee = p->target;
-                p->assign_epoch = p->assignee->epoch = epoch;
-                changed = true;
-            }
+        for (int32_t i = 0; i < group->topics[t]->count; i++) {
+            const struct grp_partition *p = &group->topics[t]->partitions[i];
+            changed |= reconcile_target(group, group->topics[t], i, epoch);
             group->moving += p->assignee != p->target || p->revoke_epoch != 0;
         }
     }
+
     group->epoch = changed ? epoch : group->epoch;
 }
 
