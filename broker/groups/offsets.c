@@ -36,7 +36,7 @@ bool grp_row_check(const struct grp_group *group, const struct cat_image *image,
         return false;
     }
     memcpy(row->topic_id, cat->id, sizeof cat->id);
-    const struct grp_topic *topic = grp_find_topic(group, row->topic);
+    const struct grp_topic *topic = group == NULL ? NULL : grp_find_topic(group, row->topic);
     if (topic != NULL && memcmp(topic->id, cat->id, sizeof cat->id) != 0) {
         grp_row_fail(row, STI_E_UNKNOWN_TOPIC, "the topic has just been created again; try again");
         return false;

@@ -452,6 +452,18 @@ static int commit_in_transaction(struct grp_shard *shard, struct grp_group *grou
     return rc;
 }
 
+/* Give each partition of a refused commit that does not exist its own error. */
+static void report_unknown_partitions(const struct grp_shard *shard, struct sti_group_call *call)
+{
+    const struct cat_image *image = cat_get(shard->broker->catalog);
+    for (uint32_t i = 0; i < call->row_count; i++) {
+        if (call->rows[i]->status == STI_OK) {
+            (void)grp_row_check(NULL, image, call->rows[i]);
+        }
+    }
+    cat_unref(image);
+}
+
 /* Validate a commit and queue it. After STI_OK the call completes when the batch is written.
  * @param leader  out: the hint of a refusal, if it has one */
 static int commit_begin(struct grp_shard *shard, struct sti_group_call *call, int32_t *leader,
@@ -461,11 +473,19 @@ static int commit_begin(struct grp_shard *shard, struct sti_group_call *call, in
     struct pool_account *payer = NULL;
     const struct grp_member *member = NULL;
     const struct sti_transaction *transaction = grp_transaction_of(call);
-    int rc =
-        grp_is_of_queue(call) ? STI_OK /* see grp_queue_check_call */
-        : is_kafka(call)
-            ? grp_kafka_committer_check(group, call, sti_now_us(shard->broker->host), &member, err)
-            : committer_check(group, call, &member, err);
+
+    int rc;
+    if (grp_is_of_queue(call)) {
+        rc = STI_OK; /* see grp_queue_check_call */
+    } else if (is_kafka(call)) {
+        rc = grp_kafka_committer_check(group, call, sti_now_us(shard->broker->host), &member, err);
+        if (rc != STI_OK) { /* Kafka checks the partitions before the member */
+            report_unknown_partitions(shard, call);
+        }
+    } else {
+        rc = committer_check(group, call, &member, err);
+    }
+
     if (rc == STI_OK && group != NULL && group->deleting) {
         rc = sti_err_set(err, STI_E_UNAVAILABLE, "the group is being deleted; try again");
     }

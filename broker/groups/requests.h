@@ -20,7 +20,7 @@ void grp_classic_advance(struct grp_shard *shard, struct grp_group *group);
 
 /* Make a row say "no offset". */
 void grp_row_clear(struct sti_group_row *row);
-/* Validate a row against the cluster metadata, and fill in its topic id.
+/* Validate a row against the cluster metadata, and fill in its topic id. `group` may be NULL.
  * @return false on failure; the row then holds the error */
 bool grp_row_check(const struct grp_group *group, const struct cat_image *image,
                    struct sti_group_row *row);

@@ -26,6 +26,8 @@ class Offsets(Case):
             self.assertEqual(self.offsets(field="committed_leader_epoch"), {("t", 0): 4 if version >= 6 else -1})
             self.assertEqual(self.commit(("t", 0, 1), version=version, group="missing", member="m", epoch=1), [69 if version >= 9 else 22])
             self.assertEqual(self.commit(("t", 0, 1), version=version, member="m", epoch=1), [25])
+            self.assertEqual(self.commit(("t", 3, 1), ("t", 0, 1), ("missing", 0, 1), version=version, member="m", epoch=1), [3, 25, 3])
+            self.assertEqual(self.commit(("t", 3, 1), version=version, group="missing", member="m", epoch=1), [3])
         for version in kafka_wire.versions("OffsetFetch"):
             asked = {"t": [0, 1, 7], "missing": [0]}
             self.assertEqual(self.offsets(asked, version), {("t", 0): 9, ("t", 1): -1, ("t", 7): -1, ("missing", 0): -1})
