@@ -442,8 +442,7 @@ void producer_on_result(struct batch *b, const Streamit__V1__ProduceResult *resu
                result->error->code != STREAMIT__V1__ERROR_CODE__IDEMPOTENT_REPLAY) {
         cl_failure_from_error(&failure, result->error);
         failure.leader_epoch = result->leader_epoch;
-        if (result->known_refused_record_case != 0 && failure.err.code == STI_E_INVALID_ARGUMENT &&
-            (uint32_t)result->refused_record < b->count) {
+        if (result->known_refused_record_case != 0 && (uint32_t)result->refused_record < b->count) {
             b->refused_record = result->refused_record;
         }
         ignore_former_leader(part, &failure);

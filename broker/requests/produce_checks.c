@@ -72,7 +72,7 @@ static int format_check(struct brk_produce *p, struct brk_batch *batch, uint64_t
     bool compacts = atomic_load_explicit(&brk_live_config(part)->compacts, memory_order_relaxed);
     uint32_t checks = STI_CHECK_CRC | STI_CHECK_PRODUCER | STI_CHECK_RECORDS;
     checks |= p->large ? 0 : STI_CHECK_SMALL;
-    checks |= batch->mirrored ? STI_CHECK_SPARSE : compacts ? STI_CHECK_KEYS : 0;
+    checks |= batch->mirrored ? STI_CHECK_SPARSE : 0;
     uint64_t inflated = 0;
     int rc = sti_batch_check_and_iter(batch->row->slices, batch->row->slice_count, checks, len,
                                       &batch->header, &inflated, records, err);
@@ -104,6 +104,39 @@ __attribute__((noinline)) static int64_t oldest_timestamp(struct sti_batch_iter 
         oldest = record.timestamp == -1 ? oldest : MIN(oldest, record.timestamp);
     }
     return oldest;
+}
+
+/* Return the index of the first record whose timestamp the topic does not accept, or -1. */
+__attribute__((noinline)) static int32_t first_invalid_timestamp(struct brk_partition *part,
+                                                                 struct sti_batch_iter records)
+{
+    const struct brk_live_config *config = brk_live_config(part);
+    uint64_t before_max = (uint64_t)atomic_load(&config->timestamp_before);
+    uint64_t after_max = (uint64_t)atomic_load(&config->timestamp_after);
+    int64_t now = sti_now_ms(part->broker->host);
+
+    struct sti_record record;
+    for (int32_t i = 0; sti_batch_iter_next(&records, &record, NULL) == STI_OK; i++) {
+        int64_t at = record.timestamp;
+        bool late = at > now && (uint64_t)at - (uint64_t)now > after_max;
+        bool early = at != -1 && at < now && (uint64_t)now - (uint64_t)at > before_max;
+        if (late || early) {
+            return i;
+        }
+    }
+    return -1;
+}
+
+__attribute__((noinline)) static void keys_check(struct brk_batch *batch,
+                                                 struct sti_batch_iter records)
+{
+    struct sti_record record;
+    for (int32_t i = 0; sti_batch_iter_next(&records, &record, NULL) == STI_OK; i++) {
+        if (record.key == NULL) {
+            brk_batch_refuse(batch, i, "it has no key, which cleanup.policy=compact needs");
+            return;
+        }
+    }
 }
 
 /* Take the condition of a batch from the headers of its records, which must count up. */
@@ -156,10 +189,22 @@ static int rules_check(struct brk_batch *batch, const struct sti_batch_iter *rec
     if (batch->mirrored || batch->refused) {
         return STI_OK;
     }
+
+    if (atomic_load_explicit(&config->compacts, memory_order_relaxed)) {
+        keys_check(batch, *records);
+        if (batch->refused) {
+            return STI_OK;
+        }
+    }
+
     bool limits_age =
         atomic_load_explicit(&config->timestamp_before, memory_order_relaxed) < INT64_MAX &&
         atomic_load_explicit(&config->timestamp_type, memory_order_relaxed) == TOPIC_CREATE_TIME;
-    return brk_timestamp_check(batch, limits_age ? oldest_timestamp(*records) : INT64_MAX, err);
+    int rc = brk_timestamp_check(batch, limits_age ? oldest_timestamp(*records) : INT64_MAX, err);
+    if (rc != STI_OK && brk_row_has_conditions(batch->row)) {
+        batch->row->refused_record = first_invalid_timestamp(batch->part, *records);
+    }
+    return rc;
 }
 
 int brk_produce_check_batch(struct brk_produce *p, struct brk_batch *batch, bool queued,

@@ -4,6 +4,7 @@
 import itertools
 import os
 import sys
+from time import time_ns
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
@@ -282,6 +283,18 @@ class Fetch(Case):
         self.assertGreater(self.server.metric(used), 0)
         self.wire.close()
         self.server.wait_metric(used, 0)
+
+    def test_a_refusal_names_the_first_record_at_fault(self):
+        year_ms, now = 365 * 24 * HOUR_MS, time_ns() // 1000000
+        self.begin(settings={**COMPACT, **{f"message.timestamp.{side}.max.ms": str(year_ms) for side in ("before", "after")}})
+        good = Record(b"v", b"k", timestamp=now)
+        for code, key, years in (87, None, 0), (32, b"k", 2), (32, b"k", -2):
+            bad = Record(b"v", key, timestamp=now + years * year_ms)
+            for codec, index in (0, 0), (0, 2), (1, 70):
+                with self.subTest(key=key, years=years, index=index):
+                    result = self.produce(batch([good] * index + [bad, good, bad], codec=codec))
+                    self.assertEqual((result["error_code"], [error["batch_index"] for error in result["record_errors"]]), (code, [index]))
+        self.assertEqual(pick(self.produce(batch([good])), "error_code", "base_offset"), (0, 0))
 
     def test_batches_without_records_are_left_out(self):
         self.begin("broker.compaction_interval_ms=20", settings=COMPACT)

@@ -204,8 +204,8 @@ struct sti_delivery {
     /* Normally -1. Otherwise the server has lost records of this partition, all below this offset,
      * that it had acknowledged to this producer. The next stored batch reports this once. */
     int64_t lost_end;
-    /* Normally -1. With STI_E_INVALID_ARGUMENT: the index of the record that a rule of the topic has
-     * refused, such as its validator. The other records are not stored either, and may be sent again. */
+    /* Normally -1. With STI_E_INVALID_ARGUMENT or STI_E_INVALID_TIMESTAMP: the index of the first record
+     * that a rule of the topic has refused. The others are not stored either, and may be sent again. */
     int32_t refused_record;
 };
 

@@ -89,7 +89,7 @@ static void row_failed(struct kfk_request *request, struct row *row, struct kfk_
         row->out->error_code = kfk_error(in->status, KFK_IN_TRANSACTION);
     }
     row->out->error_message = in->err.msg;
-    if (in->status == STI_E_INVALID_ARGUMENT && in->refused_record >= 0) {
+    if (in->refused_record >= 0) {
         row->record_error.batch_index = in->refused_record;
         row->record_error.batch_index_error_message = in->err.msg;
         row->out->record_errors = &row->record_error;

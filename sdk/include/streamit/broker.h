@@ -129,7 +129,7 @@ struct sti_produce_row {
     /* Since 0.21. The first field is an input, and the others are results. */
     int64_t expected_offset; /* with STI_PRODUCE_CONDITIONAL */
     int64_t log_end; /* after a conflict: the offset that the batch would have got; else -1 */
-    int32_t refused_record; /* with INVALID_ARGUMENT: the index of the record at fault; else -1 */
+    int32_t refused_record; /* after a refusal: the index of the first record at fault, or -1 */
 };
 
 /* A producer that the partition does not remember may continue with any sequence, unless this

@@ -18,7 +18,6 @@ ACCEPTED = [
     ("Produce", r"(unknown codec|bad gzip): .*error_code: Kafka -1, StreamIt (76|2)$", SPECIFIC),
     ("Produce", r"magic \d: .*error_code: .* StreamIt 43", "UNSUPPORTED_FOR_MESSAGE_FORMAT"),
     ("Produce", r"wrong count: .*error_code: Kafka 87, StreamIt 2$", "whose records cannot be read"),
-    ("Produce", r"(far future|compacted, no key): .*record_errors", "`record_errors` is empty"),
     ("Produce", r"(wrong last|control|base offset|far future|compacted|gap|new epoch,|old epoch|no (records|sequence)).*log_start_offset: Kafka 0, StreamIt -1",
      "After an error `log_start_offset` is -1"),
     ("Produce", r"repeated: .*log_append_time_ms: Kafka 1000, StreamIt -1", "A repeated batch"),
