@@ -4,6 +4,7 @@
 #include <sched.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "lib/base/localhost.h"
 
@@ -210,6 +211,13 @@ static grpc_channel *channel_create(const struct sti_client *client, const char 
     return grpc_channel_create(address, client->credentials, &channel_args);
 }
 
+static void methods_register(struct cl_conn *conn)
+{
+    for (int i = 0; i < CL_METHOD_COUNT; i++) {
+        conn->methods[i] = grpc_channel_register_call(conn->channel, method_names[i], NULL, NULL);
+    }
+}
+
 struct cl_conn *cl_conn_get(struct sti_client *client, const char *address)
 {
     pthread_mutex_lock(&client->mu);
@@ -227,10 +235,7 @@ struct cl_conn *cl_conn_get(struct sti_client *client, const char *address)
             free(conn);
             conn = NULL;
         } else {
-            for (int i = 0; i < CL_METHOD_COUNT; i++) {
-                conn->methods[i] =
-                    grpc_channel_register_call(conn->channel, method_names[i], NULL, NULL);
-            }
+            methods_register(conn);
             *at = conn;
             atomic_fetch_add(&client->conn_count, 1);
         }
@@ -261,6 +266,73 @@ void cl_conn_record_status(struct cl_conn *conn, int code)
     if (atomic_load(&conn->failing) != failing) {
         atomic_store(&conn->failing, failing);
     }
+}
+
+/* ---- channels that give up ----------------------------------------------------------------------
+ *
+ * A channel of gRPC 1.51 can stop connecting for ever, and its state does not show that. It takes a
+ * name with two addresses, such as `localhost`. After a new lookup, the first address can fail before
+ * the second has reported its initial state. pick_first then waits for the second address, but never
+ * starts an attempt there. Also, a failed name lookup is repeated only after up to two minutes.
+ *
+ * So a channel that stays disconnected gets a spare, which is created again while it fails too. The
+ * first of the two that connects is kept. The old channel stays until then, because it remembers its
+ * addresses while the name server is down. */
+
+#define SPARE_AFTER_US   3000000u  /* the time without a connection before each new spare */
+#define SPARE_CONNECT_US 30000000u /* the same, while the spare has not reported a failure */
+#define STATE_CHECK_US   1000000u  /* a wait for a channel looks at its spare this often */
+
+static void spare_drop(struct cl_conn *conn)
+{
+    if (conn->spare != NULL) {
+        grpc_channel_destroy(conn->spare);
+        conn->spare = NULL;
+    }
+}
+
+/* Create or renew the spare of a disconnected channel when that is due.
+ * @return true if the spare has connected, and has replaced the channel */
+static bool spare_advance(struct cl_conn *conn)
+{
+    STI_ASSERT_LOCKED(&conn->client->call_mu);
+    grpc_connectivity_state state = conn->spare == NULL
+                                        ? GRPC_CHANNEL_TRANSIENT_FAILURE
+                                        : grpc_channel_check_connectivity_state(conn->spare, 1);
+    if (state == GRPC_CHANNEL_READY) {
+        grpc_channel_destroy(conn->channel); /* its calls and watches have their own references */
+        conn->channel = conn->spare;
+        conn->spare = NULL;
+        methods_register(conn);
+        return true;
+    }
+
+    uint64_t now = cl_now_us();
+    uint64_t wait_us = state == GRPC_CHANNEL_TRANSIENT_FAILURE ? SPARE_AFTER_US : SPARE_CONNECT_US;
+    if (conn->waiting_since_us == 0) {
+        conn->waiting_since_us = now;
+    } else if (now - conn->waiting_since_us >= wait_us) {
+        spare_drop(conn);
+        conn->spare = channel_create(conn->client, conn->address);
+        conn->waiting_since_us = now;
+        (void)grpc_channel_check_connectivity_state(conn->spare, 1);
+    }
+    return false;
+}
+
+/* Return the state of the channel to a server, and make it connect. */
+static grpc_connectivity_state conn_state(struct cl_conn *conn)
+{
+    pthread_mutex_lock(&conn->client->call_mu);
+    grpc_connectivity_state state = grpc_channel_check_connectivity_state(conn->channel, 1);
+    if (state == GRPC_CHANNEL_READY || spare_advance(conn)) {
+        state = GRPC_CHANNEL_READY;
+        conn->waiting_since_us = 0;
+        spare_drop(conn);
+    }
+    pthread_mutex_unlock(&conn->client->call_mu);
+
+    return state;
 }
 
 /* ---- connecting ---------------------------------------------------------------------------------
@@ -400,9 +472,14 @@ grpc_call *cl_connect_call(const struct cl_connect *connect, enum cl_method meth
                            gpr_timespec deadline)
 {
     const struct cl_conn *via = connect->via;
-    return grpc_channel_create_registered_call(via->channel, NULL, GRPC_PROPAGATE_DEFAULTS,
-                                               via->client->queue, via->methods[method], deadline,
-                                               NULL);
+
+    pthread_mutex_lock(&via->client->call_mu);
+    grpc_call *call = grpc_channel_create_registered_call(
+        via->channel, NULL, GRPC_PROPAGATE_DEFAULTS, via->client->queue, via->methods[method],
+        deadline, NULL);
+    pthread_mutex_unlock(&via->client->call_mu);
+
+    return call;
 }
 
 static void connect_fail(struct cl_connect *connect)
@@ -538,20 +615,36 @@ static void connect_probe(struct cl_connect *connect)
     }
 }
 
+/* Continue with connect_step when the channel has left `state`, or at `due_us`. */
+static void connect_watch(struct cl_connect *connect, grpc_connectivity_state state,
+                          uint64_t due_us)
+{
+    const struct cl_conn *via = connect->via;
+    struct sti_client *client = via->client;
+
+    pthread_mutex_lock(&client->call_mu);
+    if (state == GRPC_CHANNEL_TRANSIENT_FAILURE) {
+        /* Skip gRPC's backoff of up to a second, because callers have their own. */
+        grpc_channel_reset_connect_backoff(via->channel);
+    }
+
+    TAG_GIVEN(&connect->tag); /* the poll thread owns the tag from here on */
+    grpc_channel_watch_connectivity_state(via->channel, state, cl_deadline(due_us), client->queue,
+                                          &connect->tag);
+    pthread_mutex_unlock(&client->call_mu);
+}
+
 static void connect_step(struct cl_connect *connect)
 {
-    struct cl_conn *conn = connect->via;
-    connect->seen = grpc_channel_check_connectivity_state(conn->channel, 1);
-    if (connect->seen == GRPC_CHANNEL_READY || cl_now_us() >= connect->due_us) {
-        connect_end(connect, connect->seen == GRPC_CHANNEL_READY);
-    } else if (connect->seen == GRPC_CHANNEL_TRANSIENT_FAILURE) {
+    grpc_connectivity_state state = conn_state(connect->via);
+    uint64_t now = cl_now_us();
+
+    if (state == GRPC_CHANNEL_READY || now >= connect->due_us) {
+        connect_end(connect, state == GRPC_CHANNEL_READY);
+    } else if (state == GRPC_CHANNEL_TRANSIENT_FAILURE) {
         connect_probe(connect);
     } else {
-        grpc_connectivity_state seen = connect->seen;
-        gpr_timespec deadline = cl_deadline(connect->due_us);
-        TAG_GIVEN(&connect->tag); /* the poll thread owns the tag from here on */
-        grpc_channel_watch_connectivity_state(conn->channel, seen, deadline, conn->client->queue,
-                                              &connect->tag);
+        connect_watch(connect, state, MIN(connect->due_us, now + STATE_CHECK_US));
     }
 }
 
@@ -565,10 +658,7 @@ static void connect_complete(struct cl_tag *tag, bool ok)
 static struct cl_conn *via_of(struct cl_conn *conn)
 {
     struct cl_conn *via = atomic_load(&conn->via);
-    return via == NULL ||
-                   grpc_channel_check_connectivity_state(conn->channel, 1) == GRPC_CHANNEL_READY
-               ? conn
-               : via;
+    return via == NULL || conn_state(conn) == GRPC_CHANNEL_READY ? conn : via;
 }
 
 void cl_connect_start(struct cl_connect *connect, struct cl_conn *conn, uint64_t due_us)
@@ -577,18 +667,14 @@ void cl_connect_start(struct cl_connect *connect, struct cl_conn *conn, uint64_t
     connect->conn = conn;
     conn = connect->via = connect->trial != NULL ? connect->trial : via_of(conn);
     connect->due_us = due_us;
-    connect->seen = grpc_channel_check_connectivity_state(conn->channel, 0);
-    if (connect->seen != GRPC_CHANNEL_TRANSIENT_FAILURE) {
+
+    if (conn_state(conn) != GRPC_CHANNEL_TRANSIENT_FAILURE) {
         connect_step(connect);
         return;
     }
-    /* Skip gRPC's backoff of up to a second, because callers have their own. The channel keeps its
-     * failed state until a new attempt succeeds. */
-    grpc_channel_reset_connect_backoff(conn->channel);
-    TAG_GIVEN(&connect->tag); /* the poll thread owns the tag from here on */
-    grpc_channel_watch_connectivity_state(conn->channel, GRPC_CHANNEL_TRANSIENT_FAILURE,
-                                          cl_deadline(cl_now_us() + RECONNECT_US),
-                                          conn->client->queue, &connect->tag);
+
+    /* The channel keeps its failed state until a new attempt succeeds. */
+    connect_watch(connect, GRPC_CHANNEL_TRANSIENT_FAILURE, cl_now_us() + RECONNECT_US);
 }
 
 /* ---- addresses ----------------------------------------------------------------------------- */
@@ -775,6 +861,7 @@ static void conns_free(struct sti_client *client)
         struct cl_conn *conn = client->conns;
         client->conns = conn->next;
         grpc_channel_destroy(conn->channel);
+        spare_drop(conn);
         free(conn->login);
         free(conn->address);
         free(conn);

@@ -175,8 +175,11 @@ struct cl_conn {
     _Atomic uint64_t detour_due_us; /* no such server is tried before this time */
     struct sti_client *client;
     char *address; /* "host:port" */
+    /* client->call_mu protects this field and the next three; see conn_state. */
     grpc_channel *channel;
     void *methods[CL_METHOD_COUNT];
+    grpc_channel *spare;       /* replaces `channel` if it connects first; NULL: none */
+    uint64_t waiting_since_us; /* for the newer of the two channels to connect; 0: connected */
     /* Why the latest connection attempt failed. client->mu protects this field and the next two. */
     char reason[120];
     bool refused;           /* the connection was refused, or the host does not exist */
@@ -196,7 +199,6 @@ struct cl_connect {
     struct cl_conn *conn;
     struct cl_conn *via;   /* has the channel for the call: `conn`, or the server that forwards */
     struct cl_conn *trial; /* set before the start: try this server as `via`; else NULL */
-    grpc_connectivity_state seen;
     uint64_t due_us;
     /* `failure` is NULL on success. */
     void (*done)(struct cl_connect *connect, const struct cl_failure *failure);
@@ -569,7 +571,7 @@ bool cl_topic_leader_is_former(struct cl_topic *topic, int32_t partition,
 /* Return the leader of a partition. If it is not known: the last one that has stored a batch, or
  * any server. */
 struct cl_conn *cl_topic_leader(struct cl_topic *topic, int32_t partition);
-/* Return true if a reachable server other than `from` leads the partition.
+/* Return true if a server other than `from` leads the partition, unless only that server is failing.
  * @param failure  the failure of `from`, or NULL. Its leader hint is applied. If no other leader is
  * known then, a lookup starts */
 bool cl_topic_leader_moved(struct cl_topic *topic, int32_t partition, const struct cl_conn *from,
@@ -612,7 +614,7 @@ struct sti_client {
     uint64_t spin_until_us;      /* the poll thread spins until then; no other thread uses it */
     struct cl_failure throttled; /* for on_throttled, if `over_quota`; only for the poll thread */
     pthread_mutex_t mu;          /* protects the lists */
-    pthread_mutex_t call_mu;     /* protects the gRPC handles of unary calls; the innermost lock */
+    pthread_mutex_t call_mu;     /* protects channels and unary calls of gRPC; the innermost lock */
     struct cl_conn *conns;       /* never empty */
     _Atomic uint32_t conn_count;
     _Atomic bool connected; /* a server was reached at least once */

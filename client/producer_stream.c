@@ -20,6 +20,7 @@ enum {
     MESSAGE_BYTES = 1 << 20,
     MESSAGE_ROWS = 512,
     CLOSE_WAIT_MS = 1000,
+    CONNECT_MS = 5000,   /* a name lookup can hang, and only a failure looks for another leader */
     SILENCE_US = 1000000 /* after this time without a response, look up the leader */
 };
 
@@ -154,14 +155,16 @@ static void stream_release(struct pstream *s)
 {
     struct partition *list = s->ready;
     s->ready = s->ready_tail = NULL;
-    for (struct partition *part = list; part != NULL; part = part->ready_next) {
-        part->listed = false;
-    }
+
+    /* The lock is kept until the list is used up: a send would link its partition elsewhere. */
     while (list != NULL) {
         struct partition *part = list;
-        list = part->ready_next; /* before the kick, which may link it again */
-        producer_kick(part);
+        list = part->ready_next;
+        part->listed = false;
+        (void)producer_enlist(part);
     }
+
+    producer_pump(s->producer);
 }
 
 static void stream_retry_fire(struct cl_timer *timer, bool cancelled)
@@ -262,7 +265,8 @@ static void stream_open(struct pstream *s)
     s->state = PSTREAM_CONNECTING;
     producer->busy++;
     pthread_mutex_unlock(&producer->mu);
-    cl_connect_start(&s->connect, s->conn, cl_due_us(producer->config.delivery_timeout_ms));
+    cl_connect_start(&s->connect, s->conn,
+                     cl_due_us(MIN(producer->config.delivery_timeout_ms, CONNECT_MS)));
     pthread_mutex_lock(&producer->mu);
 }
 
@@ -567,9 +571,7 @@ static void stream_pump(struct pstream *s)
     while (producer->moved) {
         producer->moved = false;
         for (struct pstream *other = producer->streams; other != NULL; other = other->next) {
-            if (other != s) {
-                stream_pump(other);
-            }
+            stream_pump(other); /* also `s`: another thread may have moved a partition here */
         }
     }
     producer->busy--; /* no wakeup is needed: the caller is also busy */

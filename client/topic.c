@@ -140,7 +140,11 @@ bool cl_topic_leader_moved(struct cl_topic *topic, int32_t partition, const stru
             leader->epoch = MAX(leader->epoch, epoch);
             atomic_fetch_add(&topic->version, 1);
         }
-        moved = leader->conn != from && reachable(leader->conn);
+
+        /* A server counts as failing until its next call, however long ago it has recovered. That
+         * must not keep a partition with a former leader that fails now. */
+        bool other = leader->conn != NULL && leader->conn != from;
+        moved = other && (reachable(leader->conn) || !reachable(from));
         leader->suspect = leader->suspect || (failure != NULL && !moved);
     }
     pthread_mutex_unlock(&topic->mu);
