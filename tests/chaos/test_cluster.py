@@ -59,6 +59,7 @@ class Chaos(LoadCase):
                 getattr(player, kind)()
                 time.sleep(rng.choice([0, 0.5, 2]))
             cluster.wait_in_sync("t")
+            load.wait_progress()
             gap = load.longest_gap(since)
             self.assertEqual(mixed.finish(), [])
             self.settle(cluster, load)

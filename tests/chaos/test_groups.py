@@ -5,6 +5,7 @@ what was produced.
     STREAMIT_SEEDS=20 STREAMIT_FIRST_SEED=1 tests/chaos/test_groups.py
 
 Every record is processed. One is processed twice only if a member died, or was removed, before it had committed it.
+A queue group reads the same topic. After the faults, each partition, member and queue worker must make progress.
 With STREAMIT_CLIENTS=kafka the group is a classic one, and its members and the producer are librdkafka's.
 """
 
@@ -19,6 +20,7 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(
 import harness  # noqa: E402
 import kafka_load  # noqa: E402
 import kafka_member  # noqa: E402
+import kafka_queue  # noqa: E402
 from cluster import ClusterCase  # noqa: E402
 from group_member import Worker, wait_settled, wrong  # noqa: E402
 
@@ -26,6 +28,7 @@ SEEDS = int(os.environ.get("STREAMIT_SEEDS") or (20 if harness.FULL else 1))
 FIRST = int(os.environ.get("STREAMIT_FIRST_SEED") or 1)
 CLIENTS = os.environ.get("STREAMIT_CLIENTS") or "grpc"
 STEPS, PARTITIONS, SESSION_MS = 12, 8, 3000
+QUEUE_WORKERS = 2
 
 
 class Faults:
@@ -87,11 +90,34 @@ class Chaos(ClusterCase):
         while not self.stopping.wait(0.05):
             lines = b"".join(b"%d\n" % i for i in range(self.produced, self.produced + 100))
             try:
-                self.cli(cluster.servers, "produce", "--topic", "t", data=lines)
+                self.cli(cluster.servers, "produce", "--topic", "t", "--partition", self.produced // 100 % PARTITIONS, data=lines)
             except AssertionError as error:
                 self.errors.append(error)
                 return
             self.produced += 100
+
+    def work(self, worker, accepted):
+        """Run a worker of the queue. `accepted` gets (partition, number) of each confirmed record."""
+        try:
+            with worker:
+                while not self.stopping.wait(0.02):
+                    accepted += [(delivery.partition, int(delivery.value)) for delivery in worker.acknowledge(worker.poll())]
+        except Exception as error:  # pylint: disable=broad-except
+            self.errors.append(error)
+
+    def wait_progress(self, members, accepted):
+        """Wait until both groups have processed new records of each partition, with each of their clients."""
+        first = self.produced
+
+        def stalled():
+            seen = [[(partition, int(value)) for _, partition, _, value in list(member.seen)] for member in members if member.rows]
+            names = []
+            for group, clients in ("group", seen), ("queue", accepted):
+                moving = [{partition for partition, number in list(records) if number >= first} for records in clients]
+                names += [f"client {index} of the {group}" for index, partitions in enumerate(moving) if not partitions]
+                names += [f"partition {partition} of the {group}" for partition in set(range(PARTITIONS)).difference(*moving)]
+            return names
+        harness.until(lambda: f"progress of {stalled()}", lambda: self.errors or not stalled())
 
     def one_seed(self, seed):
         self.seed, rng = seed, random.Random(seed)
@@ -103,17 +129,25 @@ class Chaos(ClusterCase):
         self.assertIsNotNone(cluster.ask("create-topic", "--name", "t", "--partitions", PARTITIONS, "--replication", 3))
         cluster.wait_in_sync("t")
         faults = Faults(self, cluster, rng)
-        producer = threading.Thread(target=self.produce, args=(cluster,))
-        producer.start()
+        queue = [kafka_queue.Worker(cluster.kafka, "q", ["t"]) for _ in range(QUEUE_WORKERS)]
+        accepted = [[] for _ in queue]
+
+        threads = [threading.Thread(target=self.produce, args=(cluster,))]
+        threads += [threading.Thread(target=self.work, args=args) for args in zip(queue, accepted)]
+        for thread in threads:
+            thread.start()
+
         try:
             for kind in kinds:
                 getattr(faults, kind)()
                 time.sleep(rng.choice([0, 0.2, 1]))
+            cluster.wait_in_sync("t")
+            wait_settled(faults.workers, PARTITIONS)
+            self.wait_progress(faults.workers, accepted)
         finally:
             self.stopping.set()
-            producer.join()
-        cluster.wait_in_sync("t")
-        wait_settled(faults.workers, PARTITIONS)
+            for thread in threads:
+                thread.join()
         self.check(cluster)
 
     def check(self, cluster):

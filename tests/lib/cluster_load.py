@@ -121,6 +121,24 @@ class Load:
             return min(partitions.count(partition) for partition in range(self.partitions))
         harness.until(lambda: f"{count} more records are acknowledged; {self.errors}", lambda: fewest() >= count)
 
+    def wait_progress(self):
+        """Wait until a new record of each producer in each partition is acknowledged, and the reader has it.
+
+        Call this while the load runs: the flush of `finish` would wake a partition that a producer has forgotten."""
+        sent = {name: len(values) for name, values in self.values.items()}
+        everything = {(name, partition) for name in self.producers for partition in range(self.partitions)}
+
+        def stalled():
+            read = {int(partition): int(offset) for _, partition, offset, _ in list(self.reader.of("record"))}
+            moving = set()
+            for name, driver in self.producers.items():
+                for sequence, (code, _, offset, *_) in driver.reports().items():
+                    partition = self.values[name][sequence][0]
+                    if sequence >= sent[name] and code == "OK" and offset <= read.get(partition, -1):
+                        moving.add((name, partition))
+            return sorted(everything - moving)
+        harness.until(lambda: f"new records of {stalled()} (producer, partition) are acknowledged and read; {self.errors}", lambda: not stalled())
+
     def longest_gap(self, since, partition=None):
         """Seconds without an acknowledgement after `since`, at the longest, and up to now. Times when nobody looked do not count."""
         times = [at for at, p in self.acked(since) if partition is None or p == partition]
