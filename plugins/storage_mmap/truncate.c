@@ -237,7 +237,7 @@ static int copy_bytes(int from, int to, uint64_t len)
     while ((uint64_t)in < len) {
         ssize_t n =
             plain ? -1 : copy_file_range(from, &in, to, &out, (size_t)(len - (uint64_t)in), 0);
-        if (n > 0 || (n < 0 && errno == EINTR)) {
+        if (n > 0 || (!plain && n < 0 && errno == EINTR)) {
             continue;
         }
         if (!plain && n < 0 && (errno == ENOSPC || errno == EDQUOT || errno == EIO)) {
@@ -250,11 +250,10 @@ static int copy_bytes(int from, int to, uint64_t len)
         if (rc != 0 || got == 0) {
             return rc != 0 ? rc : EIO;
         }
-        for (size_t done = 0; done < got; done += (size_t)n) {
-            n = pwrite(to, buf + done, got - done, out + (off_t)done);
-            if (n <= 0) {
-                return n == 0 ? EIO : errno;
-            }
+
+        rc = smm_pwrite(to, (const uint8_t *)buf, got, (uint64_t)out);
+        if (rc != 0) {
+            return rc;
         }
         in += (off_t)got;
         out += (off_t)got;
