@@ -33,6 +33,13 @@ const struct advice advice[] = {
     {"disk_hangs", true, "Partitions without another replica in sync take no records.",
      "Check the disk or volume of node.data_dir, and the kernel log. The node joins again by "
      "itself when the disk responds."},
+    {"disk_failed", true,
+     "Other replicas serve the partitions of this disk. Those without one may be unavailable.",
+     "Check the disk and the kernel log. Mount or replace the disk, and restart the node."},
+    {"journal_missing", true,
+     "Partitions without another replica may have lost acknowledged records.",
+     "The log event records_may_be_lost names the partitions. Check the file system. A restart "
+     "clears this finding."},
     {"metadata_behind", true, "The node does not learn of new leaders and topics.",
      "Check its load, and the disk or volume of node.data_dir."},
     {"followers_lost", true, "Other nodes lead its partitions, and its replicas may fall behind.",

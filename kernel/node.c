@@ -57,7 +57,8 @@ const struct sti_option *const krn_node_options[] = {
                .flags = STI_OPT_RELOADABLE),
     OPTION_INT(CONF, "executor_threads", executor_threads, "0", 0, THREADS_MAX, NULL,
                "Limit on the threads that run appends, disk reads and other work; threads are "
-               "started as needed. 0: two per core, at least 16."),
+               "started as needed. Each storage instance with a `folder` has as many again. 0: two "
+               "per core, at least 16."),
     OPTION_INT(CONF, "memory_bytes_max", memory_bytes_max, "0", 0, INT64_C(1) << 50, "bytes",
                "Memory that is divided among the memory pools, at least 32M. 0: half of the memory "
                "of the cgroup, or of the machine."),

@@ -16,9 +16,11 @@
 #include "broker/limits/diskspace.h"
 
 #include <inttypes.h>
+#include <limits.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
+#include <unistd.h>
 
 #include "broker/limits/limits.h"
 #include "lib/limits/client_key.h"
@@ -150,6 +152,39 @@ static bool level_update(struct brk_disk *disk, const struct sti_storage_space *
     return level > previous;
 }
 
+/* Show that a disk is down, or works again. Only `check` leads here. */
+static void down_report(struct brk_disk *disk, bool down, const char *reason)
+{
+    const struct sti_host *host = disk->broker->host;
+    if (down == disk->reported_down) {
+        return;
+    }
+    disk->reported_down = down;
+
+    char condition[64];
+    (void)snprintf(condition, sizeof condition, "disk_failed:%.50s", disk->storage.name);
+    host->health(host->ctx, condition, down ? STI_HEALTH_DEGRADED : STI_HEALTH_OK, reason);
+    sti_metric_set(disk->failed_metric, down);
+
+    if (down) {
+        sti_log(host, STI_LOG_ERROR, "disk_failed", reason,
+                STI_F_STR("storage", disk->storage.name));
+    } else if (!disk->dropped) {
+        sti_log(host, STI_LOG_INFO, "disk_recovered", "the disk works again",
+                STI_F_STR("storage", disk->storage.name));
+    }
+}
+
+int brk_disk_check_usable(const struct brk_disk *disk, struct sti_err *err)
+{
+    if (!brk_disk_is_down(disk) || disk->separate == NULL) {
+        return STI_OK;
+    }
+    return sti_err_set(err, STI_E_IO,
+                       "the disk of storage %.50s has failed, hangs or is not mounted",
+                       disk->separate);
+}
+
 static void check_once(struct brk_disk *disk, bool timer)
 {
     struct broker *broker = disk->broker;
@@ -165,6 +200,14 @@ static void check_once(struct brk_disk *disk, bool timer)
                 rc != STI_OK ? err.msg : "the free space of the storage can be measured again",
                 STI_F_STR("storage", disk->storage.name));
     }
+
+    disk->failed = rc == STI_E_IO;
+    if (rc == STI_OK && disk->hangs) {
+        sti_err_set(&err, STI_E_IO, "a write or sync on the disk of %s does not return",
+                    disk->storage.name);
+    }
+    down_report(disk, disk->failed || err.code == STI_E_IO, err.msg);
+
     /* Retention frees space, so it runs more often while the disk is low. */
     uint64_t now = sti_now_us(broker->host);
     bool low = atomic_load(&disk->level) != BRK_DISK_NORMAL || atomic_load(&disk->trim_failed);
@@ -195,6 +238,7 @@ static void check(struct brk_disk *disk, bool timer)
         } else {
             sti_metric_set(disk->level_metric, BRK_DISK_NORMAL);
             health_set(disk, BRK_DISK_NORMAL, "");
+            down_report(disk, false, "");
         }
     } while (!atomic_compare_exchange_strong(&disk->checking, &requested, 0));
 }
@@ -237,6 +281,15 @@ static void disk_init(struct broker *broker, struct brk_disk *disk,
     if (!disk->measured) {
         return;
     }
+
+    /* See lib/datadir/plugin_marker.h. Without memory, the disk counts as that of the data folder. */
+    char link[PATH_MAX];
+    (void)snprintf(link, sizeof link, "%s/%s/folder", host->node->data_dir, binding->name);
+    disk->separate = access(link, F_OK) == 0 ? strdup(binding->name) : NULL;
+
+    disk->failed_metric =
+        host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_disk_failed", labels,
+                     "1 if the disk of a storage has failed, hangs or is missing");
     disk->level_metric = host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_disk_level", labels,
                                       "Disk space of a storage: 0 normal, 1 low, appends are "
                                       "slowed, 2 full, appends are refused");
@@ -344,6 +397,7 @@ void brk_disk_fini(struct broker *broker)
     }
     for (struct brk_disk *disk = broker->limits->newest_disk, *older; disk != NULL; disk = older) {
         older = disk->older;
+        free(disk->separate);
         free(disk);
     }
 }
@@ -442,9 +496,11 @@ static bool check_due(const struct brk_disk *disk, uint64_t bytes)
 
 bool brk_disk_may_inline(const struct brk_disk *disk, uint64_t bytes)
 {
-    if (disk == NULL) {
+    /* A network thread that hangs there would stop the clients of all other disks. */
+    if (disk == NULL || disk->separate != NULL) {
         return false;
     }
+
     uint64_t slow_until = atomic_load_explicit(&disk->slow_until_us, memory_order_relaxed);
     return (slow_until == 0 || sti_now_us(disk->broker->host) >= slow_until) &&
            !(disk->enforced && check_due(disk, bytes));

@@ -59,6 +59,11 @@ struct brk_disk {
     _Atomic bool dropped; /* a reload has removed the instance */
     bool measured;        /* the instance reports its free space */
     bool enforced;        /* the instance is measured and durable, so the levels apply */
+    /* If the instance has a folder outside the data folder: a copy of its name. Else NULL. */
+    char *separate;
+    _Atomic bool failed; /* the last check has ended with an I/O error */
+    _Atomic bool hangs;  /* a separate disk has a hung partition: recovery/hung_disk.c */
+    bool hang_found;     /* in the current check of that file */
     _Atomic int level;
     _Atomic bool tight;                       /* see brk_disk_is_tight */
     _Atomic uint32_t syncs;                   /* counts completed syncs, for recovery/handover.c */
@@ -69,13 +74,14 @@ struct brk_disk {
     _Atomic uint64_t refuse_below, refuse_until, gap_bytes;
     _Atomic uint64_t slow_until_us; /* no inline appends before this time */
     _Atomic uint32_t checking; /* requested checks; the thread that raises it to 1 runs them all */
-    bool check_failed;
+    bool check_failed, reported_down;
     uint64_t retention_due_us;
     _Atomic bool trim_failed; /* retention failed for lack of space, and must retry soon */
     _Atomic bool has_journal; /* an internal topic has used the reserve */
     _Atomic uint64_t reserve_owners[BRK_RESERVE_SLOTS]; /* see client_key_slot */
     _Atomic uint64_t reserve_used[BRK_RESERVE_SLOTS];   /* bytes, since the reserve became low */
-    struct sti_metric *level_metric, *free_metric, *total_metric, *refused, *throttled;
+    struct sti_metric *level_metric, *failed_metric, *free_metric, *total_metric, *refused,
+        *throttled;
 };
 
 /* The disks of the present storage instances, in the order of the configuration. A reload makes a
@@ -111,6 +117,14 @@ struct brk_disk *brk_disk_find(struct broker *broker, const char *storage);
 /* In the functions below, `disk` may be NULL if the partition's storage instance does not exist,
  * except in brk_disk_inline_done. The error messages do not name the partition. */
 
+/* True if the disk has failed, is missing or hangs. Any thread. */
+static inline bool brk_disk_is_down(const struct brk_disk *disk)
+{
+    return disk != NULL && (disk->failed || disk->hangs);
+}
+/* Refuse to open or remove a log on a separate disk that is down, because the thread might never
+ * return. Any thread. @return STI_OK, STI_E_IO */
+int brk_disk_check_usable(const struct brk_disk *disk, struct sti_err *err);
 /* True if free space is below twice the threshold for slowing appends; in memory, below half of the
  * limit. Tiered topics then delete all that they have uploaded. Any thread. */
 static inline bool brk_disk_is_tight(const struct brk_disk *disk)
@@ -143,7 +157,7 @@ int brk_reserve_check(struct broker *broker, const struct sti_request *request,
  * @thread any executor thread */
 bool brk_disk_append_done(struct brk_disk *disk, uint64_t bytes, int status, struct sti_err *err);
 /* True if an append of `bytes` may run inline, on the thread of its request. It may not while the
- * disk is slow, or when a check is due. Any thread. */
+ * disk is slow, on a separate disk, or when a check is due. Any thread. */
 bool brk_disk_may_inline(const struct brk_disk *disk, uint64_t bytes);
 /* Record whether an inline append has waited for the disk for too long. */
 void brk_disk_inline_done(struct brk_disk *disk, bool slow);

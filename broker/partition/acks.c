@@ -289,8 +289,8 @@ void brk_partition_fail_poisoned(struct brk_partition *part)
  * leader has deleted, or before its log starts at the remote end. @locks part->mu held */
 static bool may_replicate(const struct brk_partition *part)
 {
-    return part->state != BRK_PART_OFFLINE && !brk_compacted_may_be_stale(&part->compaction) &&
-           !brk_awaits_remote_end(part);
+    return part->state != BRK_PART_OFFLINE && !part->disk_down &&
+           !brk_compacted_may_be_stale(&part->compaction) && !brk_awaits_remote_end(part);
 }
 
 /* The log start for replication. Followers delete the records below that of their leader, so one that

@@ -53,6 +53,33 @@ static inline bool brk_must_move(const struct brk_partition *part)
            strcmp(part->storage.name, part->config.values.storage) != 0;
 }
 
+/* The newest role. A hung strand cannot apply it. @locks part->mu held */
+static inline const struct brk_role *brk_role_latest(const struct brk_partition *part)
+{
+    return part->next_role != NULL ? part->next_role : part->role;
+}
+
+/* True if the disk is down, and another replica leads or is about to. @locks part->mu held */
+static inline bool brk_is_given_up(const struct brk_partition *part)
+{
+    if (!part->disk_down) {
+        return false;
+    }
+
+    const struct brk_role *role = brk_role_latest(part);
+    return role->isr_count > 1 || role->leader != part->broker->host->node->node_id;
+}
+
+/* Set the disk, which may be NULL, and choose the threads of the strand. Those of a disk that is
+ * down may all hang, so an open that can only fail does not wait for them. */
+static inline void brk_partition_set_disk(struct brk_partition *part, struct brk_disk *disk)
+{
+    bool open_fails = part->log == NULL && brk_disk_is_down(disk);
+
+    part->disk = disk;
+    strand_set_disk(&part->strand, disk == NULL || open_fails ? NULL : disk->separate);
+}
+
 /* True once the close is requested. The strand then takes no new tasks.
  * @locks part->mu held, also for the next three */
 static inline bool brk_is_closing(const struct brk_partition *part)

@@ -104,7 +104,8 @@ int brk_role_check_serving(const struct brk_partition *part, int32_t known_epoch
     }
     if (part->records_lost) {
         rc = brk_records_lost_error(part, err);
-    } else if (atomic_load_explicit(&broker->stalled, memory_order_relaxed)) {
+    } else if (atomic_load_explicit(&broker->stalled, memory_order_relaxed) ||
+               brk_is_given_up(part)) {
         /* The role may be outdated, because a new one waits for the end of the active append. */
         rc = sti_err_set(
             err, STI_E_UNAVAILABLE,

@@ -207,6 +207,7 @@ struct brk_partition {
     bool damaged;      /* storage has found corruption since the log was opened */
     bool poisoned;     /* a write or sync has failed, so no further sync will complete */
     bool records_lost; /* the end of the log is missing, and that is not reported yet */
+    bool disk_down;    /* see brk_replica_check_disk */
     bool progressed, follower_read; /* since the last brk_partition_activity */
 
     struct brk_log *log;           /* NULL unless the log can be read. Strand writes */

@@ -23,8 +23,9 @@ static bool allows_follower_reads(const struct brk_partition *part, uint64_t now
     const struct sti_replication *replication = brk_replication(part->broker);
     return STI_IFACE_HAS(replication, can_redirect) && STI_IFACE_HAS(replication, serve_until) &&
            part->repl != NULL && part->state == BRK_PART_ONLINE && !part->records_lost &&
-           atomic_load(&part->offsets.high_known) && !brk_start_is_unknown(part) &&
-           !sti_topic_is_internal(part->topic) && !brk_is_cut_off(part->broker, now_us);
+           !part->disk_down && atomic_load(&part->offsets.high_known) &&
+           !brk_start_is_unknown(part) && !sti_topic_is_internal(part->topic) &&
+           !brk_is_cut_off(part->broker, now_us);
 }
 
 /* True if this replica is in the ISR. A hung append delays the next role, so that one counts. */

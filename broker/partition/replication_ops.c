@@ -30,7 +30,12 @@ static bool may_wait(const struct sti_replica_read *op)
 static void read_done(struct sti_storage_read *read, int status, const struct sti_err *err)
 {
     struct sti_replica_read *op = read->user;
-    brk_log_put(op->state);
+    struct brk_log *log = op->state;
+
+    if (status == STI_E_IO) {
+        (void)brk_replica_report_read_error(log->part);
+    }
+    brk_log_put(log);
     op->done(op, status, err);
 }
 
@@ -64,7 +69,7 @@ static int read_prepare(struct brk_partition *part, struct sti_replica_read *op)
     op->diverging_offset = op->diverging_epoch = -1;
     /* A follower must not start a new log without a base. */
     bool waits = brk_start_is_unknown(part) && op->read->offset < op->log_start;
-    if (rc == STI_OK && (part->records_lost || waits)) {
+    if (rc == STI_OK && (part->records_lost || waits || brk_is_given_up(part))) {
         rc = STI_E_UNAVAILABLE;
     } else if (rc == STI_OK && op->last_epoch >= 0 && !brk_epochs_known(part, op->last_epoch)) {
         rc = STI_E_WOULD_BLOCK;

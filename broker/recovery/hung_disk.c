@@ -6,7 +6,7 @@
  * A move that holds appends waits for its target, and move_queue.c limits that time.
  * A sync does not count while its storage instance completes other syncs, or while the settings that
  * ask for it wait in such a backlog. This file only counts hung partitions;
- * cluster/watchdog.c gets the node fenced.
+ * cluster/watchdog.c gets the node fenced. A hang on a separate disk only marks that disk as down.
  *
  * Time is counted in checks, so a pause of the process is not taken for a hung disk.
  */
@@ -38,11 +38,49 @@ static bool is_hung(const struct brk_activity *now, struct brk_stall_counts *sta
     return MAX(state->append, state->sync) > HUNG_CHECKS;
 }
 
+/* True if a hung partition should have got another leader long ago. The metadata may hang too. */
+static bool failover_is_overdue(const struct brk_partition *part,
+                                const struct brk_stall_counts *state, const struct cat_image *image)
+{
+    const struct cat_topic *topic = cat_find_id(image, part->topic_id);
+    if (MAX(state->append, state->sync) <= 3 * HUNG_CHECKS || topic == NULL ||
+        part->index >= topic->partition_count) {
+        return false;
+    }
+
+    const struct cat_partition *agreed = &topic->partitions[part->index];
+    return agreed->leader == part->broker->host->node->node_id &&
+           __builtin_popcount(agreed->isr) > 1;
+}
+
+/* Publish which disks hang, and have the replicas of all disks that are down given up. */
+static void disks_update(struct broker *broker)
+{
+    const struct brk_disks *disks = broker->limits->disks;
+
+    for (uint32_t i = 0; disks != NULL && i < disks->count; i++) {
+        struct brk_disk *disk = disks->rows[i];
+        disk->hangs = disk->hang_found;
+        disk->hang_found = false;
+        if (brk_disk_is_down(disk)) {
+            brk_ticker_schedule(&broker->recovery->disks, sti_now_us(broker->host));
+        }
+    }
+}
+
 static void check_partition(struct brk_partition *part, struct brk_progress_round *check)
 {
     struct brk_stall_counts *state = brk_partition_extension(part, part->broker->recovery->key);
     const struct brk_activity now = brk_partition_activity(part);
-    if (is_hung(&now, state, check->progressed)) {
+    struct brk_disk *disk = brk_partition_disk(part);
+
+    bool stalls_node = is_hung(&now, state, check->progressed);
+    if (stalls_node && disk != NULL && disk->separate != NULL) {
+        disk->hang_found = true;
+        stalls_node = failover_is_overdue(part, state, check->image);
+    }
+
+    if (stalls_node) {
         check->found.hung++;
         check->found.replicated |= now.replicated;
     }
@@ -70,6 +108,7 @@ struct brk_progress_report brk_progress_check(struct broker *broker, bool may_ha
         }
         pthread_rwlock_unlock(&shard->lock);
     }
+    disks_update(broker);
     brk_handovers_propose(broker, &check);
     cat_unref(check.image);
     return check.found;

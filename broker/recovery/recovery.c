@@ -6,6 +6,10 @@
  */
 #include "broker/recovery/recovery.h"
 
+#include <stdlib.h>
+
+enum { DISKS_INTERVAL_US = 500000 };
+
 struct round {
     bool epochs_bumped; /* the startup epoch bump has not failed */
     bool again;         /* a partition needs another round */
@@ -35,18 +39,42 @@ void brk_recovery_schedule(struct broker *broker)
     }
 }
 
+/* Give up or resume the replicas of disks that are or were down. */
+static uint64_t disks_run(void *ctx)
+{
+    struct broker *broker = ctx;
+    struct brk_topic **topics = NULL;
+    bool again = false;
+
+    /* The check completes requests, so it must not run under a lock of the table. */
+    int64_t count = brk_table_all(broker, &topics);
+    for (int64_t i = 0; i < count; i++) {
+        struct brk_partition *part;
+        for (int32_t at = 0; (part = brk_partition_next(topics[i], &at)) != NULL;) {
+            again |= brk_replica_check_disk(part);
+            brk_partition_unref(part);
+        }
+        brk_topic_unref(topics[i]);
+    }
+    free(topics);
+
+    return again ? sti_now_us(broker->host) + DISKS_INTERVAL_US : BRK_NEVER;
+}
+
 bool brk_recovery_init(struct broker *broker, const void *conf)
 {
     struct brk_recovery *all = broker->recovery;
     (void)conf;
     all->key = brk_partitions_extend(broker, sizeof(struct brk_stall_counts));
     brk_ticker_init(&all->ticker, broker->host, brk_recovery_run, broker);
+    brk_ticker_init(&all->disks, broker->host, disks_run, broker);
     brk_ticker_init(&all->comparison.ticker, broker->host, brk_comparison_run, broker);
     return true;
 }
 
 void brk_recovery_stop(struct broker *broker)
 {
+    brk_ticker_stop(&broker->recovery->disks);
     brk_ticker_stop(&broker->recovery->comparison.ticker);
     brk_ticker_stop(&broker->recovery->ticker);
 }
@@ -54,5 +82,6 @@ void brk_recovery_stop(struct broker *broker)
 void brk_recovery_fini(struct broker *broker)
 {
     brk_comparison_fini(&broker->recovery->comparison);
+    brk_ticker_fini(&broker->recovery->disks);
     brk_ticker_fini(&broker->recovery->ticker);
 }

@@ -49,6 +49,7 @@ struct brk_comparison {
 
 struct brk_recovery {
     struct brk_ticker ticker;
+    struct brk_ticker disks; /* runs while a disk is down */
     struct brk_comparison comparison;
     size_t key; /* of struct brk_stall_counts in a partition */
 };

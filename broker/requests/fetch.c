@@ -519,6 +519,13 @@ static void row_fail_read(struct brk_fetch_row *row, int status, const struct st
         (status = corruption_status(row->part, row->from, &own)) != STI_E_DATA_LOSS) {
         err = &own;
     }
+    if (status == STI_E_IO && !row->fetch->is_remote && brk_replica_report_read_error(row->part)) {
+        status = sti_err_set(
+            &own, STI_E_UNAVAILABLE,
+            "%s-%d cannot be read from the disk of this node: another replica takes over",
+            row->part->topic, row->part->index);
+        err = &own;
+    }
     if (err == NULL || err->msg[0] == '\0') {
         sti_err_set(&own, status, "%s-%d: offset %lld: %s", row->part->topic, row->part->index,
                     (long long)row->from, sti_status_text(status));

@@ -16,6 +16,7 @@
 #include "kernel/services/host.h"
 #include "kernel/services/log.h"
 #include "kernel/services/sockets.h"
+#include "streamit/storage.h"
 
 enum {
     UNWIND_MS = 2000, /* deadline for stopping instances after a failed start */
@@ -233,11 +234,33 @@ int krn_lifecycle_create(struct krn_lifecycle *life, struct sti_err *err)
     return STI_OK;
 }
 
+/* True for a storage instance whose option `folder` is set. */
+static bool has_separate_disk(const struct krn_instance *item)
+{
+    const struct sti_option *const *options = item->plugin.desc->options;
+    if (options == NULL || krn_registry_provides(item, STI_STORAGE_ID) == NULL) {
+        return false;
+    }
+
+    for (size_t i = 0; options[i] != NULL; i++) {
+        if (options[i]->type == STI_OPT_STRING && strcmp(options[i]->key, "folder") == 0) {
+            const char *folder;
+            memcpy(&folder, (const char *)item->conf + options[i]->offset, sizeof folder);
+            return folder != NULL && folder[0] != '\0';
+        }
+    }
+    return false;
+}
+
 static int start_one(struct krn_lifecycle *life, struct krn_instance *item, struct sti_err *err)
 {
     struct sti_err cause = {0};
     uint64_t since = krn_clock_us(STI_CLOCK_MONOTONIC);
     int status = check_needs(life->registry, item, true, &cause);
+    if (status == STI_OK && has_separate_disk(item)) {
+        status = krn_executor_for_disk(item->services->executor, item->name, &item->disk_executor,
+                                       &cause);
+    }
     if (status == STI_OK) {
         krn_instance_set(item, KRN_STARTING);
         status = item->plugin.desc->life->start(item->self, &cause);

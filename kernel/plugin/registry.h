@@ -55,6 +55,7 @@ struct krn_instance {
     uint64_t generation;
     struct sti_host host;
     struct krn_services *services;
+    struct krn_executor *disk_executor; /* of a storage instance on a separate disk, or NULL */
 };
 
 struct krn_registry {

@@ -50,6 +50,10 @@ struct krn_executor {
     bool timer_stopping, timer_started;
     pthread_t timer_thread;
 
+    char *disk; /* in a child: the name of its storage instance */
+    struct krn_executor
+        *_Atomic next; /* the list of children; it starts at the parent, and only grows */
+
     _Atomic uint64_t owners[LANES]; /* of the lanes: see client_key_slot */
     struct lane lanes[LANES];       /* @locks mu */
 };
@@ -61,7 +65,7 @@ struct strand {
     struct sti_task *ready;           /* oldest first; owned by the thread that runs it    */
     struct krn_executor *executor;
 };
-_Static_assert(sizeof(struct strand) <= STRAND_OWNER_WORD * sizeof(uint64_t),
+_Static_assert(sizeof(struct strand) <= STRAND_DISK_WORD * sizeof(uint64_t),
                "a strand fits its words");
 
 static struct sti_task busy_mark; /* ends an inbox of a strand that is queued or running */
@@ -245,11 +249,49 @@ void krn_executor_measure(struct krn_executor *ex, struct sti_histogram *wait_us
     ex->run_us = run_us;
 }
 
-void krn_executor_free(struct krn_executor *ex)
+/* Return the child for a storage instance, or `ex` if there is none. `instance` may be NULL. */
+static struct krn_executor *child_find(struct krn_executor *ex, const char *instance)
 {
-    if (ex == NULL) {
-        return;
+    if (instance == NULL) {
+        return ex;
     }
+
+    for (struct krn_executor *child = ex->next; child != NULL; child = child->next) {
+        if (strcmp(child->disk, instance) == 0) {
+            return child;
+        }
+    }
+    return ex;
+}
+
+int krn_executor_for_disk(struct krn_executor *ex, const char *instance, struct krn_executor **out,
+                          struct sti_err *err)
+{
+    *out = child_find(ex, instance);
+    if (*out != ex) {
+        return STI_OK;
+    }
+
+    struct krn_executor *child;
+    int rc = krn_executor_new(&child, ex->threads_max, err);
+    if (child == NULL) {
+        return rc;
+    }
+    child->disk = strdup(instance);
+    if (child->disk == NULL) {
+        krn_executor_free(child);
+        return sti_err_set(err, STI_E_NO_MEMORY, "executor: out of memory");
+    }
+
+    krn_executor_measure(child, ex->wait_us, ex->run_us);
+    child->next = ex->next;
+    ex->next = child;
+    *out = child;
+    return STI_OK;
+}
+
+static void threads_join(struct krn_executor *ex)
+{
     pthread_mutex_lock(&ex->timer_mu);
     ex->timer_stopping = true;
     pthread_cond_signal(&ex->timer_wake);
@@ -268,13 +310,37 @@ void krn_executor_free(struct krn_executor *ex)
     for (uint32_t i = 0; i < count; i++) {
         pthread_join(ex->threads[i], NULL);
     }
+}
+
+static void executor_destroy(struct krn_executor *ex)
+{
     (void)sem_destroy(&ex->wakes);
     pthread_cond_destroy(&ex->timer_wake);
     pthread_mutex_destroy(&ex->mu);
     pthread_mutex_destroy(&ex->timer_mu);
     free(ex->heap);
+    free(ex->disk);
     free(ex->threads);
     free(ex);
+}
+
+void krn_executor_free(struct krn_executor *ex)
+{
+    if (ex == NULL) {
+        return;
+    }
+
+    /* The last tasks of a child may still post to the parent. */
+    for (struct krn_executor *child = ex->next; child != NULL; child = child->next) {
+        threads_join(child);
+    }
+    threads_join(ex);
+
+    while (ex != NULL) {
+        struct krn_executor *next = ex->next;
+        executor_destroy(ex);
+        ex = next;
+    }
 }
 
 static void post_for(struct krn_executor *ex, uint64_t owner, struct sti_task *task)
@@ -309,7 +375,7 @@ static void strand_queue(struct strand *s)
 {
     struct sti_strand *strand = (struct sti_strand *)(void *)s;
     strand_set_queued(strand, true);
-    post_for(s->executor, strand_owner(strand), &s->task);
+    post_for(child_find(s->executor, strand_disk(strand)), strand_owner(strand), &s->task);
 }
 
 /* Move the inbox to the ready list, oldest first. */
@@ -547,13 +613,16 @@ bool krn_timer_cancel(struct krn_executor *ex, struct sti_timer *timer)
 
 void krn_executor_stats(struct krn_executor *ex, struct krn_executor_stats *out)
 {
-    pthread_mutex_lock(&ex->mu);
-    out->threads = ex->thread_count;
-    out->threads_idle = ex->idle;
-    out->queued = ex->queued;
-    pthread_mutex_unlock(&ex->mu);
-    pthread_mutex_lock(&ex->timer_mu);
-    out->timers = ex->heap_count;
-    pthread_mutex_unlock(&ex->timer_mu);
-    out->tasks_run = atomic_load_explicit(&ex->tasks_run, memory_order_relaxed);
+    *out = (struct krn_executor_stats){0};
+    for (; ex != NULL; ex = ex->next) {
+        pthread_mutex_lock(&ex->mu);
+        out->threads += ex->thread_count;
+        out->threads_idle += ex->idle;
+        out->queued += ex->queued;
+        pthread_mutex_unlock(&ex->mu);
+        pthread_mutex_lock(&ex->timer_mu);
+        out->timers += ex->heap_count;
+        pthread_mutex_unlock(&ex->timer_mu);
+        out->tasks_run += atomic_load_explicit(&ex->tasks_run, memory_order_relaxed);
+    }
 }

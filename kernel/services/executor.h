@@ -15,6 +15,9 @@
  * gets none of the last eighth of the threads. So nobody waits for the backlog of another owner,
  * even if its tasks block.
  *
+ * A disk that hangs keeps every thread that touches it. So each separate disk has a child executor
+ * of the same size, for its storage instance and for the strands that name it (strand_set_disk).
+ *
  * Timers are in a heap. One thread sleeps until the earliest is due, and posts its task.
  *
  * Invariants. A strand is queued or running exactly when its inbox is not IDLE. A timer is in the
@@ -51,6 +54,11 @@ int krn_executor_new(struct krn_executor **out, uint32_t threads_max, struct sti
 /* Run the queued tasks, drop armed timers, and end the threads. Only its own tasks may still post.
  */
 void krn_executor_free(struct krn_executor *executor);
+
+/* Get the child executor of a storage instance, or create it. It is freed with `executor`.
+ * @return as krn_executor_new @thread main */
+int krn_executor_for_disk(struct krn_executor *executor, const char *instance,
+                          struct krn_executor **out, struct sti_err *err);
 
 /* These implement the services of the same names in struct sti_host. Any thread. */
 void krn_executor_post(struct krn_executor *executor, struct sti_task *task);

@@ -71,14 +71,20 @@ void krn_host_random(void *ctx, void *buf, size_t len)
 
 /* ---- executor ------------------------------------------------------------------------------ */
 
+static struct krn_executor *executor_of(void *ctx)
+{
+    struct krn_executor *own = instance_of(ctx)->disk_executor;
+    return own != NULL ? own : services_of(ctx)->executor;
+}
+
 static void host_post(void *ctx, struct sti_task *task)
 {
-    krn_executor_post(services_of(ctx)->executor, task);
+    krn_executor_post(executor_of(ctx), task);
 }
 
 static void host_strand_init(void *ctx, struct sti_strand *strand)
 {
-    krn_strand_init(services_of(ctx)->executor, strand);
+    krn_strand_init(executor_of(ctx), strand);
 }
 
 static void host_strand_post(void *ctx, struct sti_strand *strand, struct sti_task *task)
@@ -101,12 +107,12 @@ static void host_strand_fini(void *ctx, struct sti_strand *strand)
 
 static void host_timer_arm(void *ctx, struct sti_timer *timer, uint64_t due_us)
 {
-    krn_timer_arm(services_of(ctx)->executor, timer, due_us);
+    krn_timer_arm(executor_of(ctx), timer, due_us);
 }
 
 static bool host_timer_cancel(void *ctx, struct sti_timer *timer)
 {
-    return krn_timer_cancel(services_of(ctx)->executor, timer);
+    return krn_timer_cancel(executor_of(ctx), timer);
 }
 
 /* ---- metrics ------------------------------------------------------------------------------- */

@@ -1,5 +1,5 @@
 set(storage_mmap_sources plugin.c folder.c store.c partition.c usage.c segment.c file.c index.c log.c view.c read.c tail_cache.c time_lookup.c
-  flush.c journal.c journal_replay.c truncate.c replace.c recovery.c epochs.c checkpoint.c blob.c space.c spare.c corruption.c scrub.c verify.c)
+  flush.c journal.c journal_replay.c truncate.c replace.c recovery.c epochs.c checkpoint.c blob.c disk.c space.c spare.c corruption.c scrub.c verify.c)
 streamit_plugin(storage_mmap ${storage_mmap_sources} LINK streamit_batch streamit_engine)
 
 # The same sources for the tests, with fault points.
@@ -23,6 +23,7 @@ streamit_unit_test(test_storage_mmap_flush tests/test_flush.c LINK storage_fixtu
 target_compile_definitions(test_storage_mmap_flush PRIVATE STI_FAULT_TESTED=1)
 streamit_unit_test(test_storage_mmap_journal tests/test_journal.c LINK storage_fixture storage_mmap_tested)
 target_compile_definitions(test_storage_mmap_journal PRIVATE STI_FAULT_TESTED=1)
+target_link_options(test_storage_mmap_journal PRIVATE -Wl,--wrap=copy_file_range)
 streamit_unit_test(test_storage_mmap_damage tests/test_damage.c LINK storage_fixture storage_mmap_tested)
 streamit_unit_test(test_storage_mmap_files tests/test_files.c LINK storage_fixture storage_mmap_tested)
 target_compile_definitions(test_storage_mmap_files PRIVATE STI_FAULT_TESTED=1)

@@ -2,8 +2,10 @@
  *
  * Without the option `folder`, the partitions are in <data_dir>/<instance>, the *home*. With it, the
  * home has only the file `folder`, and the other folder has the file `folder-id`. Both start with the
- * same random id. So a disk that is not mounted, another disk, and a forgotten option all stop the
- * start, instead of looking like an instance without partitions.
+ * same random id. So a disk that is not mounted, another disk, and a forgotten option never look like
+ * an instance without partitions. They stop the start, except that a node of a cluster starts
+ * without a disk that is not mounted, and any node without one that returns I/O errors. The instance
+ * is then *missing*: it writes nothing, and every call fails with STI_E_IO.
  *
  * The id is written into the other folder first. After a crash in between, the next start finds an
  * id without partitions, and replaces it. lib/datadir/plugin_marker.h reads both files too.
@@ -16,6 +18,7 @@
 #include <string.h>
 #include <sys/file.h>
 #include <sys/stat.h>
+#include <sys/statvfs.h>
 #include <unistd.h>
 
 #include "storage_mmap.h"
@@ -30,6 +33,7 @@ struct folders {
     char home[PATH_MAX];
     int home_fd, fd; /* -1: not open */
     bool linked;     /* the home has LINK_FILE */
+    bool missing;    /* the node may start without the other folder */
 };
 
 /* The instances of this plugin file that have the option `folder`. A new folder has no id before
@@ -131,6 +135,44 @@ static int compare(const struct folders *f, const char *link, const char *id, st
     return STI_OK;
 }
 
+int smm_folder_probe(int dir_fd)
+{
+    enum { BLOCK_BYTES = 4096 };
+    _Alignas(BLOCK_BYTES) uint8_t block[BLOCK_BYTES];
+
+    struct statvfs st;
+    if (fstatvfs(dir_fd, &st) == 0 && (st.f_flag & ST_RDONLY) != 0) {
+        return EROFS; /* errors=remount-ro */
+    }
+
+    int fd = openat(dir_fd, ID_FILE, O_RDONLY | O_DIRECT | O_CLOEXEC);
+    int error = fd < 0 || pread(fd, block, sizeof block, 0) < 0 ? errno : 0;
+    smm_fd_close(fd);
+
+    /* A lack of descriptors, or of support for direct reads, says nothing about the disk. */
+    bool failed =
+        error == EIO || error == ENXIO || error == ENODEV || error == ESTALE || error == ENOTCONN;
+    return failed ? error : 0;
+}
+
+/* True if the instance has used its other folder before, and the node may start without it.
+ * @param open_error  the errno of opening that folder, or 0 */
+static bool is_missing(const struct sti_host *host, const struct folders *f, int open_error)
+{
+    if (f->path == NULL || f->home_fd < 0 || faccessat(f->home_fd, LINK_FILE, F_OK, 0) != 0) {
+        return false;
+    }
+
+    int error = open_error;
+    if (error == 0 && faccessat(f->fd, ID_FILE, F_OK, 0) != 0) {
+        error = errno;
+    }
+    if (error == 0) {
+        return smm_folder_probe(f->fd) != 0;
+    }
+    return error == EIO || (error == ENOENT && host->node->cluster_count > 0);
+}
+
 /* Open both folders, and check them. Nothing is written. folders_close must follow. */
 static int folders_open(const struct smm_store *store, struct folders *f, struct sti_err *err)
 {
@@ -142,14 +184,22 @@ static int folders_open(const struct smm_store *store, struct folders *f, struct
     (void)snprintf(f->home, sizeof f->home, "%s/%s", host->node->data_dir, host->instance);
     f->home_fd = open_dir(f->home);
     f->fd = open_dir(f->path != NULL ? f->path : f->home);
+    int open_error = f->fd < 0 ? errno : 0;
     if (f->path != NULL && f->path[0] != '/') {
         return sti_err_set(err, STI_E_CONFIG, "plugins.%s.folder must be an absolute path",
                            f->instance);
     }
+
+    f->missing = is_missing(host, f, open_error);
+    if (f->missing) {
+        f->linked = true;
+        return STI_OK;
+    }
+
     if (f->path != NULL && f->fd < 0) {
-        return sti_err_set(err, errno == EACCES ? STI_E_IO : STI_E_CONFIG,
+        return sti_err_set(err, open_error == EACCES ? STI_E_IO : STI_E_CONFIG,
                            "plugins.%s.folder: %.120s: %s; mount its disk, or create a new folder",
-                           f->instance, f->path, strerror(errno));
+                           f->instance, f->path, strerror(open_error));
     }
     if (f->path != NULL && is_nested(f->path, host->node->data_dir)) {
         return sti_err_set(err, STI_E_CONFIG,
@@ -281,6 +331,13 @@ int smm_folder_open(struct smm_store *store, struct sti_err *err)
     }
     STI_CRASH_POINT("store.after_mkdir");
     int rc = folders_open(store, &f, err);
+    store->separate = f.path != NULL;
+    store->missing = f.missing;
+    if (f.missing) {
+        folders_close(&f);
+        return STI_OK;
+    }
+
     if (rc == STI_OK && (f.home_fd < 0 || f.fd < 0)) {
         rc = sti_err_set(err, STI_E_IO, "%.200s: %s", f.home,
                          access(f.home, R_OK) != 0 ? strerror(errno) : "it cannot be opened");

@@ -308,8 +308,13 @@ static int create_file(struct smm_journal *journal)
     if (rc == 0) {
         rc = open_file(journal);
     }
+    if (rc == 0) {
+        rc = smm_journal_set_in_use(store, true);
+    }
     if (rc != 0) {
-        (void)unlinkat(store->dir_fd, SMM_JOURNAL_FILE, 0);
+        if (smm_journal_set_in_use(store, false) == 0) {
+            (void)unlinkat(store->dir_fd, SMM_JOURNAL_FILE, 0);
+        }
         close_file(journal);
         return rc;
     }
@@ -338,6 +343,9 @@ static void note_failure(struct smm_journal *journal, int error)
 static void delete_file(struct smm_journal *journal)
 {
     int rc = journal->fd < 0 ? open_file(journal) : 0;
+    if (rc == 0) {
+        rc = smm_journal_set_in_use(journal->store, false);
+    }
     if (rc == 0 && (rc = STI_FAULT("journal.delete")) == 0 &&
         (ftruncate(journal->fd, SMM_FRAME_ALIGN) != 0 || fdatasync(journal->fd) != 0 ||
          unlinkat(journal->store->dir_fd, SMM_JOURNAL_FILE, 0) != 0)) {
@@ -559,6 +567,9 @@ int smm_journal_start(struct smm_store *store, struct sti_err *err)
     pthread_mutex_init(&journal->mu, NULL);
     pthread_mutex_init(&journal->replay_mu, NULL);
     int rc = smm_replay_all(journal, err);
+    if (rc == STI_OK && journal->size == 0) {
+        rc = smm_replay_check_missing(store, err);
+    }
     journal->draining = journal->size > 0;
     if (rc == STI_OK && journal->draining && list_is_empty(&journal->unreplayed)) {
         delete_file(journal);

@@ -14,6 +14,8 @@
  *     repeated. A removal takes the marker away with the folder.
  *   - A member "pins" the journal from its first entry until its segment is synced. The file is
  *     deleted only without pins. If the partition is closed with a pin, the next open replays it.
+ *   - The empty file `journal-in-use` is durable while the journal has needed entries, and never
+ *     exists without it. So a start that finds only this file reports a possible loss.
  *   - A frame is written only after the one before it is synced. So only the last can be unfinished.
  *
  * journal->mu is a leaf lock, which may be taken under part->mu.
@@ -24,6 +26,8 @@
 #include "storage_mmap.h"
 
 #define SMM_JOURNAL_FILE   "journal"
+#define SMM_JOURNAL_IN_USE "journal-in-use"
+#define SMM_JOURNAL_LOST   "journal-lost" /* in the folder of a partition */
 #define SMM_JOURNAL_SUFFIX ".journal"
 #define SMM_JOURNAL_MAGIC  "STIJRNL1" /* the payload of the first frame */
 
@@ -119,6 +123,11 @@ void smm_journal_forget(struct smm_journal *journal, const char *name);
 /* At the start, replay all partitions, and set journal->size and journal->unreplayed.
  * @return as smm_journal_start */
 int smm_replay_all(struct smm_journal *journal, struct sti_err *err);
+/* At a start without a journal, check whether there should be one. If so, rename the markers of its
+ * members to SMM_JOURNAL_LOST, for their next open. @return STI_OK, STI_E_IO */
+int smm_replay_check_missing(struct smm_store *store, struct sti_err *err);
+/* Create or delete SMM_JOURNAL_IN_USE durably. @return 0 or an errno */
+int smm_journal_set_in_use(const struct smm_store *store, bool in_use);
 /* Before an open, replay the partition `name` if it still needs its entries.
  * @return STI_OK, STI_E_IO, STI_E_DISK_FULL, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY */
 int smm_replay_partition(struct smm_journal *journal, const char *name, struct sti_err *err);

@@ -8,8 +8,10 @@
  * Each frame has the random ID of its file, so neither a client nor an old block can imitate one.
  * If the first frame is lost, any ID is accepted. An entry still needs the token of a marker.
  */
+#include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
@@ -270,5 +272,96 @@ int smm_replay_partition(struct smm_journal *journal, const char *name, struct s
                            corrupted ? "it is corrupted or cannot be read" : strerror(rc));
     }
     smm_journal_forget(journal, name);
+    return STI_OK;
+}
+
+/* ---- a missing journal --------------------------------------------------------------------- */
+
+int smm_journal_set_in_use(const struct smm_store *store, bool in_use)
+{
+    if (in_use) {
+        int fd = openat(store->dir_fd, SMM_JOURNAL_IN_USE,
+                        O_WRONLY | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0640);
+        if (fd < 0) {
+            return errno;
+        }
+        (void)close(fd);
+    } else if (unlinkat(store->dir_fd, SMM_JOURNAL_IN_USE, 0) != 0 && errno != ENOENT) {
+        return errno;
+    }
+
+    return fsync(store->dir_fd) == 0 ? 0 : errno;
+}
+
+/* Rename the marker in the folder `name`, if it has one, and count it. @return 0 or an errno */
+static int mark_lost(const struct smm_store *store, const char *name, uint32_t *count)
+{
+    DIR *dir = smm_dir_list(store->dir_fd, name);
+    if (dir == NULL) {
+        bool is_foreign = errno == ENOTDIR || errno == EACCES || errno == ELOOP || errno == ENOENT;
+        return is_foreign ? 0 : errno;
+    }
+
+    int rc = 0;
+    int fd = dirfd(dir);
+    const struct dirent *entry;
+    while (rc == 0 && (entry = readdir(dir)) != NULL) {
+        int64_t token;
+        if (!sti_log_name_parse(entry->d_name, SMM_JOURNAL_SUFFIX, &token)) {
+            continue;
+        }
+        if (renameat(fd, entry->d_name, fd, SMM_JOURNAL_LOST) != 0 || fsync(fd) != 0) {
+            rc = errno;
+        }
+        (*count)++;
+    }
+
+    (void)closedir(dir);
+    return rc;
+}
+
+/* @return 0 or an errno */
+static int mark_all_lost(const struct smm_store *store, uint32_t *count)
+{
+    DIR *dir = smm_dir_list(store->dir_fd, ".");
+    if (dir == NULL) {
+        return errno;
+    }
+
+    int rc = 0;
+    const struct dirent *entry;
+    while (rc == 0 && (entry = readdir(dir)) != NULL) {
+        if (strchr(entry->d_name, '-') != NULL) { /* as in the name of each partition */
+            rc = mark_lost(store, entry->d_name, count);
+        }
+    }
+
+    (void)closedir(dir);
+    return rc;
+}
+
+int smm_replay_check_missing(struct smm_store *store, struct sti_err *err)
+{
+    static const char text[] =
+        "the shared journal is missing after a crash: acknowledged records may be lost";
+    const struct sti_host *host = store->host;
+    if (faccessat(store->dir_fd, SMM_JOURNAL_IN_USE, F_OK, 0) != 0) {
+        return STI_OK;
+    }
+
+    uint32_t count = 0;
+    int rc = mark_all_lost(store, &count);
+    if (rc == 0) {
+        rc = smm_journal_set_in_use(store, false);
+    }
+    if (rc != 0) {
+        return sti_err_set(err, STI_E_IO, "%s: %s; mark its partitions: %s", host->instance, text,
+                           strerror(rc));
+    }
+
+    if (count > 0) {
+        sti_log(host, STI_LOG_ERROR, "journal_missing", text, STI_F_UINT("partitions", count));
+        host->health(host->ctx, "journal_missing", STI_HEALTH_DEGRADED, text);
+    }
     return STI_OK;
 }

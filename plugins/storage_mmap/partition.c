@@ -12,6 +12,7 @@
 #include <unistd.h>
 
 #include "journal.h"
+#include "lib/base/storage_state.h"
 #include "storage_mmap.h"
 
 enum { INDEX_INTERVAL_DEFAULT = 4096 };
@@ -140,7 +141,8 @@ void smm_state(struct sti_storage_partition *part, struct sti_storage_state *out
     state.bytes = part->bytes;
     state.segment_count = part->seg_count;
     state.flags = (part->poisoned ? STI_STORAGE_STATE_POISONED : 0u) |
-                  (part->damaged ? STI_STORAGE_STATE_DAMAGED : 0u);
+                  (part->damaged ? STI_STORAGE_STATE_DAMAGED : 0u) |
+                  (part->journal_lost ? STORAGE_STATE_MAYBE_SHORT : 0u);
     state.recovered_bytes = part->recovered_bytes;
     state.truncated_bytes = part->truncated_bytes;
     const struct smm_segment *active = smm_segment_active(part);
@@ -392,6 +394,9 @@ int smm_open(void *self, const struct sti_storage_open *args, struct sti_storage
     int rc = smm_name_format(name, sizeof name, args->id, err);
     if (rc == STI_OK) {
         rc = check_settings(args->settings, err);
+    }
+    if (rc == STI_OK) {
+        rc = smm_disk_check_present(self, err);
     }
     return rc == STI_OK ? open_named(self, name, args, out, state, err) : rc;
 }

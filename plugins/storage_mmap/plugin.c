@@ -14,7 +14,8 @@ static const struct sti_option *const options[] = {
     OPTION_STRING(
         CONF, "folder", folder, NULL, 1, 1024,
         "Absolute path of an existing folder for the partitions, usually on a disk of its "
-        "own. The node does not start if that disk is not mounted. Default: the folder "
+        "own. If that disk is not mounted, a node of a cluster starts without it, and a standalone "
+        "node does not start. Default: the folder "
         "of the instance in node.data_dir."),
     OPTION_INT(CONF, "max_open_files", max_open_files, "100000", 8, 1000000, NULL,
                "Limit on open segments; the least recently used one is closed first. Each uses one "
@@ -143,6 +144,7 @@ static void destroy(void *self)
     smm_folder_release(store);
     sti_work_free(store->work);
     fair_queue_fini(&store->turns);
+    fair_queue_fini(&store->reads);
     fair_queue_fini(&store->awaited);
     pthread_mutex_destroy(&store->files_mu);
     pthread_mutex_destroy(&store->table_mu);
@@ -167,6 +169,7 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     pthread_mutex_init(&store->files_mu, NULL);
     fair_queue_init(&store->turns, host, turns_max(), FAIR_SLOTS_MAX);
     fair_queue_init(&store->awaited, host, turns_max() / 2, FAIR_SLOTS_MAX);
+    fair_queue_init(&store->reads, host, turns_max(), FAIR_SLOTS_MAX);
     int rc = smm_folder_claim(store, err);
     if (rc != STI_OK) {
         destroy(store);
@@ -207,7 +210,7 @@ static const struct sti_storage storage = {
     .configure = smm_configure,
     .state = smm_state,
     .append = smm_append,
-    .read = smm_read,
+    .read = smm_disk_read,
     .sync = smm_sync,
     .offset_for_time = smm_offset_for_time,
     .truncate = smm_truncate,

@@ -126,6 +126,7 @@ static int load_segments(struct sti_storage_partition *part, int dir_fd, bool *s
             rc = sti_err_set(err, STI_E_IO, "%s: delete %s: %s", part->name, entry->d_name,
                              strerror(errno));
         }
+        part->journal_lost |= strcmp(entry->d_name, SMM_JOURNAL_LOST) == 0;
         *swaps = *swaps || sti_log_name_parse(entry->d_name, ".log.swap", &base_offset);
         if (sti_log_name_parse(entry->d_name, SMM_START_SUFFIX, &base_offset) &&
             base_offset > part->start_marker) {
@@ -220,7 +221,9 @@ static int cut_tail(struct scan *s, uint32_t i, uint32_t pos, struct sti_err *er
         part->truncated_bytes += lost;
         sti_metric_add(part->store->metrics.truncated_bytes, lost);
         sti_log(part->store->host, STI_LOG_WARN, "tail_cut",
-                "cut off an unfinished write at the end of the log",
+                part->journal_lost
+                    ? "cut off the end of the log, which the missing journal may have had"
+                    : "cut off an unfinished write at the end of the log",
                 STI_F_STR("partition", part->name), STI_F_UINT("bytes", lost),
                 STI_F_INT("end_offset", s->expected));
     }
@@ -895,6 +898,12 @@ int smm_recover(struct sti_storage_partition *part, struct sti_err *err)
         if (rc == STI_E_IO) {
             smm_mark_sync_failed(part->store, part->name);
         }
+    }
+
+    /* A caller without the event `failed` only looks whether the log exists. */
+    bool is_used = part->events != NULL && part->events->failed != NULL;
+    if (rc == STI_OK && part->journal_lost && is_used) {
+        (void)unlinkat(s.dir_fd, SMM_JOURNAL_LOST, 0);
     }
     (void)close(s.dir_fd);
     STI_CRASH_POINT("recover.end");

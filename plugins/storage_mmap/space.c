@@ -121,7 +121,11 @@ int smm_space(void *self, struct sti_storage_space *out, struct sti_err *err)
 {
     struct smm_store *store = self;
     struct sti_storage_space space = {.struct_size = sizeof space};
-    int rc = read_free_space(store, &space, err);
+
+    int rc = smm_disk_check(store, err);
+    if (rc == STI_OK) {
+        rc = read_free_space(store, &space, err);
+    }
     if (rc == STI_OK && space.free_bytes < SCARCE_BYTES &&
         space.free_bytes < space.total_bytes / SCARCE_SHARE) {
         unreserve_all(store);

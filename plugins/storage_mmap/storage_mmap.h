@@ -116,6 +116,15 @@ struct smm_store {
     _Atomic uint64_t behind_us;     /* the earliest time for the next write-behind */
     _Atomic uint32_t fast_count;    /* fast partitions: see spare.c */
 
+    bool separate; /* the option `folder` is set */
+    bool missing;  /* the instance has started without its disk; dir_fd stays -1 */
+    struct {       /* disk.c */
+        struct sti_task task;
+        _Atomic uint64_t due_us;
+        _Atomic uint32_t periods; /* since the task was posted; 0: it has ended */
+        _Atomic int error;        /* its last result: 0 or an errno */
+    } probe;
+
     pthread_mutex_t table_mu; /* protects the hash table of open partitions */
     struct sti_storage_partition *table[SMM_BUCKETS];
 
@@ -135,6 +144,7 @@ struct smm_store {
 
     struct fair_queue turns;   /* of background jobs, by topic, and of removals */
     struct fair_queue awaited; /* of the syncs that acknowledgements wait for, by topic */
+    struct fair_queue reads;   /* of reads that may wait for a separate disk, by topic */
     struct sti_work *work;     /* counts posted tasks and open files */
 };
 
@@ -277,6 +287,7 @@ struct sti_storage_partition {
     int64_t start_marker; /* (w) the offset of the .start file; -1: none */
     int32_t cut_epoch;    /* (w) the highest epoch of any truncated tail */
     uint64_t bytes, recovered_bytes, truncated_bytes;
+    bool journal_lost; /* the open has found SMM_JOURNAL_LOST */
 
     /* Flushing. @locks mu */
     struct smm_job *sync_job, *tick_job;
@@ -372,6 +383,14 @@ int smm_folder_claim(struct smm_store *store, struct sti_err *err);
 void smm_folder_release(struct smm_store *store);
 /* Open and lock it as dir_fd. @return also STI_E_IN_USE, STI_E_IO, STI_E_DISK_FULL */
 int smm_folder_open(struct smm_store *store, struct sti_err *err);
+/* Read the id of a separate folder from the device. @return 0, or the errno of a disk failure */
+int smm_folder_probe(int dir_fd);
+/* Fail if the instance has started without its disk. @return STI_OK, STI_E_IO */
+int smm_disk_check_present(const struct smm_store *store, struct sti_err *err);
+/* Fail if the disk is missing, has failed or hangs. Any thread. @return STI_OK, STI_E_IO */
+int smm_disk_check(struct smm_store *store, struct sti_err *err);
+/* Like smm_read, but a read that may wait for a separate disk runs on the threads of that disk. */
+int smm_disk_read(struct sti_storage_partition *part, struct sti_storage_read *op);
 /* Make the name of the instance's folder durable, once per process. This is done before the first
  * partition is created, so that startup does not wait for the disk.
  * @return 0 or an errno

@@ -276,6 +276,9 @@ int smm_store_remove(void *self, const struct sti_partition_id *id, struct sti_e
     struct smm_store *store = self;
     char name[300], deleted[96];
     int rc = smm_name_format(name, sizeof name, id, err);
+    if (rc == STI_OK) {
+        rc = smm_disk_check_present(store, err);
+    }
     if (rc != STI_OK) {
         return rc;
     }
@@ -338,6 +341,10 @@ int smm_store_list(void *self, int (*visit)(void *arg, const struct sti_partitio
                    void *arg, struct sti_err *err)
 {
     struct smm_store *store = self;
+    if (store->missing) {
+        return smm_disk_check_present(store, err);
+    }
+
     DIR *dir = smm_dir_list(store->dir_fd, ".");
     if (dir == NULL) {
         return sti_err_set(err, STI_E_IO, "list partitions: %s", strerror(errno));
@@ -411,6 +418,10 @@ int smm_store_sync_name(struct smm_store *store)
 int smm_store_start(struct smm_store *store, struct sti_err *err)
 {
     int rc = smm_folder_open(store, err);
+    if (store->missing) {
+        return rc;
+    }
+
     if (rc == STI_OK) {
         read_boot_id(store);
         rc = smm_journal_start(store, err);
@@ -429,6 +440,10 @@ int smm_store_start(struct smm_store *store, struct sti_err *err)
 
 int smm_store_stop(struct smm_store *store, uint32_t deadline_ms, struct sti_err *err)
 {
+    if (store->missing) {
+        return STI_OK;
+    }
+
     smm_scrub_stop(store);
     smm_journal_stop(store->journal);
     pthread_mutex_lock(&store->files_mu);

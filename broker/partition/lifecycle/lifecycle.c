@@ -64,7 +64,6 @@ struct brk_partition *brk_partition_new(struct brk_topic *parent, int32_t index,
     atomic_init(&part->refs, 1);
     part->broker = broker;
     part->parent = parent;
-    part->disk = brk_disk_find(broker, values->storage);
     memcpy(part->topic_id, parent->id, sizeof part->topic_id);
     part->index = index;
     atomic_init(&part->offsets.remote_start, -1);
@@ -86,6 +85,7 @@ struct brk_partition *brk_partition_new(struct brk_topic *parent, int32_t index,
     pthread_mutex_init(&part->mu, NULL);
     broker->host->strand_init(broker->host->ctx, &part->strand);
     strand_set_owner(&part->strand, parent->owner);
+    brk_partition_set_disk(part, brk_disk_find(broker, values->storage));
     return part;
 }
 

@@ -60,15 +60,17 @@ struct brk_health {
     uint64_t full_us;               /* when a full disk was last reported; 0: never */
     uint8_t full_reports;           /* such reports in quick succession */
     uint64_t retry_us;              /* no reopen or repair starts before this time */
-    int64_t unreadable; /* if the log was opened with a corrupted end: the offsets from its
+    int64_t unreadable;      /* if the log was opened with a corrupted end: the offsets from its
                                  * first corruption to that end; else 0 */
-    uint8_t retries;    /* consecutive failed reopens and repairs */
-    bool unsaved;       /* the log was poisoned, and has not been online since */
-    bool disk_full;     /* the leader's disk is full, and that is not reported yet */
-    bool report_posted; /* replica_failure.c is sending a report */
-    bool reopen_posted; /* reopen.c or open.c is bringing the partition online */
-    bool repairing;     /* broker/recovery is repairing the log */
-    int32_t lost_epoch; /* the last one that lost readable records, or -1. @thread strand */
+    uint8_t retries;         /* consecutive failed reopens and repairs */
+    bool unsaved;            /* the log was poisoned, and has not been online since */
+    bool disk_full;          /* the leader's disk is full, and that is not reported yet */
+    bool report_posted;      /* replica_failure.c is sending a report */
+    bool disk_report_posted; /* the same, for a disk that is down */
+    bool disk_changed;       /* replication has not got the last change of part->disk_down yet */
+    bool reopen_posted;      /* reopen.c or open.c is bringing the partition online */
+    bool repairing;          /* broker/recovery is repairing the log */
+    int32_t lost_epoch;      /* the last one that lost readable records, or -1. @thread strand */
 };
 
 /* part->open. @locks open_queue.mu */
@@ -159,6 +161,12 @@ void brk_open_queue_finish(struct brk_partition *part, bool failed, uint64_t cut
 
 /* Report to the cluster that the disk is full, if this node is the leader. @locks none */
 void brk_replica_report_disk_full(struct brk_partition *part);
+/* Take a replica offline after an I/O error of a read, if another one is in sync.
+ * @return true if another replica takes over @locks none */
+bool brk_replica_report_read_error(struct brk_partition *part);
+/* Give up a replica while its disk is down, and resume it afterwards. This waits neither for the disk
+ * nor for the strand. Calls must not overlap. @return true if it must be repeated @locks none */
+bool brk_replica_check_disk(struct brk_partition *part);
 /* True if a replica failure must be reported to the cluster. @locks part->mu held */
 bool brk_failure_is_unreported(const struct brk_partition *part);
 /* Post a task that reports a failure of this replica, if necessary. @locks part->mu held */

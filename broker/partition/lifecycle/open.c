@@ -19,6 +19,7 @@
 
 #include "broker/catalog/catalog.h"
 #include "broker/partition/internal.h"
+#include "lib/base/storage_state.h"
 #include "streamit/auth.h"
 
 /* An entry in the list of offline partitions. /ready shows the first one. */
@@ -296,7 +297,7 @@ void brk_log_switch(struct brk_log *log)
     STI_ASSERT(brk_is_held(&part->holds) && !part->append.active);
     part->log = brk_log_ref(log);
     part->storage = log->storage;
-    part->disk = log->disk;
+    brk_partition_set_disk(part, log->disk);
     atomic_store(&old->is_copy, true);
     atomic_store(&log->is_copy, false);
     if (brk_is_damaged(part)) { /* found during the last step, and only in the old copy */
@@ -330,7 +331,7 @@ static int bind_storage(struct brk_partition *part, const struct sti_storage_ope
         rc = sti_err_set(err, STI_E_NOT_FOUND, "a reload is adding storage %s", storage.name);
     }
     if (rc == STI_OK) {
-        part->disk = disk;
+        brk_partition_set_disk(part, disk);
         pthread_mutex_lock(&part->mu);
         part->storage = storage;
         pthread_mutex_unlock(&part->mu);
@@ -350,6 +351,9 @@ static int open_storage(struct brk_partition *part, struct brk_log *log,
                                     .events_ctx = log,
                                     .epoch_end = epoch_limit(part)};
     int rc = bind_storage(part, &args, err);
+    if (rc == STI_OK) {
+        rc = brk_disk_check_usable(part->disk, err);
+    }
     if (rc != STI_OK) {
         return rc;
     }
@@ -426,6 +430,7 @@ static void load_offsets(struct brk_partition *part, struct brk_log *log,
     bool loss_applied = state->last_epoch >= loss && part->offsets.last_epoch < loss;
     int64_t high = loss_applied ? 0 : brk_high_watermark(part);
     bool shorter = state->written_end < high || state->written_end < brk_log_end(part);
+    shorter |= (state->flags & STORAGE_STATE_MAYBE_SHORT) != 0 && part->role->replica_count > 1;
     part->records_lost = part->records_lost || (shorter && part->broker->clustered);
     if (high > state->written_end) {
         part->health.lost_epoch = part->role->leader_epoch;
@@ -485,6 +490,11 @@ static void log_open_result(struct brk_partition *part, int rc,
     if (rc != STI_OK && rc != STI_E_CANCELLED) {
         sti_log(host, STI_LOG_ERROR, "partition_offline", err->msg, STI_F_STR("topic", part->topic),
                 STI_F_INT("partition", part->index), STI_F_STR("code", sti_status_name(rc)));
+    } else if (rc == STI_OK && (state->flags & STORAGE_STATE_MAYBE_SHORT) != 0) {
+        sti_log(host, STI_LOG_ERROR, "records_may_be_lost",
+                "acknowledged records may be missing at the end of this replica",
+                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
+                STI_F_INT("end", state->written_end));
     } else if (rc == STI_OK && state->truncated_bytes > 0) {
         sti_log(host, STI_LOG_WARN, "tail_cut", "cut off an unfinished write at the end of the log",
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),

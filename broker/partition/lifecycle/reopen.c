@@ -92,6 +92,8 @@ bool brk_reopen_if_due(struct brk_partition *part, bool epochs_bumped)
     bool reopen = can_reopen(part);
     /* While the startup epoch bump still fails, reopening a readable log does not help. */
     bool useful = epochs_bumped || part->log == NULL;
+    /* Keep a log readable while its open would be refused. */
+    useful = useful && brk_disk_check_usable(part->disk, NULL) == STI_OK;
     bool due = reopen && useful && !part->health.reopen_posted &&
                sti_now_us(part->broker->host) >= part->health.retry_us;
     struct brk_reopen *attempt = due ? calloc(1, sizeof *attempt) : NULL;

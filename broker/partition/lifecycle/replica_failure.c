@@ -17,6 +17,9 @@
  * Once the replica cannot be elected, a corrupted log is repaired (recovery/), and a missing log is
  * created and replicated again (topics/apply.c).
  *
+ * While a disk is down, all its replicas leave the ISR, except a last member. Their strands may hang,
+ * so these reports do not use them. The logs stay open, and resume when the disk does.
+ *
  * Each report is a command. One new topic on a full disk causes thousands, which must not delay or
  * displace other commands. So only IN_FLIGHT_MAX are proposed at a time, and those of replicas that
  * were never created come last.
@@ -34,6 +37,7 @@ struct report {
     struct brk_partition *part; /* holds a reference */
     int32_t epoch;              /* the partition epoch of the report */
     enum cat_replica_state state;
+    bool of_disk; /* from brk_replica_check_disk */
 };
 
 uint8_t *brk_failure_encode(const struct brk_partition *part, int32_t epoch, int state, size_t *len)
@@ -65,12 +69,16 @@ static void report_done(struct broker *broker, struct list *rows, int status,
     struct report *report = STI_CONTAINER_OF(list_pop_front(rows), struct report, node);
     struct brk_partition *part = report->part;
     pthread_mutex_lock(&part->mu);
-    part->health.report_posted = false;
+    if (report->of_disk) {
+        part->health.disk_report_posted = false;
+    } else {
+        part->health.report_posted = false;
+    }
     bool newer = part->next_role != NULL || part->role->partition_epoch != report->epoch;
     if (status == STI_OK) {
         part->health.reported_epoch = report->epoch;
         part->records_lost = part->records_lost && report->state != CAT_DOUBTFUL;
-    } else if (newer) {
+    } else if (newer && !report->of_disk) {
         brk_failure_report(part); /* check again with the new role */
     }
     pthread_mutex_unlock(&part->mu);
@@ -179,4 +187,128 @@ void brk_replica_report_disk_full(struct brk_partition *part)
         brk_failure_report(part);
     }
     pthread_mutex_unlock(&part->mu);
+}
+
+bool brk_replica_report_read_error(struct brk_partition *part)
+{
+    struct sti_err reason;
+    sti_err_set(&reason, STI_E_IO, "%s-%d cannot be read from the disk", part->topic, part->index);
+
+    pthread_mutex_lock(&part->mu);
+    bool has_others = part->role->isr_count > 1;
+    bool goes_offline = has_others && part->state == BRK_PART_ONLINE;
+    if (goes_offline) {
+        brk_retry_backoff(part, true);
+        brk_partition_set_state(part, BRK_PART_OFFLINE, &reason);
+    }
+    pthread_mutex_unlock(&part->mu);
+
+    if (goes_offline) {
+        sti_log(part->broker->host, STI_LOG_ERROR, "partition_offline", reason.msg,
+                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
+                STI_F_STR("code", sti_status_name(STI_E_IO)));
+        brk_offline_report(part->broker);
+        part->broker->partitions->callbacks->schedule_recovery(part->broker);
+    }
+    return has_others;
+}
+
+/* ---- a disk that is down --------------------------------------------------------------------- */
+
+/* Return the report that is due for a replica on such a disk, or NULL. After a hang the log is
+ * intact, so the replica may stay eligible. */
+static struct report *disk_report_new(struct brk_partition *part, bool failed)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    const struct brk_role *role = brk_role_latest(part);
+    int32_t self = part->broker->host->node->node_id;
+    if (part->health.disk_report_posted || part->health.reported_epoch == role->partition_epoch) {
+        return NULL;
+    }
+
+    bool electable = false;
+    bool in_sync = false;
+    for (uint32_t i = 0; i < role->replica_count; i++) {
+        electable |= role->replicas[i] == self && (role->complete >> i & 1u) != 0;
+        in_sync |= i < role->isr_count && role->isr[i] == self;
+    }
+
+    bool due = failed ? electable : in_sync && role->isr_count > 1;
+    struct report *report = due ? malloc(sizeof *report) : NULL;
+    if (report == NULL) {
+        return NULL;
+    }
+
+    *report = (struct report){.part = part,
+                              .epoch = role->partition_epoch,
+                              .state = failed ? CAT_FAULTY : CAT_BEHIND,
+                              .of_disk = true};
+    part->health.disk_report_posted = true;
+    brk_partition_ref(part);
+    return report;
+}
+
+struct disk_change {
+    struct sti_task task;
+    struct brk_partition *part;
+};
+
+static void disk_change_run(struct sti_task *task)
+{
+    struct brk_partition *part = STI_CONTAINER_OF(task, struct disk_change, task)->part;
+
+    pthread_mutex_lock(&part->mu);
+    bool closing = brk_is_closing(part);
+    part->health.disk_changed = false;
+    pthread_mutex_unlock(&part->mu);
+
+    if (!closing) {
+        brk_replication_notify(part);
+    }
+}
+
+bool brk_replica_check_disk(struct brk_partition *part)
+{
+    const struct sti_host *host = part->broker->host;
+    const struct brk_disk *disk = part->disk;
+    bool down = brk_disk_is_down(disk);
+
+    pthread_mutex_lock(&part->mu);
+    bool is_affected = down || part->disk_down || part->health.disk_changed;
+    if (!is_affected || brk_is_closing(part)) {
+        pthread_mutex_unlock(&part->mu);
+        return false;
+    }
+
+    /* A former leader must apply its new role before it serves again. */
+    bool paused = down || (part->disk_down && part->next_role != NULL);
+    part->health.disk_changed |= paused != part->disk_down;
+    part->disk_down = paused;
+    bool changed = part->health.disk_changed;
+
+    bool given_up = brk_is_given_up(part);
+    struct brk_batch *queued = given_up ? brk_batches_take(&part->append.queue) : NULL;
+    struct report *report = down && brk_role_latest(part)->replica_count > 1
+                                ? disk_report_new(part, disk->failed)
+                                : NULL;
+    pthread_mutex_unlock(&part->mu);
+
+    /* All threads of the disk may hang, so use this one. A strand that is busy or has ended refuses. */
+    if (changed) {
+        struct disk_change change = {.task.run = disk_change_run, .part = part};
+        (void)host->strand_try_run(host->ctx, &part->strand, &change.task);
+    }
+    if (report != NULL) {
+        (void)brk_proposals_add(&part->broker->partitions->reports, &report->node, true);
+    }
+
+    if (given_up) {
+        brk_partition_fail_acks(
+            part, STI_E_TIMED_OUT,
+            "is on a failed disk, and another node takes over; the records may be stored");
+        brk_batches_fail(part, queued, STI_E_UNAVAILABLE,
+                         "is on a failed disk, and another node takes over");
+        brk_wake_fetches(part, BRK_WAKE_ALL);
+    }
+    return paused || changed;
 }

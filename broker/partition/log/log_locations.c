@@ -279,7 +279,11 @@ static void remove_from(void *arg, const struct sti_binding *storage)
         strcmp(search->location.other, storage->name) != 0) {
         return; /* a broken disk must not fail the removals on the others */
     }
-    int rc = sti_storage_of(storage)->remove(storage->self, &id, &err);
+
+    int rc = brk_disk_check_usable(brk_disk_find(search->part->broker, storage->name), &err);
+    if (rc == STI_OK) {
+        rc = sti_storage_of(storage)->remove(storage->self, &id, &err);
+    }
     if (rc != STI_OK && search->err.code == STI_OK) {
         search->err = err;
         search->err.code = rc;
@@ -331,7 +335,11 @@ static void look_in(struct search *search, const struct sti_binding *storage)
     struct sti_storage_partition *store = NULL;
     struct sti_storage_state state = {.struct_size = sizeof state};
     struct sti_err err = {.code = STI_OK};
-    int rc = vt->open(storage->self, search->args, &store, &state, &err);
+
+    int rc = brk_disk_check_usable(brk_disk_find(search->part->broker, storage->name), &err);
+    if (rc == STI_OK) {
+        rc = vt->open(storage->self, search->args, &store, &state, &err);
+    }
     if (store != NULL) {
         (void)vt->close(store, NULL);
         copy_found(search, storage, &state);

@@ -15,6 +15,7 @@
 #include <unistd.h>
 
 #include "journal.h"
+#include "lib/base/storage_state.h"
 
 enum { PARTS = 4, PAYLOAD = 200, BATCH = STI_BATCH_HEADER_LEN + PAYLOAD, COUNT = 5 };
 
@@ -237,7 +238,29 @@ static void test_the_start_restores_partitions_that_nobody_opens(void **state)
     fx_start(&fx);
     for (int i = 0; i < PARTS; i++) {
         expect(i, COUNT, 0);
+        assert_int_equal(state_of(i).flags, 0);
     }
+}
+
+static void test_a_missing_journal_is_a_possible_loss(void **state)
+{
+    (void)state;
+    begin();
+    crash();
+    spoil(0, -1, SIZE_MAX);
+    assert_int_equal(unlink(journal), 0);
+
+    /* The finding outlasts a start that does not open the partition. */
+    fx_start(&fx);
+    crash();
+    fx_start(&fx);
+    expect(0, 1, 0);
+    assert_int_equal(state_of(0).flags, STORAGE_STATE_MAYBE_SHORT);
+
+    stop();
+    fx_start(&fx);
+    expect(0, 1, 0);
+    assert_int_equal(state_of(0).flags, 0);
 }
 
 static void test_entries_from_the_tail_cache(void **state)
@@ -256,6 +279,39 @@ static void test_entries_from_the_tail_cache(void **state)
     spoil(0, -1, SIZE_MAX);
     fx_start(&fx);
     expect(0, 30, 0);
+}
+
+/* A file system that copies nothing, after an earlier call was interrupted. */
+/* NOLINTBEGIN(bugprone-reserved-identifier,cert-dcl37-c,cert-dcl51-cpp) */
+ssize_t __wrap_copy_file_range(int in, off_t *in_pos, int out, off_t *out_pos, size_t len,
+                               unsigned flags);
+ssize_t __wrap_copy_file_range(int in, off_t *in_pos, int out, off_t *out_pos, size_t len,
+                               unsigned flags)
+{
+    (void)in, (void)in_pos, (void)out, (void)out_pos, (void)len, (void)flags;
+    hits++;
+    errno = EINTR;
+    return 0;
+}
+/* NOLINTEND(bugprone-reserved-identifier,cert-dcl37-c,cert-dcl51-cpp) */
+
+static void test_the_copy_of_a_truncation_ignores_a_stale_errno(void **state)
+{
+    (void)state;
+    struct fx_read read;
+    fx.settings.segment_bytes = 1 << 20;
+    begin();
+    assert_int_equal(fx_append(&fx, parts[0], COUNT, 1, 100000, 1, 1), STI_OK);
+    commit(0, 1, 0);
+
+    assert_int_equal(fx_read(&fx, parts[0], 0, COUNT + 2, 1 << 20, 0, &read), STI_OK);
+    assert_int_equal(fx.api->truncate(parts[0], COUNT + 1, NULL), STI_OK);
+    fx_read_release(&read);
+    assert_int_equal(hits, 1);
+
+    stop();
+    fx_start(&fx);
+    expect(0, COUNT + 1, 0);
 }
 
 static bool is_idle(struct fair_queue *queue)
@@ -447,7 +503,9 @@ int main(void)
         CASE(test_only_concurrent_syncs_start_it, NULL),
         CASE(test_not_for_large_appends_or_without_permission, NULL),
         CASE(test_the_start_restores_partitions_that_nobody_opens, NULL),
+        CASE(test_a_missing_journal_is_a_possible_loss, NULL),
         CASE(test_entries_from_the_tail_cache, NULL),
+        CASE(test_the_copy_of_a_truncation_ignores_a_stale_errno, NULL),
         CASE(test_old_entries_do_not_return, NULL),
         CASE(test_a_failed_journal_is_deleted_and_not_retried, write_point),
         CASE(test_a_failed_journal_is_deleted_and_not_retried, sync_point),

@@ -1,0 +1,117 @@
+/* disk.c -- finds a disk that has failed, and keeps shared threads from waiting for a separate one.
+ *
+ * Idle partitions and cached reads never notice a dead disk. So each measurement of the free space
+ * also asks whether the file system has shut down. A separate disk is probed too, with one direct
+ * read in each period. The host runs the tasks of such an instance on threads of its own.
+ *
+ * A hang is counted in periods that had a check, so a pause of the process is not taken for one.
+ */
+#include <errno.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/xattr.h>
+
+#include "lib/base/siphash.h"
+#include "storage_mmap.h"
+
+enum { PROBE_PERIOD_US = 900000, HUNG_PERIODS = 10 };
+
+int smm_disk_check_present(const struct smm_store *store, struct sti_err *err)
+{
+    if (!store->missing) {
+        return STI_OK;
+    }
+    return sti_err_set(err, STI_E_IO,
+                       "%.40s has started without %.100s: mount its disk, and restart the node",
+                       store->host->instance, store->conf->folder);
+}
+
+static void probe_run(struct sti_task *task)
+{
+    struct smm_store *store = STI_CONTAINER_OF(task, struct smm_store, probe.task);
+
+    store->probe.error = smm_folder_probe(store->dir_fd);
+    store->probe.periods = 0;
+    sti_work_end(store->work);
+}
+
+static void probe_if_due(struct smm_store *store)
+{
+    uint64_t now_us = sti_now_us(store->host);
+    uint64_t due_us = store->probe.due_us;
+    if (now_us < due_us ||
+        !atomic_compare_exchange_strong(&store->probe.due_us, &due_us, now_us + PROBE_PERIOD_US)) {
+        return;
+    }
+
+    if (atomic_fetch_add(&store->probe.periods, 1) == 0) {
+        store->probe.task.run = probe_run;
+        sti_work_begin(store->work);
+        store->host->post(store->host->ctx, &store->probe.task);
+    }
+}
+
+int smm_disk_check(struct smm_store *store, struct sti_err *err)
+{
+    const char *instance = store->host->instance;
+    if (store->missing) {
+        return smm_disk_check_present(store, err);
+    }
+
+    int error = 0;
+    if (store->separate) {
+        probe_if_due(store);
+        error = store->probe.error;
+    } else if (fgetxattr(store->dir_fd, "user.streamit", NULL, 0) < 0 && errno == EIO) {
+        /* The attribute does not exist. Unlike statvfs, this call fails after a shutdown. */
+        error = EIO;
+    }
+
+    if (error != 0) {
+        return sti_err_set(err, STI_E_IO, "the disk of %s has failed: %s", instance,
+                           strerror(error));
+    }
+    if (store->probe.periods > HUNG_PERIODS) {
+        return sti_err_set(err, STI_E_IO, "the disk of %s does not respond", instance);
+    }
+    return STI_OK;
+}
+
+struct queued_read {
+    struct fair_task entry;
+    struct sti_storage_partition *part; /* stays open until op->done */
+    struct sti_storage_read *op;
+};
+
+static void read_run(struct sti_task *task)
+{
+    struct queued_read *queued = STI_CONTAINER_OF(task, struct queued_read, entry.task);
+    struct smm_store *store = queued->part->store;
+
+    int rc = smm_read(queued->part, queued->op);
+    STI_ASSERT(rc == STI_OK); /* errors go to `done` */
+    (void)rc;
+
+    fair_queue_leave(&store->reads, queued->entry.owner);
+    free(queued);
+    sti_work_end(store->work);
+}
+
+int smm_disk_read(struct sti_storage_partition *part, struct sti_storage_read *op)
+{
+    struct smm_store *store = part->store;
+    if (!store->separate || (op->flags & STI_READ_NO_WAIT) != 0) {
+        return smm_read(part, op);
+    }
+
+    struct queued_read *queued = malloc(sizeof *queued);
+    if (queued == NULL) {
+        return smm_read(part, op);
+    }
+
+    *queued = (struct queued_read){.entry.task.run = read_run, .part = part, .op = op};
+    queued->entry.owner = siphash_slot(0, part->topic_id, sizeof part->topic_id);
+    sti_work_begin(store->work);
+    fair_queue_enter(&store->reads, &queued->entry);
+    return STI_OK;
+}

@@ -1,0 +1,132 @@
+#!/usr/bin/python3
+"""The second disk of a node fails, hangs or is missing. The first one keeps working."""
+
+import errno
+import os
+import subprocess
+import sys
+import unittest
+
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
+
+import faultfs  # noqa: E402
+import harness  # noqa: E402
+import moves  # noqa: E402
+from cluster import ClusterCase  # noqa: E402
+
+
+@unittest.skipUnless(faultfs.available(), "no fault layer in this build")
+class Disks(ClusterCase):
+    def begin(self, *sets, patient=True):
+        """The topic `quiet` is on the second disk, and `healthy` on the first. Node 3 leads a partition of each."""
+        self.brokers = self.cluster(patient=patient, sets=["broker.reopen_min_ms=100", *sets])
+        for node_id in 1, 2, 3:
+            self.disk = os.path.join(self.folder, f"disk-{node_id}")
+            os.mkdir(self.disk)
+            self.victim = moves.add_disk(self.brokers[node_id])
+            self.victim.sets = [*self.victim.sets, f"plugins.disk2.folder={self.disk}"]
+
+        self.layer = faultfs.Layer(self.folder, self.disk)
+        self.addCleanup(self.layer.close)
+        self.victim.prefix = self.layer.prefix()
+        self.brokers.start().wait_formed()
+
+        self.create("quiet", 3, "disk2")
+        self.create("healthy", 3, "storage_mmap")
+        self.write("quiet")
+
+    def create(self, topic, partitions, storage):
+        self.cli(self.brokers.servers, "create-topic", topic, "--partitions", partitions, "--replication=3",
+                 f"--config=storage={storage}", "--config=flush.policy=commit")
+        self.brokers.wait_in_sync(topic)
+
+    def write(self, topic):
+        for partition in range(3):
+            self.cli(self.brokers[1], "produce", topic, "--partition", partition, data=b"x\n")
+
+    def count(self, topic):
+        return len(self.cli(self.brokers[1], "consume", topic, "--from", "beginning", "--until-end").out.split())
+
+    def wait_given_up(self, topic):
+        def given_up():
+            partitions = self.brokers.partitions(topic)
+            return partitions and all(sorted(p["isr"]) == [1, 2] and p["leader"] in (1, 2) for p in partitions)
+        harness.until(f"node 3 has given up {topic}", given_up)
+
+    def only_the_second_disk_is_given_up(self):
+        self.wait_given_up("quiet")
+        self.assertEqual(self.count("quiet"), 3)
+        self.visible(self.victim, "one of the disks of a node fails, hangs or is missing")
+
+        self.write("healthy")
+        self.brokers.wait_in_sync("healthy")
+        self.create("new", 3, "storage_mmap")
+        self.write("new")
+
+    def test_an_idle_disk_fails(self):
+        self.begin()
+        rule = self.layer.rule("open", "read", "write", "sync", error=errno.EIO)
+        self.only_the_second_disk_is_given_up()
+
+        rule.clear()
+        self.brokers.wait_in_sync("quiet")
+
+    def test_a_disk_hangs_under_more_partitions_than_threads(self):
+        self.begin("node.executor_threads=4", patient=False)
+        self.create("busy", 12, "disk2")
+        self.layer.rule("open", "write", "sync", delay_us=3600 * 10**6)
+        self.addCleanup(self.victim.kill)
+        for partition in range(12):
+            client = subprocess.Popen([harness.CLI, "--server", self.brokers[1].server, "produce", "busy", f"--partition={partition}",
+                                       "--size=10", "--count=1"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+            self.addCleanup(client.wait)
+            self.addCleanup(client.kill)
+
+        self.wait_given_up("busy")
+        self.write("busy")
+        self.only_the_second_disk_is_given_up()
+
+    def test_a_node_starts_without_its_disk(self):
+        self.begin()
+        self.victim.kill()
+        os.rename(self.disk, self.disk + ".away")
+        os.mkdir(self.disk)
+        self.victim.start()
+        self.only_the_second_disk_is_given_up()
+        self.assertIn("disk_failed", self.cli(self.victim, "doctor", options=["--json"], status=1).out)
+
+        self.victim.stop()
+        self.assertEqual(os.listdir(self.disk), [], "nothing is written to the mount point")
+        os.rename(self.disk + ".away", self.disk)
+        self.victim.start()
+        self.brokers.wait_in_sync("quiet")
+
+    def test_a_leader_cannot_read_its_log(self):
+        self.begin("plugins.disk2.idle_close_ms=10")
+        harness.until("the segments are closed", lambda: self.victim.metric('streamit_storage_open_segments{storage="disk2"}') == 0)
+        rule = self.layer.rule("open", "read", path="*.log", error=errno.EIO)
+        self.assertEqual(self.count("quiet"), 3)
+        self.assertGreater(rule.hits, 0)
+        rule.clear()
+        self.brokers.wait_in_sync("quiet")
+
+    def test_the_journal_is_missing(self):
+        self.begin("plugins.disk2.journal_min_partitions=0", "plugins.disk2.idle_close_ms=1h")
+        journal = os.path.join(self.disk, "journal")
+        harness.until("the journal is used", lambda: self.write("quiet") or os.path.exists(journal))
+        self.write("quiet")
+        count = self.count("quiet")
+        for node in self.brokers.running:
+            node.kill()
+
+        os.unlink(journal)
+        self.brokers.start().wait_formed()
+        self.victim.wait_log("journal_missing")
+        self.victim.wait_log("records_may_be_lost")
+        self.brokers.wait_in_sync("quiet")
+        self.assertEqual(self.count("quiet"), count)
+        self.assertFalse(self.brokers[1].events("journal_missing"))
+
+
+if __name__ == "__main__":
+    harness.main()
