@@ -16,6 +16,7 @@
  * The static functions that work on topics and partitions run under admin_mu. The ticker, the
  * callbacks of the state machine and the public functions take that lock themselves.
  */
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
@@ -643,12 +644,29 @@ static void fsm_leadership(void *ctx, bool leader, uint64_t term)
     brk_cluster_on_leadership(broker, leader, term);
 }
 
+static bool fsm_describe_node(void *ctx, int32_t node_id, struct sti_metadata_node *out)
+{
+    struct broker *broker = ctx;
+    const struct cat_image *image = cat_get(broker->catalog);
+    const struct cat_node *node = cat_node(image, node_id);
+    bool registered = node != NULL;
+
+    if (registered) {
+        out->controller_only = node->controller_only;
+        (void)snprintf(out->rack, sizeof out->rack, "%s", node->rack);
+    }
+
+    cat_unref(image);
+    return registered;
+}
+
 const struct sti_metadata_fsm brk_fsm = {.struct_size = sizeof(struct sti_metadata_fsm),
                                          .apply = fsm_apply,
                                          .snapshot = fsm_snapshot,
                                          .restore = fsm_restore,
                                          .leadership = fsm_leadership,
-                                         .recovered = fsm_recovered};
+                                         .recovered = fsm_recovered,
+                                         .describe_node = fsm_describe_node};
 
 /* ---- completion of opens and closes --------------------------------------------------------- */
 

@@ -175,7 +175,7 @@ LAYOUT_FIELD(sti_storage, blob_get, 216, 8);
 /* ---- metadata.h */
 
 LAYOUT_VALUE(STI_METADATA_MAJOR, 1);
-LAYOUT_VALUE(STI_METADATA_MINOR, 0);
+LAYOUT_VALUE(STI_METADATA_MINOR, 1);
 LAYOUT_VALUE(STI_METADATA_REPLICATED, 1);
 LAYOUT_VALUE(STI_METADATA_COMMAND_MAX, 1048576);
 LAYOUT_VALUE(STI_METADATA_NOTE_MAX, 32);
@@ -184,7 +184,12 @@ LAYOUT_SIZE(sti_metadata_sink, 16);
 LAYOUT_FIELD(sti_metadata_sink, write, 0, 8);
 LAYOUT_FIELD(sti_metadata_sink, ctx, 8, 8);
 
-LAYOUT_SIZE(sti_metadata_fsm, 48);
+LAYOUT_SIZE(sti_metadata_node, 72);
+LAYOUT_FIELD(sti_metadata_node, struct_size, 0, 4);
+LAYOUT_FIELD(sti_metadata_node, controller_only, 4, 1);
+LAYOUT_FIELD(sti_metadata_node, rack, 5, 67);
+
+LAYOUT_SIZE(sti_metadata_fsm, 56);
 LAYOUT_FIELD(sti_metadata_fsm, struct_size, 0, 4);
 LAYOUT_FIELD(sti_metadata_fsm, reserved, 4, 4);
 LAYOUT_FIELD(sti_metadata_fsm, apply, 8, 8);
@@ -192,6 +197,7 @@ LAYOUT_FIELD(sti_metadata_fsm, recovered, 16, 8);
 LAYOUT_FIELD(sti_metadata_fsm, snapshot, 24, 8);
 LAYOUT_FIELD(sti_metadata_fsm, restore, 32, 8);
 LAYOUT_FIELD(sti_metadata_fsm, leadership, 40, 8);
+LAYOUT_FIELD(sti_metadata_fsm, describe_node, 48, 8);
 
 LAYOUT_VALUE(STI_PROPOSAL_FREES_SPACE, 1);
 LAYOUT_SIZE(sti_proposal, 40);

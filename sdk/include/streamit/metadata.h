@@ -42,7 +42,7 @@ extern "C" {
 
 #define STI_METADATA_ID    "streamit.metadata"
 #define STI_METADATA_MAJOR 1
-#define STI_METADATA_MINOR 0
+#define STI_METADATA_MINOR 1
 
 #define STI_METADATA_REPLICATED 0x1u /* several voters: leadership can move; needs `members` */
 
@@ -53,6 +53,13 @@ extern "C" {
 struct sti_metadata_sink {
     int (*write)(void *ctx, const void *data, size_t len, struct sti_err *err);
     void *ctx;
+};
+
+/* What the cluster state says about a node, for the choice of voters. Since 1.1. */
+struct sti_metadata_node {
+    uint32_t struct_size; /* set by the caller */
+    bool controller_only; /* the node stores no partitions */
+    char rack[67];        /* "": none */
 };
 
 /* The state machine, which the broker provides. It is valid until close. */
@@ -81,6 +88,9 @@ struct sti_metadata_fsm {
     int (*restore)(void *ctx, uint64_t index, const void *data, size_t len, struct sti_err *err);
     /* This node has become (or is no longer) leader of the quorum, in `term`. */
     void (*leadership)(void *ctx, bool leader, uint64_t term);
+    /* Since 1.1: test with STI_HAS. Describe a node as of the last apply. Any thread; it does not
+     * block. @return false if the node has not registered; `out` is then unchanged */
+    bool (*describe_node)(void *ctx, int32_t node_id, struct sti_metadata_node *out);
 };
 
 /* The command frees disk space, or records that space was freed. It may use the space that the
