@@ -72,6 +72,10 @@ struct mra_member {
     struct mra_identity identity;
     bool leaving; /* the member is to be removed */
     int role;     /* C-Raft's role, or -1; not replicated, set by mra_publish */
+
+    /* What this node has observed; not replicated. */
+    uint64_t heard_us;   /* when the last Raft message of the member arrived */
+    uint64_t unready_us; /* on the leader: since when it is silent or behind; 0: it is neither */
 };
 
 struct mra_members {

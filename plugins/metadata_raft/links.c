@@ -134,6 +134,12 @@ struct mra_link *mra_link_of(struct mra *mra, uint64_t raft_id)
 void mra_send(void *ctx, raft_id to, const struct buffer *message)
 {
     struct mra *mra = ctx;
+
+    /* A late response of a spare can make C-Raft send it entries: see `demote` in voters.c. */
+    if (mra_leads(mra) && mra_role_of(mra, to) == RAFT_SPARE) {
+        return;
+    }
+
     struct mra_link *link = mra_link_of(mra, to);
     for (size_t at = 0, end = 0; link != NULL && end < message->len; at = end) {
         struct buffer head = MRA_BUFFER;
@@ -202,7 +208,13 @@ static void on_message(struct mra *mra, int32_t sender, struct cursor *in)
     if (!is_sender(mra, sender, sender, from)) {
         return;
     }
+
+    struct mra_member *member = mra_member_of(&mra->members, from);
     mra->heard_us = sti_now_us(mra->host);
+    if (member != NULL) {
+        member->heard_us = mra->heard_us;
+    }
+
     if (parts == (PART_FIRST | PART_LAST)) {
         mra_io_receive(&mra->io, from, in->at, in->left);
         return;

@@ -5,7 +5,11 @@
  *   - A new member first receives the log as a standby.
  *   - Standbys that have caught up are promoted until there are `voters_max` voters. The second
  *     voter is promoted only when a third is ready, because with two, one failure stops the
- *     cluster. The second voter must be in node.cluster; later, listed nodes are preferred.
+ *     cluster. The second voter must be in node.cluster.
+ *   - A vote moves if a standby is a better place for it (cost_of), above all in a rack with fewer
+ *     voters. The standby is promoted, and then the worst voter is demoted. That is never the
+ *     leader: a crowded rack has another voter.
+ *   - A voter that has been silent or behind for long is demoted if a standby can replace it.
  *   - A member leaves when it was removed, or when it is unreachable and a newer member with the
  *     same node id is reachable.
  *   - A leaving voter that is unreachable is removed before any standby is promoted. Otherwise the
@@ -16,8 +20,32 @@
  */
 #include <inttypes.h>
 #include <stdio.h>
+#include <string.h>
 
 #include "internal.h"
+
+/* For how many election timeouts a voter must be silent or behind. */
+enum {
+    FAILING_TIMEOUTS = 2, /* it is the first to go if there is a voter too many */
+    DEAD_TIMEOUTS = 60    /* it is replaced; a restart usually takes less */
+};
+
+/* A voter or standby that is not leaving, as the leader sees it in one step. */
+struct seat {
+    const struct mra_member *member;
+    struct sti_metadata_node node;
+    bool registered; /* `node` is valid */
+    bool votes, listed;
+    bool ready; /* it responds, and has every committed entry */
+    bool failing, dead;
+};
+
+struct survey {
+    struct seat *seats, *end;
+    unsigned voters, ready_voters;
+    bool voter_leaves; /* there are more voters than `voters` */
+    bool standby_lags; /* a reachable standby is not ready */
+};
 
 int mra_role_of(const struct mra *mra, uint64_t raft_id)
 {
@@ -88,6 +116,145 @@ static bool has_dead_voter(struct mra *mra)
     return false;
 }
 
+/* ---- choosing -------------------------------------------------------------------------------- */
+
+/* True if the member has an address of node.cluster. */
+static bool is_listed(const struct mra *mra, uint64_t raft_id)
+{
+    const struct mra_link *link = mra->links;
+    while (link != NULL && !(link->configured && link->identity.raft_id == raft_id)) {
+        link = link->next;
+    }
+    return link != NULL;
+}
+
+/* Describe a member, and note since when it is not ready. */
+static struct seat observe(struct mra *mra, struct mra_member *member)
+{
+    uint64_t id = member->identity.raft_id;
+    uint64_t now_us = sti_now_us(mra->host);
+    uint64_t timeout_us = (uint64_t)mra->conf->election_timeout_ms * 1000u;
+    struct seat seat = {.member = member,
+                        .node.struct_size = sizeof seat.node,
+                        .votes = mra_role_of(mra, id) == RAFT_VOTER,
+                        .listed = is_listed(mra, id)};
+
+    if (STI_HAS(mra->fsm, describe_node)) {
+        seat.registered =
+            mra->fsm->describe_node(mra->fsm_ctx, member->identity.node_id, &seat.node);
+    }
+
+    /* A connection stays up for some seconds after its machine has lost power. */
+    bool responds = is_reachable(mra, id) && now_us < member->heard_us + timeout_us;
+    seat.ready = (responds || id == mra->self.raft_id) && has_caught_up(mra, id);
+
+    if (seat.ready || id == mra->self.raft_id) {
+        member->unready_us = 0;
+    } else if (member->unready_us == 0) {
+        member->unready_us = now_us;
+    } else {
+        seat.failing = now_us - member->unready_us >= FAILING_TIMEOUTS * timeout_us;
+        seat.dead = now_us - member->unready_us >= DEAD_TIMEOUTS * timeout_us;
+    }
+    return seat;
+}
+
+/* The caller frees `seats` with raft_free. */
+static struct survey survey_members(struct mra *mra)
+{
+    struct seat *seats = mra_alloc(mra->members.count * sizeof *seats);
+    struct survey survey = {.seats = seats, .end = seats};
+
+    for (size_t i = 0; i < mra->members.count; i++) {
+        struct mra_member *member = &mra->members.items[i];
+        uint64_t id = member->identity.raft_id;
+        int role = mra_role_of(mra, id);
+
+        if (is_leaving(mra, member)) {
+            survey.voter_leaves |= role == RAFT_VOTER;
+        } else if (role == RAFT_VOTER || role == RAFT_STANDBY) {
+            struct seat seat = observe(mra, member);
+            survey.voters += seat.votes;
+            survey.ready_voters += seat.votes && seat.ready;
+            survey.standby_lags |= !seat.votes && !seat.ready && is_reachable(mra, id);
+            *survey.end++ = seat;
+        }
+    }
+    return survey;
+}
+
+/* How bad a place for a vote this is. In order of weight: its rack has other voters; it is not a
+ * dedicated controller of node.cluster; it has no rack, and so could be in any. Each move lowers
+ * the cost of the voters as a whole, so the votes come to rest.
+ * @param added  a standby that counts as a voter, or NULL */
+static unsigned cost_of(const struct survey *survey, const struct seat *seat,
+                        const struct seat *added)
+{
+    bool has_rack = seat->node.rack[0] != '\0';
+    unsigned neighbors = 0;
+
+    for (const struct seat *other = survey->seats; has_rack && other < survey->end; other++) {
+        bool votes = other->votes || other == added;
+        neighbors += votes && other != seat && strcmp(other->node.rack, seat->node.rack) == 0;
+    }
+
+    bool dedicated = seat->node.controller_only && seat->listed;
+    return 4 * neighbors + (dedicated ? 0 : 2) + (has_rack ? 0 : 1);
+}
+
+/* Among brokers, node.cluster only breaks ties: it is not worth a move. */
+static bool is_better(const struct survey *survey, const struct seat *a, const struct seat *b,
+                      const struct seat *added)
+{
+    if (a->failing != b->failing) {
+        return b->failing;
+    }
+
+    unsigned cost_a = cost_of(survey, a, added), cost_b = cost_of(survey, b, added);
+    return cost_a != cost_b ? cost_a < cost_b : a->listed && !b->listed;
+}
+
+static bool is_candidate(const struct survey *survey, const struct seat *seat)
+{
+    return !seat->votes && seat->ready && (seat->listed || survey->voters != 1);
+}
+
+/* Return the standby to promote first, or NULL. @param count  out: how many can be promoted */
+static const struct seat *best_candidate(const struct survey *survey, unsigned *count)
+{
+    const struct seat *best = NULL;
+
+    *count = 0;
+    for (const struct seat *seat = survey->seats; seat < survey->end; seat++) {
+        if (!is_candidate(survey, seat)) {
+            continue;
+        }
+        if (best == NULL || is_better(survey, seat, best, NULL)) {
+            best = seat;
+        }
+        *count += 1;
+    }
+    return best;
+}
+
+/* Return the voter to demote first. There must be one besides the leader.
+ * @param added  as for cost_of */
+static const struct seat *worst_voter(const struct mra *mra, const struct survey *survey,
+                                      const struct seat *added)
+{
+    const struct seat *worst = NULL;
+
+    for (const struct seat *seat = survey->seats; seat < survey->end; seat++) {
+        bool follows = seat->votes && seat->member->identity.raft_id != mra->self.raft_id;
+        if (follows && (worst == NULL || !is_better(survey, seat, worst, added))) {
+            worst = seat;
+        }
+    }
+
+    STI_ASSERT(worst != NULL);
+    return worst;
+}
+
 /* ---- changes --------------------------------------------------------------------------------- */
 
 static void on_change_done(struct raft_change *req, int status)
@@ -99,11 +266,10 @@ static void on_change_done(struct raft_change *req, int status)
     mra_publish(mra);
 }
 
-static bool assign_role(struct mra *mra, uint64_t raft_id, int role)
+static void assign_role(struct mra *mra, uint64_t raft_id, int role)
 {
     STI_ASSERT(!mra->changing);
     mra->changing = raft_assign(&mra->raft, &mra->change, raft_id, role, on_change_done) == 0;
-    return true;
 }
 
 /* Start to add a new member to C-Raft, or to make it a standby. @return false if there is none */
@@ -122,62 +288,126 @@ static bool add_standby(struct mra *mra)
                                      on_change_done) == 0;
             return true;
         }
-        return assign_role(mra, member->identity.raft_id, RAFT_STANDBY);
+        assign_role(mra, member->identity.raft_id, RAFT_STANDBY);
+        return true;
     }
     return false;
 }
 
-/* True if the member has an address of node.cluster. */
-static bool is_listed(const struct mra *mra, uint64_t raft_id)
+static void log_change(struct mra *mra, const char *event, const char *reason,
+                       const struct seat *seat)
 {
-    const struct mra_link *link = mra->links;
-    while (link != NULL && !(link->configured && link->identity.raft_id == raft_id)) {
-        link = link->next;
+    if (mra->changing) {
+        sti_log(mra->host, STI_LOG_INFO, event, reason,
+                STI_F_INT("node_id", seat->member->identity.node_id),
+                STI_F_STR("rack", seat->node.rack));
     }
-    return link != NULL;
 }
 
-/* Count the standbys that can be promoted. @param next  out: the one to promote first */
-static unsigned count_candidates(struct mra *mra, bool listed_only, uint64_t *next)
+static void promote(struct mra *mra, const struct seat *seat, const char *reason)
 {
-    unsigned count = 0;
-    bool next_listed = false;
-    for (size_t i = 0; i < mra->members.count; i++) {
-        const struct mra_member *member = &mra->members.items[i];
-        uint64_t id = member->identity.raft_id;
-        bool listed = is_listed(mra, id);
-        if (mra_role_of(mra, id) != RAFT_STANDBY || (listed_only && !listed) ||
-            is_leaving(mra, member) || mra_link_of(mra, id) == NULL) {
-            continue;
-        }
-        if (!has_caught_up(mra, id)) {
-            mra->step_us = sti_now_us(mra->host) + MRA_FAST_STEP_US; /* check again soon */
-            continue;
-        }
-        if (count == 0 || (listed && !next_listed)) {
-            *next = id;
-            next_listed = listed;
-        }
-        count++;
-    }
-    return count;
+    STI_ASSERT(seat->ready && !seat->votes);
+    assign_role(mra, seat->member->identity.raft_id, RAFT_VOTER);
+    log_change(mra, "voter_promoted", reason, seat);
 }
 
-static bool promote_standby(struct mra *mra)
+/* The voter becomes a spare, which gets no entries, and a standby only after that is committed.
+ * Otherwise it could be the only one with this change when the leader dies. It would then neither
+ * stand for election, nor give the others the vote that they still need. */
+static void demote(struct mra *mra, const struct seat *seat, const char *reason)
 {
-    unsigned voters = 0;
-    uint64_t next = 0;
-    for (size_t i = 0; i < mra->members.count; i++) {
-        const struct mra_member *member = &mra->members.items[i];
-        voters +=
-            mra_role_of(mra, member->identity.raft_id) == RAFT_VOTER && !is_leaving(mra, member);
-    }
-    if (voters >= (unsigned)mra->conf->voters_max || has_dead_voter(mra)) {
+    STI_ASSERT(seat->votes && seat->member->identity.raft_id != mra->self.raft_id);
+    assign_role(mra, seat->member->identity.raft_id, RAFT_SPARE);
+    log_change(mra, "voter_demoted", reason, seat);
+}
+
+static bool lacks_voters(const struct mra *mra, const struct survey *survey)
+{
+    return survey->voters < (unsigned)mra->conf->voters_max || survey->voters == 2;
+}
+
+/* Promote a standby if there are too few voters. @return false if none is promoted */
+static bool add_voter(struct mra *mra, const struct survey *survey)
+{
+    if (!lacks_voters(mra, survey) || has_dead_voter(mra)) {
         return false;
     }
-    unsigned count = count_candidates(mra, voters == 1, &next);
+    if (survey->standby_lags) {
+        mra->step_us = sti_now_us(mra->host) + MRA_FAST_STEP_US; /* check again soon */
+    }
+
     /* An even number of voters tolerates no more failures than one voter fewer. */
-    return count > 0 && (voters % 2 == 0 || count > 1) && assign_role(mra, next, RAFT_VOTER);
+    unsigned count;
+    const struct seat *best = best_candidate(survey, &count);
+    if (best == NULL || (survey->voters % 2 == 1 && count == 1)) {
+        return false;
+    }
+
+    promote(mra, best, "a node gets a vote, because the cluster has too few voters");
+    return true;
+}
+
+/* Demote a dead voter, so that add_voter replaces it. @return false if none is demoted */
+static bool demote_dead_voter(struct mra *mra, const struct survey *survey)
+{
+    unsigned count;
+    bool majority_ready = survey->ready_voters >= 2 && 2 * survey->ready_voters > survey->voters;
+    if (!majority_ready || has_dead_voter(mra) || best_candidate(survey, &count) == NULL) {
+        return false;
+    }
+
+    for (const struct seat *seat = survey->seats; seat < survey->end; seat++) {
+        if (seat->votes && seat->dead) {
+            demote(mra, seat, "a node loses its vote, because it has been down or behind for long");
+            return true;
+        }
+    }
+    return false;
+}
+
+/* With an odd number of voters: promote a standby that is a better place than a voter. */
+static void begin_move(struct mra *mra, const struct survey *survey)
+{
+    for (const struct seat *seat = survey->seats; seat < survey->end; seat++) {
+        if (seat->votes && !(seat->ready && seat->registered)) {
+            return;
+        }
+    }
+
+    const struct seat *best = NULL;
+    for (const struct seat *seat = survey->seats; seat < survey->end; seat++) {
+        if (!is_candidate(survey, seat) || !seat->registered) {
+            continue;
+        }
+
+        const struct seat *replaced = worst_voter(mra, survey, seat);
+        bool improves = cost_of(survey, seat, seat) < cost_of(survey, replaced, seat);
+        if (improves && (best == NULL || is_better(survey, seat, best, NULL))) {
+            best = seat;
+        }
+    }
+
+    if (best != NULL) {
+        promote(mra, best, "a node gets a vote, because of its rack or as a dedicated controller");
+    }
+}
+
+/* With an even number of voters: demote the worst, unless another voter is about to be added. */
+static void finish_move(struct mra *mra, const struct survey *survey)
+{
+    if (lacks_voters(mra, survey) && survey->standby_lags) {
+        return;
+    }
+
+    const struct seat *worst = worst_voter(mra, survey, NULL);
+    unsigned rest = survey->voters - 1;
+    unsigned needed = worst->failing ? rest / 2 + 1 : rest;
+    if (survey->ready_voters - worst->ready < needed) {
+        mra->step_us = sti_now_us(mra->host) + MRA_FAST_STEP_US;
+        return;
+    }
+
+    demote(mra, worst, "a node loses its vote, because the cluster has a voter too many");
 }
 
 /* Take the next step in the removal of a leaving member. @return false if none is possible */
@@ -205,13 +435,49 @@ static bool remove_leaving(struct mra *mra)
     return false;
 }
 
+/* Start the most urgent change, if any is due. */
+static void start_change(struct mra *mra, const struct survey *survey)
+{
+    if (add_standby(mra)) {
+        return;
+    }
+    if (add_voter(mra, survey)) {
+        return;
+    }
+    if (remove_leaving(mra)) {
+        return;
+    }
+    if (demote_dead_voter(mra, survey)) {
+        return;
+    }
+
+    if (survey->voter_leaves || survey->voters < 3) {
+        return;
+    }
+    if (survey->voters % 2 == 1) {
+        begin_move(mra, survey);
+    } else {
+        finish_move(mra, survey);
+    }
+}
+
 void mra_voters_step(struct mra *mra)
 {
     STI_ASSERT_ON_STRAND(mra->host->urgent);
-    if (mra->reported_term == 0 || mra->changing || mra->transferring) {
+
+    if (mra->reported_term == 0) { /* only a leader can tell who is ready */
+        for (size_t i = 0; i < mra->members.count; i++) {
+            mra->members.items[i].unready_us = 0;
+        }
         return;
     }
-    (void)(add_standby(mra) || promote_standby(mra) || remove_leaving(mra));
+    if (mra->changing || mra->transferring) {
+        return;
+    }
+
+    struct survey survey = survey_members(mra);
+    start_change(mra, &survey);
+    raft_free(survey.seats);
 }
 
 /* ---- leadership transfer --------------------------------------------------------------------- */

@@ -116,7 +116,7 @@ MUTANTS = [
     # Where a group begins is decided once.
     (20, GROUPS, "topic->ready = is_started(topic, &all) || topic->ready;", "topic->ready = (is_started(topic, &all) && !MUTANT(20)) || topic->ready;"),
     # A dead voter is removed before its replacement gets a vote.
-    (21, VOTERS, "|| has_dead_voter(mra)", "|| (has_dead_voter(mra) && !MUTANT(21))"),
+    (21, VOTERS, "survey) || has_dead_voter(mra)", "survey) || (has_dead_voter(mra) && !MUTANT(21))"),
     # A restored member asks enough voters that one of them has every committed entry.
     (22, RESTORED, "if (reported < needed) {", "if (reported < (MUTANT(22) ? 1 : needed)) {"),
     # A member that hears of a start that it has forgotten is a copy.

@@ -127,11 +127,19 @@ static void on_leadership(void *ctx, bool leader, uint64_t term)
     node->leads = leader ? term : 0;
 }
 
+static bool on_describe_node(void *ctx, int32_t node_id, struct sti_metadata_node *out)
+{
+    const struct node *node = ctx;
+    *out = node->cluster->nodes[node_id - 1].description;
+    return true;
+}
+
 static const struct sti_metadata_fsm machine_fsm = {.struct_size = sizeof machine_fsm,
                                                     .apply = on_apply,
                                                     .snapshot = on_snapshot,
                                                     .restore = on_restore,
-                                                    .leadership = on_leadership};
+                                                    .leadership = on_leadership,
+                                                    .describe_node = on_describe_node};
 
 /* ---- processes ------------------------------------------------------------------------------- */
 
@@ -332,6 +340,11 @@ void cluster_cut(struct node *node, bool both_ways)
     }
 }
 
+void cluster_cut_between(struct node *a, struct node *b)
+{
+    (void)NETWORK->cut(network_of(a->cluster), a->address, b->address, true, NULL);
+}
+
 void cluster_heal(struct cluster *cluster)
 {
     void *network = network_of(cluster);
@@ -516,6 +529,18 @@ static unsigned members_of(struct node *node, bool voters)
 unsigned cluster_members(struct cluster *cluster, bool voters)
 {
     return members_of(cluster_leader(cluster), voters);
+}
+
+static void mark_voter(void *arg, const struct sti_metadata_member *member)
+{
+    *(unsigned *)arg |= (unsigned)member->voter << member->node_id;
+}
+
+bool node_votes(const struct node *node, struct node *observer)
+{
+    unsigned voters = 0;
+    (void)metadata()->members(observer->metadata, mark_voter, &voters);
+    return (voters >> node->id & 1u) != 0;
 }
 
 bool cluster_has_members(struct cluster *cluster, unsigned voters, unsigned members)

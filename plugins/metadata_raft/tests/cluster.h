@@ -29,6 +29,7 @@ struct node {
     int32_t last_end;             /* enum sti_last_end, for the next start */
     struct virtual_node *process; /* NULL: it is down */
     void *peer, *metadata;
+    struct sti_metadata_node description; /* what the state machines say about it */
     struct machine machine;
     uint64_t leads; /* the term in which it leads; 0: none */
 };
@@ -87,6 +88,10 @@ void cluster_commit(struct cluster *cluster, unsigned count, uint64_t ms);
 void cluster_settle(struct cluster *cluster, uint64_t ms);
 /* Count the members or the voters, as the leader sees them. */
 unsigned cluster_members(struct cluster *cluster, bool voters);
+/* True if `node` votes, as the running node `observer` sees it. */
+bool node_votes(const struct node *node, struct node *observer);
+/* Cut the network between two nodes. */
+void cluster_cut_between(struct node *a, struct node *b);
 /* True if every running node sees these numbers of voters and members. */
 bool cluster_has_members(struct cluster *cluster, unsigned voters, unsigned members);
 void cluster_wait_members(struct cluster *cluster, unsigned voters, unsigned members, uint64_t ms);

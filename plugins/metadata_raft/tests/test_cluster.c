@@ -613,6 +613,10 @@ static uint32_t history(uint64_t seed, bool verbose)
     char *copy = NULL;
     for (int round = 0; round < 40; round++) {
         random_fault(cluster, restored, &copy);
+        if (seed % 8 == 0) { /* votes move all the time */
+            struct node *moved = &cluster->nodes[cluster_random(cluster, count)];
+            moved->description.rack[0] = "abc"[cluster_random(cluster, 3)];
+        }
         for (uint64_t ms = cluster_random(cluster, 600); ms > 0; ms -= ms < 10 ? ms : 10) {
             struct node *node = &cluster->nodes[cluster_random(cluster, count)];
             if (node->process != NULL) {
@@ -644,6 +648,127 @@ static uint32_t history(uint64_t seed, bool verbose)
     uint32_t acknowledged = cluster->acknowledged;
     cluster_free(cluster);
     return acknowledged;
+}
+
+/* Give each node the rack that one letter names. */
+static void set_racks(struct cluster *cluster, const char *racks)
+{
+    for (unsigned i = 0; racks[i] != '\0'; i++) {
+        cluster->nodes[i].description.rack[0] = racks[i];
+    }
+}
+
+/* Start a cluster without racks, in which the first nodes vote. */
+static struct cluster *start_with_voters(uint64_t seed, unsigned count, unsigned voters)
+{
+    static const char *const three[] = {NULL}, *const five[] = {"voters_max=5", NULL};
+    struct cluster *cluster = cluster_new(seed, count, voters, voters == 5 ? five : three);
+
+    for (unsigned i = 0; i < voters; i++) {
+        node_start(&cluster->nodes[i]);
+    }
+    cluster_wait_members(cluster, voters, voters, 5000);
+
+    start_all(cluster);
+    cluster_wait_members(cluster, voters, count, 5000);
+    return cluster;
+}
+
+/* Check the racks of the voters after `ms`, in the order of the nodes. */
+static void assert_voting_racks(struct cluster *cluster, uint64_t ms, const char *expected)
+{
+    char racks[NODES_MAX + 1] = "";
+
+    cluster_run(cluster, ms);
+    for (unsigned i = 0, len = 0; i < cluster->count; i++) {
+        if (node_votes(&cluster->nodes[i], cluster_leader(cluster))) {
+            racks[len++] = cluster->nodes[i].description.rack[0];
+        }
+    }
+    assert_string_equal(racks, expected);
+}
+
+static void test_votes_follow_the_racks(void **state)
+{
+    static const struct {
+        const char *racks, *voting;
+    } cases[] = {{"aabbcc", "abc"}, {"aaabbc", "abc"}, {"aaabbb", "aab"}, {"aaabbc", "aabbc"}};
+    (void)state;
+
+    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+        struct cluster *cluster = start_with_voters(i + 1, 6, (unsigned)strlen(cases[i].voting));
+        struct node *leader = cluster_leader(cluster);
+        const struct mra *mra = leader->metadata;
+
+        set_racks(cluster, cases[i].racks);
+        assert_voting_racks(cluster, 1000, cases[i].voting);
+
+        raft_index end = mra->io.next;
+        cluster_run(cluster, 2000);
+        assert_int_equal(mra->io.next, end); /* the votes are at rest */
+        assert_ptr_equal(cluster_leader(cluster), leader);
+        cluster_free(cluster);
+    }
+}
+
+static void test_a_vote_waits_for_its_node(void **state)
+{
+    struct cluster *cluster = start_with_voters(1, 4, 3);
+    (void)state;
+
+    virtual_node_hang_syncs(cluster->nodes[3].process, virtual_host_now_us(cluster->vh) + 5000000);
+    node_propose(&cluster->nodes[0]);
+    cluster_run(cluster, 100);
+
+    set_racks(cluster, "aabc");
+    assert_voting_racks(cluster, 3000, "aab");
+    assert_voting_racks(cluster, 4000, "abc");
+    cluster_free(cluster);
+}
+
+static void test_a_dead_voter_is_replaced(void **state)
+{
+    (void)state;
+
+    for (int dedicated = 0; dedicated < 2; dedicated++) {
+        struct cluster *cluster = start_with_voters(1, 5, 3);
+        struct node *node = &cluster->nodes[1];
+        node->description.controller_only = dedicated;
+        set_racks(cluster, "abcab");
+
+        node_kill(node);
+        assert_voting_racks(cluster, 25000, "abc");
+        assert_voting_racks(cluster, 7000, "acb");
+
+        node_start(node);
+        assert_voting_racks(cluster, 3000, dedicated ? "abc" : "acb");
+        cluster_free(cluster);
+    }
+}
+
+/* The leader reaches only the node that it demotes, and then dies. */
+static void test_the_leader_dies_during_a_demotion(void **state)
+{
+    (void)state;
+
+    for (uint64_t seed = 1; seed <= 10; seed++) {
+        struct cluster *cluster = start_with_voters(seed, 4, 3);
+        struct node *leader = &cluster->nodes[0];
+
+        set_racks(cluster, "aabc");
+        for (int step = 0; node_votes(&cluster->nodes[1], leader); step++) {
+            assert_true(step < 100000);
+            virtual_host_run(cluster->vh, 10);
+        }
+
+        cluster_cut_between(leader, &cluster->nodes[2]);
+        cluster_cut_between(leader, &cluster->nodes[3]);
+        cluster_run(cluster, 100);
+        node_kill(leader);
+
+        cluster_commit(cluster, 5, 5000);
+        cluster_free(cluster);
+    }
 }
 
 static void test_histories(void **state)
@@ -689,6 +814,10 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_contradicting_leader_is_refused),
         cmocka_unit_test(test_all_folders_are_moved),
         cmocka_unit_test(test_restored_after_a_replacement),
+        cmocka_unit_test(test_votes_follow_the_racks),
+        cmocka_unit_test(test_a_vote_waits_for_its_node),
+        cmocka_unit_test(test_a_dead_voter_is_replaced),
+        cmocka_unit_test(test_the_leader_dies_during_a_demotion),
         cmocka_unit_test(test_histories),
     };
     uint64_t seed = argc > 1 ? strtoull(argv[1], NULL, 10) : 0;
