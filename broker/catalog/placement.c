@@ -2,7 +2,7 @@
  *
  * Three things are spread evenly over the nodes, in this order:
  *
- *     replicas    Those of a partition go to different racks as long as unused racks are left.
+ *     replicas    Those of a partition are first spread evenly over the racks.
  *     leaders     The first replica of a partition is its preferred leader.
  *     successors  The second replica leads if the first fails. The successors of a node are chosen
  *                 so that the other nodes lead equal numbers of partitions after its failure.
@@ -39,8 +39,9 @@ struct candidate {
     uint32_t replicas[SCOPES], leads[SCOPES];
     /* For each candidate, the number of its partitions that this node leads if it fails. */
     uint32_t (*inherits)[SCOPES];
-    bool used, rack_used; /* by the partition that is being placed */
-    struct planned *via;  /* the partition through which find_chain reached the node */
+    bool used;           /* by the partition that is being placed */
+    uint32_t in_rack;    /* the replicas of that partition in the rack of the node */
+    struct planned *via; /* the partition through which find_chain reached the node */
 };
 
 struct placer {
@@ -193,14 +194,15 @@ static bool is_less(const uint32_t *a, const uint32_t *b, size_t count)
 static void mark_used(struct placer *placer, const struct planned *p, uint32_t at)
 {
     for (size_t i = 0; i < placer->count; i++) {
-        placer->all[i].used = placer->all[i].rack_used = false;
+        placer->all[i].used = false;
+        placer->all[i].in_rack = 0;
     }
     for (uint32_t r = 0; r < p->count; r++) {
         const struct cat_node *node = r == at ? NULL : cat_node(placer->image, p->replicas[r]);
         for (size_t i = 0; node != NULL && i < placer->count; i++) {
             struct candidate *c = &placer->all[i];
             c->used = c->used || c->node == node;
-            c->rack_used = c->rack_used || strcmp(c->node->rack, node->rack) == 0;
+            c->in_rack += strcmp(c->node->rack, node->rack) == 0;
         }
     }
 }
@@ -219,7 +221,7 @@ static struct candidate *choose(struct placer *placer, const struct planned *p, 
         struct candidate *c = &placer->all[i];
         const uint32_t cost[COSTS] = {/* in order of weight */
                                       at == 0 && cat_node_avoids_leading(c->node),
-                                      c->rack_used,
+                                      c->in_rack,
                                       first ? c->leads[TOPIC] : c->replicas[TOPIC],
                                       successor ? leads_without(placer, c, leader, TOPIC) : 0,
                                       first ? c->leads[TOTAL] : c->replicas[TOTAL],
@@ -266,6 +268,34 @@ static bool grow_replicas(struct placer *placer, struct planned *p, uint32_t wan
 /* A step works on the planned partitions of one topic. It returns true if it changed any. */
 typedef bool step_fn(struct placer *placer, struct planned *list, uint32_t count);
 
+/* Move replicas to racks that have fewer of their partition, however busy the nodes there are. */
+static bool spread_racks(struct placer *placer, struct planned *list, uint32_t count)
+{
+    bool changed = false;
+
+    for (struct planned *p = list; p < list + count; p++) {
+        const struct candidate *from = NULL, *to = NULL;
+        uint32_t at = 0;
+
+        for (uint32_t i = p->count; i-- > 0;) {
+            const struct candidate *c = candidate_of(placer, p->replicas[i]);
+            const struct candidate *other = choose(placer, p, i);
+            bool spreads = c != NULL && other != NULL && other->in_rack < c->in_rack;
+            if (spreads && (from == NULL || is_less(from->replicas, c->replicas, SCOPES))) {
+                from = c;
+                to = other;
+                at = i;
+            }
+        }
+
+        if (to != NULL) {
+            set_replica(placer, p, at, to->node->id);
+            changed = true;
+        }
+    }
+    return changed;
+}
+
 /* Move the replica on the busiest node that can give one away, from index `first` on. */
 static bool move_replica(struct placer *placer, struct planned *p, uint32_t first)
 {
@@ -275,7 +305,8 @@ static bool move_replica(struct placer *placer, struct planned *p, uint32_t firs
         const struct candidate *c = candidate_of(placer, p->replicas[i]);
         if (c != NULL && (from == NULL || is_less(from->replicas, c->replicas, SCOPES))) {
             const struct candidate *other = choose(placer, p, i);
-            if (other != NULL && improves(placer, c->replicas, other->replicas)) {
+            if (other != NULL && other->in_rack <= c->in_rack &&
+                improves(placer, c->replicas, other->replicas)) {
                 from = c;
                 to = other;
                 at = i;
@@ -420,13 +451,13 @@ static bool spread_successors(struct placer *placer, struct planned *list, uint3
     return changed;
 }
 
-/* True if `c` can replace the replica at index `at`, and no rack is lost by that. */
+/* True if `c` can replace the replica at index `at`, and the racks stay as even. */
 static bool can_replace(struct placer *placer, const struct planned *p, uint32_t at,
                         const struct candidate *c)
 {
     mark_used(placer, p, at);
     const struct candidate *old = candidate_of(placer, p->replicas[at]);
-    return !c->used && (!c->rack_used || (old != NULL && old->rack_used));
+    return !c->used && c->in_rack <= (old == NULL ? 0 : old->in_rack);
 }
 
 /* How many more replicas must be copied if `to` gets the replica of `from`: -1, 0 or 1. */
@@ -581,6 +612,8 @@ static void repeat(struct placer *placer, struct planned *list, uint32_t count, 
 
 static void balance(struct placer *placer, struct planned *list, uint32_t count)
 {
+    repeat(placer, list, count, spread_racks);
+
     /* A trade changes the nodes of partitions, so the steps that order them run again after it. */
     static step_fn *const steps[] = {spread_replicas,   spread_leaders,   reverse_pairs,
                                      spread_successors, trade_successors, spread_leaders,
@@ -683,16 +716,19 @@ static void replica_remove(struct planned *p, uint32_t at)
     memmove(&p->replicas[at], &p->replicas[at + 1], (--p->count - at) * sizeof p->replicas[0]);
 }
 
-/* The index of the replica to drop first: one that is out of sync, else the one on the busiest
- * node. */
-static uint32_t least_needed(const struct placer *placer, const struct planned *p)
+/* The index of the replica to drop first: one that is out of sync, else one in the rack that has
+ * most, on the busiest node. */
+static uint32_t least_needed(struct placer *placer, const struct planned *p)
 {
-    enum { COSTS = 3 };
+    enum { COSTS = 4 };
     uint32_t best = 0, best_cost[COSTS] = {0};
     for (uint32_t i = 0; i < p->count; i++) {
         int replica = cat_replica_index(p->now, p->replicas[i]);
         const struct candidate *c = candidate_of(placer, p->replicas[i]);
+
+        mark_used(placer, p, i);
         const uint32_t cost[COSTS] = {replica < 0 || (p->now->isr >> replica & 1u) == 0,
+                                      c == NULL ? UINT32_MAX : c->in_rack,
                                       c == NULL ? UINT32_MAX : c->replicas[TOPIC],
                                       c == NULL ? UINT32_MAX : c->replicas[TOTAL]};
         if (!is_less(cost, best_cost, COSTS)) {

@@ -583,12 +583,60 @@ static void test_balance_hands_leaders_along_a_chain(void **state)
     assert_int_equal(spread(w, "t", 4, LEADERS), 0);
 }
 
+/* Nodes 1 and 2 share a rack, and so do 3 and 4, and 5 and 6. */
+static void join_three_racks(struct world *w)
+{
+    static const char *const racks[] = {"a", "b", "c"};
+
+    for (int32_t id = 1; id <= 6; id++) {
+        join(w, id, racks[(id - 1) / 2], false);
+    }
+}
+
+static void assert_in_three_racks(const struct world *w, const char *name)
+{
+    const struct cat_topic *topic = cat_find(w->catalog.image, name);
+
+    for (int32_t i = 0; i < topic->partition_count; i++) {
+        unsigned racks = 0;
+        for (uint32_t k = 0; k < topic->partitions[i].replica_count; k++) {
+            racks |= 1u << (topic->partitions[i].replicas[k] - 1) / 2;
+        }
+        assert_int_equal(racks, 7);
+    }
+}
+
+static void test_balance_spreads_an_even_topic_over_the_racks(void **state)
+{
+    struct world *w = *state;
+    join_three_racks(w);
+    create_on(w, "t", 1, 2, 3, (const int32_t[]){1, 2, 3, 4, 5, 6});
+
+    assert_int_equal(carry_out(w, &balance_all), 2);
+    assert_in_three_racks(w, "t");
+    assert_int_equal(carry_out(w, &balance_all), 0);
+}
+
+static void test_fewer_replicas_keep_all_racks(void **state)
+{
+    struct world *w = *state;
+    const struct cat_selection three = {
+        .topic = "t", .partition = -1, .replication = 3, .excluded_node = -1};
+    join_three_racks(w);
+    create_on(w, "t", 1, 1, 4, (const int32_t[]){1, 2, 3, 5});
+
+    assert_int_equal(carry_out(w, &three), 1);
+    assert_in_three_racks(w, "t");
+}
+
 int main(void)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, setup, teardown)
     const struct CMUnitTest tests[] = {
         TEST(new_partitions),
         TEST(balance),
+        TEST(balance_spreads_an_even_topic_over_the_racks),
+        TEST(fewer_replicas_keep_all_racks),
         TEST(fill_a_fourth_node),
         TEST(a_node_goes),
         TEST(more_replicas_and_back),
