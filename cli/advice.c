@@ -182,7 +182,7 @@ const struct advice advice[] = {
      "streamit alter-topic T --config min.insync.replicas=2"},
     {"no_spare_replica", false,
      "min.insync.replicas is the number of replicas: one failed node stops producers.",
-     "Add a replica, or lower min.insync.replicas."},
+     "Add a replica with `streamit reassign T --replication N`, or lower min.insync.replicas."},
     {"not_synced", false, "A power failure can lose the newest acknowledged records.",
      "streamit alter-topic T --config flush.policy=commit, or use a cluster with 3 replicas."},
     {"topic_in_memory", false, "A partition loses all its records when all its replicas restart.",
@@ -205,8 +205,20 @@ const struct advice advice[] = {
      "Use a local disk. Replication protects against its loss."},
     {"voters", false, "An even number of voters survives no more failures than one voter less.",
      "Use 3 or 5 voters: nodes of the cluster, and plugins.metadata_raft.voters_max."},
+    {"no_spare_voter", false, "If this node fails, topics and leaders cannot change.",
+     "Start the voters that are down: `streamit cluster` lists them. A cluster needs three nodes "
+     "in node.cluster, and plugins.metadata_raft.voters_max of 3 or 5."},
     {"voters_in_one_rack", false, "If this rack fails, topics and leaders cannot change.",
-     "Put the nodes of node.cluster into different racks."},
+     "Run nodes in three racks (broker.rack); one with broker.controller_only is enough for the "
+     "third. The votes then move by themselves, as `streamit cluster` shows."},
+    {"replicas_in_one_rack", false, "If that rack fails, producers stop.",
+     "Run `streamit reassign --balance` while all nodes are up. If a rack has only dedicated "
+     "controllers, add a broker there first."},
+    {"too_few_racks", false, "If the rack with the most replicas fails, producers stop.",
+     "Add a broker in another rack, then run `streamit reassign --balance`. With two brokers in "
+     "each of two racks, four replicas and min.insync.replicas=2 also work."},
+    {"rack_missing", false, "These nodes may fail together with a rack, which no check can see.",
+     "Set broker.rack on each and restart it, then run `streamit reassign --balance`."},
     {"versions", false, "New features are off, and mixed versions are tested for upgrades only.",
      "Upgrade the other nodes, then run `streamit cluster finalize-upgrade`."},
     {"not_finalized", false,

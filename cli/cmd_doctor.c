@@ -24,6 +24,7 @@
 #include "lib/base/escape.h"
 #include "lib/datadir/plugin_marker.h"
 #include "lib/datadir/system_limits.h"
+#include "losses.h"
 #include "streamit/auth.h"
 #include "streamit/queues.h"
 
@@ -46,6 +47,7 @@ struct doctor {
     json_t *kafka;   /* the results of cli_probe_kafka for all nodes */
     json_t *holders; /* the client that holds most of each resource, for each node */
     json_t *oldest;  /* the oldest open transaction; NULL: none */
+    json_t *losses;  /* from losses_json; NULL if the topics were not checked */
     int32_t node;    /* the node that new findings concern; -1: the cluster */
     size_t problems, warnings, nodes, topics;
     double clocks_ms; /* upper bound of the clock differences */
@@ -311,29 +313,44 @@ static void check_nodes(struct doctor *d, const struct sti_admin_cluster *c)
 
 /* ---- the cluster ---- */
 
-static void check_members(struct doctor *d, const struct sti_admin_cluster *c)
+static void check_voters(struct doctor *d, const struct losses *losses)
 {
-    const struct sti_admin_node *voter = NULL;
-    int voters = 0, racks = 1;
-    bool one_rack = true, versions = false;
-    for (size_t i = 0; i < c->node_count; i++) {
-        const struct sti_admin_node *n = &c->nodes[i];
-        versions = versions || strcmp(n->version, c->nodes[0].version) != 0;
-        racks += strcmp(n->rack, c->nodes[0].rack) != 0;
-        if (n->voter) {
-            if (voter == NULL) {
-                voter = n;
-            }
-            one_rack = one_rack && strcmp(n->rack, voter->rack) == 0;
-            voters++;
-        }
+    const struct sti_admin_cluster *c = losses->cluster;
+    int voters = losses->voters;
+    if (voters == 0 || c->node_count == 1) {
+        return;
     }
-    if (voters > 0 && voters % 2 == 0) {
+
+    if (voters % 2 == 0) {
         (void)add(d, "voters", "%d nodes vote on the metadata: %d of them must work", voters,
                   voters / 2 + 1);
     }
-    if (voters > 1 && racks > 1 && one_rack) {
-        (void)add(d, "voters_in_one_rack", "all voters are in the rack \"%s\"", voter->rack);
+
+    for (const struct loss *loss = losses->items; loss < losses->items + losses->count; loss++) {
+        if (loss->whole_rack && losses->racks > 1 && loss->voters > 1 &&
+            2 * loss->voters >= voters) {
+            (void)add(d, "voters_in_one_rack", "the rack \"%s\" has %d of the %d voters",
+                      loss->node->rack, loss->voters, voters);
+        }
+        if (!loss->whole_rack && loss->voters > 0 && !loss->voters_survive) {
+            (void)add(d, "no_spare_voter", "without node %d, too few voters are up",
+                      loss->node->node_id);
+        }
+    }
+}
+
+static void check_members(struct doctor *d, const struct sti_admin_cluster *c)
+{
+    size_t without_rack = 0;
+    bool versions = false;
+    for (size_t i = 0; i < c->node_count; i++) {
+        versions = versions || strcmp(c->nodes[i].version, c->nodes[0].version) != 0;
+        without_rack += c->nodes[i].rack[0] == '\0';
+    }
+
+    if (without_rack > 0 && without_rack < c->node_count) {
+        (void)add(d, "rack_missing", "broker.rack is not set on %zu of the %zu nodes", without_rack,
+                  c->node_count);
     }
     if (versions) {
         (void)add(d, "versions", "the nodes have different versions");
@@ -380,6 +397,8 @@ static const struct {
     {"one_replica", "there is only one replica"},
     {"one_in_sync", "min.insync.replicas is 1"},
     {"no_spare_replica", "min.insync.replicas needs all replicas"},
+    {"replicas_in_one_rack", "one rack has too many replicas of a partition"},
+    {"too_few_racks", "there are too few racks for the replicas"},
     {"not_synced", "flush.policy is not commit, and there is only one replica"},
     {"topic_in_memory", "the records are in memory only, and a restart loses them"},
     {"setting_without_effect", "a setting has no effect"}};
@@ -400,9 +419,11 @@ static bool setting_is(const struct sti_admin_description *t, const char *key, c
     return config_is(t->config, t->config_count, key, value);
 }
 
-static void check_topic(const struct sti_admin_cluster *c, const struct sti_admin_description *t,
+static void check_topic(struct losses *losses, const struct sti_admin_description *t,
                         json_t *lists[TOPIC_RISKS])
 {
+    const struct sti_admin_cluster *c = losses->cluster;
+    enum rack_risk rack_risk = losses_check_topic(losses, t);
     const struct cli_offline offline = cli_count_offline(c, t);
     bool alone = c->node_count == 1;
     bool in_memory = setting_is(t, "storage", "storage_memory"); /* it has no flush.policy=commit */
@@ -421,6 +442,8 @@ static void check_topic(const struct sti_admin_cluster *c, const struct sti_admi
         t->replication == 1 && !alone,
         t->replication > 2 && setting_is(t, "min.insync.replicas", "1"),
         t->replication > 1 && setting_is(t, "min.insync.replicas", all),
+        rack_risk == RACK_RISK_PLACEMENT,
+        rack_risk == RACK_RISK_TOO_FEW,
         alone && !internal && !in_memory && !setting_is(t, "flush.policy", "commit"),
         in_memory && !internal,
         no_effect && !internal};
@@ -464,7 +487,7 @@ static void add_topics(struct doctor *d, size_t risk, json_t *topics)
     name_topic(finding, topics);
 }
 
-static int check_topics(struct doctor *d, const struct sti_admin_cluster *c)
+static int check_topics(struct doctor *d, struct losses *losses)
 {
     struct sti_admin_topics *topics;
     struct sti_err err;
@@ -480,7 +503,7 @@ static int check_topics(struct doctor *d, const struct sti_admin_cluster *c)
         struct sti_admin_description *t;
         rc = sti_admin_describe_topic(d->cli->client, topics->topics[i].name, &t, &err);
         if (rc == STI_OK) {
-            check_topic(c, t, lists);
+            check_topic(losses, t, lists);
             sti_admin_description_free(t);
         }
         if (rc == STI_E_UNKNOWN_TOPIC) { /* it was deleted meanwhile */
@@ -651,18 +674,30 @@ static int check_cluster(struct doctor *d)
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+
+    struct losses losses;
+    if (!losses_init(&losses, cluster)) {
+        sti_admin_cluster_free(cluster);
+        return cli_error(sti_err_set(&err, STI_E_NO_MEMORY, "out of memory"), &err);
+    }
+
+    check_voters(d, &losses);
     check_members(d, cluster);
     check_nodes(d, cluster);
+
     /* Skip the topics if nodes are unreachable: each topic would wait for its leaders. */
     bool answers = cluster->controller >= 0 && d->found[row_of("node_unreachable")] == NULL;
     if (!answers) {
         fprintf(stderr, "warning: topics are not checked while nodes do not answer\n");
     }
-    int status = answers ? check_topics(d, cluster) : CLI_OK;
+    int status = answers ? check_topics(d, &losses) : CLI_OK;
     if (answers && status == CLI_OK) {
+        d->losses = losses_json(&losses);
         check_coordinators(d);
     }
     check_partitions(d, cluster);
+
+    losses_fini(&losses);
     sti_admin_cluster_free(cluster);
     return status;
 }
@@ -774,12 +809,15 @@ static void print_all(const struct doctor *d)
         }
     }
     if (d->cli->json) {
-        cli_print_json(json_pack("{s:I,s:I,s:O,s:O,s:O,s:O,s:O?}", "problems",
-                                 (json_int_t)d->problems, "warnings", (json_int_t)d->warnings,
-                                 "findings", all, "clocks", d->clocks, "holders", d->holders,
-                                 "kafka", d->kafka, "oldest_transaction", d->oldest));
+        cli_print_json(json_pack(
+            "{s:I,s:I,s:O,s:O,s:O,s:O,s:O?,s:O?}", "problems", (json_int_t)d->problems, "warnings",
+            (json_int_t)d->warnings, "findings", all, "clocks", d->clocks, "holders", d->holders,
+            "kafka", d->kafka, "oldest_transaction", d->oldest, "losses", d->losses));
     } else {
         print_kafka(d->kafka);
+        if (d->nodes > 1) {
+            losses_print(d->losses);
+        }
         if (d->oldest != NULL) {
             cli_line(stdout, "oldest open transaction: %s, %.1f s",
                      json_string_value(json_object_get(d->oldest, "id")),
@@ -820,6 +858,7 @@ static int run_doctor(struct cli *cli, int argc, char **argv)
     json_decref(d.holders);
     json_decref(d.kafka);
     json_decref(d.oldest);
+    json_decref(d.losses);
     return status;
 }
 

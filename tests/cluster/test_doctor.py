@@ -181,6 +181,44 @@ class Doctor(ClusterCase):
         found = harness.until("there is no controller", lambda: (lambda f: "no_controller" in f and f)(self.doctor(cluster.servers)))
         self.assertEqual(found["node_unreachable"]["node"], 1)
 
+    def test_the_loss_of_a_rack(self):
+        """A cluster in two racks gets a third. The votes move by themselves, and the remedy moves the replicas."""
+        cluster = self.cluster()
+        for node, rack in zip(cluster.nodes.values(), "aab"):
+            node.sets.append(f"broker.rack={rack}")
+        cluster.start().wait_voters()
+        self.cli(cluster.servers, "create-topic", "t", "--partitions", 2)
+        self.cli(cluster.servers, "produce", "t", data=b"a\n")
+        self.cli(cluster.servers, "consume", "t", "--group", "g", "--from", "beginning", "--until-end")
+
+        def findings_when(expected):
+            """`expected` has each loss that the cluster does not survive, and whether enough voters remain."""
+            def look():
+                found = self.doctor(cluster.servers)
+                if self.report["losses"] is None:
+                    return None
+                fatal = {loss.get("rack") or loss["node"]: loss["voters_survive"] for loss in self.report["losses"] if not loss["survives"]}
+                return fatal == expected and [found]
+            return harness.until(f"the fatal losses are {expected}", look)[0]
+
+        found = findings_when({"a": False})
+        self.assertIn('rack "a" has 2 of the 3 voters', found["voters_in_one_rack"]["what"])
+        self.assertLessEqual({"t", "__consumer_offsets"}, set(found["too_few_racks"]["topics"]))
+
+        cluster.add(4, sets=["broker.rack=c"]).start()
+        found = findings_when({"a": True})
+        self.assertFalse({"voters_in_one_rack", "too_few_racks"} & set(found))
+        self.assertLessEqual({"t", "__consumer_offsets"}, set(found["replicas_in_one_rack"]["topics"]))
+
+        command = found["replicas_in_one_rack"]["remedy"].split("`")[1]
+        self.cli(cluster.servers, *command.split()[1:])
+        self.assertNotIn("replicas_in_one_rack", findings_when({}))
+
+        cluster[1].kill()
+        cluster[2].kill()
+        self.cli(cluster.servers, "produce", "t", data=b"b\n")
+        self.assertIn("no_spare_voter", findings_when({3: False, 4: False, "b": False, "c": False}))
+
     def test_the_only_replica_of_a_partition(self):
         """Its node is drained, then down, then replaced."""
         cluster = self.cluster().start()
