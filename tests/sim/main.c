@@ -20,6 +20,7 @@
  *     --full-disks   disks fill up, and get space again
  *     --conditional  producers compete with conditional appends, and two mirrors fill a topic
  *     --racks        each machine is in a rack, and consumers read from the replica in theirs
+ *     --zones        six machines in three racks; whole racks fail, also while a vote moves
  *     --tiered       tier the topics in every seed, and not only in half of them
  *     --validator    a validator delays and refuses batches, and is missing on some nodes
  *     --replay       run each seed twice, with different heap layouts; fail if the runs differ
@@ -105,8 +106,11 @@ void sim_fail(const struct sim *sim, const char *format, ...)
 static void choose_transactions(struct sim *sim)
 {
     sim->transactions = sim->compacts = true;
-    sim->node_count = sim->replication = sim->seed % 4 == 0 ? 1 : sim->node_count;
-    sim->loses = sim->seed % 4 == 3 && sim->node_count > 1;
+    if (!sim->zones) {
+        sim->node_count = sim->replication = sim->seed % 4 == 0 ? 1 : sim->node_count;
+        sim->loses = sim->seed % 4 == 3 && sim->node_count > 1;
+    }
+
     sim->tight = sim_chance(sim, 2);
     sim->cuts_refuse = sim_chance(sim, 4);
     sim->partition_count = 2;
@@ -137,7 +141,7 @@ static void sim_init(struct sim *sim, uint64_t seed)
     sim->host = virtual_node_host(sim->outside, "outside");
     sim->dir = test_dir_new("sim");
     sim->controllers = controllers ? SIM_CONTROLLERS : 0;
-    sim->node_count = controllers ? SIM_NODES_MAX : SIM_CLUSTER ? 3 : 1;
+    sim->node_count = controllers ? SIM_CONTROLLERS + 2 : SIM_CLUSTER ? 3 : 1;
     if (gray && seed % SIM_GRAY_KINDS == SIM_GRAY_FOLLOWERS) {
         sim->controllers = 1;
         sim->node_count++;
@@ -146,6 +150,10 @@ static void sim_init(struct sim *sim, uint64_t seed)
         gray ? seed % SIM_GRAY_KINDS == SIM_GRAY_FIREWALL || seed / SIM_GRAY_KINDS % 2 == 0
              : seed % 4 == 0;
     sim->replication = sim->node_count - sim->controllers;
+    if (scenario == sim_faults_zones) {
+        sim->zones = true;
+        sim->node_count = SIM_NODES_MAX;
+    }
     sim->partition_count =
         heartbeats ? SIM_PARTITIONS_MAX : 1 + (int32_t)sim_random(sim, SIM_PARTITIONS_MAX);
     sim->flush_policy = (int32_t)sim_random(sim, 3);
@@ -228,7 +236,12 @@ static void run_random_faults(struct sim *sim)
 static int64_t run_transactions(struct sim *sim)
 {
     sim_transactions_start(sim);
-    run_random_faults(sim);
+    if (sim->zones) {
+        sim_faults_zones(sim);
+    } else {
+        run_random_faults(sim);
+    }
+
     sim_transactions_finish(sim);
     sim_settle(sim);
     return sim_transactions_check(sim);
@@ -357,6 +370,10 @@ static uint64_t sim_run(uint64_t seed)
     for (int32_t i = 0; i < sim->node_count; i++) {
         sim_node_boot(&sim->nodes[i]);
     }
+    if (sim->zones) {
+        sim_zones_form(sim);
+    }
+
     int64_t count = backups        ? sim_backups_run(sim)
                     : transactions ? run_transactions(sim)
                                    : run_records(sim);
@@ -415,7 +432,7 @@ static bool run_apart(uint64_t seed, bool scattered, uint64_t *hash)
 static int usage(void)
 {
     fputs("usage: sim_cluster [--seed N | --seeds A-B] [--replication FILE.so] "
-          "[--files] [--controllers] [--racks] [--replay] "
+          "[--files] [--controllers] [--racks | --zones] [--replay] "
           "[--members | --restore | --recover | --tombstones | --mixed | --backups] [--deletions] "
           "[--gray] [--conditional] [--validator] [--moves] [--full-disks] "
           "[--classic | --consumer-protocol] [--transactions | --queues] [--tiered] [--mutant N] "
@@ -467,6 +484,8 @@ static bool set_mode(const char *option)
         scenario = sim_faults_tombstones;
     } else if (SIM_CLUSTER && strcmp(option, "--recover") == 0) {
         scenario = sim_faults_recover;
+    } else if (SIM_CLUSTER && strcmp(option, "--zones") == 0) {
+        scenario = sim_faults_zones;
     } else {
         return false;
     }
@@ -490,6 +509,9 @@ static const char *modes_conflict(void)
     }
     if (queues && (validated || backups || controllers || members || gray || scenario != NULL)) {
         return "--queues needs the random faults, and excludes --validator";
+    }
+    if (scenario == sim_faults_zones && (racks || controllers || members || gray || backups)) {
+        return "--zones excludes --racks and the other scenarios";
     }
     if (heartbeats && (classic || transactions || backups)) {
         return "--consumer-protocol excludes --classic, --transactions and --backups";

@@ -145,6 +145,8 @@ static void set_for_scenario(struct sim_node *node, struct part *broker)
     }
     if (sim->racks) {
         *set++ = sim_rack_option(node);
+    } else if (sim->zones) {
+        *set++ = sim_zone_option(node);
     }
     if (sim->tiered) {
         *set++ = sim->delete_delay;
@@ -169,6 +171,10 @@ void sim_node_boot(struct sim_node *node)
 {
     struct sim *sim = node->sim;
     int32_t voters = sim->controllers > 0 ? sim->controllers : sim->node_count;
+    if (sim->zones && sim->seed % 2 == 1) {
+        voters = sim->replication; /* node.cluster has no node of the last rack */
+    }
+
     bool standalone = sim->node_count == 1;
     const struct sti_node facts = {.node_id = node->id,
                                    .version = "0.1.0",
@@ -367,6 +373,31 @@ bool sim_node_wants_storage(const struct sim_node *node, const char *topic, cons
     return wants;
 }
 
+bool sim_node_is_replica(const struct sim_node *node, const char *topic, int32_t partition)
+{
+    const struct broker *broker = node->broker;
+    if (!node->sim->zones || broker == NULL) {
+        return node->id > node->sim->controllers;
+    }
+
+    const struct cat_image *image = cat_get(broker->catalog);
+    const struct cat_topic *found = cat_find(image, topic);
+    bool is_replica =
+        found != NULL && cat_replica_index(&found->partitions[partition], node->id) >= 0;
+    cat_unref(image);
+    return is_replica;
+}
+
+const struct sim_node *sim_last_replica(const struct sim *sim, const char *topic, int32_t partition)
+{
+    const struct sim_node *node = &sim->nodes[sim->node_count - 1];
+
+    while (node > sim->nodes && !sim_node_is_replica(node, topic, partition)) {
+        node--;
+    }
+    return node;
+}
+
 static void count_voter(void *arg, const struct sti_metadata_member *member)
 {
     *(uint32_t *)arg += member->voter ? 1 : 0;
@@ -385,7 +416,8 @@ uint32_t sim_node_voters(const struct sim_node *node)
 
 const char *sim_nodes_problem(const struct sim *sim)
 {
-    uint32_t voters = sim->controllers > 0 ? (uint32_t)sim->controllers : (uint32_t)sim->node_count;
+    uint32_t voters =
+        sim->controllers > 0 ? (uint32_t)sim->controllers : (uint32_t)sim->replication;
     bool all_vote = sim->node_count == 1;
     for (int32_t i = 0; i < sim->node_count; i++) {
         const struct sim_node *node = &sim->nodes[i];

@@ -16,7 +16,7 @@
 #include "virtual_host.h"
 
 enum {
-    SIM_NODES_MAX = 5,
+    SIM_NODES_MAX = 6,
     SIM_CONTROLLERS = 3, /* dedicated controllers among the nodes, with --controllers */
     SIM_PARTITIONS_MAX = 4,
     SIM_OFFSETS_PARTITIONS = 2,
@@ -133,6 +133,7 @@ struct sim {
     bool deletions;      /* a client deletes records, and links may be slow */
     bool conditional;    /* all appends are conditional, and two mirrors fill SIM_COPIES */
     bool racks;          /* consumers name racks, and read from followers */
+    bool zones;          /* six machines stand in three racks, and whole racks fail */
     bool compacts;       /* compaction runs often */
     bool validated;      /* SIM_TOPIC has a validator */
     bool transactions;   /* the clients are those of transactions/ */
@@ -249,6 +250,15 @@ const char *sim_rack_of(const struct sim *sim, uint32_t client);
 /* Check a row that still has its slices. @return true if a follower may have served it */
 bool sim_racks_check(const struct sim_node *node, const struct sti_fetch_row *row);
 
+/* ---- zones.c: whole racks fail */
+
+/* The broker's option with the rack of a machine. */
+const char *sim_zone_option(const struct sim_node *node);
+/* Wait until all nodes have registered, so that new topics have a replica in each rack. */
+void sim_zones_form(struct sim *sim);
+/* Instead of random faults, lose one rack at a time, also while a vote moves. */
+void sim_faults_zones(struct sim *sim);
+
 /* ---- store.c: the object store of a tiered run */
 
 /* A key that was put. It is never freed. */
@@ -325,6 +335,11 @@ int32_t sim_node_leader_epoch(const struct sim_node *node, int32_t partition);
 int32_t sim_node_loss_epoch(const struct sim_node *node, const char *topic, int32_t partition);
 /* True if this node's metadata names this storage instance for a topic; false if the node is down. */
 bool sim_node_wants_storage(const struct sim_node *node, const char *topic, const char *instance);
+/* True if this machine should store a partition. Only with sim->zones do some brokers lack one. */
+bool sim_node_is_replica(const struct sim_node *node, const char *topic, int32_t partition);
+/* The last of those machines. */
+const struct sim_node *sim_last_replica(const struct sim *sim, const char *topic,
+                                        int32_t partition);
 /* The number of metadata voters, according to this node. */
 uint32_t sim_node_voters(const struct sim_node *node);
 /* Say why the machines are not healthy. @return NULL if they are */

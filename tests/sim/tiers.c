@@ -361,8 +361,9 @@ const char *sim_tiers_problem(const struct sim *sim, bool tell)
     }
     for (uint32_t i = 0; i < sim->tiers->count; i++) {
         const struct remote *remote = &sim->tiers->remotes[i];
-        struct sti_storage_partition *part = sim_disk_find_topic(
-            sim->nodes[sim->node_count - 1].disk, remote->topic, remote->partition);
+        struct sti_storage_partition *part =
+            sim_disk_find_topic(sim_last_replica(sim, remote->topic, remote->partition)->disk,
+                                remote->topic, remote->partition);
         struct sti_storage_state state = {.struct_size = sizeof state};
         if (part != NULL) {
             sim_disk_storage->state(part, &state);
@@ -408,7 +409,10 @@ void sim_tiers_check(struct sim *sim)
 {
     for (uint32_t i = 0; i < sim->tiers->count; i++) {
         const struct remote *remote = &sim->tiers->remotes[i];
-        for (int32_t n = sim->controllers; n < sim->node_count; n++) {
+        for (int32_t n = 0; n < sim->node_count; n++) {
+            if (!sim_node_is_replica(&sim->nodes[n], remote->topic, remote->partition)) {
+                continue;
+            }
             log_compare(remote,
                         sim_disk_find_topic(sim->nodes[n].disk, remote->topic, remote->partition),
                         sim_disk_storage, INT64_MAX, "a replica");

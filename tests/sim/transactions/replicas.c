@@ -50,13 +50,18 @@ static int64_t end_of(const struct sim_node *node, struct tx_partition of)
 
 int64_t tx_replicas_end(const struct sim *sim, enum tx_log log)
 {
-    return end_of(&sim->nodes[0], tx_partitions[log]);
+    const struct tx_partition of = tx_partitions[log];
+    return end_of(sim_last_replica(sim, of.topic, of.index), of);
 }
 
 static bool is_settled(const struct sim *sim, struct tx_partition of, bool tell)
 {
     bool settled = true;
     for (int32_t i = 0; i < sim->node_count; i++) {
+        if (!sim_node_is_replica(&sim->nodes[i], of.topic, of.index)) {
+            continue;
+        }
+
         struct brk_partition *part = tx_partition_of(&sim->nodes[i], of);
         int64_t end = end_of(&sim->nodes[i], of), stable = -1;
         struct brk_partition_snapshot snapshot = {.leads = true};
@@ -69,7 +74,7 @@ static bool is_settled(const struct sim *sim, struct tx_partition of, bool tell)
         }
         /* A follower may get the last high watermark only with the next record. */
         settled = settled && (snapshot.leads ? stable == end : stable >= 0 && open == 0) &&
-                  end == end_of(&sim->nodes[0], of);
+                  end == end_of(sim_last_replica(sim, of.topic, of.index), of);
         if (tell) {
             sim_note(sim,
                      "node %d has %s-%d up to %lld, stable up to %lld; node %d leads, %u in sync",
@@ -179,6 +184,10 @@ static void check_batches(struct replica *r, const struct buffer *aborted)
 static bool check_replica(struct sim *sim, const struct sim_node *node, enum tx_log log)
 {
     const struct tx_partition of = tx_partitions[log];
+    if (!sim_node_is_replica(node, of.topic, of.index)) {
+        return true;
+    }
+
     struct replica r = {.sim = sim,
                         .log = log,
                         .store = sim_disk_find_topic(node->disk, of.topic, of.index),
