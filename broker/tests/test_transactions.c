@@ -230,6 +230,21 @@ static void test_a_loss_cancels_an_unfinished_commit_of_the_old_protocol(void **
     assert_string_equal(visible(fix, 0), "<2");
 }
 
+static void test_a_loss_at_a_single_coordinator_aborts_what_is_open(void **state)
+{
+    struct fixture *fix = *state;
+    struct producer p = start(fix, "a", 0);
+    SEND(&p, 0);
+
+    fix->loss = true;
+    (void)fix_role_begin(fix, CAT_TRANSACTIONS_TOPIC,
+                         (int32_t)(p.t.producer_id % PRODUCER_ID_COORDINATORS), 1, 1);
+    virtual_host_run(vh, TICK_US);
+
+    assert_int_not_equal(end(fix, &p, true), STI_OK);
+    assert_string_equal(visible(fix, 0), "<2");
+}
+
 /* The partition of the coordinator keeps the epoch of that loss when it gets more replicas. */
 static void test_an_old_loss_of_a_single_replica_cancels_no_commit(void **state)
 {
@@ -534,6 +549,7 @@ int main(void)
         TEST(test_an_abort_waits_for_the_markers_of_the_last_transaction),
         TEST(test_a_transaction_that_the_coordinator_has_lost),
         TEST(test_a_loss_cancels_an_unfinished_commit_of_the_old_protocol),
+        TEST(test_a_loss_at_a_single_coordinator_aborts_what_is_open),
         TEST(test_an_old_loss_of_a_single_replica_cancels_no_commit),
         TEST(test_the_lso_waits_for_the_watermark),
         TEST(test_a_single_replica_is_synced),

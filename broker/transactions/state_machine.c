@@ -120,9 +120,12 @@ void txn_adopt(struct txn_shard *shard, struct txn *txn)
     if (txn->loss_epoch >= shard->loss_epoch) {
         return;
     }
-    /* A single replica is synced, and loses nothing. Store the epoch of the loss, or it would count
-     * once the partition has more replicas. */
-    if (brk_partition_snapshot(shard->base.part).replica_count == 1) {
+
+    /* A single replica is synced, so its decisions survive a power failure. Store the epoch of the
+     * loss, or it would count once the partition has more replicas. An open transaction can always
+     * be aborted, and a restored copy may lack some of its partitions. */
+    bool single = brk_partition_snapshot(shard->base.part).replica_count == 1;
+    if (single && txn->state != STI_TRANSACTION_OPEN) {
         txn_changed(shard, txn);
         return;
     }
@@ -247,19 +250,31 @@ static int add(struct txn_shard *shard, struct txn_request *request, struct txn 
     return STI_OK;
 }
 
-/* True if a partition may have lost records since it was added. A single replica on a disk syncs the
- * batches of transactions, and loses none. */
+/* True if a partition may have lost records since it was added. A single replica is no exception:
+ * its syncs do not help against a replaced disk or a restored copy. */
+static bool participant_has_loss(const struct cat_image *image,
+                                 const struct brk_participant *participant)
+{
+    const struct cat_partition *p = partition_in(image, participant);
+    if (p == NULL) {
+        return false;
+    }
+
+    bool had_unclean_election = p->loss_epoch > participant->leader_epoch;
+    bool needs_unclean_election = p->leader < 0 && (p->isr | p->eligible) == 0;
+    bool memory_lost = participant->is_volatile && p->leader_epoch > participant->leader_epoch;
+    return had_unclean_election || needs_unclean_election || memory_lost;
+}
+
 static bool has_loss(struct txn_shard *shard, const struct txn *txn)
 {
     const struct cat_image *image = cat_get(shard->broker->catalog);
     bool loss = false;
+
     for (uint32_t i = 0; i < txn->row_count && !loss; i++) {
-        const struct txn_row *row = &txn->rows[i];
-        const struct cat_partition *p = partition_in(image, &row->participant);
-        int32_t epoch = row->participant.leader_epoch;
-        loss = p != NULL && (((row->replicated || p->replica_count > 1) && p->loss_epoch > epoch) ||
-                             (row->participant.is_volatile && p->leader_epoch > epoch));
+        loss = participant_has_loss(image, &txn->rows[i].participant);
     }
+
     cat_unref(image);
     return loss;
 }
@@ -591,8 +606,13 @@ static int verify_partition(struct txn_shard *shard, struct txn_request *request
 static void set_volatile(struct txn_shard *shard, struct txn *txn, struct txn_row *row,
                          int32_t leader_epoch)
 {
+    const struct cat_image *image = cat_get(shard->broker->catalog);
+    bool survived_earlier_epochs =
+        !row->replicated && !participant_has_loss(image, &row->participant);
+    cat_unref(image);
+
     row->participant.is_volatile = true;
-    if (!row->replicated) { /* it has lost nothing in earlier epochs */
+    if (survived_earlier_epochs) {
         row->participant.leader_epoch = leader_epoch;
     }
     txn_changed(shard, txn);

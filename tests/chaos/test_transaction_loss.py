@@ -205,6 +205,31 @@ class Nodes(ClusterCase):
         producer.end(True)
         self.assertEqual(read(self.nodes, "t"), [b"x"] * 3)
 
+    def test_the_only_replica_loses_its_disk(self):
+        cluster = self.cluster()
+        self.begin(cluster)
+        self.cli(cluster.servers, "create-topic", "--name", "single", "--replication", 1)
+        early, late = Producer(self.nodes, "early"), Producer(self.nodes, "late")
+        for producer in early, late:
+            producer.send("t", b"torn")
+            producer.send("single", b"torn")
+
+        cluster.wait_voters()
+        node = cluster.leader("single", 0)
+        node.kill()
+        node.wipe()
+        node.start()
+        harness.until("the node has joined again", lambda: node.get("/ready")[0] == 200)
+        self.cli(node, "create-topic", "--name", "barrier")  # all nodes then know of the new disk
+        with self.subTest("before the election"), self.assertRaisesRegex(Refused, "^MUST_ABORT"):
+            early.end(True)
+
+        harness.until("the loss is accepted", lambda: cluster.ask("elect-leaders", "--topic", "single", "--allow-data-loss"))
+        cluster.leader("single", 0)
+        with self.assertRaisesRegex(Refused, "^MUST_ABORT"):
+            late.end(True)
+        self.assertEqual(read(self.nodes, "t"), [])
+
     def outcomes(self, node):
         """What `streamit dump` finds in a replica: each transaction's outcome, and whether it has records."""
         lines = self.cli(None, "dump", node.partition_dir("t", 0), options=["--json"], status=None).json_lines
