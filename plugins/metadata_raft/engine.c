@@ -158,6 +158,42 @@ static void check_leadership(struct mra *mra)
     }
 }
 
+/* Send a heartbeat to each member that has stored a newly committed entry. C-Raft would tell it only
+ * with the next regular one, and the client of a change waits until all nodes have applied it. */
+static void announce_commit(struct mra *mra)
+{
+    if (!mra_leads(mra)) {
+        return;
+    }
+
+    raft_term term = raft_current_term(&mra->raft);
+    for (size_t i = 0; i < mra->members.count; i++) {
+        raft_id id = mra->members.items[i].identity.raft_id;
+        struct mra_link *link = id == mra->self.raft_id ? NULL : mra_link_of(mra, id);
+        raft_index match;
+        if (link == NULL || raft_match_index(&mra->raft, id, &match) != 0) {
+            continue;
+        }
+
+        /* Behind an entry of this term, the member has no entries of another leader. */
+        raft_index commit = MIN(match, raft_commit_index(&mra->raft));
+        if (commit <= link->announced_commit || mra_io_term_of(&mra->io, match) != term) {
+            continue;
+        }
+
+        const struct raft_message heartbeat = {.type = RAFT_APPEND_ENTRIES,
+                                               .append_entries = {.term = term,
+                                                                  .prev_log_index = match,
+                                                                  .prev_log_term = term,
+                                                                  .leader_commit = commit}};
+        struct buffer out = MRA_BUFFER;
+        link->announced_commit = commit;
+        mra_message_put(&mra->io, &heartbeat, &out);
+        mra_send(mra, id, &out);
+        mra_buffer_fini(&out);
+    }
+}
+
 /* ---- time ------------------------------------------------------------------------------------ */
 
 static void step(struct mra *mra, uint64_t now_us)
@@ -225,6 +261,7 @@ void mra_run_due_work(struct mra *mra)
     }
     if (mra->running && !mra->closing) {
         check_leadership(mra);
+        announce_commit(mra);
         mra_proposals_flush(mra, sti_now_us(mra->host));
     }
     if (mra->running) {

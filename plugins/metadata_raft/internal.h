@@ -132,6 +132,7 @@ struct mra_link {
     uint64_t named_until_us;      /* another node has named the address: keep the link so long */
     struct mra_identity identity; /* the last known identity of the remote node */
     struct mra_report report;     /* its last report; it stays valid after a disconnect */
+    raft_index announced_commit;  /* the last index that announce_commit has sent */
     struct sti_task drop;         /* hangs up when the link is no longer needed */
     struct mra_event dropped;
     char address[MRA_ADDRESS_MAX + 1];
