@@ -70,6 +70,36 @@ static struct sti_log_segment describe(const struct sti_storage_partition *part,
                                     .last_crc = seg->last_crc};
 }
 
+/* True if the checkpoint in a folder has exactly this text. */
+static bool checkpoint_equals(int dir_fd, const char *text, size_t len)
+{
+    char *stored;
+    size_t stored_len;
+    if (sti_file_read(dir_fd, STI_FILE_RECOVERY, len, &stored, &stored_len) != 0) {
+        return false;
+    }
+
+    bool equal = stored_len == len && memcmp(stored, text, len) == 0;
+    free(stored);
+    return equal;
+}
+
+/* Replace the checkpoint. The close of an unchanged partition saves the two syncs.
+ * @return 0 or an errno */
+static int checkpoint_store(const struct sti_storage_partition *part, const char *text, size_t len,
+                            bool clean, bool durable)
+{
+    int dir_fd = smm_part_dir(part);
+    if (dir_fd < 0) {
+        return errno;
+    }
+
+    bool unchanged = clean && checkpoint_equals(dir_fd, text, len);
+    int rc = unchanged ? 0 : sti_file_replace(dir_fd, STI_FILE_RECOVERY, text, len, durable);
+    smm_fd_close(dir_fd);
+    return rc;
+}
+
 int smm_checkpoint_write(struct sti_storage_partition *part, int64_t synced_end, bool clean,
                          bool durable)
 {
@@ -96,11 +126,7 @@ int smm_checkpoint_write(struct sti_storage_partition *part, int64_t synced_end,
     size_t size = STI_RECOVERY_HEAD_MAX + point.segment_count * (size_t)STI_RECOVERY_SEGMENT_MAX;
     char *text = rows == NULL ? NULL : malloc(size);
     int len = text == NULL ? -1 : sti_recovery_point_format(text, size, &point, rows);
-    int dir_fd = len < 0 ? -1 : smm_part_dir(part);
-    int rc = len < 0      ? ENOMEM
-             : dir_fd < 0 ? errno
-                          : sti_file_replace(dir_fd, STI_FILE_RECOVERY, text, (size_t)len, durable);
-    smm_fd_close(dir_fd);
+    int rc = len < 0 ? ENOMEM : checkpoint_store(part, text, (size_t)len, clean, durable);
     free(text);
     free(rows);
     if (rc == 0) {
