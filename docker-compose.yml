@@ -10,7 +10,7 @@
 x-node: &node
   build: .
   restart: unless-stopped
-  stop_grace_period: 30s      # longer than node.drain_timeout_ms (10 s)
+  stop_grace_period: 10m      # for many partitions on a slow disk; a stuck node ends by itself
 
 services:
   broker1:

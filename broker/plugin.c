@@ -28,6 +28,7 @@
 #include "broker/reload.h"
 #include "broker/storage_moves/storage_moves.h"
 #include "broker/users/users.h"
+#include "lib/base/shutdown.h"
 #include "streamit/validator.h"
 
 enum {
@@ -428,7 +429,9 @@ static int broker_start(void *self, struct sti_err *err)
     if (rc != STI_OK) {
         return rc;
     }
-    rc = broker->clustered ? STI_OK : brk_users_load(broker, err); /* after the replay */
+    if (!broker->clustered) { /* after the replay */
+        rc = brk_users_load(broker, broker->catalog->image->access, err);
+    }
     if (rc == STI_OK) {
         rc = brk_locations_load(broker, err);
     }
@@ -527,8 +530,19 @@ static const struct large_batches large_vtable = {.iface = {.struct_size = sizeo
                                                             .major = LARGE_BATCHES_MAJOR,
                                                             .id = LARGE_BATCHES_ID},
                                                   .queue = large_queue};
-static const struct sti_iface *const provides[] = {&vtable.iface, &large_vtable.iface,
-                                                   &brk_reload_vtable.iface, NULL};
+
+static uint64_t progress_us(void *self)
+{
+    return atomic_load(&((struct broker *)self)->topics->progress_us);
+}
+
+static const struct shutdown_provider shutdown_vtable = {
+    .iface = {.struct_size = sizeof shutdown_vtable, .major = SHUTDOWN_MAJOR, .id = SHUTDOWN_ID},
+    .hand_over = brk_cluster_hand_over,
+    .progress_us = progress_us};
+
+static const struct sti_iface *const provides[] = {
+    &vtable.iface, &large_vtable.iface, &brk_reload_vtable.iface, &shutdown_vtable.iface, NULL};
 
 #define NEED(name, prefix, oldest, how)                                                            \
     static const struct sti_requirement need_##name = {.struct_size =                              \

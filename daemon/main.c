@@ -190,7 +190,7 @@ static void deadline_missed(void *arg, const char *instance, const char *phase)
 {
     struct krn_log *log = arg;
     krn_log_event(log, STI_LOG_ERROR, "drain_deadline_missed",
-                  "the node did not stop within node.drain_timeout_ms: ending the process",
+                  "the stop made no progress for node.drain_timeout_ms: ending the process",
                   STI_F_STR("instance", instance), STI_F_STR("phase", phase));
     _exit(EXIT_OTHER);
 }

@@ -51,10 +51,12 @@ const struct sti_option *const krn_node_options[] = {
                 "KAFKA_LISTENERS. report: log the options to use instead, and do not start if they "
                 "ask for TLS, SASL or ACLs. apply: also turn the common ones into options of a "
                 "single node."),
-    OPTION_INT(CONF, "drain_timeout_ms", drain_timeout_ms, "10000", 100, 3600000, "ms",
-               "Timeout of a shutdown. After it the process ends with exit status 1. An instance "
-               "that a reload removes or replaces gets the same time, but at most 10 s.",
-               .flags = STI_OPT_RELOADABLE),
+    OPTION_INT(
+        CONF, "drain_timeout_ms", drain_timeout_ms, "10000", 100, 3600000, "ms",
+        "Timeout of a shutdown without progress: it starts again with each closed partition. "
+        "After it the process ends with exit status 1. An instance "
+        "that a reload removes or replaces gets the same time, but at most 10 s.",
+        .flags = STI_OPT_RELOADABLE),
     OPTION_INT(CONF, "executor_threads", executor_threads, "0", 0, THREADS_MAX, NULL,
                "Limit on the threads that run appends, disk reads and other work; threads are "
                "started as needed. Each storage instance with a `folder` has as many again. 0: two "

@@ -66,6 +66,7 @@ struct brk_membership {
     uint32_t known_count;
     struct sti_work *handover; /* 1 until a leaving node has handed over its partitions */
     _Atomic bool leaving;      /* the node is stopping, and should lead nothing */
+    bool handover_awaited;     /* brk_cluster_leave has run. @thread main */
 
     struct brk_proposal proposal; /* the command in flight, while `proposing` */
     pthread_mutex_t mu;           /* a leaf lock for the fields below */
@@ -108,6 +109,7 @@ struct brk_member {
     uint64_t incarnation;   /* from the last answer, like the next three fields */
     uint64_t applied;       /* the node's applied index; 0: no answer in this term */
     int64_t clock_ms;       /* the node's wall clock minus the local wall clock */
+    uint64_t missed_index;  /* of the last barrier whose timeout the node has missed */
     /* The controller's verdict on the node; other nodes have it from its last ping. */
     Streamit__Internal__Impairment impairment;
     bool spared; /* the node hangs, but no healthier node can take over */
@@ -130,6 +132,9 @@ struct brk_controller {
     bool leads;                    /* this node is the controller */
     uint64_t term;                 /* the term of the last change of metadata leadership */
     uint64_t due_us;               /* the next run of `monitor`; 0 if none is planned */
+    struct list barriers;          /* oldest first: barrier.c */
+    uint64_t barrier_timeout_us;   /* constant after the start; 0: barriers do not wait */
+    bool barriers_stopped;
 };
 
 /* A waiting time that doubles when its cause returns soon. */
@@ -192,8 +197,11 @@ int brk_cluster_bind(struct broker *broker, struct sti_err *err);
  * @return STI_OK, or an error of sti_peer.serve */
 int brk_cluster_start(struct broker *broker, struct sti_err *err);
 /* Hand over the partitions and the metadata that this node leads, and wait for that until the
- * deadline. Has no effect on a standalone node. */
+ * deadline. Has no effect on a standalone node, or when it is repeated. */
 void brk_cluster_leave(struct broker *broker, uint32_t deadline_ms);
+/* Implements shutdown_provider.hand_over: brk_cluster_leave, and then send the consumers of this
+ * node's followers back to their leaders. @thread main */
+void brk_cluster_hand_over(void *self, uint32_t deadline_ms);
 /* Stop all tickers and peer calls. Afterwards only proposals complete, until the metadata
  * closes. */
 void brk_cluster_stop(struct broker *broker);
@@ -286,6 +294,27 @@ int brk_listeners_publish(struct broker *broker, struct sti_err *err);
 /* Implements sti_broker.listener. @return STI_OK, STI_E_NO_MEMORY */
 int brk_listener(void *self, const char *instance, const char *host, int32_t port,
                  struct sti_err *err);
+
+/* ---- barrier.c ------------------------------------------------------------------------------ */
+
+/* Longer than the default session timeout, so a frozen node is usually fenced first. */
+enum { BRK_BARRIER_TIMEOUT_US = 3000000 };
+
+/* Call `done` when every live node has applied all commands that this node has applied now. It runs
+ * once, inside this call or on another thread, and must not block. `confirmed` is false if a node
+ * is late, this node stops, or memory has run out. @thread any @locks none */
+void brk_barrier(struct broker *broker, void (*done)(void *ctx, bool confirmed), void *ctx);
+/* Move the barriers that have ended to `ended`.
+ * @return the time of the next timeout, or BRK_NEVER  @locks c->mu held */
+uint64_t brk_barriers_check(struct broker *broker, const struct cat_image *image, uint64_t now,
+                            struct list *ended);
+/* The interval in microseconds at which barriers need pings of a node; 0: none. @locks c->mu held */
+uint64_t brk_barriers_ping_interval(const struct brk_member *member, const struct cat_image *image,
+                                    uint64_t now);
+/* Run the callbacks of ended barriers, and free them. @locks none */
+void brk_barriers_complete(struct list *ended);
+/* End all barriers, and every later one at once. @locks none */
+void brk_barriers_stop(struct broker *broker);
 
 /* ---- controller.c --------------------------------------------------------------------------- */
 

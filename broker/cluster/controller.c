@@ -420,6 +420,32 @@ static void members_probe(struct brk_controller *c, bool all, uint64_t now, uint
     }
 }
 
+/* Ping the nodes that barriers wait for. @return the time of the next ping  @locks c->mu held */
+static uint64_t members_ping_for_barriers(struct brk_controller *c, const struct cat_image *image,
+                                          uint64_t now)
+{
+    STI_ASSERT_LOCKED(&c->mu);
+    uint64_t next = BRK_NEVER;
+
+    for (struct brk_member *member = c->members; member != NULL; member = member->next) {
+        uint64_t interval = brk_barriers_ping_interval(member, image, now);
+        if (interval == 0) {
+            continue;
+        }
+
+        if (is_ping_due(member, now, interval)) {
+            ping(c, member, now);
+
+            /* This ping must not let the node serve beyond its session: see confirmed_us. */
+            if (!c->leads && !controller_is_silent(member->broker, now)) {
+                member->sent_us = member->answered_us;
+            }
+        }
+        next = MIN(next, now + interval);
+    }
+    return next;
+}
+
 /* The function of the ticker `monitor`. @thread urgent */
 static uint64_t monitor_run(void *ctx)
 {
@@ -445,7 +471,14 @@ static uint64_t monitor_run(void *ctx)
     }
     c->due_us = c->leads ? next : 0;
     uint64_t term = c->term;
+
+    struct list ended = {0};
+    uint64_t timeout_us = brk_barriers_check(broker, image, now, &ended);
+    uint64_t ping_us = members_ping_for_barriers(c, image, now);
+    next = MIN(next, MIN(timeout_us, ping_us));
     pthread_mutex_unlock(&c->mu);
+
+    brk_barriers_complete(&ended);
     if (compare) {
         brk_clock_compare(broker, -median_ms);
     }
@@ -758,6 +791,7 @@ void brk_controller_init(struct broker *broker)
 {
     struct brk_controller *c = &broker->cluster->controller;
     pthread_mutex_init(&c->mu, NULL);
+    c->barrier_timeout_us = BRK_BARRIER_TIMEOUT_US;
     brk_ticker_init(&c->monitor, broker->host, monitor_run, broker);
     brk_ticker_init(&c->connections, broker->host, connections_run, broker);
 }
@@ -767,6 +801,7 @@ void brk_controller_stop(struct broker *broker)
     struct brk_controller *c = &broker->cluster->controller;
     brk_ticker_stop(&c->connections);
     brk_ticker_stop(&c->monitor);
+    brk_barriers_stop(broker);
     while (c->members != NULL) {
         member_remove(broker, &c->members);
     }

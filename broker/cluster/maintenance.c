@@ -286,6 +286,13 @@ static void rows_fail(struct broker *broker, struct sti_cluster_change *call, in
 
 /* ---- calls ---------------------------------------------------------------------------------- */
 
+static void on_applied_everywhere(void *ctx, bool confirmed)
+{
+    struct sti_cluster_change *call = ctx;
+    (void)confirmed;
+    call->done(call);
+}
+
 static void change_end(struct change *change, int status, const struct sti_err *err)
 {
     struct sti_cluster_change *call = change->call;
@@ -316,7 +323,12 @@ static void change_end(struct change *change, int status, const struct sti_err *
     free(change->moves.rows);
     free(change->elects);
     free(change);
-    call->done(call);
+
+    if (call->status == STI_OK && (call->flags & STI_CLUSTER_VALIDATE_ONLY) == 0) {
+        brk_barrier(broker, on_applied_everywhere, call);
+    } else {
+        call->done(call);
+    }
 }
 
 /* Propose the next rows, or answer the call after the last row or an error. */

@@ -17,7 +17,7 @@
  * new standalone node finalizes its level at its first start.
  *
  * To stop cleanly, the node proposes to be fenced, so that other nodes lead its partitions. It then
- * resigns as metadata leader, if it is one.
+ * resigns as metadata leader, if it is one. The transports serve until then.
  *
  * Failures are retried, and /ready reports the reason under "cluster". A node ID that another node
  * uses is refused until that node is fenced.
@@ -438,7 +438,8 @@ static void leave_run(struct broker *broker, const struct cat_image *image, uint
 void brk_cluster_leave(struct broker *broker, uint32_t deadline_ms)
 {
     struct brk_membership *m = &broker->cluster->membership;
-    if (broker->clustered) {
+    if (broker->clustered && !m->handover_awaited) {
+        m->handover_awaited = true;
         atomic_store(&m->leaving, true);
         brk_ticker_schedule(&m->ticker, sti_now_us(broker->host));
         if (sti_work_wait(m->handover, deadline_ms, NULL) != STI_OK) {
@@ -453,15 +454,20 @@ void brk_cluster_leave(struct broker *broker, uint32_t deadline_ms)
 
 /* Wake all waiting fetches. After a loss of contact, their records may go to another leader. A
  * node that stops also gives up waiting for acknowledgements, since its transports wait for every
- * answer. */
-static void wake_requests(struct broker *broker)
+ * answer.
+ * @return true if a follower on this node has served a consumer in the last seconds */
+static bool wake_requests(struct broker *broker)
 {
+    uint64_t now = sti_now_us(broker->host);
+    bool has_consumers = false;
     struct brk_topic **topics = NULL;
     int64_t count = brk_table_all(broker, &topics);
     for (int64_t i = 0; i < count; i++) {
         struct brk_partition *part;
         int32_t at = 0;
         while ((part = brk_partition_next(topics[i], &at)) != NULL) {
+            has_consumers |= brk_follower_has_consumers(part, now);
+
             brk_wake_fetches(part, BRK_WAKE_ALL);
             if (brk_is_leaving(broker)) {
                 brk_partition_abandon_acks(part);
@@ -471,6 +477,24 @@ static void wake_requests(struct broker *broker)
         brk_topic_unref(topics[i]);
     }
     free(topics);
+    return has_consumers;
+}
+
+void brk_cluster_hand_over(void *self, uint32_t deadline_ms)
+{
+    struct broker *broker = self;
+    if (!broker->clustered) {
+        return;
+    }
+
+    uint64_t due_us = sti_now_us(broker->host) + (uint64_t)deadline_ms * 1000u;
+    brk_cluster_leave(broker, deadline_ms);
+
+    /* librdkafka waits minutes for a follower that has gone without naming the leader. So stay
+     * until the consumers that are between two fetches have had time for the next one. */
+    while (wake_requests(broker) && sti_now_us(broker->host) + CHECK_US < due_us) {
+        (void)usleep(CHECK_US);
+    }
 }
 
 /* Log changes of the contact with the controller, and report the membership to /ready. */
@@ -510,7 +534,7 @@ static void contact_check(struct broker *broker, bool registered)
                 : "this node is part of the cluster again");
     }
     if (cut_off || atomic_load(&broker->stalled)) {
-        wake_requests(broker); /* another node may lead by now */
+        (void)wake_requests(broker); /* another node may lead by now */
     }
     m->cut_off = cut_off;
     host->health(host->ctx, "cluster", detail[0] == '\0' ? STI_HEALTH_OK : STI_HEALTH_NOT_READY,

@@ -20,6 +20,7 @@ void brk_groups_serve_broadcast(struct broker *broker, struct sti_peer_incoming 
         brk_peer_unpack(&streamit__internal__queue_change_request__descriptor, incoming->request,
                         incoming->request_count);
     const struct cat_image *image = cat_get(broker->catalog);
+    /* Only version 0.3.0 sends an index. */
     bool applies = m != NULL && image->index >= m->metadata_index;
     cat_unref(image);
     if (applies) {
@@ -56,7 +57,6 @@ static void ask_next(struct grp_broadcast *broadcast)
     bool gives_up = node == broadcast->asked && (atomic_load(&broker->state) != BRK_SERVING ||
                                                  sti_now_us(broker->host) >= broadcast->due_us);
     m.drop_group = (char *)(uintptr_t)broadcast->drop_group;
-    m.metadata_index = broadcast->metadata_index;
     broadcast->asked = node;
     if (node < 0) {
         broadcast->done(broadcast);

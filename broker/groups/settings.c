@@ -8,9 +8,9 @@
 #include <stdlib.h>
 
 #include "broker/catalog/group_config.h"
+#include "broker/cluster/cluster.h"
 #include "broker/common/propose.h"
 #include "broker/coordinator/record_fields.h"
-#include "broker/groups/broadcast.h"
 #include "broker/limits/limits.h"
 #include "broker/topics/topics.h"
 
@@ -21,7 +21,6 @@ enum { CHANGE_COST_BYTES = 1 << 20 };
 /* A change that is being committed. */
 struct alteration {
     struct brk_proposal proposal;
-    struct grp_broadcast broadcast;
     struct sti_group_settings *call;
     bool limited; /* the client may not alter the cluster, and holds `claim` */
     struct brk_claim claim;
@@ -116,9 +115,15 @@ static void alteration_end(struct alteration *alteration, const struct sti_err *
     call->done(call);
 }
 
-static void on_applied(struct grp_broadcast *broadcast)
+/* A late node fails the call: with old settings it could skip a backlog, or drop a dead letter. */
+static void on_applied_everywhere(void *alteration, bool confirmed)
 {
-    alteration_end(STI_CONTAINER_OF(broadcast, struct alteration, broadcast), &broadcast->err);
+    struct sti_err err = {0};
+    if (!confirmed) {
+        sti_err_set(&err, STI_E_UNAVAILABLE,
+                    "the change is stored, but a node has not confirmed it; try again");
+    }
+    alteration_end(alteration, &err);
 }
 
 static void on_committed(struct brk_proposal *proposal, int status, const struct sti_err *err)
@@ -134,12 +139,7 @@ static void on_committed(struct brk_proposal *proposal, int status, const struct
     sti_log(broker->host, STI_LOG_INFO | STI_LOG_EVERY, "group_altered",
             "changed the settings of a group", STI_F_STR("group", call->group),
             STI_F_STR("principal", principal_of(call->request)));
-    alteration->broadcast = (struct grp_broadcast){.broker = broker,
-                                                   .drop_group = "",
-                                                   .metadata_index = proposal->proposal.index,
-                                                   .owner = client_key_of(call->request),
-                                                   .done = on_applied};
-    grp_broadcast_start(&alteration->broadcast);
+    brk_barrier(broker, on_applied_everywhere, alteration);
 }
 
 /* Charge and propose a checked change. After STI_OK, alteration_end answers the call. */

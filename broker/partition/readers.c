@@ -63,6 +63,11 @@ uint64_t brk_serves_until(struct brk_partition *part, bool in_rack)
     return until_us;
 }
 
+bool brk_follower_has_consumers(const struct brk_partition *part, uint64_t now_us)
+{
+    return brk_readers_use_follower(&part->readers, now_us);
+}
+
 uint32_t brk_serving_followers(struct brk_partition *part, int64_t offset, int32_t *nodes)
 {
     uint32_t count = 0;

@@ -85,6 +85,9 @@ static inline void brk_fetch_turn_leave(struct broker *broker, struct fair_queue
     sti_work_end(broker->pending);
 }
 
+/* brk_readers_use_follower, for other folders. Any thread. */
+bool brk_follower_has_consumers(const struct brk_partition *part, uint64_t now_us);
+
 /* ---- these take part->mu --------------------------------------------------------------------- */
 
 /* Find what an unlinked reader may read, and set the current epoch and the leader hint of its row.

@@ -8,13 +8,25 @@
 #include "broker/cluster/cluster.h"
 #include "broker/requests/fetch.h"
 
+/* True if this node is drained or stops. Its followers then send their consumers back. */
+static bool is_going_away(struct broker *broker)
+{
+    const struct cat_image *image = cat_get(broker->catalog);
+    const struct cat_node *self = cat_node(image, broker->host->node->node_id);
+    bool drained = self != NULL && cat_node_avoids_leading(self);
+    cat_unref(image);
+
+    return drained || brk_is_leaving(broker);
+}
+
 void brk_fetch_set_rack(struct brk_fetch *f)
 {
     const struct sti_fetch *call = f->call;
     if (f->broker->clustered && call->struct_size > offsetof(struct sti_fetch, rack) &&
         call->rack != NULL && call->rack[0] != '\0') {
         f->rack = call->rack;
-        f->in_rack = strcmp(f->rack, f->broker->cluster->conf->rack) == 0;
+        f->in_rack =
+            strcmp(f->rack, f->broker->cluster->conf->rack) == 0 && !is_going_away(f->broker);
     }
 }
 

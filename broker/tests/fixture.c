@@ -5,6 +5,7 @@
 #include <string.h>
 #include <time.h>
 
+#include "broker/cluster/cluster.h"
 #include "kernel/services/executor.h"
 #include "lib/base/units.h"
 
@@ -90,6 +91,10 @@ void fix_start(struct fixture *fix)
     }
     assert_int_equal(sti_broker_plugin.life->create(&fix->host, &fix->conf, &fix->self, &err),
                      STI_OK);
+
+    /* The other nodes of most tests exist only in the cluster state, and confirm nothing. */
+    ((struct broker *)fix->self)->cluster->controller.barrier_timeout_us = 0;
+
     int rc = sti_broker_plugin.life->start(fix->self, &err);
     if (rc != STI_OK) {
         print_error("start: %s\n", err.msg);

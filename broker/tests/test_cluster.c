@@ -318,6 +318,22 @@ static struct fixture *controller_new(void)
     return fix;
 }
 
+static void test_a_silent_node_delays_changes_once(void **state)
+{
+    struct fixture *fix = controller_new();
+    struct brk_controller *c = &((struct broker *)fix->self)->cluster->controller;
+    (void)state;
+    fp_state(fix->fp, OTHER, STI_PEER_UP, 7);
+
+    FAKE_SET(c, barrier_timeout_us, 1000);
+    assert_int_equal(fix_create(fix, "first", 1, NULL, NULL), STI_OK);
+    assert_int_equal(test_host_wait_logged(fix->th, "change_not_confirmed", 1), 1);
+
+    FAKE_SET(c, barrier_timeout_us, UINT32_MAX);
+    assert_int_equal(fix_create(fix, "second", 1, NULL, NULL), STI_OK);
+    fix_free(fix);
+}
+
 static void test_fences_what_is_gone(void **state)
 {
     struct fixture *fix = controller_new();
@@ -954,6 +970,7 @@ int main(void)
         cmocka_unit_test(test_new_nodes_do_not_open_a_secured_cluster),
         cmocka_unit_test(test_leaves_in_order),
         cmocka_unit_test(test_refuses_without_contact),
+        cmocka_unit_test(test_a_silent_node_delays_changes_once),
         cmocka_unit_test(test_fences_what_is_gone),
         cmocka_unit_test(test_fences_what_was_replaced_before_it_was_known),
         cmocka_unit_test(test_the_controller_has_a_new_disk),

@@ -3,7 +3,8 @@
  *     check -> propose -> commit and apply -> open or close partitions -> write the note -> answer
  *
  * The early checks give clear error messages. Those that protect the cluster state are repeated
- * when the command is applied. A successful answer means that this node serves the change.
+ * when the command is applied. A successful answer means that this node serves the change, and
+ * that the other nodes have applied it (cluster/barrier.c).
  *
  * A node applies all committed commands in one step, on the thread that also monitors the cluster.
  * So a limited client has only a few proposals in flight, and its other changes wait here.
@@ -17,6 +18,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "broker/cluster/cluster.h"
 #include "broker/topics/admin.h"
 #include "lib/limits/client_key.h"
 
@@ -87,6 +89,13 @@ static void change_free(struct brk_change *change)
     free(change);
 }
 
+static void on_applied_everywhere(void *ctx, bool confirmed)
+{
+    struct sti_topic_change *call = ctx;
+    (void)confirmed;
+    call->done(call);
+}
+
 void brk_topic_call_answer(struct sti_topic_change *call, int status, const struct sti_err *err)
 {
     call->status = status;
@@ -98,7 +107,14 @@ void brk_topic_call_answer(struct sti_topic_change *call, int status, const stru
     }
     brk_audit_topic_change(state_of(call)->broker, call, state_of(call)->kind->operation, status,
                            err);
-    call->done(call);
+
+    /* A client that loses the race to create a topic also goes on to use it. */
+    bool in_effect = status == STI_OK || status == STI_E_ALREADY_EXISTS;
+    if (in_effect && (call->flags & STI_TOPIC_VALIDATE_ONLY) == 0) {
+        brk_barrier(state_of(call)->broker, on_applied_everywhere, call);
+    } else {
+        call->done(call);
+    }
 }
 
 static void waiting_answer(struct brk_change *waiting, const struct sti_err *failure)

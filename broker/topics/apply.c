@@ -482,6 +482,17 @@ static void image_install(struct broker *broker, struct cat_image *image)
     if (cat_find(image, CAT_TRANSACTIONS_TOPIC) != NULL) {
         atomic_store(&broker->partitions->has_transactions, true);
     }
+
+    pthread_mutex_lock(&broker->admin_mu);
+    bool replays = !broker->clustered && !broker->topics->booted;
+    pthread_mutex_unlock(&broker->admin_mu);
+
+    /* The published index tells other nodes that the users and rules of this image hold here. */
+    struct sti_err err;
+    if (!replays && brk_users_load(broker, image->access, &err) != STI_OK) {
+        brk_fatal(broker, err.msg);
+    }
+
     /* Replication must know new nodes before it gets roles that name them. */
     brk_cluster_before_publish(broker, broker->catalog->image, image);
     pthread_mutex_lock(&broker->admin_mu);
@@ -493,12 +504,9 @@ static void image_install(struct broker *broker, struct cat_image *image)
     bool removes = image->removals != broker->catalog->image->removals;
     cat_publish(broker->catalog, image);
     count_metrics(broker);
-    bool replays = !broker->clustered && !broker->topics->booted;
     pthread_mutex_unlock(&broker->admin_mu);
-    struct sti_err err;
-    if (!replays && brk_users_load(broker, &err) != STI_OK) {
-        brk_fatal(broker, err.msg);
-    }
+
+    brk_users_upgrade_if_due(broker);
     brk_cluster_after_publish(broker);
     if (removes) {
         broker->topics->removals_changed(broker);
@@ -696,6 +704,8 @@ void brk_topic_settled(struct brk_topic *topic, struct brk_partition *part, bool
 {
     struct broker *broker = part->broker;
     struct brk_change *waiting = NULL;
+    atomic_store(&broker->topics->progress_us, sti_now_us(broker->host));
+
     pthread_mutex_lock(&broker->admin_mu);
     bool left = closed && brk_partition_is_leaving(part) && !topic->deleted;
     if (left) {
@@ -784,6 +794,20 @@ void brk_topics_drain(struct broker *broker)
     drain_partitions(broker);
 }
 
+/* Wait for all opens and closes. Returns false if none ends for `timeout_ms`. */
+static bool wait_while_progressing(struct broker *broker, uint32_t timeout_ms)
+{
+    uint64_t progress_us;
+    do {
+        progress_us = atomic_load(&broker->topics->progress_us);
+        if (sti_work_wait(broker->pending, timeout_ms, NULL) == STI_OK) {
+            return true;
+        }
+    } while (atomic_load(&broker->topics->progress_us) != progress_us);
+
+    return false;
+}
+
 bool brk_topics_close_all(struct broker *broker, uint32_t deadline_ms)
 {
     struct brk_topic **topics = NULL;
@@ -794,7 +818,7 @@ bool brk_topics_close_all(struct broker *broker, uint32_t deadline_ms)
         topic_close(topics[i], false);
     }
     pthread_mutex_unlock(&broker->admin_mu);
-    bool all = sti_work_wait(broker->pending, deadline_ms, NULL) == STI_OK;
+    bool all = wait_while_progressing(broker, deadline_ms);
     brk_applied_index_stop(broker);
     brk_watermarks_stop(broker);
     for (int64_t i = 0; i < count; i++) {

@@ -55,6 +55,7 @@ struct brk_topic_series {
 enum { BRK_MISSING_SLOTS = 1024 };
 
 struct brk_topics {
+    _Atomic uint64_t progress_us; /* when the last open or close of a partition ended */
     const struct brk_topics_conf *conf;
     /* Callback: image->removals has changed. It runs without a lock, and must not block. */
     void (*removals_changed)(struct broker *broker);
@@ -115,7 +116,7 @@ void brk_topics_drain(struct broker *broker);
 /* Register and unregister the collector of the per-topic metrics (metrics.c). */
 void brk_topic_metrics_start(struct broker *broker);
 void brk_topic_metrics_stop(struct broker *broker);
-/* Close all partitions, and wait for them. Returns false if `deadline_ms` passes first. */
+/* Close all partitions, and wait for them. Returns false if none closes for `deadline_ms`. */
 bool brk_topics_close_all(struct broker *broker, uint32_t deadline_ms);
 
 /* Check the length and the characters of a topic name. @return STI_OK, STI_E_INVALID_ARGUMENT */

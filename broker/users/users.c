@@ -1,6 +1,7 @@
 /* users.c -- runs commands on users, ACL rules and quotas, one at a time. Clients take turns.
  *
- *     authorize -> queue -> the plugin's `manage` -> commit -> the plugin's `load` -> response
+ *     authorize -> queue -> the plugin's `manage` -> commit -> the plugin's `load` on all nodes
+ *     -> response
  *
  * A proposal carries the version of the entries that the plugin saw. If another node has changed
  * them meanwhile, the proposal is rejected and the command is queued again. An empty proposal
@@ -13,6 +14,7 @@
 #include <sys/param.h>
 
 #include "broker/catalog/catalog.h"
+#include "broker/cluster/cluster.h"
 #include "lib/limits/resource_pool.h"
 #include "streamit/transport.h"
 
@@ -221,6 +223,12 @@ static void current_end(struct broker *broker, bool retry)
     }
 }
 
+static void on_applied_everywhere(void *broker, bool confirmed)
+{
+    (void)confirmed;
+    current_end(broker, false);
+}
+
 static void on_committed(struct brk_proposal *commit, int status, const struct sti_err *err)
 {
     struct brk_users *users = commit->broker->users;
@@ -231,6 +239,11 @@ static void on_committed(struct brk_proposal *commit, int status, const struct s
         call->err = *err;
     } else if (call->status == STI_OK && !bootstrap) {
         (void)authorize_or_audit(commit->broker, call, true, NULL);
+    }
+
+    if (status == STI_OK && !bootstrap) {
+        brk_barrier(commit->broker, on_applied_everywhere, commit->broker);
+        return;
     }
     current_end(commit->broker,
                 status == STI_E_STALE_EPOCH || (bootstrap && call->status == STI_OK));
@@ -372,14 +385,17 @@ int brk_offer(void *self, uint32_t offers, struct sti_err *err)
 
 /* ---- lifecycle ----------------------------------------------------------------------------- */
 
-int brk_users_load(struct broker *broker, struct sti_err *err)
+void brk_users_upgrade_if_due(struct broker *broker)
 {
-    const struct sti_auth *auth = brk_managed_auth(broker);
-    const struct cat_entries *now = broker->catalog->image->access;
     if (cat_level_finalized(broker->catalog->image, CAT_LEVEL_KAFKA_ACCESS) &&
         atomic_exchange(&broker->users->upgrade_due, false)) {
         (void)enqueue(broker, &broker->users->upgrade, 0, NULL);
     }
+}
+
+int brk_users_load(struct broker *broker, const struct cat_entries *now, struct sti_err *err)
+{
+    const struct sti_auth *auth = brk_managed_auth(broker);
     if (now == NULL || now->version == atomic_load(&broker->users->loaded)) {
         return STI_OK;
     }

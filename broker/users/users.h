@@ -90,9 +90,11 @@ static inline bool brk_has_scram(const struct broker *broker)
 /* The lifecycle of this folder: see struct brk_module in plugin.c. */
 bool brk_users_init(struct broker *broker, const void *conf);
 void brk_users_fini(struct broker *broker);
-/* Load the users, rules and quotas of the current image, if they have changed.
+/* Load the users, rules and quotas of an image, if they have changed. `now` may be NULL.
  * @return STI_OK, or the error of the plugin's `load`  @thread state machine */
-int brk_users_load(struct broker *broker, struct sti_err *err);
+int brk_users_load(struct broker *broker, const struct cat_entries *now, struct sti_err *err);
+/* Upgrade the stored users once the published image has the feature level. @thread state machine */
+void brk_users_upgrade_if_due(struct broker *broker);
 /* Let the plugin create its first superuser. Call it once the cluster metadata is loaded. */
 void brk_users_start(struct broker *broker);
 /* Fail the queued logins and commands. A proposed command ends when the metadata plugin closes. */

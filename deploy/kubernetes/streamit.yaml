@@ -44,7 +44,7 @@ spec:
         prometheus.io/scrape: "true"
         prometheus.io/port: "9090"
     spec:
-      terminationGracePeriodSeconds: 60 # longer than node.drain_timeout_ms
+      terminationGracePeriodSeconds: 600 # for many partitions on a slow disk; a stuck node ends by itself
       securityContext:
         runAsNonRoot: true
         fsGroup: 10001

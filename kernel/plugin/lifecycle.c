@@ -2,11 +2,11 @@
  */
 #include "kernel/plugin/lifecycle.h"
 
-#include <errno.h>
 #include <inttypes.h>
 #include <pthread.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -16,6 +16,7 @@
 #include "kernel/services/host.h"
 #include "kernel/services/log.h"
 #include "kernel/services/sockets.h"
+#include "lib/base/shutdown.h"
 #include "streamit/storage.h"
 
 enum {
@@ -314,21 +315,36 @@ struct watchdog {
     pthread_cond_t wake;
     pthread_t thread;
     bool started, over;
-    uint64_t due_us;
+    uint64_t started_us, timeout_us;
+    const struct krn_instance *broker; /* provides `shutdown`; both may be NULL */
+    const struct shutdown_provider *shutdown;
     const char *instance, *phase; /* the call in progress. @locks mu */
     struct krn_lifecycle *life;
 };
 
+/* The deadline of the stop. It moves as long as the broker makes progress. */
+static uint64_t watchdog_due_us(const struct watchdog *dog)
+{
+    uint64_t progress_us = dog->broker == NULL ? 0 : dog->shutdown->progress_us(dog->broker->self);
+    return MAX(dog->started_us, progress_us) + dog->timeout_us;
+}
+
 static void *watchdog_main(void *arg)
 {
     struct watchdog *dog = arg;
-    struct timespec due = {.tv_sec = (time_t)(dog->due_us / 1000000u),
-                           .tv_nsec = (long)(dog->due_us % 1000000u) * 1000};
+
     pthread_mutex_lock(&dog->mu);
-    int rc = 0;
-    while (!dog->over && rc != ETIMEDOUT) {
-        rc = pthread_cond_clockwait(&dog->wake, &dog->mu, CLOCK_MONOTONIC, &due);
+    while (!dog->over) {
+        uint64_t due_us = watchdog_due_us(dog);
+        if (krn_clock_us(STI_CLOCK_MONOTONIC) >= due_us) {
+            break;
+        }
+
+        struct timespec due = {.tv_sec = (time_t)(due_us / 1000000u),
+                               .tv_nsec = (long)(due_us % 1000000u) * 1000};
+        (void)pthread_cond_clockwait(&dog->wake, &dog->mu, CLOCK_MONOTONIC, &due);
     }
+
     bool missed = !dog->over;
     const char *instance = dog->instance, *phase = dog->phase;
     pthread_mutex_unlock(&dog->mu);
@@ -338,9 +354,22 @@ static void *watchdog_main(void *arg)
     return NULL;
 }
 
-static void watchdog_start(struct watchdog *dog, struct krn_lifecycle *life, uint64_t due_us)
+static void watchdog_start(struct watchdog *dog, struct krn_lifecycle *life, uint32_t timeout_ms)
 {
-    *dog = (struct watchdog){.due_us = due_us, .instance = "", .phase = "", .life = life};
+    *dog = (struct watchdog){.started_us = krn_clock_us(STI_CLOCK_MONOTONIC),
+                             .timeout_us = (uint64_t)timeout_ms * 1000u,
+                             .instance = "",
+                             .phase = "",
+                             .life = life};
+
+    for (size_t i = 0; i < life->registry->count; i++) {
+        const struct krn_instance *item = life->order[i];
+        if (krn_instance_state(item) == KRN_STARTED && dog->broker == NULL) {
+            dog->shutdown = (const void *)krn_registry_provides(item, SHUTDOWN_ID);
+            dog->broker = dog->shutdown == NULL ? NULL : item;
+        }
+    }
+
     pthread_mutex_init(&dog->mu, NULL);
     pthread_cond_init(&dog->wake, NULL);
     dog->started = pthread_create(&dog->thread, NULL, watchdog_main, dog) == 0;
@@ -412,12 +441,16 @@ static int stop_one(struct krn_lifecycle *life, struct krn_instance *item, uint6
 
 int krn_lifecycle_stop(struct krn_lifecycle *life, uint32_t deadline_ms, struct sti_err *err)
 {
-    uint64_t now = krn_clock_us(STI_CLOCK_MONOTONIC);
-    uint64_t drain_due = now + (uint64_t)deadline_ms * 750u,
-             stop_due = now + (uint64_t)deadline_ms * 1000u;
     struct watchdog dog;
     int first = STI_OK;
-    watchdog_start(&dog, life, stop_due);
+    watchdog_start(&dog, life, deadline_ms);
+
+    uint64_t drain_due = dog.started_us + dog.timeout_us * 3 / 4;
+    if (dog.broker != NULL) {
+        watchdog_set_phase(&dog, dog.broker->name, "drain");
+        dog.shutdown->hand_over(dog.broker->self, left_ms(drain_due) / 2);
+    }
+
     for (size_t i = life->registry->count; i > 0; i--) {
         struct krn_instance *item = life->order[i - 1];
         if (krn_instance_state(item) == KRN_STARTED) {
@@ -429,7 +462,7 @@ int krn_lifecycle_stop(struct krn_lifecycle *life, uint32_t deadline_ms, struct 
         struct krn_instance *item = life->order[i - 1];
         if (krn_instance_state(item) == KRN_STARTED) {
             watchdog_set_phase(&dog, item->name, "stop");
-            int status = stop_one(life, item, stop_due, first == STI_OK ? err : NULL);
+            int status = stop_one(life, item, watchdog_due_us(&dog), first == STI_OK ? err : NULL);
             if (first == STI_OK) {
                 first = status;
             }

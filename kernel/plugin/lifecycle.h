@@ -6,7 +6,8 @@
  * optional plugin fails, it is marked FAILED and skipped.
  *
  * Deadline. krn_lifecycle_stop has one deadline for everything, and uses up to three quarters of it
- * for draining. When it has passed, a watchdog thread calls `missed`: a plugin is stuck, nothing
+ * for the handover and for draining. It starts again whenever the broker makes progress
+ * (lib/base/shutdown.h). When it has passed, a watchdog thread calls `missed`: a plugin is stuck, nothing
  * may be unmapped, and the process must end. The same applies if a stop returns an error.
  *
  * Errors name the instance and its file. A missing requirement or a cycle is STI_E_PLUGIN_REFUSED.

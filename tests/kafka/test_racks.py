@@ -43,6 +43,29 @@ class Racks(cluster.ClusterCase):
         brokers.cut(follower.id)
         self.relay(producer, consumer)
 
+    def test_a_drain_and_a_stop_send_consumers_back(self):
+        brokers = self.cluster()
+        leader, drained, stopped = racks.start(brokers)
+        producer = racks.producer(leader)
+
+        def serves(follower, consumer):
+            before = follower.metric(racks.FOLLOWER_BYTES)
+            self.relay(producer, consumer)
+            return follower.metric(racks.FOLLOWER_BYTES) > before
+
+        first = self.consumer(brokers, drained)
+        harness.until("the follower serves", lambda: serves(drained, first))
+        self.cli(brokers.servers, "drain", drained.id)
+        self.relay(producer, first)  # ends a fetch from before the drain
+        with self.subTest("drain"):
+            self.assertFalse(serves(drained, first))
+
+        second = racks.consumer(brokers, stopped, offset=first.position(first.assignment())[0].offset)
+        self.addCleanup(second.close)
+        harness.until("the follower serves", lambda: serves(stopped, second))
+        self.assertEqual(stopped.stop(), 0)
+        self.relay(producer, second)
+
     def test_a_plugin_for_1_0_never_redirects(self):
         brokers = self.cluster(sets=[f"plugins.replication_isr.file={os.path.abspath(harness.BUILD)}/tests/plugins/replication_1_0.so"])
         leader, follower, _ = racks.start(brokers)

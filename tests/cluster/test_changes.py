@@ -1,0 +1,50 @@
+#!/usr/bin/python3
+"""A change that has succeeded holds on every node, also on one that does not vote and has a slow disk."""
+
+import os
+import sys
+import unittest
+
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
+
+import faultfs  # noqa: E402
+import harness  # noqa: E402
+from cluster import ClusterCase  # noqa: E402
+from grpc_client import Client, pb  # noqa: E402
+
+
+@unittest.skipUnless(faultfs.available(), "no fault layer in this build")
+class Changes(ClusterCase):
+    def test_a_slow_fourth_node(self):
+        cluster = self.cluster().start()
+        cluster.wait_voters()
+
+        fourth = cluster.add(4)
+        os.mkdir(fourth.data_dir)
+        layer = faultfs.Layer(self.folder, fourth.data_dir, real_sync=False)
+        self.addCleanup(layer.close)
+        fourth.prefix = layer.prefix()
+        fourth.start()
+        cluster.wait_formed()
+        layer.rule("sync", path="metadata_raft/log-*", delay_us=150000)
+
+        with Client(cluster[1]) as writer, Client(fourth) as reader:
+            def topics():
+                return {topic.name: topic.partitions for topic in reader.api.ListTopics(pb.ListTopicsRequest()).topics}
+
+            writer.api.CreateTopic(pb.CreateTopicRequest(name="t", partitions=1))
+            self.assertEqual(topics().get("t"), 1)
+
+            writer.api.AlterTopic(pb.AlterTopicRequest(name="t", partitions=2))
+            self.assertEqual(topics().get("t"), 2)
+
+            writer.api.DeleteTopic(pb.DeleteTopicRequest(name="t"))
+            self.assertNotIn("t", topics())
+
+            # Users and rules take the same path as quotas.
+            writer.api.AlterQuota(pb.Quota(name="c", of_client_id=True, producer_byte_rate=1000))
+            self.assertEqual([quota.name for quota in reader.api.ListQuotas(pb.ListQuotasRequest()).quotas], ["c"])
+
+
+if __name__ == "__main__":
+    harness.main()

@@ -1,0 +1,53 @@
+#!/usr/bin/python3
+"""A stop on a slow disk takes as long as it needs, and does not write to unchanged partitions."""
+
+import os
+import sys
+import unittest
+
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
+
+import faultfs  # noqa: E402
+import harness  # noqa: E402
+from grpc_client import Client, pb  # noqa: E402
+
+PARTITIONS = 100
+
+
+@unittest.skipUnless(faultfs.available(), "no fault layer in this build")
+class SlowStop(harness.TestCase):
+    def filled(self, sets=()):
+        """A running node with a record in each partition of "t", and its fault layer."""
+        node = self.node(sets=list(sets))
+        os.makedirs(node.data_dir)
+        layer = faultfs.Layer(self.folder, node.data_dir, real_sync=False)
+        self.addCleanup(layer.close)
+        node.prefix = layer.prefix()
+        node.start()
+
+        self.cli(node, "create-topic", "--name", "t", "--partitions", PARTITIONS)
+        with Client(node) as client:
+            rows = [pb.ProducePartition(topic="t", partition=i, records=[pb.Record(value=b"x")]) for i in range(PARTITIONS)]
+            client.api.Produce(pb.ProduceRequest(partitions=rows))
+        return node, layer
+
+    def test_progress_extends_the_timeout(self):
+        node, layer = self.filled(["node.drain_timeout_ms=3000", "node.executor_threads=4"])
+        layer.rule("sync", path="*/t-*", delay_us=50000)
+
+        self.assertEqual(node.stop(), 0)
+        self.assertGreater(node.events("stopped")[0]["us"], 3000000)
+
+    def test_an_unchanged_partition_is_not_synced(self):
+        node, layer = self.filled()
+        self.assertEqual(node.stop(), 0)
+        node.start()
+        self.cli(node, "consume", "t", "--from", "beginning", "--until-end")
+        syncs = layer.rule("sync", path="*/t-*", delay_us=1)
+
+        self.assertEqual(node.stop(), 0)
+        self.assertEqual(syncs.seen, 0)
+
+
+if __name__ == "__main__":
+    harness.main()
