@@ -5,10 +5,18 @@
  * end if everything fits, and otherwise comes from the index and a short walk over headers. A
  * reader that keeps up with the log finds its cursor and reads only one header. If the batches have
  * just been written, it makes no system call at all. Small reads at the end come from tail_cache.c.
+ *
+ * The pages of a slice are in the page cache when it is returned, so that a network thread can send
+ * it. A reader that has needed the disk gets STI_E_WOULD_BLOCK until it has caught up or leaves the
+ * segment. Its next pages may be cached, but reading them starts more read-ahead, which can wait.
  */
+#include <string.h>
+#include <sys/resource.h>
+
+#include "lib/base/page_cache.h"
 #include "view.h"
 
-enum { COPY_MAX = 1 << 20, PROBE_STEP = 128 * 1024, EPOCH_UNKNOWN = INT32_MIN };
+enum { COPY_MAX = 1 << 20, EPOCH_UNKNOWN = INT32_MIN };
 
 /* ---- the extent of a read ------------------------------------------------------------------- */
 
@@ -180,19 +188,26 @@ static int extent_epoch(struct smm_view *view, struct extent *extent, struct sti
 
 /* ---- slices -------------------------------------------------------------------------------- */
 
-/* Test by sampling whether a range is in the page cache, so that sendfile will not block.
- * @return STI_OK, STI_E_WOULD_BLOCK */
-static int probe(struct smm_file *file, uint64_t from, uint64_t to)
+/* Make sure that a range is in the page cache. @return STI_OK, STI_E_WOULD_BLOCK, STI_E_IO */
+static int view_load(const struct smm_view *view, uint64_t pos, uint64_t len, struct sti_err *err)
 {
-    for (uint64_t pos = from; pos < to;) {
-        uint8_t byte;
-        size_t got;
-        if (smm_pread(file->log_fd, &byte, 1, pos, true, &got) != 0 || got != 1) {
-            return STI_E_WOULD_BLOCK;
-        }
-        pos = pos + PROBE_STEP < to || pos == to - 1 ? pos + PROBE_STEP : to - 1;
+    if (view->nowait) {
+        return page_cache_probe(view->file->log_fd, pos, len) == 0 ? STI_OK : STI_E_WOULD_BLOCK;
+    }
+
+    int error = page_cache_load(view->file->log_fd, pos, len);
+    if (error != 0) {
+        return sti_err_set(err, STI_E_IO, "read a segment at %llu: %s", (unsigned long long)pos,
+                           strerror(error));
     }
     return STI_OK;
+}
+
+/* The blocks that the calling thread has requested from disks. */
+static long thread_blocks_read(void)
+{
+    struct rusage usage;
+    return getrusage(RUSAGE_THREAD, &usage) == 0 ? usage.ru_inblock : 0;
 }
 
 /* Make a slice of the extent. */
@@ -212,8 +227,8 @@ static int view_slice(struct smm_view *view, const struct extent *extent, uint32
     }
     if ((flags & STI_READ_MEMORY) != 0) {
         rc = smm_file_memory(view->file, extent->from, len, view->nowait, &data, err);
-    } else if (view->nowait && !view->fresh) {
-        rc = probe(view->file, extent->from, extent->to);
+    } else if (!view->fresh) {
+        rc = view_load(view, extent->from, len, err);
     }
     if (rc == STI_OK) {
         *out = (struct sti_slice){.data = data,
@@ -262,8 +277,10 @@ static void save_cursor(struct sti_storage_partition *part, int64_t offset, stru
 static void record_read(struct sti_storage_partition *part, const struct smm_view *view,
                         int64_t offset, const struct extent *extent)
 {
-    const struct smm_cursor next = {
-        .offset = extent->next_offset, .serial = view->serial, .pos = extent->to};
+    const struct smm_cursor next = {.offset = extent->next_offset,
+                                    .serial = view->serial,
+                                    .pos = extent->to,
+                                    .cold = view->cold};
     pthread_mutex_lock(&part->mu);
     record_checked(part, view, extent);
     save_cursor(part, offset, next);
@@ -301,6 +318,12 @@ static int read_one(struct sti_storage_partition *part, struct sti_storage_read 
         smm_file_unref(view.file);
         return STI_OK;
     }
+    if (view.cold && view.nowait) {
+        smm_file_unref(view.file);
+        return STI_E_WOULD_BLOCK;
+    }
+
+    long blocks_before = view.nowait ? 0 : thread_blocks_read();
     uint64_t bytes_max = op->max_bytes - op->bytes;
     view.keeps_index = true;
     view.copied = !smm_file_may_lend(view.file) ||
@@ -308,6 +331,7 @@ static int read_one(struct sti_storage_partition *part, struct sti_storage_read 
     if (view.copied && bytes_max > COPY_MAX) {
         bytes_max = COPY_MAX;
     }
+
     if (view.cursor_hit) {
         extent.from = view.cursor_pos;
         extent.base_offset = *offset;
@@ -333,6 +357,7 @@ static int read_one(struct sti_storage_partition *part, struct sti_storage_read 
     if (rc == STI_OK && extent.to > extent.from && extent.last_epoch == EPOCH_UNKNOWN) {
         rc = extent_epoch(&view, &extent, err);
     }
+
     if (rc == STI_OK && extent.to > extent.from) {
         int64_t from_offset = *offset;
         rc = view_slice(&view, &extent, op->flags, &op->slices[op->slice_count], err);
@@ -341,6 +366,9 @@ static int read_one(struct sti_storage_partition *part, struct sti_storage_read 
             op->bytes += extent.to - extent.from;
             op->next_offset = *offset = extent.next_offset;
             op->last_epoch = extent.last_epoch;
+
+            bool used_disk = !view.nowait && thread_blocks_read() > blocks_before;
+            view.cold = (view.cold || used_disk) && extent.next_offset < end;
             record_read(part, &view, from_offset, &extent);
         }
     }

@@ -232,6 +232,7 @@ struct smm_cursor {
     int64_t offset;
     uint64_t serial; /* the segment's serial; 0: unused */
     uint32_t pos;
+    bool cold; /* the reader has needed the disk, and has not caught up since */
 };
 
 /* A corrupted or missing range of the log. The ends are exclusive. */

@@ -88,6 +88,7 @@ static int take_view(struct sti_storage_partition *part, int64_t offset, bool no
             part->cursors[c].pos < seg->size) {
             view->cursor_hit = true;
             view->cursor_pos = part->cursors[c].pos;
+            view->cold = part->cursors[c].cold;
         }
     }
     view->fresh = view->cursor_hit && view->cursor_pos >= seg->fresh_from &&

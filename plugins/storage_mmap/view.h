@@ -21,6 +21,7 @@ struct smm_view {
     int32_t last_epoch;  /* leader epoch of the segment's last batch */
     uint32_t checked_from, checked_to;
     bool active, cursor_hit, nowait;
+    bool cold; /* as in struct smm_cursor */
     bool unverified;
     bool keeps_index; /* more reads will follow: leave the index of the active segment open */
     bool fresh;       /* cursor_hit, and all bytes from there on have just been written */

@@ -1,5 +1,6 @@
 /* test_files.c -- tests the limits on open files and maps, eviction, and files held by readers. */
 #include <errno.h>
+#include <fcntl.h>
 #include <pthread.h>
 #include <stdio.h>
 #include <string.h>
@@ -252,6 +253,58 @@ static void test_fresh_batches_are_not_read_again(void **state)
     assert_true(follow(SEGMENTS + 2, 0) > 0);
 }
 
+static long blocks_read(void)
+{
+    struct rusage usage;
+    assert_int_equal(getrusage(RUSAGE_THREAD, &usage), 0);
+    return usage.ru_inblock;
+}
+
+/* Read like the broker: first without waiting. Only the second attempt may use the disk. */
+static void test_only_reads_that_may_wait_use_the_disk(void **state)
+{
+    enum { BATCHES = 200 };
+    struct sti_storage_partition *cold;
+    struct sti_storage_state st = {.struct_size = sizeof st};
+    struct fx_read read;
+    (void)state;
+    fx.settings.segment_bytes = 8 << 20;
+    assert_int_equal(fx_open(&fx, "c", STI_STORAGE_CREATE, &cold, &st), STI_OK);
+    assert_int_equal(fx_append(&fx, cold, 0, 1, PAYLOAD, 1, BATCHES), STI_OK);
+    assert_int_equal(fx_sync(&fx, cold, NULL), STI_OK);
+
+    pthread_mutex_lock(&cold->mu);
+    cold->segs[0]->fresh_until_us = 0;
+    int evicted = posix_fadvise(cold->segs[0]->file->log_fd, 0, 0, POSIX_FADV_DONTNEED);
+    pthread_mutex_unlock(&cold->mu);
+    assert_int_equal(evicted, 0);
+
+    /* The code that checks a read may be on the disk too, so it runs once before. */
+    assert_int_equal(fx_read(&fx, part, 0, 1, LEN, 0, &read), STI_OK);
+    assert_int_equal(fx_read_check(&read, 0), 1);
+    fx_read_release(&read);
+
+    long blocks = 0;
+    for (int64_t offset = 0; offset < BATCHES;) {
+        const uint64_t max_bytes = 64 << 10;
+        long before = blocks_read();
+        int rc = offset == 0
+                     ? STI_E_WOULD_BLOCK
+                     : fx_read(&fx, cold, offset, BATCHES, max_bytes, STI_READ_NO_WAIT, &read);
+        blocks += blocks_read() - before;
+        if (rc != STI_OK) {
+            assert_int_equal(fx_read(&fx, cold, offset, BATCHES, max_bytes, 0, &read), STI_OK);
+        }
+
+        before = blocks_read();
+        offset = fx_read_check(&read, offset);
+        blocks += blocks_read() - before;
+        fx_read_release(&read);
+    }
+    assert_int_equal(fx.api->close(cold, NULL), STI_OK);
+    assert_int_equal(blocks, 0);
+}
+
 /* Only a read that searches the index file leaves it open. */
 static void test_an_active_partition_has_one_descriptor(void **state)
 {
@@ -459,6 +512,7 @@ int main(void)
         CASE(test_slices_are_not_copied),
         CASE(test_fresh_batches_are_not_read_again),
         CASE(test_eviction_gives_space_back),
+        CASE(test_only_reads_that_may_wait_use_the_disk),
         CASE(test_few_descriptors),
         CASE(test_an_active_partition_has_one_descriptor),
         CASE(test_a_replacement_without_descriptors),
