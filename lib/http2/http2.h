@@ -141,7 +141,7 @@ void h2_hand_over(struct h2 *h2, uint32_t deadline_ms);
 /* Close the listener, send GOAWAY, and wait for the calls. After three quarters of the deadline,
  * the remaining calls fail with UNAVAILABLE. After success no thread or socket is left, and
  * `closed` has run for every call.
- * @return STI_OK; STI_E_TIMED_OUT if a callback or a name lookup blocks: call again
+ * @return STI_OK; STI_E_TIMED_OUT if a callback or a disk read blocks: call again
  * @thread main */
 int h2_stop(struct h2 *h2, uint32_t deadline_ms, struct sti_err *err);
 /* Call this after a successful h2_stop, after a failed h2_listen, or if the threads never started.

@@ -1,7 +1,8 @@
 /* dial.c -- establishes outgoing connections.
  *
- * A host name is looked up on the executor, because that can block; a numeric address needs no
- * lookup. The addresses are then tried in order until one connects or the timeout expires.
+ * Each attempt looks up its host name, so that it finds a host that has moved. If the name servers
+ * fail or are slow, it uses the last known addresses. A numeric address needs no lookup. The
+ * addresses are tried in order until one connects or the timeout expires.
  */
 #include <errno.h>
 #include <netdb.h>
@@ -12,41 +13,29 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "lib/base/localhost.h"
 #include "net_internal.h"
+#include "resolver.h"
+
+enum { LOOKUP_SLOW_US = 100000 }; /* after this time, a lookup does not delay known addresses */
 
 struct net_dial {
-    struct sti_task lookup; /* runs on the executor */
-    struct net_task lookup_done;
-    struct net_conn *conn; /* holds a reference during the lookup */
     bool looking_up;
     bool plain;        /* the server has answered without TLS */
-    int lookup_error;  /* the result of getaddrinfo */
     int connect_error; /* the first errno other than ECONNREFUSED; else ECONNREFUSED or 0 */
     uint64_t deadline_us;
     uint32_t timeout_ms;
-    struct addrinfo *addresses, *current, *next;
-    char *port; /* stored behind the host */
+    struct net_resolution resolved;
+    unsigned next; /* index of the next address to try */
+    char *port;    /* stored behind the host */
     char host[];
 };
 
 /* ---- connect --------------------------------------------------------------------------------- */
 
-static void dial_free(struct net_dial *dial)
-{
-    if (dial->addresses != NULL) {
-        freeaddrinfo(dial->addresses);
-    }
-    free(dial);
-}
-
 void net_dial_free(struct net_conn *conn)
 {
-    struct net_dial *dial = conn->dial;
+    free(conn->dial);
     conn->dial = NULL;
-    if (dial != NULL && !dial->looking_up) { /* else on_lookup_done frees it */
-        dial_free(dial);
-    }
 }
 
 static void close_socket(struct net_conn *conn)
@@ -65,18 +54,19 @@ static void connect_next(struct net_conn *conn, int error)
     if (dial->connect_error == 0 || dial->connect_error == ECONNREFUSED) {
         dial->connect_error = error;
     }
-    while (dial->next != NULL) {
-        const struct addrinfo *at = dial->current = dial->next;
-        dial->next = at->ai_next;
-        conn->fd = socket(at->ai_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
-        if (conn->fd >= 0 &&
-            (connect(conn->fd, at->ai_addr, at->ai_addrlen) == 0 || errno == EINPROGRESS) &&
+
+    while (dial->next < dial->resolved.endpoints.count) {
+        const union net_sockaddr *at = &dial->resolved.endpoints.at[dial->next++];
+        socklen_t len = at->any.sa_family == AF_INET ? sizeof at->v4 : sizeof at->v6;
+        conn->fd = socket(at->any.sa_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
+        if (conn->fd >= 0 && (connect(conn->fd, &at->any, len) == 0 || errno == EINPROGRESS) &&
             epoll_ctl(conn->loop->epoll_fd, EPOLL_CTL_ADD, conn->fd, &event) == 0) {
             return;
         }
         error = errno;
         close_socket(conn);
     }
+
     conn->connect_refused = dial->connect_error == ECONNREFUSED;
     net_conn_close_now(conn, strerror(dial->connect_error != 0 ? dial->connect_error : error));
 }
@@ -100,57 +90,51 @@ void net_dial_event(struct net_conn *conn)
 void net_dial_plain(struct net_conn *conn)
 {
     conn->dial->plain = true;
-    conn->dial->next = conn->dial->current;
+    conn->dial->next--;
     connect_next(conn, 0);
+}
+
+/* Connect if the lookup has ended or is slow. This may close the connection.
+ * @return when to check again, or UINT64_MAX */
+static uint64_t lookup_check(struct net_conn *conn)
+{
+    struct net_dial *dial = conn->dial;
+    struct net_resolution *resolved = &dial->resolved;
+    uint64_t completed = resolved->completed;
+    net_resolver_get(conn->net, dial->host, dial->port, resolved);
+    bool has_ended = resolved->completed > completed;
+
+    if (resolved->endpoints.count == 0) {
+        if (has_ended) {
+            net_conn_close_now(conn, gai_strerror(resolved->error));
+        }
+        return UINT64_MAX;
+    }
+
+    uint64_t slow_us = resolved->started_us + LOOKUP_SLOW_US;
+    if (!has_ended && conn->loop->now_us < slow_us) {
+        return slow_us;
+    }
+
+    dial->looking_up = false;
+    connect_next(conn, 0);
+    return UINT64_MAX;
 }
 
 uint64_t net_dial_check(struct net_conn *conn)
 {
-    char text[40];
-    if (conn->loop->now_us < conn->dial->deadline_us) {
-        return conn->dial->deadline_us;
+    const struct net_dial *dial = conn->dial;
+    uint64_t deadline_us = dial->deadline_us;
+    if (conn->loop->now_us < deadline_us) {
+        uint64_t lookup_us = dial->looking_up ? lookup_check(conn) : UINT64_MAX;
+        return MIN(lookup_us, deadline_us);
     }
-    (void)snprintf(text, sizeof text, "no answer within %u ms", conn->dial->timeout_ms);
+
+    char text[80];
+    const char *what = dial->looking_up ? "response from the name servers" : "answer";
+    (void)snprintf(text, sizeof text, "no %s within %u ms", what, dial->timeout_ms);
     net_conn_close_now(conn, text);
     return UINT64_MAX;
-}
-
-/* ---- name lookup ----------------------------------------------------------------------------- */
-
-static int look_up(struct net_dial *dial, int flags)
-{
-    struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = flags};
-    int rc = getaddrinfo(localhost_resolve(dial->host), dial->port, &hints, &dial->addresses);
-    dial->next = dial->addresses;
-    return rc;
-}
-
-static void on_lookup_done(struct net_task *task)
-{
-    struct net_dial *dial = STI_CONTAINER_OF(task, struct net_dial, lookup_done);
-    struct net_conn *conn = dial->conn;
-    conn->loop->lookups--;
-    dial->looking_up = false;
-    if (conn->closed) {
-        dial_free(dial);
-    } else if (dial->lookup_error != 0) {
-        net_conn_close_now(conn, gai_strerror(dial->lookup_error));
-    } else {
-        connect_next(conn, 0);
-    }
-    net_conn_unref(conn);
-}
-
-/* @thread executor */
-static void run_lookup(struct sti_task *task)
-{
-    struct net_dial *dial = STI_CONTAINER_OF(task, struct net_dial, lookup);
-    struct net_conn *conn = dial->conn;
-    dial->lookup_error = look_up(dial, 0);
-    dial->lookup_done.run = on_lookup_done;
-    net_conn_ref(conn);                       /* until net_post has woken the loop */
-    (void)net_post(conn, &dial->lookup_done); /* a loop does not end during a lookup */
-    net_conn_unref(conn);
 }
 
 /* ---- start ----------------------------------------------------------------------------------- */
@@ -161,22 +145,27 @@ static void run_dial(struct net_task *task)
     struct net_conn *conn = STI_CONTAINER_OF(task, struct net_conn, task);
     struct net_loop *loop = conn->loop;
     struct net_dial *dial = conn->dial;
-    const struct sti_host *host = conn->net->host;
     (void)atomic_fetch_add(&conn->net->connections, 1);
     (void)atomic_fetch_add(&loop->conn_count, 1);
     list_push_back(&loop->conns, &conn->loop_node);
     dial->deadline_us = loop->now_us + (uint64_t)dial->timeout_ms * 1000;
     net_check_at(conn, dial->deadline_us);
+
     if (loop->stop_phase != STOP_NONE) {
         net_conn_close_now(conn, "the node is stopping");
-    } else if (look_up(dial, AI_NUMERICHOST | AI_NUMERICSERV) == 0) {
+        return;
+    }
+
+    if (!net_resolve_numeric(dial->host, dial->port, &dial->resolved.endpoints)) {
+        dial->looking_up = net_resolver_start(conn->net, dial->host, dial->port, &dial->resolved);
+    }
+
+    if (dial->looking_up) {
+        net_check_at(conn, lookup_check(conn));
+    } else if (dial->resolved.endpoints.count > 0) {
         connect_next(conn, 0);
     } else {
-        net_conn_ref(conn);
-        dial->looking_up = true;
-        loop->lookups++;
-        dial->lookup.run = run_lookup;
-        host->post(host->ctx, &dial->lookup);
+        net_conn_close_now(conn, "no thread or memory is left for a name lookup");
     }
 }
 
@@ -213,7 +202,6 @@ int net_dial_new(struct net *net, const char *address, uint32_t timeout_ms, stru
         free(dial);
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory to connect to %.100s", address);
     }
-    dial->conn = conn;
     dial->timeout_ms = timeout_ms;
     conn->dial = dial;
     conn->dialed = true;

@@ -192,6 +192,9 @@ static void run_signals(struct net_loop *loop)
     if ((signals & SIGNAL_RECLAIM) != 0) {
         loop->net->protocol->reclaim(loop->net->ctx, loop->index, (signals & SIGNAL_URGENT) != 0);
     }
+    if ((signals & SIGNAL_RESOLVED) != 0) {
+        loop->check_us = loop->now_us; /* for net_dial_check */
+    }
     if ((signals & SIGNAL_EVICT) != 0) {
         (void)net_evict_idle(loop);
     }
@@ -272,7 +275,7 @@ static bool try_finish(struct net_loop *loop)
 {
     struct net_task *none = NULL;
     return loop->stop_phase != STOP_NONE && list_is_empty(&loop->conns) && loop->deferred == NULL &&
-           loop->lookups == 0 &&
+           loop->load.conn == NULL &&
            atomic_compare_exchange_strong(&loop->posted, &none, &queue_closed);
 }
 

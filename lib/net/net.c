@@ -14,6 +14,7 @@
 #include "lib/base/listen.h"
 #include "lib/base/timespec.h"
 #include "net_internal.h"
+#include "resolver.h"
 
 enum {
     START_UNDO_MS = 1000,
@@ -70,6 +71,7 @@ void net_unref(struct net *net)
             }
         }
         net_pool_trim(&net->pool, 0, true);
+        net_resolver_fini(net);
         pthread_mutex_destroy(&net->pool.mu);
         pthread_mutex_destroy(&net->mu);
         pthread_cond_destroy(&net->cond);

@@ -216,7 +216,7 @@ void net_hand_over(struct net *net, uint32_t deadline_ms);
 
 /* Close the listener, drain the accepted connections, and wait until all connections have closed.
  * After three quarters of the deadline, abort the rest. After success no thread or socket is left.
- * @return STI_OK; STI_E_TIMED_OUT if a callback or a name lookup blocks: call again
+ * @return STI_OK; STI_E_TIMED_OUT if a callback or a disk read blocks: call again
  * @thread main */
 int net_stop(struct net *net, uint32_t deadline_ms, struct sti_err *err);
 

@@ -65,7 +65,7 @@ struct net {
     int listener;             /* -1: none. The first loop accepts */
     atomic_bool handing_over; /* the first loop must close `listener` */
     int spare_fd;     /* closed when accept needs a descriptor and the process has none left */
-    atomic_uint refs; /* one for the user, and one for each connection */
+    atomic_uint refs; /* one for the user, and one for each connection and name lookup */
     atomic_uint next_loop;
     atomic_uint_fast64_t next_id;
     atomic_uint_fast64_t held_bytes, funded_buffers, waiters;
@@ -78,17 +78,30 @@ struct net {
     unsigned threads, running; /* threads that were started; those that have not ended */
     struct net_address *addresses[ADDRESS_BUCKETS];
     struct trusted_addresses known;
+    struct list names; /* of resolver.c, the least recently used first */
+    unsigned name_count;
 };
 
 /* What another thread can request of a loop's next pass, as bits. */
 enum net_signal {
-    SIGNAL_EVICT = 1,   /* close an idle connection */
-    SIGNAL_RECLAIM = 2, /* call `reclaim` */
-    SIGNAL_URGENT = 4,  /* the argument of `reclaim` */
-    SIGNAL_BUDGET = 8   /* memory was released: try to fund the waiting buffers */
+    SIGNAL_EVICT = 1,    /* close an idle connection */
+    SIGNAL_RECLAIM = 2,  /* call `reclaim` */
+    SIGNAL_URGENT = 4,   /* the argument of `reclaim` */
+    SIGNAL_BUDGET = 8,   /* memory was released: try to fund the waiting buffers */
+    SIGNAL_RESOLVED = 16 /* a name lookup has ended */
 };
 
 enum net_stop { STOP_NONE, STOP_DRAIN, STOP_ABORT };
+
+/* A range of a file that the executor reads into the page cache for a loop. */
+struct net_load {
+    struct sti_task task;
+    struct net_task done;
+    struct net_conn *conn; /* holds a reference; NULL while no load runs */
+    int fd;                /* a duplicate, because the connection may release the file meanwhile */
+    int error;             /* the result: 0 or an errno */
+    uint64_t pos, len;
+};
 
 struct net_loop {
     struct net *net;
@@ -106,12 +119,13 @@ struct net_loop {
     uint64_t lend_us;   /* the earliest time for the next net_borrow */
     int stop_phase;     /* the last value of stop_requested that the loop has acted on */
     bool accept_paused; /* epoll ignores the listener until the next check */
-    unsigned lookups;   /* name lookups on the executor */
     uint64_t now_us;
     uint64_t check_us;  /* the earliest time at which a timeout can expire */
     uint64_t rested_us; /* a new timeout causes no check before this time */
     struct net_task *deferred, **deferred_end;
     struct net_output *spare_out;
+    struct net_load load;
+    struct list cold_outputs; /* struct net_output that wait for `load`, in order of arrival */
     struct list conns;
     struct list unused, idle; /* connections that never had a request; that have none now */
     struct list flushes;      /* connections that may have something to send */
@@ -236,7 +250,8 @@ uint64_t net_handshake_check(struct net_conn *conn);
 void net_dial_event(struct net_conn *conn);
 /* Connect to the same address again, without TLS. */
 void net_dial_plain(struct net_conn *conn);
-/* Close the connection after its connect timeout. @return the time of the next check */
+/* Continue after a name lookup, or close the connection after its connect timeout.
+ * @return the time of the next check */
 uint64_t net_dial_check(struct net_conn *conn);
 /* Free conn->dial, if there is one. */
 void net_dial_free(struct net_conn *conn);

@@ -5,7 +5,11 @@
  * all pieces of files are read with pread, because an I/O error in a mapped file would kill the
  * process.
  *
- * A connection has a struct net_output only during a flush and while its socket is full. Each loop
+ * Storage returns slices whose pages are cached, but Linux may evict them before a slow client has
+ * read them. The output then pauses while the executor loads them again. A loop has one such load at
+ * a time, so a slow disk cannot take all threads of the executor.
+ *
+ * A connection has a struct net_output only during a flush and while it cannot send. Each loop
  * keeps one spare, so a flush normally allocates nothing.
  *
  * Waking a loop takes longer than sending a short response. So another thread may borrow a loop
@@ -13,12 +17,14 @@
  * up meanwhile, it waits for one send that does not block.
  */
 #include <errno.h>
+#include <fcntl.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/sendfile.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "lib/base/page_cache.h"
 #include "lib/base/poison.h"
 #include "net_internal.h"
 
@@ -27,8 +33,9 @@ enum {
     PIECES_SPARE = 4,
     QUEUED_BYTES_MAX = 1 << 20,
     SENDFILE_MIN = 64 << 10,
-    COPY_MAX = 1024,       /* a slice of up to this many bytes is copied */
-    FILE_COPIES_PART = 16, /* of memory_bytes_max; beyond it, small pieces use sendfile too */
+    FILE_STEP_MAX = 1 << 20, /* bytes that are probed, loaded or sent at once */
+    COPY_MAX = 1024,         /* a slice of up to this many bytes is copied */
+    FILE_COPIES_PART = 16,   /* of memory_bytes_max; beyond it, small pieces use sendfile too */
     IOVECS_MAX = 64,
     FILLS_MAX = 4,     /* in one flush, before other connections get their turn */
     LEND_PAUSE_US = 50 /* of several responses in a row, all but the first go to the loop */
@@ -42,9 +49,20 @@ struct piece {
     int fd;
 };
 
+/* What is known about the pages of the first piece. */
+enum pages {
+    PAGES_UNKNOWN,
+    PAGES_COLD,
+    PAGES_LOADING,
+    PAGES_LOADED /* the next send does not test them, so that it always makes progress */
+};
+
 struct net_output {
-    unsigned first, end; /* the pieces that have not been sent */
-    size_t copied;       /* bytes used of the copy area */
+    enum pages pages;
+    struct net_conn *conn;
+    struct list_node cold_node; /* in loop->cold_outputs until its load starts */
+    unsigned first, end;        /* the pieces that have not been sent */
+    size_t copied;              /* bytes used of the copy area */
     struct piece pieces[PIECES_MAX];
     uint8_t copy_area[NET_OUT_COPY_BYTES];
 };
@@ -110,17 +128,25 @@ static void add_memory(struct net_conn *conn, const uint8_t *data, uint64_t len)
     }
 }
 
-/* Read exactly `len` bytes. @return false after an error, or if the file is too short */
-static bool read_file(int fd, uint64_t pos, uint8_t *data, size_t len)
+/* Read exactly `len` bytes.
+ * @param nowait  fail with EAGAIN if they are not cached, provided that the file system can tell
+ * @return 0 or an errno */
+static int read_file(int fd, uint64_t pos, void *data, size_t len, bool nowait)
 {
     for (size_t done = 0; done < len;) {
-        ssize_t n = pread(fd, data + done, len - done, (off_t)(pos + done));
-        if (n == 0 || (n < 0 && errno != EINTR)) {
-            return false;
+        struct iovec rest = {(uint8_t *)data + done, len - done};
+        ssize_t n = preadv2(fd, &rest, 1, (off_t)(pos + done), nowait ? RWF_NOWAIT : 0);
+        if (n > 0) {
+            done += (size_t)n;
+        } else if (nowait && (n == 0 || errno == EOPNOTSUPP)) {
+            nowait = false;
+        } else if (n == 0) {
+            return ENODATA;
+        } else if (errno != EINTR) {
+            return errno;
         }
-        done += n > 0 ? (size_t)n : 0;
     }
-    return true;
+    return 0;
 }
 
 static void file_copy_free(struct net_mark *mark, bool sent)
@@ -140,22 +166,32 @@ static bool may_copy_file(const struct net *net)
 
 bool net_out_slice(struct net_conn *conn, const struct sti_slice *slice, uint64_t pos, uint64_t len)
 {
-    uint64_t file_pos = slice->file_pos + pos;
+    const struct piece in_file = {.len = len, .file_pos = slice->file_pos + pos, .fd = slice->fd};
     if (slice->fd >= 0 && (len >= SENDFILE_MIN || conn->tls != NULL ||
                            (slice->data == NULL && !may_copy_file(conn->net)))) {
-        add_piece(conn, (struct piece){.len = len, .file_pos = file_pos, .fd = slice->fd});
+        add_piece(conn, in_file);
         return true;
     }
     if (slice->data != NULL) {
         add_memory(conn, slice->data + pos, len);
         return true;
     }
+
     struct file_copy *copy = malloc(sizeof *copy + (size_t)len);
-    if (copy == NULL || !read_file(slice->fd, file_pos, copy->data, (size_t)len)) {
+    int error = copy == NULL
+                    ? ENOMEM
+                    : read_file(slice->fd, in_file.file_pos, copy->data, (size_t)len, true);
+    if (error == EAGAIN) {
+        free(copy);
+        add_piece(conn, in_file);
+        return true;
+    }
+    if (error != 0) {
         free(copy);
         net_conn_set_error(conn, file_unreadable);
         return false;
     }
+
     copy->net = conn->net;
     copy->len = len;
     (void)atomic_fetch_add(&conn->net->file_copy_bytes, len);
@@ -170,6 +206,63 @@ void net_out_mark(struct net_conn *conn, struct net_mark *mark,
     *mark = (struct net_mark){.pos = conn->queued_bytes, .done = done};
     *conn->marks_end = mark;
     conn->marks_end = &mark->next;
+}
+
+/* ---- cold pages ------------------------------------------------------------------------------ */
+
+static void load_next(struct net_loop *loop);
+
+static void on_loaded(struct net_task *task)
+{
+    struct net_loop *loop = STI_CONTAINER_OF(task, struct net_loop, load.done);
+    struct net_conn *conn = loop->load.conn;
+    if (!conn->closed && loop->load.error != 0) {
+        net_conn_close_now(conn, file_unreadable);
+    } else if (!conn->closed) {
+        conn->out->pages = PAGES_LOADED;
+        net_schedule_flush(conn);
+    }
+
+    loop->load.conn = NULL;
+    load_next(loop);
+    net_conn_unref(conn);
+}
+
+/* @thread executor */
+static void run_load(struct sti_task *task)
+{
+    struct net_load *load = STI_CONTAINER_OF(task, struct net_load, task);
+    struct net_conn *conn = load->conn;
+    if (load->fd >= 0) { /* without a free descriptor, the loop has to read the pages */
+        load->error = page_cache_load(load->fd, load->pos, load->len);
+        (void)close(load->fd);
+    }
+
+    net_conn_ref(conn);                /* until net_post has woken the loop */
+    (void)net_post(conn, &load->done); /* a loop does not end during a load */
+    net_conn_unref(conn);
+}
+
+/* Start the load for the output that has waited longest, unless one runs. */
+static void load_next(struct net_loop *loop)
+{
+    if (loop->load.conn != NULL || list_is_empty(&loop->cold_outputs)) {
+        return;
+    }
+
+    struct list_node *node = list_pop_front(&loop->cold_outputs);
+    const struct net_output *out = STI_CONTAINER_OF(node, struct net_output, cold_node);
+    const struct piece *piece = &out->pieces[out->first];
+    STI_ASSERT(out->pages == PAGES_LOADING && piece->data == NULL);
+
+    net_conn_ref(out->conn);
+    loop->load = (struct net_load){.task.run = run_load,
+                                   .done.run = on_loaded,
+                                   .conn = out->conn,
+                                   .fd = fcntl(piece->fd, F_DUPFD_CLOEXEC, 0),
+                                   .pos = piece->file_pos,
+                                   .len = MIN(piece->len, FILE_STEP_MAX)};
+    loop->net->host->post(loop->net->host->ctx, &loop->load.task);
 }
 
 /* ---- send ------------------------------------------------------------------------------------ */
@@ -198,21 +291,54 @@ static ssize_t send_encrypted(struct net_conn *conn, const struct piece *piece,
     if (flushed != 0) {
         return flushed;
     }
+
     for (; piece < end && len < sizeof plain; piece++) {
         size_t n = (size_t)MIN(piece->len, sizeof plain - len);
+        int error = 0;
         if (piece->data != NULL) {
             memcpy(plain + len, piece->data, n);
-        } else if (!read_file(piece->fd, piece->file_pos, plain + len, n)) {
+        } else {
+            bool loaded = len == 0 && conn->out->pages == PAGES_LOADED;
+            error = read_file(piece->fd, piece->file_pos, plain + len, n, !loaded);
+        }
+
+        if (error == EAGAIN) {
+            break;
+        }
+        if (error != 0) {
             net_conn_set_error(conn, file_unreadable);
             return 0;
         }
         len += n;
     }
+
+    if (len == 0) {
+        conn->out->pages = PAGES_COLD;
+        return 0;
+    }
     return tls_write(conn->tls, plain, len);
 }
 
+/* @return as send_some */
+static ssize_t send_file(struct net_conn *conn, const struct piece *piece)
+{
+    size_t len = (size_t)MIN(piece->len, FILE_STEP_MAX);
+    bool loaded = conn->out->pages == PAGES_LOADED;
+    if (!loaded && page_cache_probe(piece->fd, piece->file_pos, len) == EAGAIN) {
+        conn->out->pages = PAGES_COLD;
+        return 0;
+    }
+
+    off_t pos = (off_t)piece->file_pos;
+    ssize_t sent = sendfile(conn->fd, piece->fd, &pos, len);
+    if (sent == 0) {
+        net_conn_set_error(conn, "a file is shorter than the response that was started from it");
+    }
+    return sent;
+}
+
 /* Send the first pieces with one system call.
- * @return the number of bytes sent; 0 if a file could not be read; -1 with errno */
+ * @return the number of bytes sent; 0 if a file could not be read, or with PAGES_COLD; -1 with errno */
 static ssize_t send_some(struct net_conn *conn)
 {
     const struct net_output *out = conn->out;
@@ -223,14 +349,9 @@ static ssize_t send_some(struct net_conn *conn)
         return send_encrypted(conn, piece, end);
     }
     if (piece->data == NULL) {
-        off_t pos = (off_t)piece->file_pos;
-        ssize_t sent = sendfile(conn->fd, piece->fd, &pos, piece->len);
-        if (sent == 0) {
-            net_conn_set_error(conn,
-                               "a file is shorter than the response that was started from it");
-        }
-        return sent;
+        return send_file(conn, piece);
     }
+
     for (; piece < end && piece->data != NULL && msg.msg_iovlen < IOVECS_MAX; piece++) {
         iov[msg.msg_iovlen++] = (struct iovec){(void *)(uintptr_t)piece->data, (size_t)piece->len};
     }
@@ -238,12 +359,18 @@ static ssize_t send_some(struct net_conn *conn)
     return sendmsg(conn->fd, &msg, MSG_NOSIGNAL | (piece < end ? MSG_MORE : 0));
 }
 
-/* Send until the output is empty or the socket is full. @return false on failure */
+/* Send until the output is empty, the socket is full, or pages are cold.
+ * @return false on failure */
 static bool send_queued(struct net_conn *conn)
 {
     struct net_output *out = conn->out;
     while (out->first < out->end) {
         ssize_t sent = send_some(conn);
+        if (out->pages == PAGES_COLD) {
+            return true;
+        }
+
+        out->pages = PAGES_UNKNOWN;
         if (sent < 0 && (errno == EAGAIN || errno == EINTR)) {
             conn->blocked = true;
             return true;
@@ -252,6 +379,7 @@ static bool send_queued(struct net_conn *conn)
             net_conn_set_error(conn, strerror(errno));
             return false;
         }
+
         conn->sent_bytes += (uint64_t)sent;
         conn->write_us = conn->loop->now_us;
         while (sent > 0) {
@@ -285,6 +413,9 @@ static bool output_acquire(struct net_conn *conn)
     memory_unpoison(conn->out, sizeof *conn->out);
     conn->out->first = conn->out->end = 0;
     conn->out->copied = 0;
+    conn->out->pages = PAGES_UNKNOWN;
+    conn->out->conn = conn;
+    conn->out->cold_node = (struct list_node){0};
     conn->write_us = loop->now_us;
     return true;
 }
@@ -299,20 +430,31 @@ static void output_release(struct net_conn *conn)
 
 bool net_out_flush(struct net_conn *conn)
 {
-    if (conn->blocked) {
+    bool loading = conn->out != NULL && conn->out->pages == PAGES_LOADING;
+    if (conn->blocked || loading) {
         return true;
     }
+
     for (int i = 0; i < FILLS_MAX; i++) {
         enum net_fill fill =
             output_acquire(conn) ? conn->net->protocol->fill(conn) : NET_FILL_FAILED;
         if (fill == NET_FILL_FAILED) {
             return false;
         }
+
         bool ok = send_queued(conn);
         complete_marks(conn);
         if (!ok || conn->blocked) {
             return ok;
         }
+
+        if (conn->out->pages == PAGES_COLD) {
+            conn->out->pages = PAGES_LOADING;
+            list_push_back(&conn->loop->cold_outputs, &conn->out->cold_node);
+            load_next(conn->loop);
+            return true;
+        }
+
         output_release(conn);
         if (fill != NET_FILL_MORE) {
             return fill == NET_FILL_DONE;
@@ -325,6 +467,7 @@ bool net_out_flush(struct net_conn *conn)
 void net_out_discard(struct net_conn *conn)
 {
     if (conn->out != NULL) {
+        list_remove(&conn->out->cold_node);
         output_release(conn);
     }
     complete_marks(conn);
@@ -353,7 +496,8 @@ void net_give_back(struct net_conn *conn)
 {
     struct net_loop *loop = conn->loop;
     conn->closing = !send_queued(conn);
-    if (conn->closing || conn->blocked) {
+    if (conn->closing || conn->out->first < conn->out->end) {
+        conn->out->pages = PAGES_UNKNOWN; /* only the loop starts a load */
         list_remove(&conn->flush_node);
         list_push_back(&loop->flushes, &conn->flush_node);
         net_loop_wake(loop);

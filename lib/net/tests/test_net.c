@@ -569,6 +569,106 @@ static void test_another_thread_sends_with_tls(void **state)
     tls_free(tls);
 }
 
+/* A page cache for frames.file. While `evicts` is set, it has only the range that was read last. */
+static struct {
+    atomic_bool evicts, hangs;
+    _Atomic off_t from, to;
+    atomic_uint loop_waits; /* reads from the disk by a loop */
+    sem_t hung, resumed;
+} disk;
+
+ssize_t fake_preadv2(int fd, const struct iovec *iov, int count, off_t pos,
+                     int flags) __asm__("__wrap_preadv64v2");
+ssize_t fake_pread(int fd, void *data, size_t len, off_t pos) __asm__("__wrap_pread64");
+ssize_t fake_sendfile(int to, int fd, off_t *pos, size_t len) __asm__("__wrap_sendfile64");
+ssize_t real_sendfile(int to, int fd, off_t *pos, size_t len) __asm__("__real_sendfile64");
+
+static bool is_cached(off_t pos, size_t len)
+{
+    return !disk.evicts || (pos >= disk.from && pos + (off_t)len <= disk.to);
+}
+
+static void disk_read(off_t pos, size_t len)
+{
+    if (net_current_loop != NULL) {
+        disk.loop_waits += is_cached(pos, len) ? 0 : 1;
+        return;
+    }
+
+    if (atomic_exchange(&disk.hangs, false)) {
+        (void)sem_post(&disk.hung);
+        (void)sem_wait(&disk.resumed);
+    }
+    disk.from = pos;
+    disk.to = pos + (off_t)len;
+}
+
+ssize_t fake_preadv2(int fd, const struct iovec *iov, int count, off_t pos, int flags)
+{
+    if ((flags & RWF_NOWAIT) != 0 && !is_cached(pos, iov->iov_len)) {
+        errno = EAGAIN;
+        return -1;
+    }
+    disk_read(pos, iov->iov_len);
+    return preadv(fd, iov, count, pos);
+}
+
+ssize_t fake_pread(int fd, void *data, size_t len, off_t pos)
+{
+    return fake_preadv2(fd, &(struct iovec){data, len}, 1, pos, 0);
+}
+
+ssize_t fake_sendfile(int to, int fd, off_t *pos, size_t len)
+{
+    disk_read(*pos, len);
+    return real_sendfile(to, fd, pos, len);
+}
+
+static void check_evicted_response(const struct client *client)
+{
+    disk.loop_waits = 0;
+    disk.evicts = true;
+    send_request(client, "f", 1);
+    expect_bytes(client, pattern, FRAMES_FILE_BYTES);
+    disk.evicts = false;
+    assert_int_equal(disk.loop_waits, 0);
+}
+
+static void test_the_executor_reads_evicted_pages(void **state)
+{
+    serve((struct net_conf){0});
+    struct client *first = connect_from(1), *second = connect_from(1), *other = connect_from(1);
+    check_evicted_response(first);
+
+    assert_true(sem_init(&disk.hung, 0, 0) == 0 && sem_init(&disk.resumed, 0, 0) == 0);
+    disk.evicts = disk.hangs = true;
+    send_request(first, "f", 1);
+    assert_int_equal(sem_wait(&disk.hung), 0);
+    send_request(second, "f", 1);
+    receive(second, 4);
+    expect_echo(other);
+
+    /* One connection closes during its load, and one while it waits for that. */
+    assert_true(shutdown(first->fd, SHUT_WR) == 0 && shutdown(second->fd, SHUT_WR) == 0);
+    await_event(FRAMES_CLOSED);
+    await_event(FRAMES_CLOSED);
+    assert_int_equal(sem_post(&disk.resumed), 0);
+    check_evicted_response(other);
+    (void)state;
+}
+
+static void test_the_executor_reads_evicted_pages_for_tls(void **state)
+{
+    gnutls_certificate_credentials_t credentials;
+    struct tls *tls = tls_with_certificate();
+    serve((struct net_conf){.tls = tls});
+    check_evicted_response(connect_tls(&credentials));
+
+    (void)stop(state);
+    gnutls_certificate_free_credentials(credentials);
+    tls_free(tls);
+}
+
 static void test_refused_connections_get_few_bytes_and_little_time(void **state)
 {
     struct tls *tls = tls_with_certificate();
@@ -948,6 +1048,8 @@ int main(void)
         cmocka_unit_test_teardown(test_connection_limit_holds_back_only_its_connection, stop),
         cmocka_unit_test_teardown(test_share_holds_back_only_its_client, stop),
         cmocka_unit_test_teardown(test_tls, stop),
+        cmocka_unit_test_teardown(test_the_executor_reads_evicted_pages, stop),
+        cmocka_unit_test_teardown(test_the_executor_reads_evicted_pages_for_tls, stop),
         cmocka_unit_test_teardown(test_another_thread_sends_with_tls, stop),
         cmocka_unit_test_teardown(test_refused_connections_get_few_bytes_and_little_time, stop),
         cmocka_unit_test(test_tls_refuses_expensive_certificates),
