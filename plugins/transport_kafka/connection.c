@@ -23,6 +23,8 @@ enum {
     /* Smaller frames do not queue behind the large ones of a client that is short of memory. */
     SMALL_FRAME_BYTES = 16 << 10,
     UNSENT_BYTES_MAX = 256 << 10, /* no request starts while more than this has not been sent */
+    WINDOW_BASE_BYTES =
+        512 << 10, /* one full request of a client with default settings exceeds it */
     RECHECK_US = 1000000,
     SLOW_QUERY_US = 500000,
     REVOKED_US = 10000000 /* the time to read responses after the credentials were revoked */
@@ -73,6 +75,7 @@ static bool must_wait(const struct kfk_conn *conn)
     int64_t active_max = conn->listener->conf->requests_per_connection_max;
     return conn->holder != NULL || conn->ending || conn->throttled_us != 0 ||
            conn->active >= (conn->session.authenticated ? active_max : 1) ||
+           produce_window_is_full(&conn->window, WINDOW_BASE_BYTES) ||
            conn->unsent_bytes > UNSENT_BYTES_MAX || net_waiter_is_queued(&conn->waiter) ||
            (conn->running > 0 && has_complete_frame(conn) && !kfk_frame_overlaps(conn->frame));
 }

@@ -4,6 +4,7 @@
 
 #include <netinet/in.h>
 
+#include "lib/limits/produce_window.h"
 #include "lib/net/buffer_pool.h"
 #include "request.h"
 
@@ -42,7 +43,8 @@ struct kfk_conn {
     uint32_t running;           /* requests whose handlers have not ended */
     uint32_t active;            /* those, and requests whose responses have not been sent */
     uint64_t unsent_bytes;
-    bool finished; /* the last response is in the output */
+    struct produce_window window; /* of the running requests */
+    bool finished;                /* the last response is in the output */
 };
 
 extern const struct net_protocol kfk_protocol;

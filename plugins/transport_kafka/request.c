@@ -146,6 +146,7 @@ static void finish(struct kfk_request *request)
     uint64_t now_us = sti_now_us(request->listener->host);
     request->ended = true;
     unhold(request);
+    produce_window_leave(&conn->window, request->frame->len, now_us);
     release_frame(request);
     if (request->arena.charged > request->arena.spent + UNUSED_BYTES_MAX) {
         net_arena_rewind(&request->arena, net_arena_mark(&request->arena));
@@ -764,6 +765,7 @@ void kfk_request_begin(struct kfk_conn *conn, struct net_buffer *frame)
     } else if (conn->rest != NULL) { /* it is no retry after the response to an earlier request */
         request->context.received_us = conn->base.read_us;
     }
+    produce_window_enter(&conn->window, frame->len, request->context.received_us);
     conn->running++;
     conn->active++;
     list_push_back(&conn->queue, &request->node);

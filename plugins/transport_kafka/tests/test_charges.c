@@ -9,6 +9,8 @@
 
 #include <cmocka.h>
 #include <sys/epoll.h>
+#include <sys/eventfd.h>
+#include <sys/param.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
@@ -517,9 +519,69 @@ static void test_fetches_beyond_the_unread_limit_wait(void **state)
     pool_give(unread, 5 << 18);
 }
 
+/* Send `count` Produce requests of 200 KiB, as far as the node reads them. Add their calls to `calls`. */
+static void flood(size_t count, size_t *sent, struct sti_produce **calls, size_t *call_count)
+{
+    enum { ROWS_POS = HEADER + 14, BATCH_POS = ROWS_POS + 12, LEN = 200 << 10 };
+    static uint8_t frame[LEN];
+    store_be32(frame, LEN - KFK_SIZE_BYTES);
+    store_be16(frame + KFK_SIZE_BYTES + 2, 3);
+    store_be32(frame + HEADER, 0xffffffff); /* no transactional id, acks=all */
+    store_be32(frame + HEADER + 8, 1);
+    store_be32(frame + ROWS_POS, 1);
+    store_be32(frame + BATCH_POS - 4, LEN - BATCH_POS);
+    store_be32(frame + BATCH_POS + 8, LEN - BATCH_POS - 12);
+    frame[BATCH_POS + 16] = 2; /* the magic byte */
+    frame[BATCH_POS + 60] = 1; /* the number of records */
+
+    for (int pass = 0; pass < 1000; pass++) {
+        size_t len = MIN(count * LEN - *sent, LEN - *sent % LEN);
+        ssize_t written = write(pair[1], frame + *sent % LEN, MIN(len, 32 << 10));
+        *sent += (size_t)MAX(written, 0);
+
+        open_produce = NULL;
+        assert_int_equal(eventfd_write(conn->loop->wake_fd, 1), 0); /* the pass must not wait */
+        net_loop_pass(conn->loop);
+        if (posted != NULL) {
+            struct sti_task *task = posted;
+            posted = NULL;
+            task->run(task);
+        }
+        if (open_produce != NULL) {
+            calls[(*call_count)++] = open_produce;
+        }
+    }
+}
+
+static void test_a_producer_is_slowed_to_the_speed_of_its_acks(void **state)
+{
+    enum { REQUESTS = 5 };
+    static struct kfk_conf pipelined;
+    struct sti_produce *calls[REQUESTS];
+    size_t sent = 0, count = 0;
+    (void)state;
+    pipelined = conf;
+    pipelined.requests_per_connection_max = 128;
+    listener.conf = &pipelined;
+    posted = NULL;
+
+    flood(REQUESTS, &sent, calls, &count);
+    size_t before_ack = count;
+    calls[0]->done(calls[0]);
+    flood(REQUESTS, &sent, calls, &count);
+    for (size_t i = 1; i < count; i++) {
+        calls[i]->done(calls[i]);
+    }
+
+    assert_int_equal(before_ack, 3);
+    assert_int_equal(count, 5); /* each ack makes room for two */
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test_setup_teardown(test_a_producer_is_slowed_to_the_speed_of_its_acks, setup,
+                                        teardown),
         cmocka_unit_test_setup_teardown(test_a_fetch_of_a_closed_connection_is_not_encoded, setup,
                                         teardown),
         cmocka_unit_test_setup_teardown(test_only_a_slow_query_ends_when_its_client_closes, setup,

@@ -14,8 +14,9 @@
  * if the transport allows that.
  *
  * Backpressure. A request counts from when it is read until its response is written. Reading stops
- * at stream_requests_max, when two requests wait for the runner, or while the broker admits
- * nothing. So a client that does not read its responses cannot send more. While the client holds
+ * at stream_requests_max, when two requests wait for the runner, while the window is full
+ * (produce_window.h), or while the broker admits nothing.
+ * So a client that does not read its responses cannot send more. While the client holds
  * over half of its share of memory, a stream has one request at a time. A request for which the
  * share has no room is tried again after growing pauses. After about 5 s it ends the stream with
  * THROTTLED, because the memory may be held by other requests that wait too.
@@ -26,10 +27,14 @@
  */
 #include <string.h>
 
+#include "lib/limits/produce_window.h"
 #include "produce.h"
 #include "stream_order.h"
 
 enum { QUEUED_MAX = 2, RESPONSE_BYTES_MAX = 1 << 20, FIRST_PAUSE_US = 5000, PAUSES_MAX = 10 };
+
+/* More than a client has in flight for one partition, so one that stalls does not stop the others. */
+enum { WINDOW_BASE_BYTES = 8 << 20 };
 
 /* One request. */
 struct item {
@@ -39,6 +44,7 @@ struct item {
     struct gsv_payload payload; /* until answered */
     struct gsv_produce *produce;
     struct gsv_batches batches;
+    uint64_t bytes; /* its part of the window */
     struct sti_request request;
     uint32_t retry_after_ms; /* set by the broker if it refuses the whole call */
     uint8_t pauses;          /* how often it has waited for memory */
@@ -61,6 +67,7 @@ struct stream {
     struct sti_err end_err;
     uint64_t last_id, last_answered, through;
     struct gsv_order_table orders;
+    struct produce_window window; /* valid until `ended` */
 };
 
 /* Where the runner runs, which decides how much work it may do. */
@@ -92,6 +99,7 @@ static struct item *item_new(struct stream *stream)
     item->stream = stream;
     item->arena = arena; /* the arena contains the item itself */
     item->payload = rpc->payload;
+    item->bytes = gsv_payload_len(&item->payload);
     rpc->payload = (struct gsv_payload){.count = 0};
     item->request = rpc->request;
     item->request.received_us = sti_now_us(rpc->gsv->host);
@@ -177,6 +185,7 @@ static void read_start(struct stream *stream)
     struct gsv_rpc *rpc = stream->rpc;
     if (!stream->reading && !stream->ended && stream->queued_count < QUEUED_MAX &&
         (int64_t)stream->count < rpc->gsv->conf->stream_requests_max &&
+        !produce_window_is_full(&stream->window, WINDOW_BASE_BYTES) &&
         (stream->count == 0 || !pool_is_tight(rpc->arena.account))) {
         stream->reading = true;
         rpc->wire->read(rpc);
@@ -207,6 +216,7 @@ void gsv_produce_stream_received(struct gsv_rpc *rpc)
         list_push_back(&stream->queued, &item->node);
         stream->queued_count++;
         stream->count++;
+        produce_window_enter(&stream->window, item->bytes, item->request.received_us);
         sti_metric_add(rpc->gsv->stream_requests, 1);
     }
     read_start(stream);
@@ -300,6 +310,7 @@ static void write_start(struct stream *stream)
     for (size_t i = 0; i < count; i++) {
         struct item *item = item_of(list_pop_front(&stream->answered));
         sti_histogram_record(gsv_metrics_of(rpc)->latency_us, now_us - item->request.received_us);
+        produce_window_leave(&stream->window, item->bytes, now_us);
         item_free(item);
     }
     stream->answered_count -= (uint32_t)count;

@@ -101,6 +101,31 @@ static void test_backpressure(void **state)
     assert_int_equal(fake_broker_facts(f->fb).disorder, 0);
 }
 
+static void test_large_requests_wait_for_acks(void **state)
+{
+    enum { LARGE = 3 };
+    static const char batch[3 << 20];
+    struct served *f = *state;
+    struct test_stream s;
+    uint64_t results;
+    test_stream_open(&s, f->channel, API "ProduceStream", LIMIT_MS);
+    for (uint64_t id = 1; id <= LARGE + 1; id++) {
+        assert_true(
+            test_stream_produce(&s, id, 0, "hold", 0, batch, id <= LARGE ? sizeof batch : 1));
+    }
+
+    AWAIT(f, held, LARGE);
+    usleep(20000);
+    assert_int_equal(fake_broker_facts(f->fb).held, LARGE);
+
+    fake_broker_release(f->fb);
+    AWAIT(f, produces, LARGE + 1);
+    fake_broker_release(f->fb);
+    (void)take(&s, LARGE + 1, &results);
+    test_stream_half_close(&s);
+    expect_end(&s, GRPC_STATUS_OK, "");
+}
+
 /* Answers of other partitions do not wait for one that is held; `through` does. */
 static void test_out_of_order(void **state)
 {
@@ -326,6 +351,7 @@ int main(int argc, char **argv)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(test_backpressure, setup, teardown),
         cmocka_unit_test_setup_teardown(test_backpressure, setup_many, teardown),
+        cmocka_unit_test_setup_teardown(test_large_requests_wait_for_acks, setup, teardown),
         cmocka_unit_test_setup_teardown(test_out_of_order, setup, teardown),
         cmocka_unit_test_setup_teardown(test_no_room, setup, teardown),
         cmocka_unit_test_setup_teardown(test_half_close, setup, teardown),
