@@ -23,7 +23,7 @@ streamit_unit_test(test_broker_transaction_cleanup test_transaction_cleanup.c LI
 streamit_unit_test(test_broker_transaction_offsets test_transaction_offsets.c LINK broker_fixture)
 streamit_unit_test(test_broker_transaction_limits test_transaction_limits.c LINK broker_fixture)
 streamit_unit_test(test_broker_tiered_reads test_tiered_reads.c LINK broker_fixture streamit_virtual_host)
-foreach(area transactions transaction_limits transaction_cleanup transaction_offsets)
+foreach(area transactions transaction_limits transaction_cleanup transaction_offsets tiered_reads)
   target_sources(test_broker_${area} PRIVATE transaction_fixture.c)
 endforeach()
 foreach(area heartbeats groups classic group_limits group_quota group_slices group_time transactions transaction_limits transaction_cleanup transaction_offsets)

@@ -5,12 +5,13 @@
 
 #include "broker/tiering/internal.h"
 #include "fixture.h"
+#include "transaction_fixture.h"
 #include "virtual_host.h"
 #include "worker_fixture.h"
 
 enum { DELAY_US = 50000, SECOND_US = 1000000, DAY_MS = 86400000, OBJECTS = 1000, WIDE = 100 };
 
-static struct virtual_host *vh;
+struct virtual_host *vh;
 
 /* ---- the store ------------------------------------------------------------------------------- */
 
@@ -118,7 +119,7 @@ static const struct sti_objects store_vtable = {
 
 /* ---- the node -------------------------------------------------------------------------------- */
 
-static int setup(void **state)
+int setup(void **state)
 {
     const struct sti_node facts = {.node_id = 1,
                                    .last_end = STI_END_UNCLEAN, /* it finalizes the newest level */
@@ -141,7 +142,7 @@ static int setup(void **state)
     return 0;
 }
 
-static int teardown(void **state)
+int teardown(void **state)
 {
     fix_free(*state);
     virtual_host_free(vh);
@@ -511,12 +512,60 @@ static void test_dead_letters_are_copied_from_the_store(void **state)
     }
 }
 
+static void keep_the_hold(struct sti_task *task)
+{
+    (void)task;
+}
+
+/* The followers have left the ISR, as they do when their disks are full. */
+static void assert_upload_without_followers(struct fixture *fix, bool commits)
+{
+    struct producer p = start(fix, "a", 0), other = start(fix, "b", 0);
+    assert_int_equal(fix_alter(fix, "t", -1, "retention.ms", "-1"), STI_OK);
+    assert_int_equal(fix_alter(fix, "t", -1, "remote.storage.enable", "true"), STI_OK);
+    assert_int_equal(fix_alter(fix, "t", -1, "local.retention.bytes", "1"), STI_OK);
+    run_s(2);
+    SEND(&p, 0);
+    SEND(&p, 0);
+    SEND(&other, 0);
+
+    /* Hold the log until the coordinator has stored its decision. */
+    struct brk_partition *part = partition_of(fix, 0);
+    struct sti_task hold = {.run = keep_the_hold};
+    part->role->min_insync = 2;
+    atomic_store(&part->min_insync, 2);
+    assert_true(brk_log_try_hold(part, &hold, BRK_HOLD_TASK));
+    assert_int_equal(end(fix, &p, commits), STI_OK);
+    FAKE_SET(fix->fr, hold, true);
+    brk_log_release(part, BRK_HOLD_TASK);
+
+    run_s(6); /* less than the timeout of the other transaction */
+    assert_int_equal(brk_stable_offset_load(part), 0);
+    brk_partition_unref(part);
+    assert_int_equal(fix_partition(fix, "t", 0).local_start, 2);
+
+    FAKE_SET(fix->fr, hold, false);
+    produce(fix, "t", 0, 10, past_ms(fix));
+    assert_string_equal(visible(fix, 0), commits ? "0 1 <2" : "<2");
+}
+
+static void test_an_upload_needs_no_replicated_abort(void **state)
+{
+    assert_upload_without_followers(*state, false);
+}
+
+static void test_an_upload_needs_no_replicated_commit(void **state)
+{
+    assert_upload_without_followers(*state, true);
+}
+
 int main(void)
 {
-#define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
     const struct CMUnitTest tests[] = {
         TEST(test_a_load_outlives_its_fetch_until_it_is_read),
         TEST(test_a_slow_consumer_reads_ahead),
+        TEST(test_an_upload_needs_no_replicated_abort),
+        TEST(test_an_upload_needs_no_replicated_commit),
         TEST(test_workers_read_from_the_store),
         TEST(test_dead_letters_are_copied_from_the_store),
         TEST(test_a_fast_consumer_does_not_evict_what_a_slow_one_waits_for),

@@ -687,7 +687,7 @@ static void manifest_lost(struct tier_io *io)
         manifests_list(io);
         return;
     }
-    if (is_local && !deletes_all && brk_stable_offset_load(publish->part) < view->row.end) {
+    if (is_local && !deletes_all && brk_uploadable_end(publish->part) < view->row.end) {
         tier_continue(io, STI_E_WOULD_BLOCK, publish_end); /* a new leader cannot upload them yet */
         return;
     }
@@ -870,7 +870,7 @@ static void newest_downloaded(struct tier_io *io)
         manifest_download(io);
     } else {
         /* A manifest needs the epoch of its last batch, so this cannot wait for a full segment. */
-        publish->upload_end = view->stopped ? -1 : brk_stable_offset_load(publish->part);
+        publish->upload_end = view->stopped ? -1 : brk_uploadable_end(publish->part);
         publish->uploads_all = true;
         if (MAX(publish->upload_end, view->goals[BRK_GOAL_DELETE]) > view->local_start) {
             log_restart(publish);

@@ -177,7 +177,7 @@ static int64_t upload_plan(struct round *round, struct tier_log *log,
         return -1;
     }
     round->active = true;
-    int64_t stable = brk_stable_offset_load(log->part);
+    int64_t stable = brk_uploadable_end(log->part);
     bool due = stable > from && (*all || tier_segment_is_closed(log->part, from, stable));
     term->quiet_high = !due && stable == view->high_watermark ? stable : -1;
     return due ? stable : -1;

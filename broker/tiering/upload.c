@@ -264,7 +264,8 @@ static int batches_read(struct tier_publish *publish, struct brk_log *log, struc
                                    : rc;
 }
 
-/* List the aborted transactions that overlap the object. They are final below the LSO. */
+/* List the aborted transactions that overlap the object. Their outcomes are final. A marker that is
+ * not replicated may get another offset, but that is also beyond the object. */
 static int aborted_list(struct tier_publish *publish, struct brk_log *log, struct sti_err *err)
 {
     struct brk_partition *part = publish->part;

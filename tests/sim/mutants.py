@@ -207,8 +207,8 @@ MUTANTS = [
     # The following need --tiered. No key is written twice.
     (90, PUBLISH, "commit->row.nonce = (uint64_t)publish->attempt", "commit->row.nonce = MUTANT(90) ? commit->row.version : (uint64_t)publish->attempt"),
     # An upload ends at or below the high watermark.
-    (91, TIERING, "int64_t stable = brk_stable_offset_load(log->part);",
-     "int64_t stable = MUTANT(91) ? atomic_load(&log->part->offsets.written_end) : brk_stable_offset_load(log->part);"),
+    (91, TIERING, "int64_t stable = brk_uploadable_end(log->part);",
+     "int64_t stable = MUTANT(91) ? atomic_load(&log->part->offsets.written_end) : brk_uploadable_end(log->part);"),
     # Only the present leader commits.
     (92, COMMITS, "if (row->epoch != topic->partitions[c->partition].leader_epoch ||",
      "if ((row->epoch != topic->partitions[c->partition].leader_epoch && !MUTANT(92)) ||"),

@@ -16,7 +16,7 @@ int64_t brk_stable_offset(const struct brk_partition *part)
         return -1;
     }
     int64_t stable = txnindex_stable(&part->transactions.index, high);
-    int64_t start = brk_local_start(part);
+    int64_t start = brk_log_start(part);
     return MAX(stable, MIN(start, high));
 }
 
@@ -59,20 +59,44 @@ int brk_stable_check(struct brk_partition *part, struct sti_err *err)
                              part->topic, part->index);
 }
 
+/* Return the offset below which all records are replicated, and their transactions are decided.
+ *
+ * A marker in this log shows the decision. Followers with a full disk can store it only after a
+ * deletion or an upload, so these must not wait for its replication. A tiered topic does wait while it
+ * has enough in-sync replicas.
+ * @return -1 if the transactions are not loaded yet @locks part->mu held */
+static int64_t decided_end(struct brk_partition *part)
+{
+    int64_t stable = brk_stable_offset(part);
+    if (stable < 0) {
+        brk_verification_post(part);
+        return -1;
+    }
+
+    bool can_replicate = (int64_t)part->role->isr_count >= part->role->min_insync;
+    if (brk_is_tiered(part) && can_replicate) {
+        return stable;
+    }
+
+    const struct txnindex_spans *open = &part->transactions.index.open;
+    int64_t high = brk_high_watermark(part);
+    return open->count == 0 ? high : MAX(stable, MIN(open->rows[0].first, high));
+}
+
+int64_t brk_uploadable_end(struct brk_partition *part)
+{
+    pthread_mutex_lock(&part->mu);
+    int64_t end = decided_end(part);
+    pthread_mutex_unlock(&part->mu);
+    return end;
+}
+
 int64_t brk_deletable_end(struct brk_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    const struct txnindex_spans *open = &part->transactions.index.open;
-    int64_t high = brk_high_watermark(part), end = brk_stable_offset(part);
-    if (part->transactions.damaged || brk_is_damaged(part)) {
-        end = high; /* no transaction ends in this log */
-    } else if (end < 0) {
-        brk_verification_post(part);
-    } else if (!brk_is_tiered(part)) { /* uploads need stable records */
-        /* A marker shows that the outcome is decided. Followers with a full disk can store it only
-         * after a deletion, so the deletion must not wait for them. */
-        end = open->count == 0 ? high : MAX(end, MIN(open->rows[0].first, high));
-    }
+    /* No transaction ends in a corrupted log. */
+    bool corrupted = part->transactions.damaged || brk_is_damaged(part);
+    int64_t end = corrupted ? brk_high_watermark(part) : decided_end(part);
     pthread_mutex_unlock(&part->mu);
     return end;
 }

@@ -207,6 +207,9 @@ int brk_stable_check(struct brk_partition *part, struct sti_err *err);
 /* Return the offset below which records may be deleted: as brk_stable_offset_load, but a marker need
  * not be replicated. In a corrupted log it is the high watermark. @locks takes part->mu */
 int64_t brk_deletable_end(struct brk_partition *part);
+/* Return the offset below which records may be uploaded: as brk_stable_offset_load, but below
+ * min.insync.replicas a marker need not be replicated. @locks takes part->mu */
+int64_t brk_uploadable_end(struct brk_partition *part);
 /* Drop the aborted transactions whose markers are below `offset`. Their records are gone.
  * @thread strand, while no append is active @locks takes part->mu */
 void brk_aborted_forget(struct brk_partition *part, int64_t offset);
