@@ -12,6 +12,9 @@
  * One owner's appends can also wait behind its other work on this node. That must not stop the
  * fetches for all owners, so the leader is told to hold back an owner with half of these bytes.
  *
+ * On a slow link one response can take longer than replica_lag_max_ms. Heartbeats then tell the leader
+ * that this node is still receiving it. If nothing arrives, the fetch times out, and they end.
+ *
  * A failed call starts a new session, in which all partitions send their positions again.
  */
 #include <stdlib.h>
@@ -27,6 +30,7 @@ enum {
     LIVE_RESPONSES = 16,
     CATCH_UP_RESPONSES = 4,
     OWNER_RESPONSES = LIVE_RESPONSES / 2, /* the share of one owner */
+    HEARTBEAT_TICKS = 3, /* by default longer than fetch_wait_ms, so an idle link has none */
     RETRY_MIN_US = 5000,
     RETRY_MAX_US = 500000,
     RETRY_RESET_US = 1000000 /* the backoff is reset after this time without a retry */
@@ -259,6 +263,89 @@ static void retry_run(struct sti_task *task)
     isr_task_ended(fetcher->node->isr);
 }
 
+/* ---- heartbeats ------------------------------------------------------------------------------ */
+
+static uint64_t heartbeat_interval_us(const struct isr *isr)
+{
+    return HEARTBEAT_TICKS * isr_tick_us(isr);
+}
+
+/* Arm the timer for one interval after `from_us`, unless it is armed. @locks fetcher->mu held */
+static void heartbeat_arm(struct isr_fetcher *fetcher, uint64_t from_us)
+{
+    STI_ASSERT_LOCKED(&fetcher->mu);
+    struct isr *isr = fetcher->node->isr;
+
+    if (!fetcher->heartbeat_armed) {
+        fetcher->heartbeat_armed = true;
+        isr_arm(isr, &fetcher->heartbeat_timer, from_us + heartbeat_interval_us(isr));
+    }
+}
+
+static void heartbeat_done(struct sti_peer_call *call, int status, const struct sti_err *err)
+{
+    (void)status;
+    (void)err;
+    free(call);
+}
+
+/* Each heartbeat is a call of its own, because their responses wait behind that of the fetch.
+ * The caller has set fetcher->sending. */
+static void heartbeat_send(struct isr_fetcher *fetcher, uint64_t session)
+{
+    struct isr *isr = fetcher->node->isr;
+    struct sti_peer_call *call = malloc(sizeof *call);
+    if (call == NULL) {
+        return;
+    }
+
+    const struct isr_head head = {.version = ISR_WIRE_VERSION,
+                                  .lane = ISR_LIVE,
+                                  .session = session,
+                                  .incarnation = isr->host->node->incarnation};
+    struct sti_slice request = sti_slice_borrow(&head, sizeof head);
+    *call = (struct sti_peer_call){.struct_size = sizeof *call,
+                                   .timeout_ms = (uint32_t)isr->conf->replica_lag_max_ms,
+                                   .service = ISR_SERVICE,
+                                   .method = ISR_STATE,
+                                   .request = &request,
+                                   .request_count = 1,
+                                   .done = heartbeat_done};
+    if (isr->peer->call(fetcher->connection, call, NULL) != STI_OK) {
+        free(call);
+    }
+}
+
+static void heartbeat_run(struct sti_task *task)
+{
+    struct isr_fetcher *fetcher = STI_CONTAINER_OF(task, struct isr_fetcher, heartbeat_timer.task);
+    struct isr *isr = fetcher->node->isr;
+
+    pthread_mutex_lock(&fetcher->mu);
+    uint64_t now_us = sti_now_us(isr->host), waited_us = now_us - fetcher->fetch_us;
+    bool waits = fetcher->ready && fetcher->records.in_flight && waited_us < ISR_SLOW_LAG_US &&
+                 !atomic_load(&isr->stopping);
+    bool overdue = waited_us >= heartbeat_interval_us(isr);
+    fetcher->heartbeat_armed = false;
+    if (waits) {
+        heartbeat_arm(fetcher, overdue ? now_us : fetcher->fetch_us);
+    }
+
+    /* A response that is being processed has arrived: a disk that hangs is no progress. */
+    if (waits && overdue && !fetcher->processing && !fetcher->sending) {
+        uint64_t session = fetcher->session;
+        fetcher->sending = true;
+        pthread_mutex_unlock(&fetcher->mu);
+        heartbeat_send(fetcher, session);
+        pthread_mutex_lock(&fetcher->mu);
+        fetcher->sending = false;
+    }
+    pthread_mutex_unlock(&fetcher->mu);
+
+    isr_fetcher_send(fetcher);
+    isr_task_ended(isr);
+}
+
 /* ---- requests -------------------------------------------------------------------------------- */
 
 /* Write the position of a partition. @return false if it has none to send @locks part->mu held */
@@ -433,6 +520,10 @@ void isr_fetcher_send(struct isr_fetcher *fetcher)
         fetcher->sending = true;
         call->in_flight = true;
         call->session = fetcher->session;
+        if (is_fetch && lane_of(fetcher) == ISR_LIVE) {
+            fetcher->fetch_us = sti_now_us(fetcher->node->isr->host);
+            heartbeat_arm(fetcher, fetcher->fetch_us);
+        }
         pthread_mutex_unlock(&fetcher->mu);
         call_fill(fetcher, call);
         bool sent = (is_fetch || call->head.count > 0) && call_send(fetcher, call, is_fetch);
@@ -811,6 +902,7 @@ void isr_fetcher_init(struct isr_fetcher *fetcher, struct isr_node *node)
     fetcher->send_task.run = send_run;
     fetcher->throttle_timer.task.run = throttle_run;
     fetcher->retry_timer.task.run = retry_run;
+    fetcher->heartbeat_timer.task.run = heartbeat_run;
 }
 
 void isr_fetcher_fini(struct isr_fetcher *fetcher)
@@ -824,6 +916,9 @@ void isr_fetcher_stop(struct isr_fetcher *fetcher)
     pthread_mutex_lock(&fetcher->mu);
     if (fetcher->throttle_armed) {
         fetcher->throttle_armed = !isr_cancel(fetcher->node->isr, &fetcher->throttle_timer);
+    }
+    if (fetcher->heartbeat_armed) {
+        fetcher->heartbeat_armed = !isr_cancel(fetcher->node->isr, &fetcher->heartbeat_timer);
     }
     if (fetcher->retry_armed) {
         fetcher->retry_armed = !isr_cancel(fetcher->node->isr, &fetcher->retry_timer);

@@ -23,7 +23,9 @@
 
 enum {
     ISR_LAG_TICKS = 8, /* lag checks in replica_lag_max_ms */
-    ISR_QUEUES = 512,  /* queues of a responder; the owner of a topic selects one */
+    /* The lag that a replica may have while it makes progress: Kafka's replica.lag.time.max.ms. */
+    ISR_SLOW_LAG_US = 30000000,
+    ISR_QUEUES = 512, /* queues of a responder; the owner of a topic selects one */
     /* The bytes of a response that are not available for records. */
     ISR_HEADROOM = 4096 + ISR_ROWS_MAX * sizeof(struct isr_row)
 };
@@ -64,7 +66,12 @@ struct isr_replica {
     bool almost_in_sync;             /* not in the ISR yet, but holds back the high watermark */
     bool lost;                       /* it has lost committed records, and must leave the ISR */
     bool can_serve, has_consumers;   /* the flags of its last position */
-    uint8_t ticks;                   /* lag checks since lag_target was set */
+    uint16_t ticks;                  /* lag checks since lag_target was set */
+    uint16_t stalled_ticks;          /* those of them since its last progress */
+    int64_t progress_end;            /* the highest log end that has counted as progress */
+    uint64_t progress_piece;         /* likewise the highest piece_position at that end */
+    uint64_t served_us;              /* the oldest response that it has not applied; 0: none */
+    const char *leave_reason;        /* why the pending change removes it from the ISR */
     uint32_t request_id;
     int32_t last_epoch;
     uint64_t session;          /* the session of its position */
@@ -184,8 +191,9 @@ struct isr_fetcher {
     struct list members, changed, retry, after_fetch;
     struct isr_call records, state;
     struct sti_task send_task;
-    struct sti_timer throttle_timer, retry_timer;
-    bool throttle_armed, retry_armed;
+    struct sti_timer throttle_timer, retry_timer, heartbeat_timer;
+    bool throttle_armed, retry_armed, heartbeat_armed;
+    uint64_t fetch_us; /* ISR_LIVE: when the last fetch was sent */
     uint64_t retry_us, retried_us;
     _Atomic uint64_t owners[ISR_QUEUES];         /* of owner_backlogs: see client_key_slot */
     _Atomic uint64_t owner_backlogs[ISR_QUEUES]; /* the parts of `backlog` */
@@ -213,6 +221,9 @@ struct isr_responder {
     uint64_t deadline_us;
     _Atomic uint64_t sent_us; /* the time of the last response; 0: none yet */
     uint64_t round_trip_us;   /* the session's shortest time from a response to the next fetch */
+    /* The oldest response that the follower has worked on since the last lag check, and between the
+     * two last ones. UINT64_MAX: none. */
+    _Atomic uint64_t progress_us, checked_progress_us;
     bool responding, posted, armed;
     bool offloaded;                      /* `task` must continue the current response */
     struct isr_responder *deferred_next; /* the chain in struct isr_deferred */
@@ -322,6 +333,9 @@ void isr_lead_matched(struct isr_replica *replica, struct isr_deferred *deferred
 /* Return the lowest log start of the replicas that could be elected or are about to join, or -1.
  * Record it as confirmed: no replica with a lower one may join afterwards. @locks part->mu held */
 int64_t isr_lead_confirm_start(struct isr_partition *part);
+/* Record that a follower is working on the response that began at `served_us`; 0: on all of them.
+ * @locks any */
+void isr_note_progress(struct isr_responder *responder, uint64_t served_us);
 /* Do the work that was collected under part->mu. @locks none */
 void isr_run_deferred(struct isr_partition *part, struct isr_deferred *deferred);
 /* The task of isr->tick: check the lag of all watched partitions. */

@@ -8,6 +8,11 @@
  * the replica has not reached. When it does, the current end becomes the next target. `ticks`
  * counts the lag checks since the target was set, so it shows how long records have waited.
  *
+ * A replica leaves the ISR after replica_lag_max_ms without progress, or after ISR_SLOW_LAG_US of lag.
+ * The partitions of a follower share a link and a disk. So a replica also makes progress while its
+ * follower works on records that were sent before its own. Later records do not count: they show
+ * that this replica is stuck.
+ *
  * A replica may join the ISR when it has reached the high watermark. With an ISR of one, every
  * append moves the watermark, and no follower would reach it. So a replica that is almost_in_sync
  * holds the watermark back until it joins or lags.
@@ -128,6 +133,53 @@ int64_t isr_lead_confirm_start(struct isr_partition *part)
     return start;
 }
 
+/* ---- progress ------------------------------------------------------------------------------- */
+
+void isr_note_progress(struct isr_responder *responder, uint64_t served_us)
+{
+    uint64_t oldest_us = atomic_load(&responder->progress_us);
+    while (served_us < oldest_us &&
+           !atomic_compare_exchange_weak(&responder->progress_us, &oldest_us, served_us)) {
+    }
+}
+
+/* Note that a replica has stored records, or has taken a piece of a batch. */
+static void on_progress(struct isr_replica *r)
+{
+    if (r->served_us != 0) {
+        isr_note_progress(r->responder, r->served_us);
+    }
+    r->stalled_ticks = 0;
+
+    bool has_applied_all =
+        r->wants_records && end_of(r->part, r->written_end, r->synced_end) == r->written_end;
+    r->served_us = has_applied_all ? 0 : atomic_load(&r->responder->sent_us);
+}
+
+/* True if the follower has just worked on records that are ahead of those of this replica. */
+static bool waits_behind_others(const struct isr_replica *r)
+{
+    uint64_t progress_us = atomic_load(&r->responder->checked_progress_us);
+    bool waits_for_response = r->served_us == 0 && r->wants_records;
+
+    return waits_for_response ? progress_us != UINT64_MAX : progress_us <= r->served_us;
+}
+
+/* Return why a member must leave the ISR, or NULL if it may stay. */
+static const char *reason_to_leave(const struct isr_replica *r)
+{
+    if (r->lost) {
+        return "it has lost acknowledged records";
+    }
+    if (r->stalled_ticks > ISR_LAG_TICKS) {
+        return "it has made no progress for replica_lag_max_ms";
+    }
+    if (r->ticks > ISR_LAG_TICKS && r->ticks * isr_tick_us(r->part->isr) > ISR_SLOW_LAG_US) {
+        return "it copies records too slowly";
+    }
+    return NULL;
+}
+
 /* ---- the ISR -------------------------------------------------------------------------------- */
 
 /* Return the incarnation that sent the replica's position, or 0 if the position does not count. */
@@ -206,8 +258,9 @@ static void maybe_change_isr(struct isr_partition *part, struct isr_deferred *de
     }
     for (struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
         r->next_incarnation = r->in_isr ? atomic_load(&r->node->incarnation) : incarnation_of(r);
-        r->in_next = r->in_isr ? r->ticks <= ISR_LAG_TICKS && !r->lost
-                               : can_join_isr(part, r, r->next_incarnation);
+        r->leave_reason = reason_to_leave(r);
+        r->in_next =
+            r->in_isr ? r->leave_reason == NULL : can_join_isr(part, r, r->next_incarnation);
         differs = differs || r->in_next != r->in_isr;
         count += r->in_next ? 1 : 0;
     }
@@ -226,10 +279,13 @@ static bool update_lag(const struct isr_partition *part, struct isr_replica *r)
         r->almost_in_sync =
             !r->in_isr && r->ticks <= 1 && end >= part->takeover_end && atomic_load(&r->node->up);
         r->lag_target = -1;
-        r->ticks = 0;
+        r->ticks = r->stalled_ticks = 0;
     }
     if (r->lag_target < 0 && end < own) {
         r->lag_target = own;
+    }
+    if (end >= own) {
+        r->served_us = 0;
     }
     return r->is_replica && (r->lag_target >= 0 || !r->in_isr);
 }
@@ -334,8 +390,13 @@ static uint64_t check_lag(struct isr_partition *part, bool late)
     part->watched = false;
     if (part->leads && !atomic_load(&part->closed)) {
         for (struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
-            int ticks = r->ticks + 1;
-            r->ticks = late || r->lag_target < 0 ? 0 : (uint8_t)MIN(ticks, UINT8_MAX);
+            bool lags = !late && r->lag_target >= 0;
+            r->ticks = lags ? (uint16_t)MIN(r->ticks + 1, UINT16_MAX) : 0;
+            if (waits_behind_others(r)) {
+                r->stalled_ticks = 0;
+            }
+            r->stalled_ticks = (uint16_t)MIN(r->stalled_ticks + 1, r->ticks);
+
             r->almost_in_sync = r->almost_in_sync && r->ticks <= 1 && atomic_load(&r->node->up);
             r->start_ticks = (uint8_t)MIN(r->start_ticks + 1, UINT8_MAX);
             int64_t records = r->is_replica ? part->written_end - r->written_end : 0;
@@ -357,6 +418,15 @@ void isr_tick(struct sti_task *task)
     struct isr *isr = STI_CONTAINER_OF(task, struct isr, tick.task);
     struct list todo = {0};
     uint64_t lag = 0;
+
+    for (struct isr_node *node = atomic_load(&isr->nodes); node != NULL; node = node->next) {
+        for (int lane = 0; lane < ISR_LANES; lane++) {
+            struct isr_responder *responder = &node->responder[lane];
+            uint64_t progress_us = atomic_exchange(&responder->progress_us, UINT64_MAX);
+            atomic_store(&responder->checked_progress_us, progress_us);
+        }
+    }
+
     pthread_mutex_lock(&isr->mu);
     bool late = sti_now_us(isr->host) > isr->tick.due_us + isr_tick_us(isr);
     isr->tick_armed = false;
@@ -383,7 +453,9 @@ static void reset_replica(struct isr_replica *r)
     r->matched = r->wants_records = r->validate = r->almost_in_sync = r->lost = false;
     r->session = 0;
     r->lag_target = -1;
-    r->ticks = 0;
+    r->ticks = r->stalled_ticks = 0;
+    r->progress_end = 0;
+    r->progress_piece = r->served_us = 0;
     isr_cancel_update(r);
 }
 
@@ -416,6 +488,30 @@ static void replica_add(struct isr_partition *part, int32_t id)
     part->replicas = r;
 }
 
+/* Log that a new role adds a replica to the ISR, or removes it. The log limits the rate of each event. */
+static void log_isr_change(const struct isr_replica *r, const struct sti_replication_role *role)
+{
+    const struct isr_partition *part = r->part;
+    const char *reason =
+        "the controller has removed it: its node is down or stopping, or its log has failed";
+    if (!r->in_isr) {
+        reason = "it has caught up";
+    } else if (!r->is_replica) {
+        reason = "the partition was reassigned";
+    } else if (part->next_count > 0 && !r->in_next) {
+        reason = r->leave_reason;
+    }
+
+    bool lagged = r->in_isr && reason == r->leave_reason;
+    sti_log(part->isr->host, lagged ? STI_LOG_WARN : STI_LOG_INFO,
+            r->in_isr ? "isr_shrunk" : "isr_expanded",
+            r->in_isr ? "a follower has left the in-sync replicas"
+                      : "a follower has joined the in-sync replicas",
+            STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
+            STI_F_INT("follower", r->node->id), STI_F_STR("reason", reason),
+            STI_F_UINT("in_sync", role->isr_count));
+}
+
 static void update_replicas(struct isr_partition *part, const struct sti_replication_role *role,
                             bool newer)
 {
@@ -432,6 +528,10 @@ static void update_replicas(struct isr_partition *part, const struct sti_replica
             r->out_since = role->partition_epoch;
         }
         r->is_replica = is_replica;
+        if (!newer && in_isr != r->in_isr) {
+            log_isr_change(r, role);
+        }
+
         r->in_isr = in_isr;
         r->lost = false;
         r->almost_in_sync = r->almost_in_sync && !in_isr;
@@ -516,6 +616,13 @@ void isr_lead_progress(struct isr_partition *part, struct isr_deferred *deferred
 /* React to a new position that counts. */
 static void on_position_changed(struct isr_replica *r, struct isr_deferred *deferred)
 {
+    int64_t end = end_of(r->part, r->written_end, r->synced_end);
+    if (end > r->progress_end || r->piece_position > r->progress_piece) {
+        r->progress_end = end;
+        r->progress_piece = r->piece_position;
+        on_progress(r);
+    }
+
     r->lost = r->in_isr && r->written_end < r->part->high_watermark;
     reevaluate(r->part, deferred);
 }

@@ -353,6 +353,10 @@ static bool response_add_read(struct isr_response *resp, struct isr_replica *r,
         isr_lead_matched(r, deferred);
     }
     r->wants_records = !completes;
+    if (completes && r->served_us == 0) {
+        r->served_us = resp->begun_us;
+    }
+
     struct isr_row *row = row_add(resp, r->part, completes ? resp->request_id : 0, resp->status);
     if (diverges) {
         row->diverging_offset = resp->read.diverging_offset;
@@ -579,7 +583,8 @@ static int session_find(struct isr_responder *responder, const struct isr_head *
         responder->incarnation = head->incarnation;
         (void)atomic_fetch_add(&responder->session, 1);
     }
-    if (rc == STI_OK) {
+    if (rc == STI_OK &&
+        (head->version >= ISR_WIRE_HOLD || !same)) { /* a heartbeat keeps the hold */
         hold_owner(responder, held_owner);
     }
     *session = atomic_load(&responder->session);
@@ -635,6 +640,19 @@ static void fetch_park(struct isr_responder *responder, uint64_t session,
         refuse(isr, incoming, STI_E_CANCELLED);
     } else if (updates) {
         response_begin(responder, false, true);
+    }
+}
+
+/* A slow response delays the records and the positions of all partitions. So a heartbeat counts as
+ * progress for all of them, if a response is in transit. */
+static void on_heartbeat(struct isr_responder *responder)
+{
+    pthread_mutex_lock(&responder->mu);
+    bool in_transit = responder->waiting == NULL && !responder->responding;
+    pthread_mutex_unlock(&responder->mu);
+
+    if (in_transit) {
+        isr_note_progress(responder, 0);
     }
 }
 
@@ -701,6 +719,10 @@ void isr_handle_request(void *ctx, struct sti_peer_incoming *incoming)
     if (left != NULL) {
         refuse(isr, left, STI_E_CANCELLED);
     }
+    if (head.count == 0 && strcmp(incoming->method, ISR_STATE) == 0) {
+        on_heartbeat(responder);
+    }
+
     for (uint32_t i = 0; i < head.count && rc == STI_OK; i++) {
         (void)cursor_copy(&cursor, &position, sizeof position);
         int status = process_position(responder, session, &position, next_start(&starts));
@@ -741,6 +763,7 @@ bool isr_responder_init(struct isr_responder *responder, struct isr_node *node)
     }
     responder->response->responder = responder;
     responder->node = node;
+    atomic_init(&responder->progress_us, UINT64_MAX);
     pthread_mutex_init(&responder->mu, NULL);
     responder->task.run = responder_run;
     responder->timer.task.run = timer_run;

@@ -21,7 +21,8 @@ static const struct sti_option *const options[] = {
         "Longest time that a leader waits for new records before it answers a follower's fetch."),
     OPTION_INT(
         CONF, "replica_lag_max_ms", replica_lag_max_ms, "2000", 100, 3600000, "ms",
-        "A replica is removed from the in-sync replicas when it has lacked records for this long."),
+        "A replica that lacks records is removed from the in-sync replicas after this long without "
+        "progress. With progress it may lag for 30 s, or for this long if that is more."),
     OPTION_INT(CONF, "catch_up_bytes_per_s", catch_up_bytes_per_s, "0", 0, INT64_MAX, "bytes",
                "Limit on the bytes per second that replicas which are not in sync fetch from one "
                "leader. 0: no limit."),

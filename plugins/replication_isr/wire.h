@@ -16,6 +16,8 @@
  * A position with a request_id requests the records from its offset on. The row that answers it
  * repeats the id. A row with id 0 only reports the high watermark and the log start.
  *
+ * A state request without positions is a heartbeat: the response to a fetch is still arriving.
+ *
  * A request with the version ISR_WIRE_STARTS ends with the follower's log start for each position,
  * as int64_t. With ISR_WIRE_HOLD, a uint64_t follows them: an owner of topics whose records the
  * leader must hold back until a request names another one, or 0 for none. An older leader refuses a

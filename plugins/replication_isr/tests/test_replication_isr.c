@@ -3,6 +3,7 @@
 #include <stdarg.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <string.h>
 
 #include <cmocka.h>
 
@@ -506,8 +507,9 @@ static void test_throttled(void **state)
     finish(w);
 }
 
-/* Each response takes longer than the timeout of a fetch, and the followers leave the ISR while one
- * is in transit. No record is sent twice, so they finish in the time that the link needs. */
+/* Each response takes longer than the timeout of a fetch. The followers stay in the ISR for 30 s, and
+ * leave it while a response is in transit. No record is sent twice, so they finish in the time that
+ * the link needs. */
 static void test_a_slow_link(void **state)
 {
     (void)state;
@@ -516,12 +518,103 @@ static void test_a_slow_link(void **state)
     world_limit_rate(w, 2500 * ENTRY);
     (void)world_produce(w, 0, 0, 1000);
     world_run(w, 10 * MS);
-    (void)world_produce(w, 0, 0, 29000);
-    world_run(w, 6 * SECOND);
+    (void)world_produce(w, 0, 0, 89000);
+
+    world_run(w, 29 * SECOND);
+    assert_int_equal(w->isr_changes, 0);
+    world_run(w, 2 * SECOND);
     assert_int_equal(w->agreed[0].isr, 1);
-    world_run(w, 7 * SECOND);
-    assert_int_equal(w->disks[1][0].written, 30000);
-    assert_int_equal(w->disks[2][0].written, 30000);
+
+    world_run(w, 6 * SECOND);
+    assert_int_equal(w->disks[1][0].written, 90000);
+    assert_int_equal(w->disks[2][0].written, 90000);
+    finish(w);
+}
+
+static void count_log_lines(void *arg, int32_t node_id, const char *event)
+{
+    int *counts = arg;
+    (void)node_id;
+    counts[0] += strcmp(event, "isr_shrunk") == 0;
+    counts[1] += strcmp(event, "isr_expanded") == 0;
+}
+
+static void test_a_slow_follower_that_freezes_leaves_soon(void **state)
+{
+    (void)state;
+    int lines[2] = {0};
+    struct world *w = start();
+    virtual_host_watch(w->vh, count_log_lines, lines);
+    world_limit_rate(w, 2500 * ENTRY);
+    (void)world_produce(w, 0, 0, 25000);
+    world_run(w, 5 * SECOND);
+    assert_int_equal(w->agreed[0].isr, ALL);
+
+    world_pause(w, 2, true);
+    world_run(w, LAG_MAX + 300 * MS);
+    assert_int_equal(w->agreed[0].isr, 3);
+
+    world_limit_rate(w, 0);
+    world_pause(w, 2, false);
+    finish(w);
+    assert_int_equal(lines[0], 1);
+    assert_int_equal(lines[1], 1);
+}
+
+/* The last partition gets its first records after 10 s. */
+static void test_partitions_share_a_slow_link(void **state)
+{
+    enum { PARTITIONS = 120, RESPONSE = 65536 };
+    (void)state;
+    const char *const options[] = {"fetch_bytes", "65536", NULL};
+    struct world *w = start_with((struct world_conf){.options = options, .partitions = PARTITIONS});
+    world_limit_rate(w, 4 * RESPONSE);
+    for (int i = 0; i < PARTITIONS; i += 3) {
+        assert_true(world_produce(w, 0, i, RESPONSE / ENTRY) > 0);
+    }
+
+    world_run(w, 11 * SECOND);
+    assert_int_equal(w->isr_changes, 0);
+    assert_int_equal(committed(w, PARTITIONS - 3), RESPONSE / ENTRY);
+    finish(w);
+}
+
+/* The followers receive all records at once, and need 10 s to append them. */
+static void test_partitions_share_a_slow_disk(void **state)
+{
+    enum { PARTITIONS = 60 };
+    (void)state;
+    struct world *w = start_with((struct world_conf){.partitions = PARTITIONS});
+    w->holds_appends = PARTITIONS;
+    produce_wide(w, PARTITIONS);
+
+    for (int i = 0; i < PARTITIONS; i += 3) {
+        world_run(w, 500 * MS);
+        world_release_partition(w, i);
+    }
+    assert_int_equal(w->isr_changes, 0);
+    finish(w);
+}
+
+static void test_other_partitions_do_not_hide_a_stuck_one(void **state)
+{
+    (void)state;
+    struct world *w = start_with((struct world_conf){.partitions = 9});
+    (void)world_produce(w, 0, 3, 1);
+    world_run(w, SECOND);
+    w->holds_appends = 1;
+    w->disks[2][3].room = 1;
+
+    for (int i = 0; i < (LAG_MAX + 400 * MS) / (50 * MS); i++) {
+        produce_wide(w, 9);
+        world_run(w, 50 * MS);
+    }
+    assert_int_equal(w->agreed[0].isr, 1);
+    assert_int_equal(w->agreed[3].isr, 3);
+    assert_int_equal(w->agreed[6].isr, ALL);
+
+    w->disks[2][3].room = 0;
+    world_release_appends(w);
     finish(w);
 }
 
@@ -839,6 +932,10 @@ int main(void)
         cmocka_unit_test(test_catches_up),
         cmocka_unit_test(test_throttled),
         cmocka_unit_test(test_a_slow_link),
+        cmocka_unit_test(test_a_slow_follower_that_freezes_leaves_soon),
+        cmocka_unit_test(test_partitions_share_a_slow_link),
+        cmocka_unit_test(test_partitions_share_a_slow_disk),
+        cmocka_unit_test(test_other_partitions_do_not_hide_a_stuck_one),
         cmocka_unit_test(test_full_followers_adopt_the_start),
         cmocka_unit_test(test_replicated_start),
         cmocka_unit_test(test_a_replica_joins_during_continuous_deletions),

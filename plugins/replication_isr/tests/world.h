@@ -85,6 +85,8 @@ void world_run(struct world *w, uint64_t us);
 int64_t world_produce(struct world *w, int node, int partition, int count);
 /* Run the appends that were held, and hold no further ones. */
 void world_release_appends(struct world *w);
+/* Run the held appends of one partition. */
+void world_release_partition(struct world *w, int partition);
 /* End a process without warning. The controller learns of it after `after_us`. */
 void world_kill(struct world *w, int node, uint64_t after_us);
 /* Limit the rate at which a node catches up. */

@@ -208,6 +208,21 @@ void world_release_appends(struct world *w)
     }
 }
 
+void world_release_partition(struct world *w, int partition)
+{
+    for (struct job **at = &w->held; *at != NULL;) {
+        struct job *job = *at;
+        if (job->replica->partition != partition) {
+            at = &job->next;
+            continue;
+        }
+
+        const struct sti_host *host = job->replica->process->host;
+        *at = job->next;
+        host->strand_post(host->ctx, &job->replica->strand, &job->task);
+    }
+}
+
 static int read_now(struct replica *r, struct sti_replica_read *op)
 {
     const struct disk *disk = r->disk;
