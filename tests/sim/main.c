@@ -23,6 +23,7 @@
  *     --zones        six machines in three racks; whole racks fail, also while a vote moves
  *     --tiered       tier the topics in every seed, and not only in half of them
  *     --validator    a validator delays and refuses batches, and is missing on some nodes
+ *     --bandwidth    each connection between nodes carries 100 to 800 KB/s; combines with any scenario
  *     --replay       run each seed twice, with different heap layouts; fail if the runs differ
  *     --replication FILE.so  run this plugin in place of replication_isr, with its default options
  *     -v             log every event to stderr
@@ -45,17 +46,18 @@
 #include "test_host.h"
 
 enum {
-    SLOW_LINK_MIN = 20000, /* bytes per second */
-    FAULTS_S = 15,         /* simulated time with faults */
-    SETTLE_S = 60,         /* simulated time in which the cluster must recover */
-    REAL_S_MAX = 120       /* real time after which a seed counts as hung */
+    BANDWIDTH_MIN = 100000, /* bytes per second; enough for a replica to overtake the producers */
+    SLOW_LINK_MIN = 20000,  /* bytes per second */
+    FAULTS_S = 15,          /* simulated time with faults */
+    SETTLE_S = 60,          /* simulated time in which the cluster must recover */
+    REAL_S_MAX = 120        /* real time after which a seed counts as hung */
 };
 
 static bool deletions, classic, transactions, tiered, backups, moves, heartbeats, full_disks;
 int sim_mutant;             /* see mutants.py */
 enum { EXIT_REPORTED = 3 }; /* the child has printed why its seed failed */
 
-static bool validated, conditional, files, controllers, members, gray, racks, queues;
+static bool validated, conditional, files, controllers, members, gray, racks, queues, bandwidth;
 static void (*scenario)(struct sim *sim); /* takes the place of the random faults; may be NULL */
 
 void *sim_alloc(size_t size)
@@ -173,6 +175,7 @@ static void sim_init(struct sim *sim, uint64_t seed)
                                                                 : (unsigned)sim_random(sim, 1000));
     (void)snprintf(sim->weather[3], sizeof sim->weather[3], "detect_ms=%u",
                    200 + (unsigned)sim_random(sim, 3000));
+    sim->bandwidth = bandwidth ? (uint64_t)BANDWIDTH_MIN << sim_random(sim, 4) : 0;
     sim_history_init(sim);
     /* Other choices go by the lowest bits of the seed. */
     sim->tiered =
@@ -436,7 +439,7 @@ static int usage(void)
           "[--members | --restore | --recover | --tombstones | --mixed | --backups] [--deletions] "
           "[--gray] [--conditional] [--validator] [--moves] [--full-disks] "
           "[--classic | --consumer-protocol] [--transactions | --queues] [--tiered] [--mutant N] "
-          "[-v]\n",
+          "[--bandwidth] [-v]\n",
           stderr);
     return 2;
 }
@@ -454,6 +457,8 @@ static bool set_mode(const char *option)
         controllers = SIM_CLUSTER;
     } else if (strcmp(option, "--deletions") == 0) {
         deletions = true;
+    } else if (strcmp(option, "--bandwidth") == 0) {
+        bandwidth = true;
     } else if (strcmp(option, "--conditional") == 0) {
         conditional = true;
     } else if (strcmp(option, "--racks") == 0) {

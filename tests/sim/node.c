@@ -120,7 +120,13 @@ static void boot_run(struct sti_task *task)
                      err.msg);
         }
     }
+
+    bool is_first = node->sim->network == NULL;
     node->sim->network = boot->selves[1]; /* it has joined the network only with its start */
+    if (is_first && node->sim->bandwidth != 0) {
+        sim_network_limit(node->sim, 0);
+    }
+
     if (node->sim->racks) {
         sim_racks_started(node->sim, boot->selves[PART_COUNT - 1]);
     }
@@ -271,6 +277,10 @@ void sim_network_cut(struct sim *sim, const struct sim_node *from, const struct 
 
 void sim_network_limit(struct sim *sim, uint64_t bytes_per_second)
 {
+    if (bytes_per_second == 0) {
+        bytes_per_second = sim->bandwidth;
+    }
+
     sim_note(sim, "each connection carries %llu bytes per second",
              (unsigned long long)bytes_per_second);
     network_of()->limit_rate(sim->network, bytes_per_second);

@@ -147,6 +147,7 @@ struct sim {
     bool cuts_refuse;    /* a cut of the network refuses connections instead of dropping packets */
     void *network;       /* any instance of peer_sim, even one of a killed process */
     char *dir;
+    uint64_t bandwidth;           /* bytes per second of a healthy connection; 0: unlimited */
     uint64_t slow_until_us;       /* a message of a slow link may be in transit until then */
     const char *const *addresses; /* the addresses of all nodes */
     struct sim_history *history;
@@ -347,7 +348,7 @@ const char *sim_nodes_problem(const struct sim *sim);
 /* Cut or restore the network from one node to another, in that direction only. */
 void sim_network_cut(struct sim *sim, const struct sim_node *from, const struct sim_node *to,
                      bool cut);
-/* Limit every connection between nodes to this many bytes per second; 0 removes the limit. */
+/* Limit every connection between nodes to this many bytes per second; 0 restores sim->bandwidth. */
 void sim_network_limit(struct sim *sim, uint64_t bytes_per_second);
 /* Give the machine an empty disk. No process may be running. */
 void sim_node_replace_disk(struct sim_node *node);
