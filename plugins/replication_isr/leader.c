@@ -202,8 +202,14 @@ static bool can_join_isr(const struct isr_partition *part, const struct isr_repl
                          uint64_t incarnation)
 {
     int64_t end = end_of(part, r->written_end, r->synced_end);
-    return r->is_replica && incarnation != 0 && r->reported_epoch >= r->out_since &&
-           r->ticks <= 1 && end >= part->high_watermark && end >= part->takeover_end &&
+
+    /* Below min.insync.replicas the high watermark stands still, and with it consumers, uploads and
+     * retention. So a replica that can move it joins even if it is far from the log end. */
+    bool is_needed = (int64_t)part->isr_count < part->min_insync && end > part->high_watermark;
+    bool keeps_up = (is_needed ? r->stalled_ticks : r->ticks) <= 1;
+
+    return r->is_replica && incarnation != 0 && r->reported_epoch >= r->out_since && keeps_up &&
+           end >= part->high_watermark && end >= part->takeover_end &&
            r->log_start >= part->confirmed_start && atomic_load(&r->node->up) &&
            atomic_load(&r->node->incarnation) == incarnation;
 }
@@ -530,6 +536,9 @@ static void update_replicas(struct isr_partition *part, const struct sti_replica
         r->is_replica = is_replica;
         if (!newer && in_isr != r->in_isr) {
             log_isr_change(r, role);
+        }
+        if (in_isr && !r->in_isr) {
+            r->ticks = r->stalled_ticks; /* its lag outside the ISR does not count */
         }
 
         r->in_isr = in_isr;

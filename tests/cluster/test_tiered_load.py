@@ -169,8 +169,8 @@ class FullDisks(InFolder):
         self.assertEqual((producer.flush(harness.WAIT_S), errors), (0, []))
         self.assertEqual([int(value) for _, _, value in self.read()], list(range(6000)))
 
-    def test_a_lower_minimum_frees_the_disks_of_full_followers(self):
-        """The leader has more records above the high watermark than the followers can store. This is the step that `doctor` names."""
+    def test_uploads_free_the_disks_of_full_followers(self):
+        """The leader has more records above the high watermark than the followers can store."""
         if not harness.own_mounts():
             self.skipTest("this machine does not let us mount")
         self.all = self.cluster(sets=["broker.disk_slowdown_ms=0", "broker.disk_check_interval_ms=100", "broker.retention_check_interval_ms=200",
@@ -191,8 +191,8 @@ class FullDisks(InFolder):
         self.cli(leader, "produce", "t", "--acks", "leader", "--size", 100000, "--count", 500)
         harness.until("the followers have left the ISR", lambda: self.all.partitions("t")[0]["isr"] == [leader.id])
         self.store_up()
-        self.cli(leader, "alter-topic", "t", "--config", "min.insync.replicas=1")
-        self.assertEqual(self.all.wait_in_sync("t")[0]["high_watermark"], 500)
+        harness.until("all records are replicated", lambda: self.all.partitions("t")[0]["high_watermark"] == 500)
+        self.all.wait_in_sync("t")
         harness.until("the followers have room", lambda: all(node.events("disk_room") for node in followers))
 
 

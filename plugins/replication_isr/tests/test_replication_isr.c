@@ -658,6 +658,23 @@ static void test_full_followers_adopt_the_start(void **state)
     finish(w);
 }
 
+/* The leader is further ahead than the followers can store, and deletes only below its watermark. */
+static void test_full_followers_catch_up_in_steps(void **state)
+{
+    (void)state;
+    const char *const options[] = {"fetch_partition_bytes", "4096", NULL};
+    struct world *w = start_with((struct world_conf){.options = options});
+    w->disks[1][0].room = w->disks[2][0].room = 300;
+    (void)world_produce(w, 0, 0, 1500);
+
+    for (int step = 0; step < 6; step++) {
+        world_run(w, 10 * SECOND);
+        world_trim(w, 0, 0, committed(w, 0) - 1);
+    }
+    assert_int_equal(committed(w, 0), 1500);
+    finish(w);
+}
+
 static void test_replicated_start(void **state)
 {
     (void)state;
@@ -910,6 +927,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_records_flow),
+        cmocka_unit_test(test_full_followers_catch_up_in_steps),
         cmocka_unit_test(test_durable_ends),
         cmocka_unit_test(test_small_answers),
         cmocka_unit_test(test_a_slow_disk_limits_fetches),
