@@ -114,6 +114,11 @@ static void ping_done(struct sti_peer_call *call, int status, const struct sti_e
         member->followers_lost = answer->followers_lost;
         member->clock_ms = answer->clock_ms - sti_now_ms(broker->host);
         member->stopping = answer->stopping;
+
+        /* A new term resets `applied`, which must not make the node late for barriers again. */
+        if (member->applied >= member->missed_index) {
+            member->missed_index = 0;
+        }
     }
     pthread_mutex_unlock(&c->mu);
     if (answer != NULL) {

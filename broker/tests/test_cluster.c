@@ -331,6 +331,13 @@ static void test_a_silent_node_delays_changes_once(void **state)
 
     FAKE_SET(c, barrier_timeout_us, UINT32_MAX);
     assert_int_equal(fix_create(fix, "second", 1, NULL, NULL), STI_OK);
+
+    /* Once it has caught up, changes wait for it again, also in a new term. */
+    answer_ping(fix, OTHER, 7, 1000, false);
+    lead(fix, true, 5);
+    FAKE_SET(c, barrier_timeout_us, 1000);
+    assert_int_equal(fix_create(fix, "third", 1, NULL, NULL), STI_OK);
+    assert_int_equal(test_host_logged(fix->th, "change_not_confirmed"), 2);
     fix_free(fix);
 }
 
