@@ -4,6 +4,7 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <stdbool.h>
 #include <sys/param.h>
 #include <sys/sendfile.h>
 #include <sys/uio.h>
@@ -40,5 +41,9 @@ int page_cache_load(int fd, uint64_t pos, uint64_t len)
     int error = sent < 0 ? errno : 0;
 
     (void)close(sink);
-    return error == EINVAL ? 0 : error; /* some sandboxes cannot send to a device */
+
+    /* An error takes a replica offline. A lack of memory says nothing about the disk, nor does a
+     * sandbox that cannot send to a device. */
+    bool is_skipped = error == ENOMEM || error == EINVAL;
+    return is_skipped ? 0 : error;
 }

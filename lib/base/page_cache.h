@@ -11,7 +11,7 @@
 int page_cache_probe(int fd, uint64_t pos, uint64_t len);
 
 /* Read the range into the page cache without copying it. This waits for the disk. It ignores what is
- * beyond the end of the file, and does nothing if the process has no free descriptor.
+ * beyond the end of the file, and does nothing if the process has no free descriptor or memory.
  * @return 0, or the errno of the read */
 int page_cache_load(int fd, uint64_t pos, uint64_t len);
 
