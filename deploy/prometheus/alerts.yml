@@ -66,6 +66,14 @@ groups:
           summary: "{{ $labels.storage }} on {{ $labels.instance }} is nearly full, so producers are slowed or refused"
           runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamitdisklow"
 
+      - alert: StreamItDiskFailed
+        expr: streamit_disk_failed > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The disk of {{ $labels.storage }} on {{ $labels.instance }} has failed, hangs or is not mounted"
+          runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamitdiskfailed"
+
       - alert: StreamItLagGrowing
         expr: >
           max by (cluster, group, topic) (streamit_group_lag_seconds) > 60

@@ -40,6 +40,7 @@ tests:
       # Ten days are left at this speed. After the restart the node copies what it has missed.
       - { series: 'streamit_disk_free_bytes{storage="storage_mmap",instance="a"}', values: "100000-1.7x39 stale _x7 99920-4x3 99900-1.7x146" }
       - { series: 'streamit_disk_level{storage="storage_mmap",instance="a"}', values: "0x39 stale _x7 0x150" }
+      - { series: 'streamit_disk_failed{storage="storage_mmap",instance="a"}', values: "0x39 stale _x7 0x150" }
       - { series: 'streamit_storage_damaged_ranges_total{storage="storage_mmap",instance="a"}', values: "0x39 stale _x7 0x150" }
     promql_expr_test:
       - expr: count by (alertname) (count_over_time(ALERTS{alertstate="firing"}[50m]))
@@ -166,6 +167,21 @@ tests:
             exp_annotations:
               summary: storage_mmap on a is nearly full, so producers are slowed or refused
               runbook_url: /user/OPERATIONS.md#streamitdisklow
+
+  - name: StreamItDiskFailed
+    interval: 1m
+    input_series:
+      - { series: 'streamit_disk_failed{storage="disk2",instance="a"}', values: "0x59 1x30" }
+      - { series: 'streamit_disk_failed{storage="storage_mmap",instance="a"}', values: "0x90" }
+    alert_rule_test:
+      - { alertname: StreamItDiskFailed, eval_time: 60m, exp_alerts: [] }
+      - alertname: StreamItDiskFailed
+        eval_time: 61m
+        exp_alerts:
+          - exp_labels: { storage: disk2, instance: a, severity: critical }
+            exp_annotations:
+              summary: "The disk of disk2 on a has failed, hangs or is not mounted"
+              runbook_url: /user/OPERATIONS.md#streamitdiskfailed
 
   # Group g has stopped. Group old is catching up, and group far is behind by the same time as before.
   - name: StreamItLagGrowing
