@@ -583,8 +583,10 @@ static int session_find(struct isr_responder *responder, const struct isr_head *
         responder->incarnation = head->incarnation;
         (void)atomic_fetch_add(&responder->session, 1);
     }
-    if (rc == STI_OK &&
-        (head->version >= ISR_WIRE_HOLD || !same)) { /* a heartbeat keeps the hold */
+
+    /* A heartbeat has the oldest version, which cannot name a hold. */
+    bool keeps_hold = same && head->version < ISR_WIRE_HOLD;
+    if (rc == STI_OK && !keeps_hold) {
         hold_owner(responder, held_owner);
     }
     *session = atomic_load(&responder->session);

@@ -23,8 +23,8 @@ enum {
     /* Smaller frames do not queue behind the large ones of a client that is short of memory. */
     SMALL_FRAME_BYTES = 16 << 10,
     UNSENT_BYTES_MAX = 256 << 10, /* no request starts while more than this has not been sent */
-    WINDOW_BASE_BYTES =
-        512 << 10, /* one full request of a client with default settings exceeds it */
+    /* One full request of a client with default settings exceeds this. */
+    WINDOW_BASE_BYTES = 512 << 10,
     RECHECK_US = 1000000,
     SLOW_QUERY_US = 500000,
     REVOKED_US = 10000000 /* the time to read responses after the credentials were revoked */
