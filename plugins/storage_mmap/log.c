@@ -591,7 +591,8 @@ static bool would_wait(struct sti_storage_partition *part, const struct sti_stor
 {
     STI_ASSERT_LOCKED(&part->write_mu);
     const struct smm_segment *seg = smm_segment_active(part);
-    if (part->settings.flush_policy == STI_FLUSH_COMMIT || !part->boot_recorded || !seg->exists ||
+    if (part->settings.flush_policy == STI_FLUSH_COMMIT || !part->boot_recorded ||
+        part->journal_lost || !seg->exists ||
         (part->settings.segment_ms > 0 && seg->write_size > 0 && part->first_ms < 0) ||
         is_due_to_roll(part, seg) || (uint64_t)seg->write_size + len > UINT32_MAX) {
         return true;
@@ -608,6 +609,23 @@ static bool would_wait(struct sti_storage_partition *part, const struct sti_stor
         seg->file != NULL && !smm_index_full(&part->index) && !smm_flush_needed_after_cut(part, op);
     pthread_mutex_unlock(&part->mu);
     return !open;
+}
+
+/* Delete the marker of a missing journal. Until the log continues, each open reports the possible
+ * loss, because the node may have stopped before the cluster knew of it. @locks part->write_mu held */
+static void forget_lost_journal(struct sti_storage_partition *part)
+{
+    if (!part->journal_lost) {
+        return;
+    }
+
+    char path[PATH_MAX];
+    (void)snprintf(path, sizeof path, "%s/" SMM_JOURNAL_LOST, part->name);
+    (void)unlinkat(part->store->dir_fd, path, 0);
+
+    pthread_mutex_lock(&part->mu);
+    part->journal_lost = false;
+    pthread_mutex_unlock(&part->mu);
 }
 
 /* Append with write_mu held. If *claimed is set, the caller must call smm_flush_claimed. */
@@ -627,6 +645,7 @@ static int append_locked(struct sti_storage_partition *part, struct sti_storage_
         return rc;
     }
     record_boot(part);
+    forget_lost_journal(part);
     atomic_store(&part->no_readers, (op->flags & STI_APPEND_NO_READERS) != 0);
     rc = write_runs(part, op, &first, &more, err);
     bool intact = true;

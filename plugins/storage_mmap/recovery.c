@@ -899,12 +899,6 @@ int smm_recover(struct sti_storage_partition *part, struct sti_err *err)
             smm_mark_sync_failed(part->store, part->name);
         }
     }
-
-    /* A caller without the event `failed` only looks whether the log exists. */
-    bool is_used = part->events != NULL && part->events->failed != NULL;
-    if (rc == STI_OK && part->journal_lost && is_used) {
-        (void)unlinkat(s.dir_fd, SMM_JOURNAL_LOST, 0);
-    }
     (void)close(s.dir_fd);
     STI_CRASH_POINT("recover.end");
     if (rc == STI_OK && part->damaged) {

@@ -257,9 +257,16 @@ static void test_a_missing_journal_is_a_possible_loss(void **state)
     expect(0, 1, 0);
     assert_int_equal(state_of(0).flags, STORAGE_STATE_MAYBE_SHORT);
 
-    stop();
+    /* It also outlasts an open, because the broker may not have reported it yet. */
+    crash();
     fx_start(&fx);
     expect(0, 1, 0);
+    assert_int_equal(state_of(0).flags, STORAGE_STATE_MAYBE_SHORT);
+
+    commit(0, 1, 0);
+    stop();
+    fx_start(&fx);
+    expect(0, 2, 0);
     assert_int_equal(state_of(0).flags, 0);
 }
 
