@@ -323,6 +323,7 @@ static int broker_create(const struct sti_host *host, const void *options, void 
     pthread_mutex_init(&broker->admin_mu, NULL);
     pthread_mutex_init(&broker->catalog->mu, NULL);
     broker->limits->run_retention = brk_retention_check_now;
+    broker->limits->disk_down = brk_recovery_check_disks;
     broker->partitions->callbacks = &partition_callbacks;
     broker->cluster->callbacks = &cluster_callbacks;
     broker->topics->removals_changed = brk_tiering_on_removals;

@@ -130,7 +130,14 @@ static void plan_release(struct brk_compact_plan *plan)
 static void consider(struct candidate *candidate, struct brk_partition *part,
                      const struct topic_config *values)
 {
-    uint64_t owner = brk_partition_owner(part);
+    const struct brk_disk *disk = brk_partition_disk(part);
+    if (brk_disk_check_usable(disk, NULL) != STI_OK) {
+        brk_partition_unref(part);
+        return;
+    }
+
+    /* A run that hangs on a separate disk must not keep other disks from the additional slot. */
+    uint64_t owner = brk_partition_owner(part) + (disk != NULL ? (uintptr_t)disk->separate : 0);
     struct brk_compact_plan plan = {.part = part,
                                     .log = brk_log_get(part),
                                     .now_ms = candidate->now_ms,

@@ -207,6 +207,9 @@ static void check_once(struct brk_disk *disk, bool timer)
                     disk->storage.name);
     }
     down_report(disk, disk->failed || err.code == STI_E_IO, err.msg);
+    if (timer && disk->failed) {
+        broker->limits->disk_down(broker);
+    }
 
     /* Retention frees space, so it runs more often while the disk is low. */
     uint64_t now = sti_now_us(broker->host);
@@ -494,10 +497,27 @@ static bool check_due(const struct brk_disk *disk, uint64_t bytes)
            atomic_load_explicit(&disk->check_after_bytes, memory_order_relaxed);
 }
 
+/* True if the node has another durable storage instance. */
+static bool has_other_disk(const struct brk_disk *disk)
+{
+    const struct brk_disks *disks = disk->broker->limits->disks;
+
+    for (uint32_t i = 0; i < disks->count; i++) {
+        if (disks->rows[i] != disk && disks->rows[i]->enforced) {
+            return true;
+        }
+    }
+    return false;
+}
+
 bool brk_disk_may_inline(const struct brk_disk *disk, uint64_t bytes)
 {
+    if (disk == NULL) {
+        return false;
+    }
+
     /* A network thread that hangs there would stop the clients of all other disks. */
-    if (disk == NULL || disk->separate != NULL) {
+    if (disk->separate != NULL && (brk_disk_is_down(disk) || has_other_disk(disk))) {
         return false;
     }
 

@@ -122,7 +122,7 @@ static inline bool brk_disk_is_down(const struct brk_disk *disk)
 {
     return disk != NULL && (disk->failed || disk->hangs);
 }
-/* Refuse to open or remove a log on a separate disk that is down, because the thread might never
+/* Refuse work on a separate disk that is down, because the thread might never
  * return. Any thread. @return STI_OK, STI_E_IO */
 int brk_disk_check_usable(const struct brk_disk *disk, struct sti_err *err);
 /* True if free space is below twice the threshold for slowing appends; in memory, below half of the
@@ -157,7 +157,7 @@ int brk_reserve_check(struct broker *broker, const struct sti_request *request,
  * @thread any executor thread */
 bool brk_disk_append_done(struct brk_disk *disk, uint64_t bytes, int status, struct sti_err *err);
 /* True if an append of `bytes` may run inline, on the thread of its request. It may not while the
- * disk is slow, on a separate disk, or when a check is due. Any thread. */
+ * disk is slow, on a separate disk next to others, or when a check is due. Any thread. */
 bool brk_disk_may_inline(const struct brk_disk *disk, uint64_t bytes);
 /* Record whether an inline append has waited for the disk for too long. */
 void brk_disk_inline_done(struct brk_disk *disk, bool slow);

@@ -53,6 +53,8 @@ struct brk_limits {
     struct brk_ticker disk_ticker;
     /* Callback: apply retention to the partitions on this disk now. No lock is held. */
     void (*run_retention)(struct broker *broker, const struct brk_disk *disk);
+    /* Callback: a check has found a disk that is down. No lock is held. */
+    void (*disk_down)(struct broker *broker);
 };
 
 /* The lifecycle of this folder: see struct brk_module in plugin.c. */

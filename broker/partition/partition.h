@@ -387,6 +387,8 @@ struct brk_topic *brk_topic_get(struct broker *broker, const char *name);
 void brk_topic_unref(struct brk_topic *topic);
 /* Return the next local partition with a reference, or NULL at the end. Start with *at = 0. */
 struct brk_partition *brk_partition_next(struct brk_topic *topic, int32_t *at);
+/* Count the partitions of a topic on `disk` whose log is not closed yet. Any thread. */
+uint32_t brk_topic_count_unclosed(struct brk_topic *topic, const struct brk_disk *disk);
 /* Store a partition or NULL in a slot of the topic. The slot takes over the caller's reference. */
 void brk_table_put(struct brk_topic *topic, int32_t partition, struct brk_partition *part);
 /* Add a topic to the table, or remove it. Neither changes its reference count. */

@@ -63,7 +63,7 @@ static void disks_update(struct broker *broker)
         disk->hangs = disk->hang_found;
         disk->hang_found = false;
         if (brk_disk_is_down(disk)) {
-            brk_ticker_schedule(&broker->recovery->disks, sti_now_us(broker->host));
+            brk_recovery_check_disks(broker);
         }
     }
 }

@@ -61,6 +61,11 @@ static uint64_t disks_run(void *ctx)
     return again ? sti_now_us(broker->host) + DISKS_INTERVAL_US : BRK_NEVER;
 }
 
+void brk_recovery_check_disks(struct broker *broker)
+{
+    brk_ticker_schedule(&broker->recovery->disks, sti_now_us(broker->host));
+}
+
 bool brk_recovery_init(struct broker *broker, const void *conf)
 {
     struct brk_recovery *all = broker->recovery;

@@ -61,6 +61,8 @@ void brk_recovery_stop(struct broker *broker);
 void brk_recovery_fini(struct broker *broker);
 /* Schedule a round of reopens, repairs and failure reports. Any thread, with any lock. */
 void brk_recovery_schedule(struct broker *broker);
+/* Have the partitions of all disks that are down given up soon. Any thread. */
+void brk_recovery_check_disks(struct broker *broker);
 /* Find partitions whose disk hangs, and hand over those that this node leads without followers.
  * Call this BRK_CHECKS_PER_SESSION times in a session timeout. Never blocks.
  * Calls must not overlap.

@@ -181,13 +181,29 @@ static void search_end(struct brk_list_offsets *o, int status, int64_t offset, i
 
 static void search_read_done(struct sti_storage_read *op, int status, const struct sti_err *err);
 
+/* Return a reference to the log, or fail the lookup and return NULL. On a disk that hangs, each retry
+ * of a client would take one more shared thread. */
+static struct brk_log *log_for_lookup(struct brk_partition *part, struct sti_list_offsets_row *row)
+{
+    int rc = brk_disk_check_usable(brk_partition_disk(part), &row->err);
+    if (rc != STI_OK) {
+        row->status = rc;
+        return NULL;
+    }
+
+    struct brk_log *log = brk_log_get(part);
+    if (log == NULL) {
+        row_not_open(part, row);
+    }
+    return log;
+}
+
 /* Start a search. If o->part is NULL afterwards, the row has its result. */
 static void search_begin(struct brk_list_offsets *o, struct brk_partition *part,
                          struct sti_list_offsets_row *row, int64_t end)
 {
-    struct brk_log *log = brk_log_get(part);
+    struct brk_log *log = log_for_lookup(part, row);
     if (log == NULL) {
-        row_not_open(part, row);
         return;
     }
     brk_partition_ref(part);
@@ -484,9 +500,8 @@ static int64_t row_end(const struct brk_list_offsets *o, struct brk_partition *p
 static void row_read_epoch(struct brk_partition *part, struct sti_list_offsets_row *row)
 {
     struct sti_batch_header header = {.leader_epoch = -1}; /* stays so if it was just deleted */
-    struct brk_log *log = brk_log_get(part);
+    struct brk_log *log = log_for_lookup(part, row);
     if (log == NULL) {
-        row_not_open(part, row);
         return;
     }
     if (row->timestamp_ms == STI_OFFSET_EPOCH_END) {

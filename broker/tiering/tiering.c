@@ -131,6 +131,10 @@ static int64_t uploaded_end(const struct brk_remote_view *view)
 /* The age of the oldest record that is not uploaded, by its timestamp; 0 if that is not known. */
 static uint64_t oldest_age_us(const struct round *round, struct brk_partition *part, int64_t offset)
 {
+    if (brk_disk_check_usable(brk_partition_disk(part), NULL) != STI_OK) {
+        return 0;
+    }
+
     struct sti_batch_header header = {.max_timestamp = -1};
     struct brk_log *log = brk_log_get(part);
     if (log != NULL) {

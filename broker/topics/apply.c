@@ -808,6 +808,26 @@ static bool wait_while_progressing(struct broker *broker, uint32_t timeout_ms)
     return false;
 }
 
+/* Log each disk that still has open partitions of these topics. */
+static void log_unclosed(struct broker *broker, struct brk_topic **topics, int64_t count)
+{
+    const struct brk_disks *disks = broker->limits->disks;
+
+    for (uint32_t d = 0; disks != NULL && d < disks->count; d++) {
+        uint32_t unclosed = 0;
+        for (int64_t i = 0; i < count; i++) {
+            unclosed += brk_topic_count_unclosed(topics[i], disks->rows[d]);
+        }
+
+        if (unclosed > 0) {
+            sti_log(broker->host, STI_LOG_WARN, "stop_waits_for_disk",
+                    "partitions do not close: their disk may hang",
+                    STI_F_STR("storage", disks->rows[d]->storage.name),
+                    STI_F_UINT("partitions", unclosed));
+        }
+    }
+}
+
 bool brk_topics_close_all(struct broker *broker, uint32_t deadline_ms)
 {
     struct brk_topic **topics = NULL;
@@ -818,7 +838,14 @@ bool brk_topics_close_all(struct broker *broker, uint32_t deadline_ms)
         topic_close(topics[i], false);
     }
     pthread_mutex_unlock(&broker->admin_mu);
-    bool all = wait_while_progressing(broker, deadline_ms);
+
+    /* Name the disk early, because the process ends at the deadline. */
+    bool all = wait_while_progressing(broker, deadline_ms / 4);
+    if (!all) {
+        log_unclosed(broker, topics, count);
+        all = wait_while_progressing(broker, deadline_ms);
+    }
+
     brk_applied_index_stop(broker);
     brk_watermarks_stop(broker);
     for (int64_t i = 0; i < count; i++) {

@@ -99,6 +99,10 @@ static void search_instance(void *arg, const struct sti_binding *binding)
 {
     struct search *s = arg;
     const struct sti_storage *vt = sti_storage_of(binding);
+    if (brk_disk_check_usable(brk_disk_find(s->broker, binding->name), NULL) != STI_OK) {
+        return;
+    }
+
     s->count = 0;
     s->second = false;
     int rc = vt->list(binding->self, on_partition, s, NULL);

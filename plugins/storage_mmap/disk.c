@@ -21,9 +21,10 @@ int smm_disk_check_present(const struct smm_store *store, struct sti_err *err)
     if (!store->missing) {
         return STI_OK;
     }
-    return sti_err_set(err, STI_E_IO,
-                       "%.40s has started without %.100s: mount its disk, and restart the node",
-                       store->host->instance, store->conf->folder);
+    return sti_err_set(
+        err, STI_E_IO,
+        "%.40s has started without %.100s: mount or repair its disk, and restart the node",
+        store->host->instance, store->conf->folder);
 }
 
 static void probe_run(struct sti_task *task)

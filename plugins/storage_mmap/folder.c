@@ -4,13 +4,14 @@
  * home has only the file `folder`, and the other folder has the file `folder-id`. Both start with the
  * same random id. So a disk that is not mounted, another disk, and a forgotten option never look like
  * an instance without partitions. They stop the start, except that a node of a cluster starts
- * without a disk that is not mounted, and any node without one that returns I/O errors. The instance
- * is then *missing*: it writes nothing, and every call fails with STI_E_IO.
+ * without a disk that is not mounted, and any node without one that hangs or returns I/O errors.
+ * The instance is then *missing*: it writes nothing, and every call fails with STI_E_IO.
  *
  * The id is written into the other folder first. After a crash in between, the next start finds an
  * id without partitions, and replaces it. lib/datadir/plugin_marker.h reads both files too.
  */
 #include <dirent.h>
+#include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
@@ -19,6 +20,7 @@
 #include <sys/file.h>
 #include <sys/stat.h>
 #include <sys/statvfs.h>
+#include <time.h>
 #include <unistd.h>
 
 #include "storage_mmap.h"
@@ -299,8 +301,74 @@ static int claim(struct smm_store *store, const struct folders *f, struct sti_er
     return rc;
 }
 
+/* Read from the disk of a folder, and free its path. */
+static void *first_probe_main(void *path)
+{
+    int fd = open_dir(path);
+    free(path);
+
+    if (fd >= 0) {
+        (void)smm_folder_probe(fd);
+        (void)close(fd);
+    }
+    return NULL;
+}
+
+/* True if the disk of a folder does not respond. A thread then stays behind. It cannot be one of the
+ * executor, because a stop waits for those. */
+static bool disk_hangs(const char *folder)
+{
+    enum {
+        TRIES = 10
+    }; /* of a second each, so that a pause or a step of the clock costs only one */
+    pthread_t thread;
+    char *path = strdup(folder);
+    if (path == NULL || pthread_create(&thread, NULL, first_probe_main, path) != 0) {
+        free(path);
+        return false;
+    }
+
+    for (int i = 0; i < TRIES; i++) {
+        struct timespec due;
+        (void)clock_gettime(CLOCK_REALTIME, &due);
+        due.tv_sec++;
+        if (pthread_timedjoin_np(thread, NULL, &due) == 0) {
+            return false;
+        }
+    }
+
+    /* The thread may return at any time, so its code must stay mapped. */
+    Dl_info plugin;
+    if (dladdr(&claims, &plugin) != 0) {
+        (void)dlopen(plugin.dli_fname, RTLD_NOW | RTLD_NOLOAD | RTLD_NODELETE);
+    }
+    (void)pthread_detach(thread);
+    return true;
+}
+
+/* Let an instance whose disk hangs start as missing. A new one is refused. */
+static int claim_hung(struct smm_store *store, struct sti_err *err)
+{
+    const struct sti_host *host = store->host;
+    char link[PATH_MAX];
+    (void)snprintf(link, sizeof link, "%s/%s/" LINK_FILE, host->node->data_dir, host->instance);
+    if (access(link, F_OK) != 0) {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "plugins.%s.folder: the disk of %.120s does not respond", host->instance,
+                           store->conf->folder);
+    }
+
+    store->separate = true;
+    store->missing = true;
+    return STI_OK;
+}
+
 int smm_folder_claim(struct smm_store *store, struct sti_err *err)
 {
+    if (store->conf->folder != NULL && disk_hangs(store->conf->folder)) {
+        return claim_hung(store, err);
+    }
+
     struct folders f;
     int rc = folders_open(store, &f, err);
     folders_close(&f);
@@ -323,6 +391,10 @@ void smm_folder_release(struct smm_store *store)
 
 int smm_folder_open(struct smm_store *store, struct sti_err *err)
 {
+    if (store->missing) {
+        return STI_OK;
+    }
+
     const struct sti_host *host = store->host;
     struct folders f;
     (void)snprintf(f.home, sizeof f.home, "%s/%s", host->node->data_dir, host->instance);

@@ -1,5 +1,5 @@
 # Several daemons that form a cluster.
-streamit_scripts(cluster changes cluster_move compacted disks doctor failover formation gray visible transactional_client validator_reload LABELS integration cluster)
+streamit_scripts(cluster changes cluster_move compacted doctor failover formation gray visible transactional_client validator_reload LABELS integration cluster)
 streamit_release_cases(cluster doctor LABELS integration cluster CASES Doctor.test_cluster)
 streamit_release_cases(cluster visible LABELS integration cluster CASES Visible.test_the_clock_differs)
 streamit_test(cluster_tiering LABELS integration cluster COMMAND test_tiered_load.py Folder)
@@ -10,3 +10,14 @@ streamit_scripts(cluster known maintenance repair LABELS integration cluster ful
 
 # Consumer groups.
 streamit_scripts(groups lost members coordinator LABELS integration cluster groups)
+streamit_test(cluster_disks LABELS integration cluster COMMAND test_disks.py
+  Disks.test_an_idle_disk_fails
+  Disks.test_a_disk_hangs_under_more_partitions_than_threads
+  Disks.test_a_node_starts_without_its_disk
+  Disks.test_a_leader_cannot_read_its_log
+  Disks.test_the_journal_is_missing
+  Standalone.test_a_start_with_a_dead_disk
+  Standalone.test_hung_opens_give_up_their_slots
+  Standalone.test_a_stop_with_a_hung_disk
+  Standalone.test_the_only_disk_has_inline_appends)
+streamit_test(cluster_disks_full LABELS integration cluster full COMMAND test_disks.py)

@@ -14,6 +14,8 @@ import harness  # noqa: E402
 import moves  # noqa: E402
 from cluster import ClusterCase  # noqa: E402
 
+FOREVER_US = 3600 * 10**6
+
 
 @unittest.skipUnless(faultfs.available(), "no fault layer in this build")
 class Disks(ClusterCase):
@@ -43,6 +45,12 @@ class Disks(ClusterCase):
     def write(self, topic):
         for partition in range(3):
             self.cli(self.brokers[1], "produce", topic, "--partition", partition, data=b"x\n")
+
+    def write_in_background(self, topic, partition):
+        client = subprocess.Popen([harness.CLI, "--server", self.brokers[1].server, "produce", topic, f"--partition={partition}",
+                                   "--size=10", "--count=1"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        self.addCleanup(client.wait)
+        self.addCleanup(client.kill)
 
     def count(self, topic):
         return len(self.cli(self.brokers[1], "consume", topic, "--from", "beginning", "--until-end").out.split())
@@ -74,16 +82,36 @@ class Disks(ClusterCase):
     def test_a_disk_hangs_under_more_partitions_than_threads(self):
         self.begin("node.executor_threads=4", patient=False)
         self.create("busy", 12, "disk2")
-        self.layer.rule("open", "write", "sync", delay_us=3600 * 10**6)
+        self.layer.rule("open", "write", "sync", delay_us=FOREVER_US)
         self.addCleanup(self.victim.kill)
         for partition in range(12):
-            client = subprocess.Popen([harness.CLI, "--server", self.brokers[1].server, "produce", "busy", f"--partition={partition}",
-                                       "--size=10", "--count=1"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-            self.addCleanup(client.wait)
-            self.addCleanup(client.kill)
+            self.write_in_background("busy", partition)
 
         self.wait_given_up("busy")
         self.write("busy")
+        self.only_the_second_disk_is_given_up()
+
+    def test_the_whole_node_stalls_if_its_reports_have_no_effect(self):
+        self.begin(patient=False)
+        harness.until("node 3 leads", lambda: any(p["leader"] == 3 for p in self.brokers.partitions("quiet")))
+        led = [p["leader"] for p in self.brokers.partitions("quiet")].index(3)
+        writes = self.layer.rule("write", path="*.log", delay_us=FOREVER_US)
+        self.addCleanup(self.victim.kill)
+        self.write_in_background("quiet", led)
+        harness.until("the write hangs", lambda: writes.hits > 0)
+
+        for node_id in 1, 2:
+            self.brokers[node_id].kill()
+        self.victim.wait_log("disk_hangs")
+
+        for node_id in 1, 2:
+            self.brokers[node_id].start()
+        self.wait_given_up("quiet")
+
+    def test_an_idle_disk_hangs(self):
+        self.begin()
+        self.layer.rule("open", "read", "write", "sync", delay_us=FOREVER_US)
+        self.addCleanup(self.victim.kill)
         self.only_the_second_disk_is_given_up()
 
     def test_a_node_starts_without_its_disk(self):
@@ -126,6 +154,76 @@ class Disks(ClusterCase):
         self.brokers.wait_in_sync("quiet")
         self.assertEqual(self.count("quiet"), count)
         self.assertFalse(self.brokers[1].events("journal_missing"))
+
+
+@unittest.skipUnless(faultfs.available(), "no fault layer in this build")
+class Standalone(harness.TestCase):
+    def begin(self, instance, *sets):
+        """Start a node whose storage `instance` is on a separate disk, with the topic `far` on it."""
+        disk = os.path.join(self.folder, "disk")
+        os.mkdir(disk)
+        self.layer = faultfs.Layer(self.folder, disk)
+        self.addCleanup(self.layer.close)
+
+        node = moves.add_disk(self.node(sets=[f"plugins.{instance}.folder={disk}", *sets]), instance == "disk2")
+        node.prefix = self.layer.prefix()
+        node.start()
+        self.fill(node, "far", instance)
+        return node
+
+    def fill(self, node, topic, storage):
+        self.cli(node, "create-topic", topic, "--partitions=3", f"--config=storage={storage}")
+        self.cli(node, "produce", topic, "--partition=0", data=b"x\n")
+
+    def starts_without_the_disk(self, **fault):
+        node = self.begin("disk2")
+        node.stop()
+        self.layer.rule("open", "read", "write", "sync", **fault)
+
+        node.start()
+        node.wait_log("disk_failed")
+        self.fill(node, "healthy", "storage_mmap")
+        self.assertEqual(node.stop(), 0)
+
+    def test_a_start_with_a_dead_disk(self):
+        self.starts_without_the_disk(error=errno.EIO)
+
+    def test_a_start_with_a_hung_disk(self):
+        self.starts_without_the_disk(delay_us=FOREVER_US)
+
+    def test_hung_opens_give_up_their_slots(self):
+        node = self.begin("disk2", "broker.opening_parallel=1")
+        node.stop()
+        opens = self.layer.rule("open", path="*far-*", delay_us=FOREVER_US)
+        node.start()
+        self.addCleanup(node.kill)
+        harness.until("an open hangs", lambda: opens.hits > 0)
+
+        # Nothing is written, so only the probe can find the hang.
+        self.layer.rule("open", delay_us=FOREVER_US)
+        node.wait_log("disk_failed")
+        harness.until("the queued opens have failed", lambda: len(node.events("partition_offline")) >= 2)
+        self.fill(node, "healthy", "storage_mmap")
+
+    def test_a_stop_with_a_hung_disk(self):
+        node = self.begin("disk2", "node.drain_timeout_ms=4000")
+        self.fill(node, "healthy", "storage_mmap")
+        self.layer.rule("open", "write", "sync", delay_us=FOREVER_US)
+
+        self.assertEqual(node.stop(), 1)
+        self.assertIn("disk2", [event["storage"] for event in node.events("stop_waits_for_disk")])
+
+        self.layer.clear()
+        self.layer.rule("open", error=errno.EIO)
+        node.start()
+        node.wait_log("recovery_done")
+        self.assertEqual(node.events("recovery_done")[-1]["bytes"], 0, "the first disk needs no recovery")
+
+    def test_the_only_disk_has_inline_appends(self):
+        node = self.begin("storage_mmap")
+        for _ in range(20):
+            self.cli(node, "produce", "far", "--partition=0", data=b"x\n")
+        self.assertGreater(node.metric("streamit_produce_appends_inline_total"), 0)
 
 
 if __name__ == "__main__":

@@ -168,3 +168,15 @@ void brk_partition_restore(struct brk_partition *part, const struct brk_watermar
         part->offsets.last_epoch = stored->last_epoch;
     }
 }
+
+uint32_t brk_topic_count_unclosed(struct brk_topic *topic, const struct brk_disk *disk)
+{
+    uint32_t count = 0;
+    struct brk_partition *part;
+
+    for (int32_t at = 0; (part = brk_partition_next(topic, &at)) != NULL;) {
+        count += part->disk == disk && !part->close.done;
+        brk_partition_unref(part);
+    }
+    return count;
+}

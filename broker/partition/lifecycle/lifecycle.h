@@ -88,8 +88,9 @@ struct brk_opening {
 struct brk_closing {
     struct brk_log *log; /* the log while it is being closed. Strand writes */
     struct sti_task task, fail_task;
-    bool remove; /* delete the log after the close */
-    bool moved;  /* the log is deleted because the replica was reassigned */
+    _Atomic bool done; /* storage has closed the log */
+    bool remove;       /* delete the log after the close */
+    bool moved;        /* the log is deleted because the replica was reassigned */
 };
 
 static inline bool brk_is_repairing(const struct brk_health *health)
@@ -150,7 +151,8 @@ void brk_open_queue_init(struct broker *broker);
 void brk_open_queue_fini(struct broker *broker);
 /* Queue a partition. One that is not urgent counts in the progress reports of the startup. */
 void brk_open_queue_add(struct brk_partition *part, bool urgent);
-/* Post the open of a queued partition at once, so that it runs before the close. */
+/* Post the open of a queued partition at once, so that it runs before the close. On a separate disk
+ * that is down, the open also gives up its slot. @locks part->mu held */
 void brk_open_queue_post_now(struct brk_partition *part);
 /* Count bytes that recovery has read. */
 void brk_open_queue_add_bytes(struct brk_partition *part, uint64_t bytes);

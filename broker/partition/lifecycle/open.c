@@ -789,6 +789,8 @@ void brk_close_run(struct sti_task *task)
         part->close.log = NULL;
         log_close_result(part, rc, &err);
     }
+    part->close.done = true;
+
     /* Close replication after storage, because storage events call into replication. */
     pthread_mutex_lock(&part->mu);
     struct sti_replication_partition *repl = part->repl;

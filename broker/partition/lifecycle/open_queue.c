@@ -13,6 +13,7 @@
  * threads that recovery uses. After a crash, each open can take long. So if one owner has all slots,
  * the others share one more. A new log needs little CPU and waits for four syncs, which the disk
  * can combine with those of others. So new logs have additional slots, up to CREATIONS_MAX in all.
+ * An open on a separate disk that is down has no slot, because it may never return.
  *
  * Progress is logged at most once per second (recovery_progress), and once at the end
  * (recovery_done). /ready shows how many partitions are left. Neither counts a topic that waits for
@@ -136,6 +137,21 @@ static void start_next(struct brk_open_queue *queue)
     }
 }
 
+/* Pass on the slot of a posted open, if it still has one. @locks queue->mu held */
+static void release_slot(struct brk_open_queue *queue, struct brk_partition *part)
+{
+    if (part->open.in_creation_slot) {
+        part->open.in_creation_slot = false;
+        queue->creation_slots++;
+    } else if (list_is_linked(&part->open.node)) {
+        STI_ASSERT(queue->running > 0);
+        list_remove(&part->open.node);
+        queue->running--;
+    }
+
+    start_next(queue);
+}
+
 /* True if `period` has passed since *last. Only one of several concurrent callers gets true. */
 static bool is_due(_Atomic uint64_t *last, uint64_t now, uint64_t period)
 {
@@ -250,10 +266,19 @@ void brk_open_queue_promote(struct brk_partition *part)
 void brk_open_queue_post_now(struct brk_partition *part)
 {
     struct brk_open_queue *queue = &part->broker->partitions->open_queue;
+    STI_ASSERT_LOCKED(&part->mu);
+
     pthread_mutex_lock(&queue->mu);
-    if (part->open.queue_state == BRK_OPEN_BACKGROUND ||
-        part->open.queue_state == BRK_OPEN_URGENT) {
+    bool is_queued =
+        part->open.queue_state == BRK_OPEN_BACKGROUND || part->open.queue_state == BRK_OPEN_URGENT;
+    if (is_queued && (queue->pauses == 0 || brk_is_closing(part))) {
+        brk_partition_set_disk(part, part->disk); /* it may have gone down in the meantime */
         start_open(queue, part);
+    }
+
+    if (part->open.queue_state == BRK_OPEN_POSTED &&
+        brk_disk_check_usable(part->disk, NULL) != STI_OK) {
+        release_slot(queue, part);
     }
     pthread_mutex_unlock(&queue->mu);
 }
@@ -276,15 +301,8 @@ void brk_open_queue_finish(struct brk_partition *part, bool failed, uint64_t cut
     bool at_startup = part->open.at_startup, last = false;
     pthread_mutex_lock(&queue->mu);
     STI_ASSERT(part->open.queue_state == BRK_OPEN_POSTED);
-    list_remove(&part->open.node);
     part->open.queue_state = BRK_OPEN_NONE;
-    if (part->open.in_creation_slot) {
-        queue->creation_slots++;
-    } else {
-        STI_ASSERT(queue->running > 0);
-        queue->running--;
-    }
-    start_next(queue);
+    release_slot(queue, part);
     pthread_mutex_unlock(&queue->mu);
     if (!at_startup) {
         return;

@@ -274,8 +274,12 @@ bool brk_replica_check_disk(struct brk_partition *part)
     bool down = brk_disk_is_down(disk);
 
     pthread_mutex_lock(&part->mu);
+    if (down && disk->separate != NULL) {
+        brk_open_queue_post_now(part); /* the opens of other disks need its slot */
+    }
+
     bool is_affected = down || part->disk_down || part->health.disk_changed;
-    if (!is_affected || brk_is_closing(part)) {
+    if (!is_affected || !part->broker->clustered || brk_is_closing(part)) {
         pthread_mutex_unlock(&part->mu);
         return false;
     }

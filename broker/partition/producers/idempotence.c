@@ -437,8 +437,13 @@ void brk_producers_save(struct brk_partition *part)
         part->producers.behind = 0; /* do not retry at every append */
         return;
     }
+
+    /* A separate disk counts as one client, so that it keeps only half of the slots if it hangs. */
+    const char *disk = strand_disk(&part->strand);
+    uint64_t key = disk != NULL ? (uintptr_t)disk : strand_owner(&part->strand);
     *s = snapshot;
-    s->turn = (struct fair_task){.task.run = snapshot_run, .owner = strand_owner(&part->strand)};
+    s->turn = (struct fair_task){.task.run = snapshot_run, .owner = key};
+
     atomic_store(&part->producers.saving, true);
     atomic_fetch_add(&part->broker->partitions->snapshot_bytes, s->len);
     brk_partition_ref(part);
