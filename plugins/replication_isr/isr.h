@@ -228,6 +228,7 @@ struct isr_responder {
     bool offloaded;                      /* `task` must continue the current response */
     struct isr_responder *deferred_next; /* the chain in struct isr_deferred */
     struct isr_response *response;
+    uint32_t abandoned; /* responses of old sessions that still wait for a read */
     struct sti_task task;
     struct sti_timer timer;
     _Atomic uint64_t owners[ISR_QUEUES]; /* of the queues: see client_key_slot */

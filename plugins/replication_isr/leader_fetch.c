@@ -40,7 +40,7 @@ struct isr_response {
     struct isr_replica *replica; /* the replica that is being read; holds its partition */
     struct sti_replica_read read;
     struct sti_storage_read records; /* of `read` */
-    atomic_int handoff;
+    atomic_int handoff;              /* enum read_state */
     int status;
     uint32_t request_id;
     uint64_t session;
@@ -51,6 +51,15 @@ struct isr_response {
     struct isr_head head; /* `rows` follows without padding */
     struct isr_row rows[ISR_ROWS_MAX];
 };
+
+enum read_state {
+    READ_CALLED,    /* the call has not returned yet */
+    READ_PENDING,   /* it has, so read_done continues the response */
+    READ_ABANDONED, /* the same, but another response has replaced this one */
+    READ_DONE
+};
+
+enum { ABANDONED_MAX = 8 }; /* for each responder */
 
 static void response_continue(struct isr_response *resp);
 static bool response_on_read(struct isr_response *resp);
@@ -225,10 +234,14 @@ static void read_done(struct sti_replica_read *op, int status, const struct sti_
     struct isr_response *resp = op->user;
     (void)err;
     resp->status = status;
-    if (atomic_exchange(&resp->handoff, 1) == 0) {
-        return; /* the call has not returned yet, so response_continue continues */
+
+    int state = atomic_exchange(&resp->handoff, READ_DONE);
+    if (state == READ_CALLED) {
+        return; /* response_continue continues */
     }
-    if (response_on_read(resp)) {
+
+    bool has_room = response_on_read(resp);
+    if (has_room && state != READ_ABANDONED) {
         response_continue(resp);
     } else {
         response_send(resp);
@@ -414,10 +427,16 @@ static void response_send(struct isr_response *resp)
         sti_slice_release(&resp->slices[i]);
     }
     sti_metric_add(isr->metrics.served_bytes, resp->bytes);
+
     pthread_mutex_lock(&responder->mu);
-    STI_ASSERT(responder->responding);
-    responder->responding = false;
-    schedule_response(responder);
+    if (resp == responder->response) {
+        STI_ASSERT(responder->responding);
+        responder->responding = false;
+        schedule_response(responder);
+    } else {
+        responder->abandoned--;
+        free(resp);
+    }
     pthread_mutex_unlock(&responder->mu);
     isr_task_ended(isr);
 }
@@ -454,7 +473,8 @@ static void response_continue(struct isr_response *resp)
     while (response_next_read(resp)) {
         struct isr_partition *part = resp->replica->part;
         int rc = STI_E_UNAVAILABLE;
-        atomic_store(&resp->handoff, 0);
+        int called = READ_CALLED;
+        atomic_store(&resp->handoff, READ_CALLED);
         if (resp->is_inline && resp->head.count >= INLINE_ROWS_MAX) {
             rc = STI_E_WOULD_BLOCK;
         } else if (isr_ops_begin(part)) {
@@ -467,7 +487,7 @@ static void response_continue(struct isr_response *resp)
         }
         if (rc != STI_OK) {
             resp->status = rc;
-        } else if (atomic_exchange(&resp->handoff, 1) == 0) {
+        } else if (atomic_compare_exchange_strong(&resp->handoff, &called, READ_PENDING)) {
             return; /* read_done continues */
         }
         if (!response_on_read(resp)) {
@@ -481,8 +501,8 @@ static void response_continue(struct isr_response *resp)
  * @param due  the fetch has waited long enough, so respond even without updates */
 static void response_begin(struct isr_responder *responder, bool due, bool is_inline)
 {
-    struct isr_response *resp = responder->response; /* owned by the thread that sets responding */
     pthread_mutex_lock(&responder->mu);
+    struct isr_response *resp = responder->response; /* owned by the thread that sets responding */
     bool begins = responder->waiting != NULL && !responder->responding &&
                   (due || !list_is_empty(&responder->updates));
     if (begins) {
@@ -560,6 +580,28 @@ static void refuse(struct isr *isr, struct sti_peer_incoming *incoming, int stat
     isr->peer->respond(incoming, status, NULL, NULL, 0);
 }
 
+/* Replace the response of an old session if it waits for a read. That disk may hang, and the follower
+ * also needs the partitions of other disks. @locks responder->mu held */
+static void response_abandon(struct isr_responder *responder)
+{
+    if (!responder->responding || responder->abandoned == ABANDONED_MAX) {
+        return;
+    }
+
+    struct isr_response *next = calloc(1, sizeof *next);
+    int pending = READ_PENDING;
+    if (next == NULL ||
+        !atomic_compare_exchange_strong(&responder->response->handoff, &pending, READ_ABANDONED)) {
+        free(next);
+        return;
+    }
+
+    next->responder = responder;
+    responder->response = next;
+    responder->responding = false;
+    responder->abandoned++;
+}
+
 /* Find or start the session of a request, and apply its hold.
  * @param left  out: the parked fetch of a replaced session, which the caller refuses
  * @return STI_OK, STI_E_UNAVAILABLE (unknown incarnation), STI_E_CANCELLED (old session) */
@@ -582,6 +624,7 @@ static int session_find(struct isr_responder *responder, const struct isr_head *
         responder->round_trip_us = UINT64_MAX;
         responder->incarnation = head->incarnation;
         (void)atomic_fetch_add(&responder->session, 1);
+        response_abandon(responder);
     }
 
     /* A heartbeat has the oldest version, which cannot name a hold. */

@@ -59,6 +59,24 @@ static void test_records_flow(void **state)
     finish(w);
 }
 
+static void test_a_hung_read_does_not_stop_other_partitions(void **state)
+{
+    (void)state;
+    struct world *w = start_with((struct world_conf){.partitions = 6});
+    w->hangs_next_read = true;
+    assert_int_equal(world_produce(w, 0, 0, 1), 1);
+    world_run(w, 100 * MS);
+    assert_non_null(w->hung_read);
+
+    assert_int_equal(world_produce(w, 0, 3, 1), 1);
+    world_run(w, 40 * SECOND);
+    assert_int_equal(committed(w, 3), 1);
+    assert_int_equal(w->agreed[3].isr, ALL);
+
+    w->hung_read->done(w->hung_read, STI_E_IO, NULL);
+    finish(w);
+}
+
 /* With flush.policy=commit a record counts when it is synced. The fake syncs each append. */
 static void test_durable_ends(void **state)
 {
@@ -938,6 +956,7 @@ int main(void)
         cmocka_unit_test(test_busy_partitions_rejoin_the_isr),
         cmocka_unit_test(test_an_overtaken_position_is_refused),
         cmocka_unit_test(test_one_owner_takes_no_turns),
+        cmocka_unit_test(test_a_hung_read_does_not_stop_other_partitions),
         cmocka_unit_test(test_idle_costs_nothing),
         cmocka_unit_test(test_a_follower_lags),
         cmocka_unit_test(test_too_few_replicas),

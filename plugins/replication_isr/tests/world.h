@@ -71,6 +71,8 @@ struct world {
     uint64_t incarnations[WORLD_NODES_MAX];
     int holds_appends; /* of followers, in the partitions below this one; see world_release_appends */
     struct job *held;
+    bool hangs_next_read; /* of a leader; it becomes `hung_read`, which the test must complete */
+    struct sti_replica_read *hung_read;
     uint64_t held_bytes;
     bool up[WORLD_NODES_MAX];
     bool deaf; /* the controller: no proposal is applied, and each has an unknown outcome */

@@ -273,7 +273,13 @@ static void block_for(long us)
 static int on_read(void *ctx, struct sti_replica_read *op)
 {
     struct replica *r = ctx;
-    const struct world *w = r->process->world;
+    struct world *w = r->process->world;
+    if (w->hangs_next_read) {
+        w->hangs_next_read = false;
+        w->hung_read = op;
+        return STI_OK;
+    }
+
     block_for(w->conf.read_us);
     assert_non_null(r->repl);
     if (world_random(r->process->world, 4) == 0) { /* it has to wait for the disk */
