@@ -25,3 +25,9 @@ int32_t cores_available(void)
     (void)pthread_once(&once, count_cores);
     return available;
 }
+
+uint32_t cores_network_threads(void)
+{
+    int32_t half = cores_available() / 2;
+    return (uint32_t)MIN(MAX(half, 1), CORES_NETWORK_THREADS_MAX);
+}

@@ -54,6 +54,7 @@ static void a_pinned_process_has_one_core(void **state)
     CPU_SET((size_t)sched_getcpu(), &one);
     assert_int_equal(sched_setaffinity(0, sizeof one, &one), 0);
     assert_int_equal(cores_available(), 1);
+    assert_int_equal(cores_network_threads(), 1);
 }
 
 int main(void)
