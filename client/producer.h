@@ -17,6 +17,7 @@
 
 #include "adaptive_batching.h"
 #include "internal.h"
+#include "lib/base/produce_window.h"
 
 enum batch_state {
     BATCH_OPEN,      /* accepts records */
@@ -71,6 +72,8 @@ struct partition {
     struct pstream *stream; /* carries the sent batches and the next one */
     struct batch *open;
     struct batch_list queue, sent;
+    /* The bytes of the pending batches. */
+    struct produce_window in_flight;
     uint32_t pending;    /* sent batches without a response */
     uint32_t overlaps;   /* see pace_overlaps */
     uint32_t promptness; /* see pace_promptness */

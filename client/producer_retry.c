@@ -453,7 +453,10 @@ void producer_on_result(struct batch *b, const Streamit__V1__ProduceResult *resu
         part->stream->progress_us = cl_now_us();
         adapt_to_response(b, result, part->stream->progress_us);
     }
+
     part->pending--;
+    produce_window_leave(&part->in_flight, b->len, cl_now_us());
+
     bool stored = failure.err.code == STI_OK;
     if (stored || !row_failed(b, &failure)) {
         (void)batch_list_remove(&part->sent, b);

@@ -19,6 +19,7 @@
 enum {
     MESSAGE_BYTES = 1 << 20,
     MESSAGE_ROWS = 512,
+    IN_FLIGHT_BASE_BYTES = 512 << 10, /* one full batch of the default size exceeds it */
     CLOSE_WAIT_MS = 1000,
     CONNECT_MS = 5000,   /* a name lookup can hang, and only a failure looks for another leader */
     SILENCE_US = 1000000 /* after this time without a response, look up the leader */
@@ -106,6 +107,11 @@ static struct partition *ready_pop(struct pstream *s)
  * until one is stored. */
 static bool may_send(struct partition *part)
 {
+    /* The server limits only a whole stream, and loosely, since one partition must not stop others. */
+    if (produce_window_is_full(&part->in_flight, IN_FLIGHT_BASE_BYTES)) {
+        return false;
+    }
+
     uint32_t most = part->failures > 0 ? 1u : part->topic->producer->config.max_in_flight;
     return !part->topic->producer->stopped && !part->failed && !part->backing_off &&
            part->pending < most && producer_has_sendable(part) &&
@@ -446,6 +452,7 @@ static bool request_finish(struct pstream *s, struct request *req)
         }
         if (b->finish_status == STI_OK) {
             producer_assign_sequence(b);
+            produce_window_enter(&b->part->in_flight, b->len, req->since_us);
             req->rows[kept++] = b;
         } else {
             struct partition *part = b->part;

@@ -4,7 +4,7 @@
 
 #include <netinet/in.h>
 
-#include "lib/limits/produce_window.h"
+#include "lib/base/produce_window.h"
 #include "lib/net/buffer_pool.h"
 #include "request.h"
 

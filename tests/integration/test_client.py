@@ -97,6 +97,20 @@ class Producing(Case):
         self.assertTrue(1 <= max(answered) < 3, answered)
         driver.end()
 
+    def test_large_batches_overlap_only_after_an_acknowledgement(self):
+        """Otherwise a few producers put more in front of slow followers than these copy within the timeout."""
+        server = self.server()
+        server.answer_delay = 0.1
+        driver = self.producer(server)
+        driver.ok("send", 12, 0, "v", 600000)
+        driver.ok("flush", 30000)
+
+        already_in_flight = [request_id - answered - 1 for _, request_id, answered, _ in server.requests]
+        self.assertEqual(already_in_flight[:2], [0, 0])
+        self.assertGreater(max(already_in_flight), 0)
+        self.assertEqual([report[0] for report in driver.reports().values()], ["OK"] * 12)
+        driver.end()
+
     def test_a_lost_stream_leaves_the_outcome_open_and_goes_on(self):
         server = self.server()
         seen = []

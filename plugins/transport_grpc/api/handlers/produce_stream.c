@@ -27,7 +27,7 @@
  */
 #include <string.h>
 
-#include "lib/limits/produce_window.h"
+#include "lib/base/produce_window.h"
 #include "produce.h"
 #include "stream_order.h"
 

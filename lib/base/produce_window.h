@@ -4,11 +4,12 @@
  * until they time out, and the followers would lag as long. So a connection may have only a fixed
  * number of bytes in flight, plus those that were completed in the last one to two seconds. On a
  * fast cluster the window doubles with each round trip. The other requests wait in the client.
+ * libstreamit also has a window for each partition.
  *
  * A window starts as all zero. The caller serializes the calls. Times are monotonic.
  */
-#ifndef STREAMIT_LIB_LIMITS_PRODUCE_WINDOW_H
-#define STREAMIT_LIB_LIMITS_PRODUCE_WINDOW_H
+#ifndef STREAMIT_LIB_BASE_PRODUCE_WINDOW_H
+#define STREAMIT_LIB_BASE_PRODUCE_WINDOW_H
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -52,4 +53,4 @@ static inline bool produce_window_is_full(const struct produce_window *window, u
     return window->in_flight_bytes > base_bytes + window->current_bytes + window->previous_bytes;
 }
 
-#endif /* STREAMIT_LIB_LIMITS_PRODUCE_WINDOW_H */
+#endif /* STREAMIT_LIB_BASE_PRODUCE_WINDOW_H */
