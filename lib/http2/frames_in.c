@@ -53,9 +53,22 @@ static void count_input(struct conn *conn)
 
 /* ---- receive windows ------------------------------------------------------------------------- */
 
+/* Return the bytes that the other side may send ahead of the user's reads. */
+static int64_t window_of(const struct h2_call *call)
+{
+    if (h2_is_tight(call)) {
+        return TIGHT_WINDOW;
+    }
+
+    /* Together with the rest of a message, a window must stay below HTTP/2's limit of 2 GiB. */
+    uint64_t wanted = call->dialed ? call->conn->h2->conf.dialed_window_bytes : 0;
+    wanted = MIN(wanted, CONNECTION_WINDOW / 2);
+    return MAX((int64_t)wanted, STREAM_WINDOW);
+}
+
 int64_t h2_window_increment(const struct h2_call *call)
 {
-    int64_t window = h2_is_tight(call) ? TIGHT_WINDOW : STREAM_WINDOW;
+    int64_t window = window_of(call);
     int64_t unread = MIN((int64_t)call->ready_bytes, window);
     int64_t rest = call->in != NULL ? (int64_t)(call->in->len - call->in_have) : 0;
     /* A frame is subtracted from window_in when it begins, but `rest` includes its unread part. */

@@ -112,6 +112,7 @@ struct h2_conf {
     uint64_t message_bytes_max;    /* a larger message fails with RESOURCE_EXHAUSTED */
     uint64_t message_slack_bytes;  /* this much more is delivered, for the user to refuse */
     uint64_t backlog_bytes_max;    /* of all connections: see connection.c; 0: no limit */
+    uint64_t dialed_window_bytes;  /* a larger receive window for dialed calls; 0: the usual one */
     uint32_t keepalive_ms;         /* a ping is sent after this time without input; 0: never */
     uint32_t keepalive_timeout_ms; /* an unanswered ping closes the connection after this time */
     uint32_t keepalive_min_interval_ms; /* clients that ping more often are disconnected */

@@ -557,19 +557,11 @@ int pco_dial(void *self, const struct sti_peer_dial *args, struct sti_peer_conne
     c->waiting_end = &c->waiting;
     pthread_mutex_init(&c->mu, NULL);
     pthread_cond_init(&c->idle, NULL);
+
     pthread_mutex_lock(&core->mu);
-    bool full = core->connection_count >= (uint64_t)core->conf->connections_max;
-    if (!full) {
-        core->connection_count++;
-        list_push_front(&core->connections, &c->node);
-    }
+    list_push_front(&core->connections, &c->node);
     pthread_mutex_unlock(&core->mu);
-    if (full) {
-        connection_free(c);
-        return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
-                           "%s: too many connections to other nodes (connections_max = %lld)",
-                           core->host->instance, (long long)core->conf->connections_max);
-    }
+
     (void)atomic_fetch_add(&c->running, 1);
     *out = c;
     connect_attempt(c);
@@ -775,7 +767,6 @@ void pco_hang_up(struct sti_peer_connection *c)
     pthread_mutex_unlock(&c->mu);
     pthread_mutex_lock(&core->mu);
     list_remove(&c->node);
-    core->connection_count--;
     pthread_mutex_unlock(&core->mu);
     connection_free(c);
 }

@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
+#include <sys/resource.h>
 #include <time.h>
 
 #include "lib/base/timespec.h"
@@ -225,7 +226,27 @@ int pco_info(void *self, struct sti_peer_info *out, struct sti_err *err)
     out->message_bytes_max = (uint64_t)core->conf->message_bytes_max;
     out->bytes_max = (uint64_t)core->conf->bytes_in_flight_max;
     out->authenticated = core->authenticated;
+    if (out->struct_size >= offsetof(struct sti_peer_info, threads) + sizeof out->threads) {
+        out->threads = core->threads;
+    }
     return STI_OK;
+}
+
+uint32_t pco_incoming_max(const struct sti_host *host, const struct pco_conf *conf)
+{
+    enum { LEAST = 256, MOST = 1 << 16, BYTES_EACH = 512 << 10, FILES_PART = 16 };
+
+    if (conf->connections_max > 0) {
+        return (uint32_t)conf->connections_max;
+    }
+
+    /* Anyone who reaches the port can open these, so they must leave memory and files for the rest. */
+    uint64_t count = MIN(host->node->memory_bytes_max / BYTES_EACH, MOST);
+    struct rlimit files;
+    if (getrlimit(RLIMIT_NOFILE, &files) == 0) {
+        count = MIN(count, files.rlim_cur / FILES_PART);
+    }
+    return (uint32_t)MAX(count, LEAST);
 }
 
 /* ---- lifecycle ------------------------------------------------------------------------------ */
@@ -237,6 +258,7 @@ void pco_init(struct pco *core, const struct sti_host *host, const struct pco_co
     core->conf = conf;
     core->ops = ops;
     core->engine = engine;
+    core->incoming_max = pco_incoming_max(host, conf);
     pthread_mutex_init(&core->mu, NULL);
     pthread_cond_init(&core->changed, NULL);
 }

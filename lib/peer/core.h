@@ -98,7 +98,9 @@ struct pco {
     const struct pco_ops *ops;
     void *engine;
     char address[320];
-    bool authenticated; /* set by the engine: every link has a certified_id */
+    bool authenticated;    /* set by the engine: every link has a certified_id */
+    uint32_t threads;      /* set by the engine: see sti_peer_info */
+    uint32_t incoming_max; /* the result of pco_incoming_max */
     atomic_bool started, draining, stopping;
     atomic_uint in_flight; /* calls in both directions */
     atomic_bool waiting;   /* drain or stop is waiting for `changed` */
@@ -109,7 +111,6 @@ struct pco {
     struct list links;
     unsigned link_count, incoming_count;
     struct list connections;
-    unsigned connection_count;
 
     struct pco_metrics metrics[2];
     struct sti_histogram *seconds;
@@ -143,6 +144,8 @@ int pco_serve(void *self, const struct sti_peer_service *service, struct sti_err
 int pco_withdraw(void *self, const char *name, struct sti_err *err);
 /* Return the address and the limits. @return STI_OK, STI_E_PRECONDITION (not started) */
 int pco_info(void *self, struct sti_peer_info *out, struct sti_err *err);
+/* Return the limit on incoming connections: connections_max, or its default for this machine. */
+uint32_t pco_incoming_max(const struct sti_host *host, const struct pco_conf *conf);
 /* Run the handler of an incoming call. @return false if its service is not registered */
 bool pco_handle(struct pco *core, struct sti_peer_incoming *incoming);
 
@@ -237,8 +240,10 @@ void pco_connection_on_closed(struct pco_link *link, const struct sti_err *reaso
                    INT64_C(1) << 40, "bytes",                                                      \
                    "Limit on the bytes of the requests in flight on one connection, applied like " \
                    "calls_in_flight_max. A single request may be larger."),                        \
-        OPTION_INT(conf, "connections_max", peer.connections_max, "256", 1, 1 << 16, NULL,         \
-                   "Limit on the outgoing connections, and on the incoming ones."),                \
+        OPTION_INT(conf, "connections_max", peer.connections_max, "0", 0, 1 << 16, NULL,           \
+                   "Limit on the incoming connections. Each other node needs about 8. 0: one for " \
+                   "each 512 KiB of node.memory_bytes_max, at most a sixteenth of the limit on "   \
+                   "open files, and at least 256."),                                               \
         OPTION_INT(conf, "connect_timeout_ms", peer.connect_timeout_ms, "5000", 10, 600000, "ms",  \
                    "Timeout for establishing a connection, including the handshake."),             \
         OPTION_INT(conf, "reconnect_min_ms", peer.reconnect_min_ms, "50", 1, 60000, "ms",          \

@@ -104,7 +104,7 @@ bool pco_link_accept(struct pco_link *link)
     }
     pthread_mutex_lock(&core->mu);
     bool accepted = !atomic_load(&core->stopping);
-    if (accepted && core->incoming_count >= (uint64_t)core->conf->connections_max) {
+    if (accepted && core->incoming_count >= core->incoming_max) {
         victim = find_evictable(core);
         accepted = victim != NULL;
     }

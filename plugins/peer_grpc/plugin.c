@@ -2,6 +2,7 @@
 #include <stdlib.h>
 
 #include "lib/base/address.h"
+#include "lib/base/cores.h"
 #include "lib/base/option_row.h"
 #include "lib/tls/options.h"
 #include "peer_grpc.h"
@@ -38,16 +39,17 @@ static const struct sti_option *const options[] = {
 
 /* stall_ms stays 0, because handlers may hold calls and pause reading for any time. Keepalive pings
  * detect a dead node. */
-static void conf_fill(struct h2_conf *out, const struct pgr_conf *conf)
+static void conf_fill(struct h2_conf *out, const struct sti_host *host, const struct pgr_conf *conf)
 {
     uint64_t message = (uint64_t)conf->peer.message_bytes_max;
     *out = (struct h2_conf){
         .net.thread_name = "peer",
         .net.loops = (uint32_t)conf->poller_threads,
-        .net.connections_max = 2 * (uint32_t)conf->peer.connections_max + SPARE_CONNECTIONS,
+        .net.connections_max = 2 * pco_incoming_max(host, &conf->peer) + SPARE_CONNECTIONS,
         .calls_per_connection_max = 1,
         .message_bytes_max =
             (message > PGR_GATHERED_BYTES ? message : PGR_GATHERED_BYTES) + PCO_MESSAGE_SLACK,
+        .dialed_window_bytes = message, /* a response needs only one round trip */
         .keepalive_ms = (uint32_t)conf->keepalive_ms,
         .keepalive_timeout_ms = (uint32_t)conf->keepalive_timeout_ms,
         .keepalive_min_interval_ms = 10,
@@ -63,13 +65,15 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory for a listener");
     }
     node->conf = conf;
-    conf_fill(&node->h2_conf, conf);
+    conf_fill(&node->h2_conf, host, conf);
     int rc = tls_new(host, &node->conf->tls, TLS_PORT_PEER, &node->h2_conf.net.tls, err);
     if (rc != STI_OK) {
         free(node);
         return rc;
     }
     pco_init(&node->core, host, &node->conf->peer, &pgr_ops, node);
+    uint32_t threads = (uint32_t)node->conf->poller_threads;
+    node->core.threads = threads > 0 ? threads : cores_network_threads();
     node->core.authenticated = tls_required(node->h2_conf.net.tls);
     *self = node;
     return STI_OK;

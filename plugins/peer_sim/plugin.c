@@ -29,6 +29,8 @@ static const struct sti_option *const options[] = {
                "Time that this node takes to accept a connection, like a slow TLS handshake."),
     OPTION_BOOL(CONF, "cuts_refuse", cuts_refuse, "false",
                 "A cut resets and refuses connections, like a firewall that rejects packets."),
+    OPTION_INT(CONF, "threads", threads, "1", 1, 64, NULL,
+               "Number of threads that `info` reports. None is started."),
     PCO_OPTION_ROWS(CONF),
     NULL};
 
@@ -46,6 +48,7 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     }
     node->conf = conf;
     pco_init(&node->core, host, &settings->peer, &psi_ops, node);
+    node->core.threads = (uint32_t)settings->threads;
     *self = node;
     return STI_OK;
 }

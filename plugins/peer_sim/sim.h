@@ -11,6 +11,7 @@ struct psi_conf {
     const char *network, *address;
     int64_t seed, delay_min_us, delay_max_us, lost_per_million, detect_ms, accept_delay_ms;
     bool cuts_refuse;
+    int64_t threads;
     struct pco_conf peer;
 };
 

@@ -372,7 +372,7 @@ LAYOUT_FIELD(sti_transport, offers, 32, 8);
 /* ---- peer.h */
 
 LAYOUT_VALUE(STI_PEER_MAJOR, 1);
-LAYOUT_VALUE(STI_PEER_MINOR, 0);
+LAYOUT_VALUE(STI_PEER_MINOR, 1);
 LAYOUT_VALUE(STI_PEER_REMOTE, 1);
 LAYOUT_VALUE(STI_PEER_NAME_MAX, 63);
 LAYOUT_VALUE(STI_PEER_SLICE_MAX, 1024);
@@ -425,13 +425,14 @@ LAYOUT_FIELD(sti_peer_call, response, 40, 8);
 LAYOUT_FIELD(sti_peer_call, done, 48, 8);
 LAYOUT_FIELD(sti_peer_call, user, 56, 8);
 
-LAYOUT_SIZE(sti_peer_info, 40);
+LAYOUT_SIZE(sti_peer_info, 48);
 LAYOUT_FIELD(sti_peer_info, struct_size, 0, 4);
 LAYOUT_FIELD(sti_peer_info, calls_max, 4, 4);
 LAYOUT_FIELD(sti_peer_info, address, 8, 8);
 LAYOUT_FIELD(sti_peer_info, message_bytes_max, 16, 8);
 LAYOUT_FIELD(sti_peer_info, bytes_max, 24, 8);
 LAYOUT_FIELD(sti_peer_info, authenticated, 32, 1);
+LAYOUT_FIELD(sti_peer_info, threads, 40, 8);
 
 LAYOUT_SIZE(sti_peer, 96);
 LAYOUT_FIELD(sti_peer, iface, 0, 24);

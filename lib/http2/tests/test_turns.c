@@ -341,6 +341,18 @@ static void test_a_large_client_evicts_no_message_of_another(void **state)
     assert_int_equal(refused, 1);
 }
 
+static void test_only_a_dialed_call_gets_the_larger_window(void **state)
+{
+    (void)state;
+    h2->conf.dialed_window_bytes = 32 << 20;
+    assert_int_equal(h2_window_increment(last_call), 0);
+
+    last_call->dialed = true;
+    int64_t window = last_call->window_in + h2_window_increment(last_call);
+    last_call->dialed = false;
+    assert_int_equal(window, 32 << 20);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 int main(void)
@@ -352,6 +364,7 @@ int main(void)
         TEST(test_a_cancelled_response_that_waits_for_the_window_is_freed),
         TEST(test_messages_of_one_read_take_several_passes_in_order),
         TEST(test_calls_of_one_read_take_several_passes),
+        TEST(test_only_a_dialed_call_gets_the_larger_window),
         TEST(test_a_call_without_a_message_lingers),
         TEST(test_short_deadlines_cannot_repeat_a_slow_check),
         TEST(test_a_connection_uses_a_share_only_with_calls),

@@ -114,6 +114,21 @@ static void test_refused_at_once(void **state)
     assert_string_equal(why, "cannot connect to 127.0.0.1:1: Connection refused");
 }
 
+static void test_outgoing_connections_have_no_limit(void **state)
+{
+    const struct node *node = *state;
+    const struct sti_peer_dial args = {
+        .struct_size = sizeof args, .node_id = -1, .address = "127.0.0.1:1"};
+    struct sti_peer_connection *connections[2 * CONNECTIONS];
+
+    for (int i = 0; i < 2 * CONNECTIONS; i++) {
+        assert_int_equal(PEER->dial(node->self, &args, &connections[i], NULL), STI_OK);
+    }
+    for (int i = 0; i < 2 * CONNECTIONS; i++) {
+        PEER->hang_up(connections[i]);
+    }
+}
+
 /* ---- those who are no nodes ------------------------------------------------------------------ */
 
 /* @return a connection whose only stream is a link */
@@ -255,9 +270,11 @@ static void test_flow_control(void **state)
 
 int main(void)
 {
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_refused_at_once), cmocka_unit_test(test_other_methods),
-        cmocka_unit_test(test_large_greeting), cmocka_unit_test(test_silent_ones),
-        cmocka_unit_test(test_flow_control)};
+    const struct CMUnitTest tests[] = {cmocka_unit_test(test_refused_at_once),
+                                       cmocka_unit_test(test_other_methods),
+                                       cmocka_unit_test(test_large_greeting),
+                                       cmocka_unit_test(test_silent_ones),
+                                       cmocka_unit_test(test_flow_control),
+                                       cmocka_unit_test(test_outgoing_connections_have_no_limit)};
     return cmocka_run_group_tests(tests, setup, teardown);
 }

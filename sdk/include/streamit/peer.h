@@ -79,7 +79,7 @@ extern "C" {
 
 #define STI_PEER_ID    "streamit.peer"
 #define STI_PEER_MAJOR 1
-#define STI_PEER_MINOR 0
+#define STI_PEER_MINOR 1
 
 #define STI_PEER_REMOTE 0x1u /* reaches other processes, by "host:port" */
 
@@ -172,6 +172,9 @@ struct sti_peer_info {
     uint64_t message_bytes_max, bytes_max;
     /* Every other node must prove its node id. */
     bool authenticated;
+    /* Since 1.1; write it only if struct_size includes it. The threads that share the connections.
+     * A caller needs this many connections to use them all. 0: one. */
+    uint64_t threads;
 };
 
 struct sti_peer {
@@ -190,7 +193,7 @@ struct sti_peer {
     void (*respond)(struct sti_peer_incoming *incoming, int status, const struct sti_err *err,
                     const struct sti_slice *response, uint32_t response_count);
     /* Connect to a node. @return STI_OK, STI_E_INVALID_ARGUMENT (the address), STI_E_NO_MEMORY,
-     * STI_E_RESOURCE_EXHAUSTED (connections_max), STI_E_UNAVAILABLE (draining) */
+     * STI_E_RESOURCE_EXHAUSTED (a limit of the plugin), STI_E_UNAVAILABLE (draining) */
     int (*dial)(void *self, const struct sti_peer_dial *args, struct sti_peer_connection **out,
                 struct sti_err *err);
     /* Make a call.
