@@ -25,11 +25,10 @@
 
 enum {
     STREAMING_BYTES = 16 << 10, /* a response of this size is likely to be followed by another */
-    /* The backlog at which fetches wait, in full responses. The live lane has more room, because
-     * its wait delays the acknowledgements of all owners. */
-    LIVE_RESPONSES = 16,
-    CATCH_UP_RESPONSES = 4,
-    OWNER_RESPONSES = LIVE_RESPONSES / 2, /* the share of one owner */
+    /* Parts of node->backlog_max. A live lane has more room than the catch-up lane, because its
+     * wait delays the acknowledgements of all owners. */
+    CATCH_UP_PART = 4,
+    OWNER_PART = 2,
     HEARTBEAT_TICKS = 3, /* by default longer than fetch_wait_ms, so an idle link has none */
     RETRY_MIN_US = 5000,
     RETRY_MAX_US = 500000,
@@ -52,9 +51,68 @@ struct isr_job {
     struct sti_slice slices[]; /* the records; each slice holds a reference */
 };
 
-static enum isr_lane lane_of(const struct isr_fetcher *fetcher)
+/* ---- lanes ----------------------------------------------------------------------------------- */
+
+static uint16_t lane_of(const struct isr_fetcher *fetcher)
 {
-    return fetcher == &fetcher->node->fetcher[ISR_CATCH_UP] ? ISR_CATCH_UP : ISR_LIVE;
+    return (uint16_t)(fetcher - fetcher->node->fetcher);
+}
+
+/* Return a node's live lane by its zero-based index among the live lanes. */
+static struct isr_fetcher *live_lane_at(struct isr_node *node, uint32_t index)
+{
+    STI_ASSERT(index + 1 < node->lane_count);
+    return &node->fetcher[index == 0 ? ISR_LIVE : index + 1];
+}
+
+struct isr_fetcher *isr_live_lane(struct isr_partition *part, struct isr_node *leader, bool newer)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    if (leader == NULL) {
+        return NULL;
+    }
+
+    /* The lane stays for a leader epoch, because positions on two lanes could overtake each other. */
+    if (!newer && part->live != NULL && part->live->node == leader) {
+        return part->live;
+    }
+
+    /* A node often leads every nth partition. Fibonacci hashing spreads those; a remainder may not. */
+    uint32_t hash = (part->topic_id[0] + (uint32_t)part->index) * UINT32_C(0x9e3779b9);
+    uint64_t live_count = leader->lane_count - 1;
+    part->live = live_lane_at(leader, (uint32_t)((hash * live_count) >> 32));
+    return part->live;
+}
+
+/* Move all partitions of a lane that the leader lacks to a lower one. The leader has accepted none of
+ * their positions here, so none can be overtaken. @locks none */
+static void leave_lane(struct isr_fetcher *fetcher)
+{
+    STI_ASSERT(lane_of(fetcher) > ISR_CATCH_UP);
+
+    /* Without their highest bit, the indexes of the upper lanes spread over the lower ones. */
+    uint32_t index = lane_of(fetcher) - 1u;
+    uint32_t highest_bit = 1u << (31 - __builtin_clz(index));
+    struct isr_fetcher *lower = live_lane_at(fetcher->node, index - highest_bit);
+
+    pthread_mutex_lock(&fetcher->mu);
+    while (!list_is_empty(&fetcher->members)) {
+        struct isr_partition *part =
+            LIST_OBJECT(list_first(&fetcher->members), struct isr_partition, member);
+        (void)atomic_fetch_add(&part->refs, 1);
+        pthread_mutex_unlock(&fetcher->mu);
+
+        pthread_mutex_lock(&part->mu);
+        if (part->fetcher == fetcher) {
+            part->live = lower;
+            isr_follow(part, lower, false);
+        }
+        pthread_mutex_unlock(&part->mu);
+        isr_unref(part);
+
+        pthread_mutex_lock(&fetcher->mu);
+    }
+    pthread_mutex_unlock(&fetcher->mu);
 }
 
 /* ---- lists and timers ------------------------------------------------------------------------ */
@@ -300,7 +358,7 @@ static void heartbeat_send(struct isr_fetcher *fetcher, uint64_t session)
     }
 
     const struct isr_head head = {.version = ISR_WIRE_VERSION,
-                                  .lane = ISR_LIVE,
+                                  .lane = lane_of(fetcher),
                                   .session = session,
                                   .incarnation = isr->host->node->incarnation};
     struct sti_slice request = sti_slice_borrow(&head, sizeof head);
@@ -390,14 +448,14 @@ static _Atomic uint64_t *backlog_of(struct isr_fetcher *fetcher, uint64_t owner)
 static bool is_owner_full(struct isr_fetcher *fetcher, uint64_t owner)
 {
     return owner != 0 && atomic_load(backlog_of(fetcher, owner)) >=
-                             OWNER_RESPONSES * (uint64_t)fetcher->node->isr->conf->fetch_bytes;
+                             atomic_load(&fetcher->node->backlog_max) / OWNER_PART;
 }
 
 /* Fill a request with the queued positions, and with the owner that must wait. */
 static void call_fill(struct isr_fetcher *fetcher, struct isr_call *call)
 {
     call->head = (struct isr_head){.version = atomic_load(&fetcher->version),
-                                   .lane = (uint16_t)lane_of(fetcher),
+                                   .lane = lane_of(fetcher),
                                    .session = call->session,
                                    .incarnation = fetcher->node->isr->host->node->incarnation};
     while (call->head.count < ISR_ROWS_MAX) {
@@ -492,9 +550,11 @@ void isr_fetcher_unthrottle(struct isr_fetcher *fetcher)
 /* True if the next fetch must wait for appends. The end of one sends it. */
 static bool has_backlog(const struct isr_fetcher *fetcher)
 {
-    uint64_t responses = lane_of(fetcher) == ISR_LIVE ? LIVE_RESPONSES : CATCH_UP_RESPONSES;
-    return atomic_load(&fetcher->backlog) >=
-           responses * (uint64_t)fetcher->node->isr->conf->fetch_bytes;
+    uint64_t limit = atomic_load(&fetcher->node->backlog_max);
+    if (lane_of(fetcher) == ISR_CATCH_UP) {
+        limit /= CATCH_UP_PART;
+    }
+    return atomic_load(&fetcher->backlog) >= limit;
 }
 
 /* Return the call that may be sent now, or NULL. @locks fetcher->mu held */
@@ -520,7 +580,7 @@ void isr_fetcher_send(struct isr_fetcher *fetcher)
         fetcher->sending = true;
         call->in_flight = true;
         call->session = fetcher->session;
-        if (is_fetch && lane_of(fetcher) == ISR_LIVE) {
+        if (is_fetch && lane_of(fetcher) != ISR_CATCH_UP) {
             fetcher->fetch_us = sti_now_us(fetcher->node->isr->host);
             heartbeat_arm(fetcher, fetcher->fetch_us);
         }
@@ -617,7 +677,7 @@ static void choose_lane(struct isr_partition *part, const struct isr_job *job)
 {
     STI_ASSERT_LOCKED(&part->mu);
     bool behind = part->written_end < job->row.high_watermark;
-    struct isr_fetcher *fetcher = &job->fetcher->node->fetcher[behind ? ISR_CATCH_UP : ISR_LIVE];
+    struct isr_fetcher *fetcher = behind ? &job->fetcher->node->fetcher[ISR_CATCH_UP] : part->live;
     if (part->fetcher == job->fetcher && fetcher != part->fetcher) {
         isr_follow(part, fetcher, false);
     }
@@ -862,6 +922,12 @@ static void call_done(struct sti_peer_call *op, int status, const struct sti_err
                               memory_order_relaxed);
     }
     bool ok = status == STI_OK && process_response(fetcher, call->session, op);
+
+    bool lacks_lane = status == STI_E_INVALID_ARGUMENT && lane_of(fetcher) > ISR_CATCH_UP;
+    if (lacks_lane) {
+        leave_lane(fetcher);
+    }
+
     pthread_mutex_lock(&fetcher->mu);
     call->in_flight = false;
     fetcher->processing = fetcher->processing && call != &fetcher->records;
@@ -871,10 +937,10 @@ static void call_done(struct sti_peer_call *op, int status, const struct sti_err
         fetcher->streaming = bytes >= STREAMING_BYTES;
         list_move_all(&fetcher->changed, &fetcher->after_fetch);
     }
-    if (status == STI_E_INVALID_ARGUMENT && call->head.version > ISR_WIRE_VERSION) {
+    if (status == STI_E_INVALID_ARGUMENT && !lacks_lane && call->head.version > ISR_WIRE_VERSION) {
         atomic_store(&fetcher->version, (uint16_t)(call->head.version - 1));
     }
-    if (!ok) {
+    if (!ok && !lacks_lane) {
         session_lost(fetcher, call->session, status);
     }
     pthread_mutex_unlock(&fetcher->mu);

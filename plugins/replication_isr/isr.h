@@ -3,8 +3,8 @@
  * For each other node and lane, a fetcher replicates the partitions that the other node leads, and
  * a responder serves those that this node leads. A position is a follower's log end (wire.h).
  *
- * Lock order: partition->mu > fetcher->mu, responder->mu > isr->mu. No lock is held during an
- * operation of the broker or a call of the peer plugin.
+ * Lock order: partition->mu > fetcher->mu, responder->mu > isr->mu, shard->mu. No lock is held
+ * during an operation of the broker or a call of the peer plugin.
  */
 #ifndef REPLICATION_ISR_H
 #define REPLICATION_ISR_H
@@ -25,6 +25,7 @@ enum {
     ISR_LAG_TICKS = 8, /* lag checks in replica_lag_max_ms */
     /* The lag that a replica may have while it makes progress: Kafka's replica.lag.time.max.ms. */
     ISR_SLOW_LAG_US = 30000000,
+    ISR_SHARDS = 32,  /* parts of the table of partitions */
     ISR_QUEUES = 512, /* queues of a responder; the owner of a topic selects one */
     /* The bytes of a response that are not available for records. */
     ISR_HEADROOM = 4096 + ISR_ROWS_MAX * sizeof(struct isr_row)
@@ -96,7 +97,7 @@ struct isr_partition {
     atomic_uint refs;
     atomic_uint calls; /* running calls of `ops` */
     atomic_bool closed;
-    struct hash_node in_table; /* isr->mu */
+    struct hash_node in_table; /* shard->mu */
     struct list_node watch;    /* isr->mu: in isr->watched */
     uint8_t topic_id[16];
     uint64_t owner;
@@ -125,6 +126,7 @@ struct isr_partition {
 
     /* The state of a follower. */
     struct isr_fetcher *fetcher; /* NULL: the partition follows no leader */
+    struct isr_fetcher *live;    /* its live lane in this leader epoch */
     int32_t last_epoch;
     uint32_t request_id;
     uint64_t session;            /* the session in which the position was last sent */
@@ -154,8 +156,9 @@ struct isr_deferred {
 /* ---- nodes ----------------------------------------------------------------------------------- */
 
 /* A lane is a separate connection and session. Partitions that catch up use their own lane, so that
- * old data does not delay the acknowledgements of the others. */
-enum isr_lane { ISR_LIVE = 0, ISR_CATCH_UP = 1, ISR_LANES = 2 };
+ * old data does not delay the acknowledgements of the others. All other lanes are live lanes. One
+ * thread serves a connection, so there are further ones if the peer plugin has several threads. */
+enum isr_lane { ISR_LIVE = 0, ISR_CATCH_UP = 1 };
 
 /* A fetch or state call to a leader. */
 struct isr_call {
@@ -193,7 +196,7 @@ struct isr_fetcher {
     struct sti_task send_task;
     struct sti_timer throttle_timer, retry_timer, heartbeat_timer;
     bool throttle_armed, retry_armed, heartbeat_armed;
-    uint64_t fetch_us; /* ISR_LIVE: when the last fetch was sent */
+    uint64_t fetch_us; /* a live lane: when the last fetch was sent */
     uint64_t retry_us, retried_us;
     _Atomic uint64_t owners[ISR_QUEUES];         /* of owner_backlogs: see client_key_slot */
     _Atomic uint64_t owner_backlogs[ISR_QUEUES]; /* the parts of `backlog` */
@@ -219,10 +222,12 @@ struct isr_responder {
     struct list watermarks;            /* replicas whose updates are not urgent */
     struct sti_peer_incoming *waiting; /* the parked fetch, answered by deadline_us */
     uint64_t deadline_us;
-    _Atomic uint64_t sent_us; /* the time of the last response; 0: none yet */
-    uint64_t round_trip_us;   /* the session's shortest time from a response to the next fetch */
+    _Atomic uint64_t sent_us;    /* the time of the last response; 0: none yet */
+    uint64_t round_trip_us;      /* the session's shortest time from a response to the next fetch */
+    _Atomic uint64_t sent_bytes; /* of the records in the last response */
+    uint64_t link_bytes, measured_us; /* the response size that fills the link: see measure_link */
     /* The oldest response that the follower has worked on since the last lag check, and between the
-     * two last ones. UINT64_MAX: none. */
+     * two last ones. UINT64_MAX: none. ISR_LIVE has these for all live lanes. */
     _Atomic uint64_t progress_us, checked_progress_us;
     bool responding, posted, armed;
     bool offloaded;                      /* `task` must continue the current response */
@@ -244,8 +249,23 @@ struct isr_node {
     _Atomic uint64_t incarnation; /* its process, according to the cluster state */
     atomic_bool up;
     _Atomic uint64_t response_bytes_max; /* for records in a response to it */
-    struct isr_fetcher fetcher[ISR_LANES];
-    struct isr_responder responder[ISR_LANES];
+    _Atomic uint64_t fetch_bytes;        /* the option, or less if memory is short */
+    _Atomic uint64_t backlog_max;        /* the backlog at which the fetches of a live lane wait */
+    uint32_t lane_count;                 /* the length of both arrays; at least 2, and constant */
+    struct isr_fetcher *fetcher;
+    struct isr_responder *responder;
+};
+
+/* True unless the responder serves the catch-up lane. */
+static inline bool isr_is_live(const struct isr_responder *responder)
+{
+    return responder != &responder->node->responder[ISR_CATCH_UP];
+}
+
+/* A part of the table of open partitions. Each replicated batch needs a lookup, on any thread. */
+struct isr_shard {
+    pthread_mutex_t mu;
+    struct hash_table table;
 };
 
 struct isr_metrics {
@@ -264,10 +284,12 @@ struct isr {
     atomic_bool stopping;
     atomic_uint tasks;   /* posted tasks, armed timers, and responses in progress */
     atomic_uint stopped; /* partitions that have stopped following */
+    uint64_t peer_threads;
+    atomic_uint cluster_size; /* nodes, including this one; 0: not known yet */
+    struct isr_shard shards[ISR_SHARDS];
 
     pthread_mutex_t mu;
     pthread_cond_t changed;
-    struct hash_table table; /* of the open partitions */
     struct isr_node *_Atomic nodes;
     struct list watched;
     struct sti_timer tick;
@@ -376,6 +398,10 @@ void isr_fetcher_fini(struct isr_fetcher *fetcher);
  * @param newer  the leader epoch has changed
  * @locks part->mu held */
 void isr_follow(struct isr_partition *part, struct isr_fetcher *fetcher, bool newer);
+/* Return the live lane of a partition to `leader`, or NULL without a leader.
+ * @param newer  the leader epoch has changed
+ * @locks part->mu held */
+struct isr_fetcher *isr_live_lane(struct isr_partition *part, struct isr_node *leader, bool newer);
 /* Send the position of a follower partition again, for validation. @locks part->mu held */
 void isr_revalidate(struct isr_partition *part);
 /* Queue the position of a follower partition for sending. @locks part->mu held */

@@ -135,8 +135,17 @@ int64_t isr_lead_confirm_start(struct isr_partition *part)
 
 /* ---- progress ------------------------------------------------------------------------------- */
 
+/* Return the responder that records the progress of a lane. The live lanes share a link and a disk,
+ * so the records of one can wait behind those of another. */
+static struct isr_responder *progress_lane(struct isr_responder *responder)
+{
+    return isr_is_live(responder) ? &responder->node->responder[ISR_LIVE] : responder;
+}
+
 void isr_note_progress(struct isr_responder *responder, uint64_t served_us)
 {
+    responder = progress_lane(responder);
+
     uint64_t oldest_us = atomic_load(&responder->progress_us);
     while (served_us < oldest_us &&
            !atomic_compare_exchange_weak(&responder->progress_us, &oldest_us, served_us)) {
@@ -159,7 +168,7 @@ static void on_progress(struct isr_replica *r)
 /* True if the follower has just worked on records that are ahead of those of this replica. */
 static bool waits_behind_others(const struct isr_replica *r)
 {
-    uint64_t progress_us = atomic_load(&r->responder->checked_progress_us);
+    uint64_t progress_us = atomic_load(&progress_lane(r->responder)->checked_progress_us);
     bool waits_for_response = r->served_us == 0 && r->wants_records;
 
     return waits_for_response ? progress_us != UINT64_MAX : progress_us <= r->served_us;
@@ -426,7 +435,7 @@ void isr_tick(struct sti_task *task)
     uint64_t lag = 0;
 
     for (struct isr_node *node = atomic_load(&isr->nodes); node != NULL; node = node->next) {
-        for (int lane = 0; lane < ISR_LANES; lane++) {
+        for (int lane = ISR_LIVE; lane <= ISR_CATCH_UP; lane++) {
             struct isr_responder *responder = &node->responder[lane];
             uint64_t progress_us = atomic_exchange(&responder->progress_us, UINT64_MAX);
             atomic_store(&responder->checked_progress_us, progress_us);
@@ -710,8 +719,7 @@ int isr_lead_position(struct isr_partition *part, struct isr_responder *responde
     if (validate) {
         /* A replica that has just caught up must not wait until it is behind again. On the other
          * lane, validations must not starve the reads of their owner. */
-        bool is_live = responder == &r->node->responder[ISR_LIVE];
-        isr_queue_update(r, is_live ? ISR_FIRST : ISR_RECORDS, deferred);
+        isr_queue_update(r, isr_is_live(responder) ? ISR_FIRST : ISR_RECORDS, deferred);
         reevaluate(part, deferred); /* the replica lags until it is validated */
         return STI_OK;
     }

@@ -25,6 +25,12 @@
 
 enum {
     INLINE_ROWS_MAX = 16,
+    /* The limits of a response and of one partition in it, unless the link needs more. */
+    USUAL_BYTES = 4 << 20,
+    USUAL_PARTITION_BYTES = 1 << 20,
+    MEASURED_BYTES_MIN = 256 << 10, /* a smaller response says little about the rate of a link */
+    TRANSFER_ROUND_TRIPS = 8,
+    TRANSFER_US_MAX = 2000000,
     ROW_US = 10,              /* about the time to read and append a small batch */
     COMPETITION_US = 10000000 /* owners compete for this long after two of them had records */
 };
@@ -47,6 +53,7 @@ struct isr_response {
     uint32_t slice_count; /* slices of records, after the first slice for head and rows */
     uint64_t bytes;       /* the length of all records */
     uint64_t bytes_max, fetch_bytes; /* the hard and the soft limit for `bytes` */
+    uint64_t partition_bytes;        /* the soft limit for one read */
     struct sti_slice slices[STI_PEER_SLICE_MAX];
     struct isr_head head; /* `rows` follows without padding */
     struct isr_row rows[ISR_ROWS_MAX];
@@ -177,6 +184,49 @@ static struct isr_replica *pop_update(struct isr_responder *responder)
     return r;
 }
 
+/* ---- the size of a response ------------------------------------------------------------------ */
+
+/* Measure the link when a fetch arrives. The link is idle for one round trip after each response, so
+ * a response should take several. But new records wait behind it, so it must not be larger than that,
+ * or take long on a slow or throttled link. @locks responder->mu held */
+static void measure_link(struct isr_responder *responder, uint64_t now_us)
+{
+    STI_ASSERT_LOCKED(&responder->mu);
+    uint64_t sent_us = atomic_load(&responder->sent_us);
+    if (sent_us == 0) {
+        return;
+    }
+
+    uint64_t elapsed_us = MAX(now_us - sent_us, 1);
+    responder->round_trip_us = MIN(responder->round_trip_us, elapsed_us);
+
+    uint64_t bytes = atomic_load(&responder->sent_bytes);
+    if (bytes >= MEASURED_BYTES_MIN) {
+        uint64_t transfer_us =
+            MIN(TRANSFER_ROUND_TRIPS * responder->round_trip_us, TRANSFER_US_MAX);
+        responder->link_bytes = bytes * transfer_us / elapsed_us;
+        responder->measured_us = now_us;
+    }
+}
+
+/* Set the limits on the bytes of a response that has just begun. @locks responder->mu held */
+static void response_set_limits(struct isr_response *resp)
+{
+    const struct isr_responder *responder = resp->responder;
+    const struct isr_node *node = responder->node;
+    bool is_recent = resp->begun_us < responder->measured_us + TRANSFER_US_MAX;
+    uint64_t link_bytes = is_recent ? responder->link_bytes : 0;
+
+    uint64_t allowed = atomic_load(&node->fetch_bytes);
+    uint64_t wanted = MAX(link_bytes, USUAL_BYTES);
+    resp->bytes_max = atomic_load(&node->response_bytes_max);
+    allowed = MIN(allowed, resp->bytes_max);
+    resp->fetch_bytes = MIN(wanted, allowed);
+
+    wanted = MAX(link_bytes, USUAL_PARTITION_BYTES);
+    resp->partition_bytes = MIN(wanted, (uint64_t)node->isr->conf->fetch_partition_bytes);
+}
+
 /* ---- building a response --------------------------------------------------------------------- */
 
 static void row_init(struct isr_row *row, const uint8_t topic_id[16], int32_t partition,
@@ -253,9 +303,8 @@ static void read_init(struct isr_response *resp, const struct isr_replica *r)
 {
     STI_ASSERT_LOCKED(&r->part->mu);
     uint64_t left = resp->fetch_bytes - resp->bytes;
-    uint64_t limit = (uint64_t)resp->responder->node->isr->conf->fetch_partition_bytes;
-    if (r->validate && resp->responder == &r->node->responder[ISR_LIVE] &&
-        r->written_end < r->part->high_watermark) {
+    uint64_t limit = resp->partition_bytes;
+    if (r->validate && isr_is_live(resp->responder) && r->written_end < r->part->high_watermark) {
         limit = 1; /* one batch, because the follower is about to move to the catch-up lane */
     }
     resp->request_id = r->request_id;
@@ -421,6 +470,7 @@ static void response_send(struct isr_response *resp)
     struct isr *isr = responder->node->isr;
     resp->slices[0] = sti_slice_borrow(&resp->head, sizeof resp->head +
                                                         resp->head.count * sizeof(struct isr_row));
+    atomic_store(&responder->sent_bytes, resp->bytes);
     atomic_store(&responder->sent_us, sti_now_us(isr->host));
     isr->peer->respond(resp->incoming, STI_OK, NULL, resp->slices, resp->slice_count + 1);
     for (uint32_t i = 1; i <= resp->slice_count; i++) {
@@ -511,11 +561,10 @@ static void response_begin(struct isr_responder *responder, bool due, bool is_in
         resp->head = (struct isr_head){.version = ISR_WIRE_VERSION, .session = responder->number};
         resp->slice_count = 0;
         resp->bytes = 0;
-        resp->bytes_max = atomic_load(&responder->node->response_bytes_max);
-        resp->fetch_bytes = MIN((uint64_t)responder->node->isr->conf->fetch_bytes, resp->bytes_max);
         resp->is_inline = is_inline;
         resp->turn_rows = MAX(responder->round_trip_us / ROW_US, INLINE_ROWS_MAX);
         resp->begun_us = sti_now_us(responder->node->isr->host);
+        response_set_limits(resp);
         responder->waiting = NULL;
         responder->responding = true;
         (void)atomic_fetch_add(&responder->node->isr->tasks, 1);
@@ -667,10 +716,8 @@ static void fetch_park(struct isr_responder *responder, uint64_t session,
     bool current = session == atomic_load(&responder->session) && responder->waiting == NULL &&
                    !atomic_load(&isr->stopping);
     if (current) {
-        uint64_t now_us = sti_now_us(isr->host), sent_us = atomic_load(&responder->sent_us);
-        if (sent_us != 0) {
-            responder->round_trip_us = MIN(responder->round_trip_us, now_us - sent_us);
-        }
+        uint64_t now_us = sti_now_us(isr->host);
+        measure_link(responder, now_us);
         responder->waiting = incoming;
         responder->deadline_us = now_us + (uint64_t)isr->conf->fetch_wait_ms * 1000u;
         if (!responder->armed) {
@@ -708,9 +755,8 @@ static bool request_parse(struct cursor *cursor, struct isr_head *head, struct c
                           uint64_t *held_owner)
 {
     *held_owner = 0;
-    if (!cursor_copy(cursor, head, sizeof *head) || head->lane >= ISR_LANES ||
-        head->count > ISR_ROWS_MAX || head->version < ISR_WIRE_VERSION ||
-        head->version > ISR_WIRE_HOLD) {
+    if (!cursor_copy(cursor, head, sizeof *head) || head->count > ISR_ROWS_MAX ||
+        head->version < ISR_WIRE_VERSION || head->version > ISR_WIRE_HOLD) {
         return false;
     }
     *starts = *cursor;
@@ -753,7 +799,8 @@ void isr_handle_request(void *ctx, struct sti_peer_incoming *incoming)
     }
     int rc = node == NULL ? STI_E_NO_MEMORY : STI_OK;
     struct cursor cursor = cursor_of_slices(incoming->request, incoming->request_count), starts;
-    if (!request_parse(&cursor, &head, &starts, &held_owner)) {
+    bool parsed = request_parse(&cursor, &head, &starts, &held_owner);
+    if (!parsed || (node != NULL && head.lane >= node->lane_count)) {
         rc = STI_E_INVALID_ARGUMENT;
     }
     if (rc != STI_OK || (rc = session_find(responder = &node->responder[head.lane], &head,

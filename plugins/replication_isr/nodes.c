@@ -8,15 +8,82 @@
 
 #include "isr.h"
 
+enum {
+    LANES_PER_THREAD = 2, /* live lanes to all nodes together, so that the load is about even */
+    LANE_MEMORY_BYTES = 64 << 20, /* the node's memory that justifies a live lane to each node */
+    MEMORY_PART = 4, /* the backlogs of all lanes share this part of the node's memory */
+    FETCH_BYTES_MIN = 1 << 20,
+    BACKLOG_BYTES = 64 << 20, /* enough to keep a disk busy */
+    /* A backlog in full responses. One owner may exceed half of it by a response, and must still
+     * leave room for the others. */
+    BACKLOG_RESPONSES_MIN = 4,
+    BACKLOG_RESPONSES_MAX = 16
+};
+
+/* ---- sizes ----------------------------------------------------------------------------------- */
+
+static uint64_t memory_bytes(const struct isr *isr)
+{
+    uint64_t bytes = isr->host->node->memory_bytes_max;
+    return bytes != 0 ? bytes : UINT64_MAX;
+}
+
+/* Return the number of other nodes, at least 1. Requests can arrive before the cluster state. */
+static uint64_t count_others(const struct isr *isr)
+{
+    uint64_t count = atomic_load(&isr->cluster_size);
+    if (count > 1) {
+        return count - 1;
+    }
+
+    count = 1;
+    for (struct isr_node *node = atomic_load(&isr->nodes); node != NULL; node = node->next) {
+        count++;
+    }
+    return count;
+}
+
+/* Return the live lanes for a new node. In a large cluster, one to each node uses all threads. */
+static uint32_t count_live_lanes(const struct isr *isr)
+{
+    uint64_t others = count_others(isr);
+    uint64_t lanes = (LANES_PER_THREAD * isr->peer_threads + others - 1) / others;
+
+    lanes = MIN(lanes, isr->peer_threads);
+    lanes = MIN(lanes, memory_bytes(isr) / LANE_MEMORY_BYTES);
+    return (uint32_t)MAX(lanes, 1);
+}
+
+/* Fit the responses and the backlogs of a node's lanes into their share of the memory. */
+static void size_lanes(struct isr_node *node)
+{
+    const struct isr *isr = node->isr;
+    uint64_t share = memory_bytes(isr) / MEMORY_PART / count_others(isr) / node->lane_count;
+
+    uint64_t fetch_bytes = MAX(share / BACKLOG_RESPONSES_MIN, FETCH_BYTES_MIN);
+    fetch_bytes = MIN(fetch_bytes, (uint64_t)isr->conf->fetch_bytes);
+    atomic_store(&node->fetch_bytes, fetch_bytes);
+
+    uint64_t backlog = MIN(share, BACKLOG_BYTES);
+    backlog = MAX(backlog, BACKLOG_RESPONSES_MIN * fetch_bytes);
+    backlog = MIN(backlog, BACKLOG_RESPONSES_MAX * fetch_bytes);
+    atomic_store(&node->backlog_max, backlog);
+}
+
+/* ---- nodes ----------------------------------------------------------------------------------- */
+
 static void node_free(struct isr_node *node)
 {
     if (node == NULL) {
         return;
     }
-    for (int i = 0; i < ISR_LANES; i++) {
+
+    for (uint32_t i = 0; i < node->lane_count; i++) {
         isr_responder_fini(&node->responder[i]);
         isr_fetcher_fini(&node->fetcher[i]);
     }
+    free(node->responder);
+    free(node->fetcher);
     free(node->address);
     free(node);
 }
@@ -24,18 +91,28 @@ static void node_free(struct isr_node *node)
 static struct isr_node *node_new(struct isr *isr, int32_t id)
 {
     struct isr_node *node = calloc(1, sizeof *node);
-    bool ok = node != NULL;
-    for (int i = 0; i < ISR_LANES && ok; i++) {
+    if (node == NULL) {
+        return NULL;
+    }
+
+    uint32_t lanes = count_live_lanes(isr) + 1;
+    node->fetcher = calloc(lanes, sizeof *node->fetcher);
+    node->responder = calloc(lanes, sizeof *node->responder);
+    bool ok = node->fetcher != NULL && node->responder != NULL;
+    for (uint32_t i = 0; i < lanes && ok; i++) {
         isr_fetcher_init(&node->fetcher[i], node);
         ok = isr_responder_init(&node->responder[i], node);
+        node->lane_count++;
     }
     if (!ok) {
         node_free(node);
         return NULL;
     }
+
     node->isr = isr;
     node->id = id;
     atomic_init(&node->response_bytes_max, isr->response_bytes_max);
+    size_lanes(node);
     return node;
 }
 
@@ -77,6 +154,8 @@ static const struct sti_replication_node *row_of(const struct sti_replication_no
 void isr_nodes(void *self, const struct sti_replication_node *const *nodes, uint32_t count)
 {
     struct isr *isr = self;
+    atomic_store(&isr->cluster_size, count);
+
     for (uint32_t i = 0; i < count; i++) {
         if (nodes[i]->node_id != isr->host->node->node_id) {
             (void)isr_node(isr, nodes[i]->node_id);
@@ -87,6 +166,7 @@ void isr_nodes(void *self, const struct sti_replication_node *const *nodes, uint
         char *address = row == NULL ? NULL : strdup(row->address);
         atomic_store(&node->incarnation, row == NULL ? 0 : row->incarnation);
         atomic_store(&node->up, row != NULL && row->up);
+        size_lanes(node);
         if (row == NULL) {
             atomic_store(&node->response_bytes_max, isr->response_bytes_max);
         }
@@ -187,8 +267,9 @@ static void connect_run(struct sti_task *task)
     bool again = true;
     while (again) {
         for (struct isr_node *node = atomic_load(&isr->nodes); node != NULL; node = node->next) {
-            connect_one(&node->fetcher[ISR_LIVE]);
-            connect_one(&node->fetcher[ISR_CATCH_UP]);
+            for (uint32_t i = 0; i < node->lane_count; i++) {
+                connect_one(&node->fetcher[i]);
+            }
         }
         pthread_mutex_lock(&isr->mu);
         again = isr->connect_again;

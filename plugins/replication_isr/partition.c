@@ -18,26 +18,45 @@ static struct isr_partition *partition_of(struct sti_replication_partition *opaq
 
 /* ---- the table ------------------------------------------------------------------------------ */
 
-/* The hash is secret, because a client may choose the ID of its topic. */
-static size_t hash(const uint8_t topic_id[16], int32_t index)
+/* Return the shard of a partition. The hash is secret, because a client may choose a topic's ID.
+ * @param hash  out: the hash within the shard */
+static struct isr_shard *shard_of(struct isr *isr, const uint8_t topic_id[16], int32_t index,
+                                  size_t *hash)
 {
-    return (size_t)siphash_slot(0, topic_id, 16) + (uint32_t)index;
+    size_t whole = (size_t)siphash_slot(0, topic_id, 16) + (uint32_t)index;
+    *hash = whole / ISR_SHARDS;
+    return &isr->shards[whole % ISR_SHARDS];
 }
 
 static bool table_add(struct isr_partition *part)
 {
-    struct isr *isr = part->isr;
-    pthread_mutex_lock(&isr->mu);
-    bool added = hash_table_add(&isr->table, &part->in_table, hash(part->topic_id, part->index));
-    pthread_mutex_unlock(&isr->mu);
+    size_t hash;
+    struct isr_shard *shard = shard_of(part->isr, part->topic_id, part->index, &hash);
+
+    pthread_mutex_lock(&shard->mu);
+    bool added = hash_table_add(&shard->table, &part->in_table, hash);
+    pthread_mutex_unlock(&shard->mu);
     return added;
+}
+
+static void table_remove(struct isr_partition *part)
+{
+    size_t hash;
+    struct isr_shard *shard = shard_of(part->isr, part->topic_id, part->index, &hash);
+
+    pthread_mutex_lock(&shard->mu);
+    hash_table_remove(&shard->table, &part->in_table);
+    pthread_mutex_unlock(&shard->mu);
 }
 
 struct isr_partition *isr_find(struct isr *isr, const uint8_t topic_id[16], int32_t index)
 {
+    size_t hash;
+    struct isr_shard *shard = shard_of(isr, topic_id, index, &hash);
     struct isr_partition *part = NULL;
-    pthread_mutex_lock(&isr->mu);
-    HASH_FOR_BUCKET (at, &isr->table, hash(topic_id, index), struct isr_partition, in_table) {
+
+    pthread_mutex_lock(&shard->mu);
+    HASH_FOR_BUCKET (at, &shard->table, hash, struct isr_partition, in_table) {
         if (at->index == index && memcmp(at->topic_id, topic_id, sizeof at->topic_id) == 0) {
             part = at; /* the newest one, if it is open twice */
         }
@@ -45,7 +64,7 @@ struct isr_partition *isr_find(struct isr *isr, const uint8_t topic_id[16], int3
     if (part != NULL) {
         (void)atomic_fetch_add(&part->refs, 1);
     }
-    pthread_mutex_unlock(&isr->mu);
+    pthread_mutex_unlock(&shard->mu);
     return part;
 }
 
@@ -185,7 +204,7 @@ void isr_role(struct sti_replication_partition *opaque, const struct sti_replica
         part->partition_epoch = role->partition_epoch;
         part->log_start = role->log_start;
         if (moved) {
-            isr_follow(part, leader == NULL ? NULL : &leader->fetcher[ISR_LIVE], newer);
+            isr_follow(part, isr_live_lane(part, leader, newer), newer);
         } else if (out) {
             isr_revalidate(part);
         } else if (start_moved) {
@@ -241,8 +260,10 @@ void isr_close(struct sti_replication_partition *opaque)
     isr_lead_end(part);
     isr_follow(part, NULL, true);
     pthread_mutex_unlock(&part->mu);
+
+    table_remove(part);
+
     pthread_mutex_lock(&isr->mu);
-    hash_table_remove(&isr->table, &part->in_table);
     list_remove(&part->watch);
     while (atomic_load(&part->calls) > 0) {
         pthread_cond_wait(&isr->changed, &isr->mu);

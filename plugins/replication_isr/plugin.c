@@ -9,13 +9,14 @@ enum { MESSAGE_BYTES_MIN = 128 << 10 /* ISR_HEADROOM, and room for records */ };
 
 #define CONF struct isr_conf
 static const struct sti_option *const options[] = {
-    OPTION_INT(CONF, "fetch_bytes", fetch_bytes, "4M", 1 << 16, 1 << 30, "bytes",
+    OPTION_INT(CONF, "fetch_bytes", fetch_bytes, "10M", 1 << 16, 1 << 30, "bytes",
                "Limit on the bytes of records in one response to a follower, for all partitions "
-               "together. A follower stops fetching from a leader while 16 times as much waits for "
-               "its disk, or 4 times as much for replicas that catch up."),
-    OPTION_INT(CONF, "fetch_partition_bytes", fetch_partition_bytes, "1M", 1 << 12, 1 << 30,
+               "together. A response exceeds 4 MiB only on a fast link with a long round trip. The "
+               "limit is lower if node.memory_bytes_max is small for the number of nodes."),
+    OPTION_INT(CONF, "fetch_partition_bytes", fetch_partition_bytes, "8M", 1 << 12, 1 << 30,
                "bytes",
-               "Limit on the bytes of records of one partition in one response to a follower."),
+               "Limit on the bytes of records of one partition in one response to a follower. A "
+               "partition gets over 1 MiB only on a fast link with a long round trip."),
     OPTION_INT(
         CONF, "fetch_wait_ms", fetch_wait_ms, "500", 1, 60000, "ms",
         "Longest time that a leader waits for new records before it answers a follower's fetch."),
@@ -53,7 +54,16 @@ bool isr_cancel(struct isr *isr, struct sti_timer *timer)
 
 void isr_task_ended(struct isr *isr)
 {
-    STI_ASSERT(atomic_load(&isr->tasks) > 0);
+    unsigned tasks = atomic_load(&isr->tasks);
+    STI_ASSERT(tasks > 0);
+
+    /* Only the last task needs the lock, to wake `stop`. */
+    while (tasks > 1) {
+        if (atomic_compare_exchange_weak(&isr->tasks, &tasks, tasks - 1)) {
+            return;
+        }
+    }
+
     pthread_mutex_lock(&isr->mu);
     (void)atomic_fetch_sub(&isr->tasks, 1);
     pthread_cond_broadcast(&isr->changed);
@@ -105,6 +115,9 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     isr->tick.task.run = isr_tick;
     pthread_mutex_init(&isr->mu, NULL);
     pthread_cond_init(&isr->changed, NULL);
+    for (int i = 0; i < ISR_SHARDS; i++) {
+        pthread_mutex_init(&isr->shards[i].mu, NULL);
+    }
     metrics_init(isr);
     return STI_OK;
 }
@@ -135,6 +148,7 @@ static int start(void *self, struct sti_err *err)
                            (unsigned long long)info.message_bytes_max, MESSAGE_BYTES_MIN);
     }
     isr->response_bytes_max = isr_records_max(info.message_bytes_max);
+    isr->peer_threads = info.threads;
     return isr->peer->serve(peer.self, &service, err);
 }
 
@@ -149,7 +163,7 @@ static int drain(void *self, uint32_t deadline_ms, struct sti_err *err)
     }
     (void)isr->peer->withdraw(isr->peer_self, ISR_SERVICE, NULL);
     for (struct isr_node *node = atomic_load(&isr->nodes); node != NULL; node = node->next) {
-        for (int i = 0; i < ISR_LANES; i++) {
+        for (uint32_t i = 0; i < node->lane_count; i++) {
             isr_responder_stop(&node->responder[i]);
             isr_fetcher_stop(&node->fetcher[i]);
         }
@@ -167,7 +181,7 @@ static bool is_connected(struct isr *isr)
 {
     bool connected = false;
     for (struct isr_node *node = atomic_load(&isr->nodes); node != NULL; node = node->next) {
-        for (int i = 0; i < ISR_LANES; i++) {
+        for (uint32_t i = 0; i < node->lane_count; i++) {
             pthread_mutex_lock(&node->fetcher[i].mu);
             connected = connected || node->fetcher[i].connection != NULL;
             pthread_mutex_unlock(&node->fetcher[i].mu);
@@ -205,7 +219,10 @@ static void destroy(void *self)
     isr_nodes_free(isr);
     pthread_cond_destroy(&isr->changed);
     pthread_mutex_destroy(&isr->mu);
-    hash_table_fini(&isr->table);
+    for (int i = 0; i < ISR_SHARDS; i++) {
+        pthread_mutex_destroy(&isr->shards[i].mu);
+        hash_table_fini(&isr->shards[i].table);
+    }
     free(isr);
 }
 
@@ -252,7 +269,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .magic = STI_PLUGIN_MAGIC,
     .struct_size = sizeof(struct sti_plugin),
     .abi_major = STI_ABI_MAJOR,
-    .abi_minor = 0,
+    .abi_minor = 1,
     .name = "replication_isr",
     .version = "0.3.0",
     .license = "Apache-2.0",

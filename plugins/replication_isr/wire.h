@@ -16,6 +16,9 @@
  * A position with a request_id requests the records from its offset on. The row that answers it
  * repeats the id. A row with id 0 only reports the high watermark and the log start.
  *
+ * Every leader has the lanes 0 and 1. It refuses a higher one that it lacks with
+ * STI_E_INVALID_ARGUMENT, and the follower moves those partitions to a lower lane.
+ *
  * A state request without positions is a heartbeat: the response to a fetch is still arriving.
  *
  * A request with the version ISR_WIRE_STARTS ends with the follower's log start for each position,
@@ -50,7 +53,7 @@ enum { ISR_ROWS_MAX = 1024 }; /* in one message */
 #define ISR_HAS_CONSUMERS 0x4u /* a new high watermark must not wait for the next records */
 
 struct isr_head {
-    uint16_t version, lane; /* lane: an enum isr_lane */
+    uint16_t version, lane; /* lane: see enum isr_lane */
     uint32_t count;
     uint64_t session;
     uint64_t incarnation; /* the follower's process; 0 in a response */

@@ -9,7 +9,7 @@ enum {
     SCENARIOS_RUN = 2,
     FAULTS_US = 4000000,
     SLOW_LINK_MIN = 20000,        /* bytes per second */
-    RESPONSE_BYTES_MAX = 4 << 20, /* the option fetch_bytes of replication_isr */
+    RESPONSE_BYTES_MAX = 4 << 20, /* of replication_isr on a slow link */
     STEP_US = 50000,
     STEPS_MAX = 1200,
     HEALTHY_STEPS = 10

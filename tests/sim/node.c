@@ -203,10 +203,16 @@ void sim_node_boot(struct sim_node *node)
     boot->parts[0] = (struct part){&sti_plugin_storage_mmap,
                                    "storage",
                                    {node->id % 2 == 1 ? "journal_min_partitions=0" : NULL}};
+
+    /* With a third of the seeds, replication has several live lanes, and node 3 refuses some. */
+    const char *threads = "threads=1";
+    if (sim->seed % 3 == 1) {
+        threads = node->id == 3 ? "threads=2" : "threads=4";
+    }
     boot->parts[1] =
         (struct part){&sti_plugin_peer_sim,
                       "peer",
-                      {boot->address, sim->weather[0], sim->weather[1], sim->weather[2],
+                      {boot->address, threads, sim->weather[0], sim->weather[1], sim->weather[2],
                        sim->weather[3], sim->cuts_refuse ? "cuts_refuse=true" : NULL, NULL}};
     boot->parts[2] = (struct part){&sti_plugin_metadata_local, "metadata", {NULL}};
     boot->parts[3] = (struct part){&sti_plugin_replication_none, "replication", {NULL}};

@@ -77,8 +77,10 @@ static void recover(struct world *w, bool paused[NODES])
 static void history(void)
 {
     bool paused[NODES] = {false};
+    const char *threads = seed % 7 < 3 ? "4" : "1"; /* the third node refuses the further lanes */
     struct world *w = world_new(&(struct world_conf){.seed = seed,
                                                      .nodes = NODES,
+                                                     .threads = {threads, threads},
                                                      .partitions = PARTITIONS,
                                                      .second_topic = PARTITIONS - 1,
                                                      .min_insync = seed % 3 == 0 ? 1 : 2,

@@ -941,12 +941,81 @@ static void test_redirects_end_before_the_follower_stops(void **state)
     finish(w);
 }
 
+/* Count the lanes on which node 1 follows the partitions of `leader`. */
+static int lanes_in_use(const struct world *w, int leader)
+{
+    const struct sti_replication_role *role;
+    unsigned lanes = 0;
+
+    for (int i = leader; i < w->conf.partitions; i += 3) {
+        const struct isr_partition *part = (void *)world_opened(w, 1, i, &role);
+        lanes |= 1u << (part->fetcher - part->fetcher->node->fetcher);
+    }
+    return __builtin_popcount(lanes);
+}
+
+/* Two nodes use as many live lanes as both have threads. */
+static void test_lanes_follow_the_threads(void **state)
+{
+    enum { PARTITIONS = 96 };
+    (void)state;
+    struct world *w =
+        start_with((struct world_conf){.partitions = PARTITIONS, .threads = {"8", "8", "2"}});
+
+    for (int i = 0; i < PARTITIONS; i++) {
+        assert_int_equal(world_produce(w, i % 3, i, 1), 1);
+    }
+    world_run(w, 100 * MS);
+
+    for (int i = 0; i < PARTITIONS; i++) {
+        assert_int_equal(committed(w, i), 1);
+    }
+    assert_int_equal(lanes_in_use(w, 0), 8);
+    assert_int_equal(lanes_in_use(w, 2), 2);
+    finish(w);
+}
+
+static void test_responses_grow_on_a_long_link(void **state)
+{
+    enum { RECORDS = (6 << 20) / ENTRY };
+    (void)state;
+    struct world *w = start_with((struct world_conf){.far = true});
+    world_run(w, 2 * SECOND);
+
+    assert_int_equal(world_produce(w, 0, 0, RECORDS), RECORDS);
+    world_run(w, 400 * MS);
+    assert_int_equal(committed(w, 0), RECORDS);
+    finish(w);
+}
+
+/* Each of the two followers stops at half of the smallest backlog, plus one response. */
+static void test_little_memory_limits_the_backlog(void **state)
+{
+    enum { PARTITIONS = 30 };
+    (void)state;
+    struct world *w =
+        start_with((struct world_conf){.partitions = PARTITIONS, .memory_bytes = 64 << 20});
+
+    w->holds_appends = PARTITIONS;
+    for (int i = 0; i < PARTITIONS; i += 3) {
+        assert_true(world_produce(w, 0, i, (512 << 10) / ENTRY) > 0);
+    }
+    world_run(w, SECOND);
+    assert_in_range(w->held_bytes, 2 * (2 << 20), 2 * ((3 << 20) + ENTRY));
+
+    world_release_appends(w);
+    finish(w);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_records_flow),
         cmocka_unit_test(test_full_followers_catch_up_in_steps),
         cmocka_unit_test(test_durable_ends),
+        cmocka_unit_test(test_lanes_follow_the_threads),
+        cmocka_unit_test(test_responses_grow_on_a_long_link),
+        cmocka_unit_test(test_little_memory_limits_the_backlog),
         cmocka_unit_test(test_small_answers),
         cmocka_unit_test(test_a_slow_disk_limits_fetches),
         cmocka_unit_test(test_a_slow_owner_does_not_stop_fetches),

@@ -60,6 +60,7 @@ void world_start(struct world *w, int node)
     (void)snprintf(network, sizeof network, "%u", w->number);
     (void)snprintf(seed, sizeof seed, "%llu", (unsigned long long)w->conf.seed);
     (void)snprintf(lost, sizeof lost, "%u", w->conf.lost_per_million);
+    const char *threads = w->conf.threads[node];
     const char *const peer_options[] = {"network",
                                         network,
                                         "address",
@@ -67,9 +68,11 @@ void world_start(struct world *w, int node)
                                         "seed",
                                         seed,
                                         "delay_min_us",
-                                        "50",
+                                        w->conf.far ? "50000" : "50",
                                         "delay_max_us",
-                                        "500",
+                                        w->conf.far ? "50000" : "500",
+                                        "threads",
+                                        threads != NULL ? threads : "1",
                                         "detect_ms",
                                         "300",
                                         "reconnect_max_ms",
@@ -79,7 +82,8 @@ void world_start(struct world *w, int node)
                                         "lost_per_million",
                                         lost,
                                         NULL};
-    p->virtual = virtual_node_new(w->vh, &(struct sti_node){.node_id = node + 1}, "c1");
+    const struct sti_node facts = {.node_id = node + 1, .memory_bytes_max = w->conf.memory_bytes};
+    p->virtual = virtual_node_new(w->vh, &facts, "c1");
     p->host = virtual_node_host(p->virtual, "broker");
     const struct sti_host *peer_host = virtual_node_host(p->virtual, "peer");
     const struct sti_host *isr_host = virtual_node_host(p->virtual, "replication_isr");

@@ -32,7 +32,10 @@ struct world_conf {
     bool one_batch;   /* a read returns all records, and a message has only 128 KiB */
     bool unsteady;    /* proposals are lost, delayed, or have an unknown outcome */
     uint32_t lost_per_million;
-    const char *const *options; /* of replication_isr: key, value, ..., NULL */
+    bool far;                             /* a round trip takes 100 ms */
+    uint64_t memory_bytes;                /* node.memory_bytes_max; 0: not stated */
+    const char *threads[WORLD_NODES_MAX]; /* of each node's peer plugin; NULL: 1 */
+    const char *const *options;           /* of replication_isr: key, value, ..., NULL */
 };
 
 struct record {
