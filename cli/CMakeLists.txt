@@ -1,6 +1,6 @@
 # The `streamit` command.
 add_executable(streamit main.c args.c credentials.c help.c out.c table.c progress.c histogram.c lines.c input.c load_generator.c format.c cmd_topics.c cmd_cluster.c cmd_groups.c cmd_recover.c cmd_produce.c cmd_quota.c
-  cmd_access.c consume_common.c cmd_consume.c cmd_copy.c cmd_transactions.c cmd_reload.c cmd_remote.c cmd_bench.c bench_run.c cmd_watch.c cmd_doctor.c losses.c advice.c settings.c lag.c probe.c cmd_plugin.c cmd_dump.c dump_out.c dump_log.c dump_index.c dump_partition.c dump_command.c)
+  cmd_access.c consume_common.c cmd_consume.c cmd_copy.c cmd_transactions.c cmd_reload.c cmd_remote.c cmd_bench.c bench_run.c cmd_watch.c cmd_doctor.c losses.c parallel.c advice.c settings.c lag.c probe.c cmd_plugin.c cmd_dump.c dump_out.c dump_log.c dump_index.c dump_partition.c dump_command.c)
 target_compile_definitions(streamit PRIVATE STREAMIT_VERSION="${PROJECT_VERSION}" STREAMIT_LIBDIR="${CMAKE_INSTALL_LIBDIR}"
   STREAMIT_TEMPLATES="${CMAKE_INSTALL_DATADIR}/streamit/template")
 target_link_libraries(streamit PRIVATE streamit_flags lib_base streamit_engine streamit_client streamit_kernel PkgConfig::JANSSON
@@ -29,6 +29,7 @@ endforeach()
 add_custom_target(streamit_manuals ALL DEPENDS ${manuals})
 install(FILES completions/streamit DESTINATION "${CMAKE_INSTALL_DATADIR}/bash-completion/completions")
 
+streamit_unit_test(test_cli_parallel tests/test_parallel.c parallel.c LINK streamit_client Threads::Threads)
 streamit_unit_test(test_histogram tests/test_histogram.c histogram.c)
 streamit_unit_test(test_lines tests/test_lines.c lines.c)
 streamit_unit_test(test_input tests/test_input.c input.c lines.c LINK streamit_client PkgConfig::JANSSON)

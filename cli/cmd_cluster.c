@@ -5,6 +5,7 @@
 #include <sys/param.h>
 
 #include "cli.h"
+#include "parallel.h"
 
 enum {
     REPLICAS_MAX = 32,
@@ -169,15 +170,11 @@ struct cli_offline cli_count_offline(const struct sti_admin_cluster *cluster,
     return offline;
 }
 
-static void warn_offline_topic(struct cli *cli, const struct sti_admin_cluster *cluster,
-                               const char *name)
+static void warn_offline_topic(void *cluster, const struct sti_admin_description *topic)
 {
-    struct sti_admin_description *topic;
-    if (sti_admin_describe_topic(cli->client, name, &topic, NULL) != STI_OK) {
-        return;
-    }
+    const char *name = topic->name;
     struct cli_offline offline = cli_count_offline(cluster, topic);
-    sti_admin_description_free(topic);
+
     if (offline.node_down > 0) {
         fprintf(stderr,
                 "warning: topic %s has %d partition%s without a leader, with replicas on nodes "
@@ -198,18 +195,18 @@ static void warn_offline_topic(struct cli *cli, const struct sti_admin_cluster *
 static void warn_offline(struct cli *cli, const char *only)
 {
     struct sti_admin_cluster *cluster;
-    struct sti_admin_topics *topics;
+    struct sti_admin_description *topic;
+    struct sti_err err;
     if (sti_admin_describe_cluster(cli->client, &cluster, NULL) != STI_OK) {
         return;
     }
-    if (cluster->offline > 0 && only != NULL) {
-        warn_offline_topic(cli, cluster, only);
+
+    if (cluster->offline > 0 && only == NULL) {
+        (void)cli_each_topic(cli->client, warn_offline_topic, cluster, &err);
     } else if (cluster->offline > 0 &&
-               sti_admin_list_topics(cli->client, &topics, NULL) == STI_OK) {
-        for (size_t i = 0; i < topics->count; i++) {
-            warn_offline_topic(cli, cluster, topics->topics[i].name);
-        }
-        sti_admin_topics_free(topics);
+               sti_admin_describe_topic(cli->client, only, &topic, &err) == STI_OK) {
+        warn_offline_topic(cluster, topic);
+        sti_admin_description_free(topic);
     }
     sti_admin_cluster_free(cluster);
 }

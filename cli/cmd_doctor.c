@@ -25,6 +25,7 @@
 #include "lib/datadir/plugin_marker.h"
 #include "lib/datadir/system_limits.h"
 #include "losses.h"
+#include "parallel.h"
 #include "streamit/auth.h"
 #include "streamit/queues.h"
 
@@ -487,36 +488,36 @@ static void add_topics(struct doctor *d, size_t risk, json_t *topics)
     name_topic(finding, topics);
 }
 
+struct topic_check {
+    struct losses *losses;
+    json_t *lists[TOPIC_RISKS];
+    size_t count;
+};
+
+static void topic_visit(void *ctx, const struct sti_admin_description *topic)
+{
+    struct topic_check *check = ctx;
+
+    check_topic(check->losses, topic, check->lists);
+    check->count++;
+}
+
 static int check_topics(struct doctor *d, struct losses *losses)
 {
-    struct sti_admin_topics *topics;
+    struct topic_check check = {.losses = losses};
     struct sti_err err;
-    json_t *lists[TOPIC_RISKS];
-    int rc = sti_admin_list_topics(d->cli->client, &topics, &err);
-    if (rc != STI_OK) {
-        return cli_error(rc, &err);
-    }
     for (size_t i = 0; i < TOPIC_RISKS; i++) {
-        lists[i] = json_array();
+        check.lists[i] = json_array();
     }
-    for (size_t i = 0; rc == STI_OK && i < topics->count; i++) {
-        struct sti_admin_description *t;
-        rc = sti_admin_describe_topic(d->cli->client, topics->topics[i].name, &t, &err);
-        if (rc == STI_OK) {
-            check_topic(losses, t, lists);
-            sti_admin_description_free(t);
-        }
-        if (rc == STI_E_UNKNOWN_TOPIC) { /* it was deleted meanwhile */
-            rc = STI_OK;
-        }
-    }
-    d->topics = topics->count;
-    sti_admin_topics_free(topics);
+
+    int rc = cli_each_topic(d->cli->client, topic_visit, &check, &err);
+    d->topics = check.count;
+
     for (size_t i = 0; i < TOPIC_RISKS; i++) {
-        if (json_array_size(lists[i]) > 0) {
-            add_topics(d, i, lists[i]);
+        if (json_array_size(check.lists[i]) > 0) {
+            add_topics(d, i, check.lists[i]);
         }
-        json_decref(lists[i]);
+        json_decref(check.lists[i]);
     }
     return rc == STI_OK ? CLI_OK : cli_error(rc, &err);
 }
@@ -615,30 +616,54 @@ static void check_queue_retention(struct doctor *d, struct sti_client *client,
     sti_admin_description_free(topic);
 }
 
+struct group_check {
+    struct doctor *doctor;
+    struct sti_client *client;
+    const struct sti_admin_transactions *open;
+    struct sti_admin_groups *list;
+    uint64_t due_us;
+};
+
+static int group_load(void *ctx, size_t i, void **result, struct sti_err *err)
+{
+    const struct group_check *check = ctx;
+    if (cli_now_us() >= check->due_us) {
+        return sti_err_set(err, STI_E_TIMED_OUT, "timed out after %zu groups", i);
+    }
+
+    struct sti_admin_group_description *group = NULL;
+    int rc = sti_admin_describe_group(check->client, check->list->groups[i].name, &group, err);
+    *result = group;
+    return rc == STI_E_NOT_FOUND ? STI_OK : rc; /* it was deleted meanwhile */
+}
+
+static void group_visit(void *ctx, void *result)
+{
+    const struct group_check *check = ctx;
+    struct sti_admin_group_description *group = result;
+
+    check_group(check->doctor, group, check->open);
+    check_queue(check->doctor, group);
+    check_queue_retention(check->doctor, check->client, group);
+    sti_admin_group_description_free(group);
+}
+
 static void check_groups(struct doctor *d, struct sti_client *client,
                          const struct sti_admin_transactions *open)
 {
-    struct sti_admin_groups *groups;
+    struct group_check check = {
+        .doctor = d, .client = client, .open = open, .due_us = cli_now_us() + GROUPS_US};
     struct sti_err err;
-    uint64_t due_us = cli_now_us() + GROUPS_US;
-    int rc = sti_admin_list_groups(client, &groups, &err);
-    for (size_t i = 0; rc == STI_OK && i < groups->count; i++) {
-        struct sti_admin_group_description *group = NULL;
-        rc = cli_now_us() < due_us
-                 ? sti_admin_describe_group(client, groups->groups[i].name, &group, &err)
-                 : sti_err_set(&err, STI_E_TIMED_OUT, "timed out after %zu groups", i);
-        if (group != NULL) {
-            check_group(d, group, open);
-            check_queue(d, group);
-            check_queue_retention(d, client, group);
-            sti_admin_group_description_free(group);
-        }
-        rc = rc == STI_E_NOT_FOUND ? STI_OK : rc; /* it was deleted meanwhile */
+
+    int rc = sti_admin_list_groups(client, &check.list, &err);
+    if (rc == STI_OK) {
+        rc = cli_parallel(check.list->count, group_load, group_visit, &check, &err);
     }
+
     if (rc != STI_OK && rc != STI_E_UNSUPPORTED) {
         cli_line(stderr, "warning: not all groups are checked: %s", err.msg);
     }
-    sti_admin_groups_free(groups);
+    sti_admin_groups_free(check.list);
 }
 
 static void check_coordinators(struct doctor *d)
