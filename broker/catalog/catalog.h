@@ -346,10 +346,12 @@ int cat_check_limits(const struct cat_image *image, const struct cat_limits *lim
 /* Choose nodes for new partitions.
  * @param name  their topic; it need not exist yet
  * @param self  the node to use if none has registered, as on a standalone node
+ * @param pending  NULL, or the replica lists of partitions that are proposed and not in the image
+ *                 yet. Each list follows its length, and the length 0 ends them
  * @param out   receives partitions x replication node IDs
  * @return STI_OK, STI_E_UNAVAILABLE (too few nodes, or none is up), STI_E_NO_MEMORY */
 int cat_place(const struct cat_image *image, const char *name, int32_t self, int32_t partitions,
-              int32_t replication, int32_t *out, struct sti_err *err);
+              int32_t replication, const int32_t *pending, int32_t *out, struct sti_err *err);
 
 /* Check that an existing partition may move to these nodes.
  * @return STI_OK, STI_E_INVALID_ARGUMENT */

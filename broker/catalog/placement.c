@@ -677,7 +677,7 @@ static void place_new(struct placer *placer, struct planned *list, uint32_t coun
 }
 
 int cat_place(const struct cat_image *image, const char *name, int32_t self, int32_t partitions,
-              int32_t replication, int32_t *out, struct sti_err *err)
+              int32_t replication, const int32_t *pending, int32_t *out, struct sti_err *err)
 {
     if (image->nodes == NULL || image->nodes->count == 0 || partitions <= 0) {
         for (int32_t i = 0; i < partitions * replication; i++) {
@@ -699,6 +699,10 @@ int cat_place(const struct cat_image *image, const char *name, int32_t self, int
         if (topic != NULL) {
             count_topic(&placer, TOPIC, topic);
         }
+        for (const int32_t *at = pending; at != NULL && at[0] > 0; at += 1 + at[0]) {
+            count_list(&placer, TOTAL, at + 1, (uint32_t)at[0], 1);
+        }
+
         place_new(&placer, list, (uint32_t)partitions, (uint32_t)replication);
         for (int32_t i = 0; i < partitions; i++, out += replication) {
             memcpy(out, list[i].replicas, (size_t)replication * sizeof *out);

@@ -69,8 +69,9 @@ static void create_sized(struct world *w, const char *name, uint8_t id, int32_t 
 {
     int32_t replicas[PARTITIONS * 5];
     struct sti_err err;
-    assert_int_equal(cat_place(w->catalog.image, name, 1, partitions, replication, replicas, &err),
-                     STI_OK);
+    assert_int_equal(
+        cat_place(w->catalog.image, name, 1, partitions, replication, NULL, replicas, &err),
+        STI_OK);
     create_on(w, name, id, partitions, replication, replicas);
 }
 
@@ -173,7 +174,7 @@ static void test_new_partitions(void **state)
     create(w, "t", 1, 3);
     create(w, "u", 2, 2);
     assert_even(w, 1, 4);
-    assert_int_equal(cat_place(w->catalog.image, "new", 1, 1, 5, replicas, &err),
+    assert_int_equal(cat_place(w->catalog.image, "new", 1, 1, 5, NULL, replicas, &err),
                      STI_E_UNAVAILABLE);
     assert_int_equal(cat_check_replication(w->catalog.image, 1, 5, &err), STI_E_INVALID_ARGUMENT);
     assert_int_equal(cat_check_replication(w->catalog.image, 5, 5, &err), STI_OK);
@@ -198,7 +199,7 @@ static void test_a_node_that_is_down_gets_replicas_only_if_needed(void **state)
     for (int32_t id = 2; id <= 4; id++) {
         change(w, id, CAT_FENCE);
     }
-    assert_int_equal(cat_place(w->catalog.image, "new", 1, 1, 3, replicas, &err),
+    assert_int_equal(cat_place(w->catalog.image, "new", 1, 1, 3, NULL, replicas, &err),
                      STI_E_UNAVAILABLE);
 }
 
@@ -500,7 +501,7 @@ static void test_added_partitions_even_out_their_topic(void **state)
     struct sti_err err;
     create_on(w, "t", 1, 4, 1, (const int32_t[]){1, 1, 2, 2});
     create_on(w, "u", 2, 5, 1, (const int32_t[]){3, 3, 3, 3, 3});
-    assert_int_equal(cat_place(w->catalog.image, "t", 1, 2, 1, replicas, &err), STI_OK);
+    assert_int_equal(cat_place(w->catalog.image, "t", 1, 2, 1, NULL, replicas, &err), STI_OK);
     assert_int_equal(replicas[0], 3);
     assert_int_equal(replicas[1], 3);
 }

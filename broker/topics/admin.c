@@ -25,6 +25,9 @@
 /* A client's next change waits while those in flight cost this much: 30 small ones, or a large one. */
 enum { FLYING_COST_MAX = 330 };
 
+/* A placement considers about this many replicas of changes in progress, the newest first. */
+enum { PENDING_REPLICAS_MAX = 16384 };
+
 /* A change in progress. `call` is NULL for a deletion that rolls back a creation. */
 struct brk_change {
     struct sti_proposal proposal;
@@ -38,6 +41,7 @@ struct brk_change {
     uint8_t id[16];
     bool creation, deletion, adds;
     struct list_node node; /* in topics->reserved or topics->deletions. @locks admin_mu */
+    struct brk_growth growth;
     int32_t reserved_topics, reserved_partitions;
     int32_t reserved_until; /* the topic's partition count after the change */
     bool committed, purged; /* a deletion is answered when both are true. @locks admin_mu */
@@ -85,6 +89,7 @@ void brk_change_applied(struct broker *broker, const struct cat_topic *topic)
 
 static void change_free(struct brk_change *change)
 {
+    free(change->growth.replicas);
     free(change->command);
     free(change);
 }
@@ -422,22 +427,30 @@ void brk_topic_call_init(struct broker *broker, struct sti_topic_change *call,
     sti_err_clear(&call->err);
 }
 
-/* Check the limits again, and reserve the topic and its `more` new partitions until the change is
- * applied. So the changes of one node cannot exceed a limit together, even before
+/* List a change that adds partitions until it is applied. If it reserves them, check the limits
+ * again. So the changes of one node cannot exceed a limit together, even before
  * CAT_LEVEL_TOPIC_LIMITS. */
-static int change_reserve(struct broker *broker, struct brk_change *change, int32_t more,
-                          struct sti_err *err)
+static int change_reserve(struct broker *broker, struct brk_change *change, struct sti_err *err)
 {
     struct sti_topic_change *call = change->call;
+    int32_t more = change->growth.partitions;
+    int rc = STI_OK;
+
     pthread_mutex_lock(&broker->admin_mu);
-    int rc = brk_topic_limits_check(broker, call, "", more, change->creation, err);
-    if (rc == STI_OK) {
+    if (change->growth.reserves) {
+        rc = brk_topic_limits_check(broker, call, "", more, change->creation, err);
+    }
+
+    if (rc == STI_OK && change->growth.reserves) {
         change->reserved_topics = change->creation ? 1 : 0;
         change->reserved_partitions = more;
-        change->reserved_until = call->partitions;
-        list_push_front(&broker->topics->reserved, &change->node);
         broker->topics->reserved_topics += change->reserved_topics;
         broker->topics->reserved_partitions += more;
+    }
+
+    if (rc == STI_OK) {
+        change->reserved_until = call->partitions;
+        list_push_front(&broker->topics->reserved, &change->node);
     }
     pthread_mutex_unlock(&broker->admin_mu);
     return rc;
@@ -467,7 +480,7 @@ static struct brk_change *change_new(struct broker *broker, const uint8_t id[16]
 }
 
 /* Propose a change. It is freed here after an error, and otherwise when it is answered. */
-static int change_send(struct brk_change *change, int32_t more, struct sti_err *err)
+static int change_send(struct brk_change *change, struct sti_err *err)
 {
     struct broker *broker = change->broker;
     if (change->deletion) {
@@ -475,7 +488,7 @@ static int change_send(struct brk_change *change, int32_t more, struct sti_err *
         list_push_front(&broker->topics->deletions, &change->node);
         pthread_mutex_unlock(&broker->admin_mu);
     }
-    int rc = more > 0 ? change_reserve(broker, change, more, err) : STI_OK;
+    int rc = change->growth.partitions > 0 ? change_reserve(broker, change, err) : STI_OK;
     if (rc == STI_OK && (change->cost == 0 || turn_begin(change))) {
         rc = change_submit(change, err);
         if (rc != STI_OK && change->cost > 0) {
@@ -493,16 +506,19 @@ static int change_send(struct brk_change *change, int32_t more, struct sti_err *
 
 int brk_change_propose(struct broker *broker, struct sti_topic_change *call, const uint8_t id[16],
                        uint8_t *command, size_t len, struct brk_bill bill,
-                       enum brk_change_kind kind, int32_t reserve, struct sti_err *err)
+                       enum brk_change_kind kind, struct brk_growth growth, struct sti_err *err)
 {
     struct brk_change *change = change_new(broker, id, command, len, kind);
     if (change == NULL) {
+        free(growth.replicas);
         return sti_err_set(err, STI_E_NO_MEMORY, "topic %s: out of memory", call->name);
     }
+
+    change->growth = growth;
     change->call = call;
     change->client = client_key(bill.caller, strlen(bill.caller));
     change->cost = brk_bill_cost(bill);
-    return change_send(change, reserve, err);
+    return change_send(change, err);
 }
 
 /* If `waiting` contains the creation of the topic, delete the topic and answer the calls
@@ -533,7 +549,7 @@ static bool roll_back(struct brk_topic *topic, struct brk_change *waiting,
     }
     change->waiting = waiting;
     change->cause = *failure;
-    return change_send(change, 0, NULL) == STI_OK;
+    return change_send(change, NULL) == STI_OK;
 }
 
 int32_t brk_topic_default_replication(const struct broker *broker, const struct cat_image *image)
@@ -548,6 +564,39 @@ int32_t brk_topic_default_replication(const struct broker *broker, const struct 
     return cat_default_replication(image, forming ? broker->host->node->cluster_count : 0);
 }
 
+/* Copy the replica lists of the changes in progress, in the form that cat_place takes. Without
+ * them, all topics of one request would get the same leader.
+ * @return the caller frees it; NULL if there are none, or memory has run out
+ * @locks admin_mu held */
+static int32_t *pending_replicas(struct broker *broker)
+{
+    STI_ASSERT_LOCKED(&broker->admin_mu);
+    if (list_is_empty(&broker->topics->reserved)) {
+        return NULL;
+    }
+
+    int32_t *lists = calloc(PENDING_REPLICAS_MAX, sizeof *lists);
+    if (lists == NULL) {
+        return NULL;
+    }
+
+    size_t used = 0;
+    LIST_FOR_EACH (change, &broker->topics->reserved, struct brk_change, node) {
+        const struct brk_growth *growth = &change->growth;
+        size_t count = (size_t)growth->replication;
+
+        for (size_t i = 0; i < (size_t)growth->partitions; i++) {
+            if (used + 1 + count >= PENDING_REPLICAS_MAX) {
+                return lists;
+            }
+            lists[used] = growth->replication;
+            memcpy(lists + used + 1, growth->replicas + i * count, count * sizeof *lists);
+            used += 1 + count;
+        }
+    }
+    return lists;
+}
+
 int32_t *brk_topic_place(struct broker *broker, const struct sti_topic_change *call,
                          int32_t partitions, int32_t replication, uint32_t min_insync,
                          struct sti_err *err)
@@ -556,10 +605,18 @@ int32_t *brk_topic_place(struct broker *broker, const struct sti_topic_change *c
     if (replicas != NULL && partitions > 0 && call->replicas != NULL) {
         return memcpy(replicas, call->replicas, call->replica_count * sizeof *replicas);
     }
+
+    /* Under the lock, each change is either in the image or pending. */
+    pthread_mutex_lock(&broker->admin_mu);
     const struct cat_image *image = cat_get(broker->catalog);
+    int32_t *pending = pending_replicas(broker);
+    pthread_mutex_unlock(&broker->admin_mu);
+
     int rc = replicas == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory")
                               : cat_place(image, call->name, broker->host->node->node_id,
-                                          partitions, replication, replicas, err);
+                                          partitions, replication, pending, replicas, err);
+    free(pending);
+
     /* If any chosen node is down, all partitions have the same nodes. So the first one decides. */
     if (rc == STI_OK && replicas != NULL && partitions > 0 && image->nodes != NULL) {
         uint32_t up = 0;

@@ -135,6 +135,15 @@ enum brk_change_kind {
     BRK_CHANGE_DELETE
 };
 
+/* The partitions that a change adds. */
+struct brk_growth {
+    int32_t partitions, replication;
+    int32_t *replicas; /* from brk_topic_place */
+    /* They count towards the limits on this node until the command is applied. It is false for a
+     * command with shares: that may be refused, and must not displace others. */
+    bool reserves;
+};
+
 struct brk_topic_call_kind {
     int operation; /* STI_OP_CREATE, STI_OP_ALTER or STI_OP_DELETE */
     /* Check and propose the change. After an error the call has not been answered.
@@ -156,12 +165,11 @@ int brk_topic_call_run(struct broker *broker, struct sti_topic_change *call,
 /* Propose the command of a call with its bill, in the turn of the caller. After STI_OK, the call is
  * answered when the change is complete.
  * @param command  given; NULL means that the caller ran out of memory while encoding it
- * @param reserve  the new partitions that count on this node until the command is applied. It is 0
- *                 for a command with shares: that may be refused, and must not displace others
+ * @param growth   its replicas are given
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY, or an error of the metadata plugin */
 int brk_change_propose(struct broker *broker, struct sti_topic_change *call, const uint8_t id[16],
                        uint8_t *command, size_t len, struct brk_bill bill,
-                       enum brk_change_kind kind, int32_t reserve, struct sti_err *err);
+                       enum brk_change_kind kind, struct brk_growth growth, struct sti_err *err);
 /* Choose the nodes for new partitions, unless the call has replica lists. At least `min_insync` of
  * the chosen nodes of each partition are up.
  * @return node IDs, which the caller frees; NULL with STI_E_UNAVAILABLE or STI_E_NO_MEMORY in `err`

@@ -270,10 +270,13 @@ static int alter_propose(struct broker *broker, struct sti_topic_change *call, c
                               .limits = target->limits};
     uint8_t *command = cat_encode_alter(&alter, &len);
     const struct brk_bill bill = {caller, target->partitions + more};
-    free(replicas);
+    const struct brk_growth growth = {.partitions = more,
+                                      .replication = replication,
+                                      .replicas = replicas,
+                                      .reserves = target->limits.partitions_share == 0};
     return brk_change_propose(broker, call, id, command, len, bill,
-                              more > 0 ? BRK_CHANGE_ADD_PARTITIONS : BRK_CHANGE_SETTINGS,
-                              target->limits.partitions_share != 0 ? 0 : more, err);
+                              more > 0 ? BRK_CHANGE_ADD_PARTITIONS : BRK_CHANGE_SETTINGS, growth,
+                              err);
 }
 
 /* True if a call changes only lists of throttled replicas. That is allowed for internal topics too,

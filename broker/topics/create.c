@@ -180,11 +180,14 @@ static int create_propose(struct broker *broker, struct sti_topic_change *call, 
     }
     uint8_t *command = cat_encode_create(&create, &len);
     const struct brk_bill bill = {owner, call->partitions};
-    free(replicas);
+    const struct brk_growth growth = {.partitions = more,
+                                      .replication = call->replication,
+                                      .replicas = replicas,
+                                      .reserves = !shares};
     /* A repeated creation and a restore are never rolled back: their logs may have records. */
     enum brk_change_kind kind =
         more > 0 && create.remotes == NULL ? BRK_CHANGE_CREATE : BRK_CHANGE_ADD_PARTITIONS;
-    return brk_change_propose(broker, call, id, command, len, bill, kind, shares ? 0 : more, err);
+    return brk_change_propose(broker, call, id, command, len, bill, kind, growth, err);
 }
 
 /* Check that a creation may use its name. */

@@ -32,7 +32,8 @@ static int delete_run(struct broker *broker, struct sti_topic_change *call, cons
         size_t len = 0;
         uint8_t *command = cat_encode_delete(id, &len);
         const struct brk_bill bill = {caller, partitions};
-        rc = brk_change_propose(broker, call, id, command, len, bill, BRK_CHANGE_DELETE, 0, err);
+        rc = brk_change_propose(broker, call, id, command, len, bill, BRK_CHANGE_DELETE,
+                                (struct brk_growth){0}, err);
     }
     return rc;
 }

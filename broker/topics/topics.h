@@ -71,7 +71,7 @@ struct brk_topics {
     struct list deletions;
     struct list flying, queued; /* changes of limited clients: proposed, and not proposed yet */
     struct list postponed;      /* topics whose new partitions wait for removals (apply.c) */
-    struct list reserved;       /* changes that passed the limits, and are not applied yet */
+    struct list reserved;       /* changes that add partitions, and are not applied yet */
     int64_t reserved_topics, reserved_partitions; /* the sums over `reserved` */
     struct list auto_creations;                   /* topics that are being created on first use */
     int64_t auto_count;                           /* the length of that list */

@@ -138,6 +138,29 @@ class OneNode(harness.TestCase):
         self.assertEqual((row["error_code"], row["name"]), (100, None))
         self.assertEqual(wire.delete("t")["topic_id"], again["topic_id"])
 
+    def test_the_items_of_a_request_share_commits(self):
+        names = [f"t{i}" if i % 10 else f"bad name {i}" for i in range(80)]
+        resources = [{"resource_type": TOPIC, "resource_name": name, "configs": entries({"retention.ms": "5"})} for name in names]
+        topics = [topic(name, {"storage": "storage_memory"}) for name in names]
+
+        before = self.host.metric("streamit_metadata_syncs_total")
+        for results in (self.wire.call("CreateTopics", 7, topics=topics)["topics"],
+                        self.wire.call("IncrementalAlterConfigs", 1, resources=resources)["responses"],
+                        self.wire.call("DeleteTopics", 5, topic_names=names)["responses"]):
+            self.assertEqual([(each.get("name") or each["resource_name"], each["error_code"] != 0) for each in results],
+                             [(name, "bad" in name) for name in names])
+        self.assertLess(self.host.metric("streamit_metadata_syncs_total") - before, 3 * 72)
+
+    def test_throttled_items_of_an_old_client_are_retried(self):
+        self.host.sets.append("broker.quota_window_ms=1")
+        self.host.restart()
+        self.cli(self.host, "quota", "set", "--for-client-id", "*", "controller_mutation_rate=50")
+
+        names = [f"t{i}" for i in range(12)]
+        with Admin(self.host.kafka) as wire:
+            created = wire.call("CreateTopics", 5, topics=[topic(name, {"storage": "storage_memory"}, 6) for name in names])["topics"]
+        self.assertEqual([(each["name"], each["error_code"]) for each in created], [(name, 0) for name in names])
+
     def test_settings(self):
         wire = self.wire
         kept = {"compression.type": "zstd", "segment.index.bytes": "52428800", "message.format.version": "2.8-IV1", "remote.storage.enable": "false",
@@ -308,6 +331,18 @@ class Rights(harness.TestCase):
 
 
 class Cluster(ClusterCase):
+    def test_the_topics_of_one_request_are_spread(self):
+        cluster = self.cluster()
+        cluster.start().wait_formed()
+        names = [f"t{i}" for i in range(12)]
+
+        with Admin(cluster.running[0].kafka) as wire:
+            created = wire.call("CreateTopics", 7, topics=[topic(name, replication=1) for name in names])["topics"]
+            self.assertEqual({each["error_code"] for each in created}, {0})
+            topics = wire.call("Metadata", 12, topics=[{"name": name} for name in names])["topics"]
+
+        self.assertEqual(sorted(each["partitions"][0]["replica_nodes"][0] for each in topics), sorted([1, 2, 3] * 4))
+
     def test_replica_lists(self):
         cluster = self.cluster()
         cluster.start().wait_formed()

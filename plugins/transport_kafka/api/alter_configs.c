@@ -101,9 +101,10 @@ static void group_done(struct sti_group_settings *group)
 {
     struct kfk_change *change = group->user;
     if (group->status == STI_E_PERMISSION_DENIED) {
-        kfk_change_refuse(change, KFK_GROUP_AUTHORIZATION_FAILED, group->err.msg);
-        return;
+        change->finished = true;
+        change->error_code = KFK_GROUP_AUTHORIZATION_FAILED;
     }
+
     change->call.status = group->status;
     change->call.retry_after_ms = group->retry_after_ms;
     change->call.err = group->err;

@@ -1,7 +1,11 @@
-/* topic_admin.h -- runs the items of a request that changes topics or settings, one after the other.
+/* topic_admin.h -- runs the items of a request that changes topics or settings.
  *
- *     begin -> kfk_change_submit -> the broker -> end -> begin of the next item ... -> response
- *           -> kfk_change_refuse ----------------^
+ * Items run in batches, so that their changes share commits and syncs. Each item of a batch is
+ * prepared in a step of its own. Then all go to the broker together. When the last one is done,
+ * their results are added to the response in the order of the request.
+ *
+ *     begin -> kfk_change_submit -> begin of the next item ... -> the broker -> end of each item
+ *           -> kfk_change_refuse ---^
  *
  * A change that the broker throttles is submitted again after the delay, unless the client
  * expects THROTTLING_QUOTA_EXCEEDED.
@@ -33,18 +37,19 @@ struct kfk_change_kind {
     bool (*allocate)(struct kfk_request *request, uint32_t count);
     /* Fill in `call` for item `at`, and submit or refuse it. @thread loop */
     void (*begin)(struct kfk_change *change);
-    /* Append the row for item `at` to the response. Any thread. */
+    /* Append the row for item `at` to the response. @thread loop */
     void (*end)(struct kfk_change *change, int16_t error_code, const char *message);
 };
 
+/* One item. It is zeroed before `begin`, with the rest of the handler's struct. */
 struct kfk_change {
     struct kfk_request *request;
-    const struct kfk_change_kind *kind;
-    uint32_t at, count;
-    bool out_of_memory; /* set by the handler: the connection closes after this item */
+    uint32_t at;        /* its index in the request */
+    bool out_of_memory; /* set by the handler: the connection closes after this batch */
     struct sti_topic_change call;
     int (*submit)(void *self, struct sti_topic_change *call, struct sti_err *err);
-    uint8_t *repeats; /* enum kfk_change_repeat of each item */
+    bool finished; /* it has its result: error_code, and the message in call.err */
+    int16_t error_code;
     struct sti_config_entry entries[2 * KFK_CONFIGS_MAX];
     const struct sti_config_entry *config[2 * KFK_CONFIGS_MAX];
     uint8_t operations[2 * KFK_CONFIGS_MAX];
@@ -59,7 +64,7 @@ void kfk_change_add(struct kfk_change *change, const char *key, const char *valu
 
 /* Each of these ends the step of an item. Any thread. */
 
-/* Give `call` to a function of the broker. */
+/* Give `call` to a function of the broker, when the batch is complete. */
 void kfk_change_submit(struct kfk_change *change,
                        int (*submit)(void *self, struct sti_topic_change *call,
                                      struct sti_err *err));

@@ -40,7 +40,7 @@ static void refuse_uneven_lists(struct kfk_change *change)
 
 struct creation {
     struct kfk_change change;
-    uint32_t config_count; /* of the current topic */
+    uint32_t config_count;
     struct kfk_create_topics_response_configs configs[KFK_CONFIGS_MAX];
 };
 
@@ -125,7 +125,6 @@ static void creation_begin(struct kfk_change *change)
 {
     const struct kfk_create_topics_request *body = change->request->body;
     const struct kfk_create_topics_request_topics *topic = creation_item(change);
-    ((struct creation *)change)->config_count = 0;
     change->call.name = topic->name;
     change->call.partitions = topic->num_partitions;
     change->call.replication = topic->replication_factor;
