@@ -491,15 +491,19 @@ static bool row_load(struct brk_fetch_row *row)
 static int drop_empty(struct brk_fetch *f, struct brk_fetch_row *row, struct sti_err *err)
 {
     struct sti_storage_read *op = &f->read;
-    uint64_t cost = MAX(op->bytes, (uint64_t)SKIP_BYTES_MIN);
+    uint64_t read_bytes = op->bytes;
     bool at_end = op->next_offset >= op->end_offset;
     int rc =
         brk_fetch_drop_empty(row, at_end && (f->call->flags & STI_FETCH_NO_EMPTY_END) == 0, err);
-    if (rc != STI_OK || op->bytes > 0) {
-        f->copied += op->bytes;
+
+    bool all_empty = rc == STI_OK && op->bytes == 0;
+    uint64_t cost = all_empty ? MAX(read_bytes, (uint64_t)SKIP_BYTES_MIN) : read_bytes;
+    f->copied += cost;
+    f->task_copied += cost;
+    if (!all_empty) {
         return rc;
     }
-    f->copied += cost;
+
     row->from = op->next_offset;
     return at_end ? STI_OK : STI_E_WOULD_BLOCK;
 }
@@ -666,15 +670,21 @@ static bool read_start(struct brk_fetch *f, uint32_t flags)
         f->is_full = f->respond_now = true;
         return false;
     }
-    if (f->bytes == 0 && f->copied >= BRK_FETCH_COPY_MAX) { /* skip more in the next turn */
-        f->copied = 0;
+
+    uint64_t left = f->bytes < limit ? limit - f->bytes : 0;
+    uint64_t wanted = MIN(out->max_bytes, left);
+
+    /* Long copies run on the executor, in several tasks, so that other clients do not wait. */
+    bool long_copy = f->compacted && wanted > BRK_FETCH_COPY_MAX;
+    if (f->task_copied >= BRK_FETCH_COPY_MAX || (long_copy && !f->may_block)) {
+        f->task_copied = 0;
         f->may_block = false;
         f->would_block = true;
         return false;
     }
-    uint64_t left = f->bytes < limit ? limit - f->bytes : 0;
+
     if (f->compacted) {
-        left = brk_fetch_copy_room(f, left);
+        left = brk_fetch_copy_room(f, wanted);
         flags |= STI_READ_MEMORY;
     }
     /* One small batch can come with a list of a thousand aborted transactions. */
@@ -758,7 +768,7 @@ static void read_begin(struct brk_fetch *f)
 {
     struct quota *quota = &f->broker->limits->quota;
     f->next_row = fetch_cancelled(f) ? f->row_count : 0;
-    f->copied = f->storage_copied = f->listed = 0;
+    f->copied = f->task_copied = f->storage_copied = f->listed = 0;
     f->may_scan = f->is_full = false;
     if (f->watch == NULL) {
         f->recheck_us = f->times.mark_us + BRK_RECHECK_US;

@@ -9,8 +9,8 @@
 
 enum {
     BRK_RECHECK_US = 1000000,       /* between two checks of the rows that have no news */
-    BRK_FETCH_COPY_MAX = 1 << 20,   /* what one response reads from compacted parts of logs */
-    BRK_FETCH_EXCESS_MAX = 16 << 20 /* what storage may copy beyond the size of the response */
+    BRK_FETCH_COPY_MAX = 1 << 20,   /* a task ends once it has copied this from compacted logs */
+    BRK_FETCH_EXCESS_MAX = 16 << 20 /* what may be copied beyond the size of the response */
 };
 
 /* A flag of struct sti_fetch. The fetch is a part of another request, which has passed the quotas, and
@@ -49,6 +49,7 @@ struct brk_fetch {
     uint64_t recheck_us; /* with in_rack: when a parked fetch must check its followers again */
     struct brk_fetch_times times;
     uint64_t copied;               /* bytes that fetch_copies.c has copied */
+    uint64_t task_copied;          /* the part of them since the fetch last yielded its thread */
     uint64_t storage_copied;       /* bytes that storage may have copied */
     uint64_t listed;               /* bytes of the lists of aborted transactions */
     bool is_full;                  /* no further row is read, for lack of memory or of room */

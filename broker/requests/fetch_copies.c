@@ -40,10 +40,15 @@ static struct pool_account *account_open(const struct brk_fetch *f)
 
 uint64_t brk_fetch_copy_room(const struct brk_fetch *f, uint64_t wanted)
 {
+    /* A response that has records does not wait for a long search among empty batches. */
+    if (f->bytes > 0 && f->copied > f->bytes + BRK_FETCH_EXCESS_MAX) {
+        return 0;
+    }
+
     struct pool_account *account = account_open(f);
-    uint64_t most = account != NULL ? pool_grant(account, BRK_FETCH_COPY_MAX) : 0;
+    uint64_t room = account != NULL ? pool_grant(account, wanted) : 0;
     pool_close(account);
-    return MIN(wanted, most - MIN(f->copied, most));
+    return room;
 }
 
 /* Charge `len` bytes to the client of a fetch, and allocate `capacity` bytes.
