@@ -63,20 +63,24 @@ const struct sti_option *const brk_options[] = {
                 "Create a missing topic, with default settings, when a client produces to it or "
                 "asks for its leader."),
     OPTION_INT(
-        CONF, "compaction_bytes_per_s", compaction.bytes_per_s, "64M", 1 << 20, INT64_MAX, "bytes",
-        "Limit on the bytes per second that the compaction of one partition reads and writes."),
+        CONF, "compaction_bytes_per_s", compaction.bytes_per_s, "9223372036854775807", 1 << 20,
+        INT64_MAX, "bytes",
+        "Limit on the bytes per second that the compaction of one partition reads and writes. "
+        "The disk fills if compaction is slower than the producers."),
     OPTION_INT(CONF, "compaction_interval_ms", compaction.interval_ms, "15000", 10, 86400000, "ms",
                "How often partitions with cleanup.policy=compact are checked. They are also "
                "checked when a compaction ends."),
     OPTION_INT(CONF, "compaction_memory_bytes", compaction.memory_bytes, "-1", -1,
                INT64_C(16) << 30, "bytes",
                "Memory for the keys of all partitions that are compacted at the same time, 25 "
-               "bytes per key, in compaction_parallel + 1 equal parts. A partition with more keys "
-               "needs several passes." POOL_DEFAULT_HELP),
+               "bytes per key, in compaction_parallel + 1 equal parts. A partition takes only what "
+               "its new records need. With more keys than fit, it needs several "
+               "passes." POOL_DEFAULT_HELP),
     OPTION_INT(CONF, "compaction_parallel", compaction.parallel, "1", 1,
                BRK_COMPACTION_PARALLEL_MAX, NULL,
                "Limit on the partitions that are compacted at the same time. One more is compacted "
-               "if its topic has another owner; they then share the rate."),
+               "if its topic has another owner; they then share the rate. Each can use a core. A "
+               "higher value leaves less memory for each, so the default is that of Kafka."),
     OPTION_BOOL(CONF, "controller_only", cluster.controller_only, "false",
                 "This node gets no partitions. It stores the cluster's metadata and can become the "
                 "controller."),

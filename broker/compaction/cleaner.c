@@ -4,7 +4,8 @@
  *   2. Rebuild the producer state from the headers of the clean part. Then read the dirty part to
  *      build the offset map. If the map fills up, the run compacts only up to that offset.
  *   3. Scan the segments, the oldest first. When one has records to remove, filter it and the
- *      following segments into a staged log, which replaces them. This also merges small segments.
+ *      following segments into a staged log, which replaces them. Small segments are merged
+ *      in the same way, even if they have nothing to remove.
  *   4. Save the checkpoint.
  *
  * Older segments are replaced first, so a tombstone never disappears before the records it deletes.
@@ -35,6 +36,7 @@ enum {
     HEADERS = 2000,          /* batch headers that one task reads */
     GROUP_BYTES = 512 << 20, /* limit on the bytes of segments that are rewritten together */
     GROUP_SEGMENTS = 32,     /* and on their number, plus an empty one: appends wait for the swap */
+    MERGE_PERIODS = 10,      /* a merge delays retention by at most retention.ms divided by this */
     RETRY_CANCELLED_US = 1000000,  /* delay before the next run, after a cancellation */
     RETRY_POSTPONED_US = 60000000, /* delay before the next run, after giving way */
     RETRY_FAILED_US = 600000000    /* delay before the next run, after a failure */
@@ -52,6 +54,9 @@ struct run {
     int64_t offset;               /* the next offset to read */
     int64_t segment, segment_end; /* offsets of the current segment */
     uint64_t segment_bytes;
+    int64_t segment_newest_ms;
+    uint64_t merged_bytes_max;
+    int64_t merge_period_ms; /* only segments that end in the same period are merged */
     int64_t empty_from; /* the start of the previous segment if it has only gaps; otherwise -1 */
     bool kept;          /* a batch of the current segments stays */
     uint64_t room;      /* bytes until the staged log is as large as the old segments */
@@ -361,48 +366,109 @@ static void write_batches(struct brk_job *job)
     }
 }
 
-/* Start to rewrite the current segment, and as many following ones as the limits allow. An empty
- * segment before them is included: it has nothing to remove, so it would otherwise stay forever. */
-static void stage(struct brk_job *job)
+/* Consecutive segments, from the current one on, that are rewritten together. */
+struct group {
+    int64_t end;
+    uint64_t bytes;
+};
+
+/* The disk space that a rewrite may use. Half of the free space is left to producers. */
+static uint64_t usable_bytes(const struct brk_log *log)
 {
-    struct run *run = run_of(job);
     struct sti_storage_space space = {.struct_size = sizeof space, .free_bytes = UINT64_MAX};
-    int64_t from = run->segment, to = run->segment_end, end, newest_ms;
-    uint64_t bytes, sum = run->segment_bytes;
-    if (STI_IFACE_HAS(job->log->vt, space)) {
-        (void)job->log->vt->space(job->log->storage.self, &space, NULL);
+
+    if (STI_IFACE_HAS(log->vt, space)) {
+        (void)log->vt->space(log->storage.self, &space, NULL);
     }
-    if (sum > space.free_bytes / 2) { /* leave half of the free space to producers */
-        brk_job_continue(job,
-                         sti_err_set(&job->err, STI_E_DISK_FULL,
-                                     "rewriting a segment needs %llu bytes, but only %llu are free",
-                                     (unsigned long long)sum, (unsigned long long)space.free_bytes),
-                         NULL);
-        return;
-    }
-    for (int count = 1; count < GROUP_SEGMENTS && to < run->filter.end; count++) {
-        if (job->log->vt->segment(job->log->store, to, &end, &bytes, &newest_ms) != STI_OK ||
-            sum + bytes > GROUP_BYTES || sum + bytes > space.free_bytes / 2) {
+    return space.free_bytes / 2;
+}
+
+/* Group the current segment with the following ones that fit, and whose newest records are in the
+ * same period of time. */
+static struct group find_group(const struct run *run, uint64_t bytes_max, int64_t period_ms)
+{
+    const struct brk_log *log = run->job.log;
+    struct group group = {.end = run->segment_end, .bytes = run->segment_bytes};
+
+    for (int count = 1; count < GROUP_SEGMENTS && group.end < run->filter.end; count++) {
+        int64_t end, newest_ms;
+        uint64_t bytes;
+        if (log->vt->segment(log->store, group.end, &end, &bytes, &newest_ms) != STI_OK) {
             break;
         }
-        to = end;
-        sum += bytes;
+
+        bool same_period = newest_ms / period_ms == run->segment_newest_ms / period_ms;
+        if (!same_period || group.bytes + bytes > MIN(bytes_max, (uint64_t)GROUP_BYTES)) {
+            break;
+        }
+
+        group.end = end;
+        group.bytes += bytes;
     }
+    return group;
+}
+
+/* Start to rewrite a group. An empty segment before it is included: it has nothing to remove, so it
+ * could otherwise stay forever. */
+static void stage(struct brk_job *job, struct group group)
+{
+    struct run *run = run_of(job);
+    int64_t from = run->segment, to = group.end, end, newest_ms;
+    uint64_t bytes, sum = group.bytes;
+
     if (run->empty_from >= 0 && job->log->vt->segment(job->log->store, run->empty_from, &end,
                                                       &bytes, &newest_ms) == STI_OK) {
         from = run->segment = run->empty_from;
         sum += bytes;
     }
+
     int rc = job->log->vt->stage(job->log->store, &from, &to, &job->staged, &job->err);
     if (rc != STI_OK) {
         brk_job_continue(job, rc == STI_E_NOT_FOUND ? STI_E_CANCELLED : rc, NULL);
         return;
     }
+
     output_begin(&run->output, from);
     run->offset = run->segment;
     run->segment_end = to;
     run->room = sum;
     read_to_write(job);
+}
+
+/* The current segment has records to remove. The following ones probably have some too. */
+static void rewrite_segment(struct brk_job *job)
+{
+    struct run *run = run_of(job);
+    uint64_t usable = usable_bytes(job->log);
+
+    if (run->segment_bytes > usable) {
+        int rc =
+            sti_err_set(&job->err, STI_E_DISK_FULL,
+                        "rewriting a segment needs %llu bytes, but only %llu are free",
+                        (unsigned long long)run->segment_bytes, (unsigned long long)usable * 2);
+        brk_job_continue(job, rc, NULL);
+        return;
+    }
+
+    stage(job, find_group(run, usable, INT64_MAX));
+}
+
+/* The current segment has nothing to remove. It is merged only if it grows by more than half, so
+ * that a large segment is not copied again for each small one. */
+static void merge_or_keep_segment(struct brk_job *job)
+{
+    struct run *run = run_of(job);
+    struct group group = find_group(run, run->merged_bytes_max, run->merge_period_ms);
+
+    bool grows_enough = group.bytes > run->segment_bytes + run->segment_bytes / 2;
+    if (grows_enough && group.bytes <= usable_bytes(job->log)) {
+        stage(job, group);
+        return;
+    }
+
+    run->offset = run->segment_end;
+    run->empty_from = run->kept ? -1 : run->segment;
+    next_segment(job);
 }
 
 /* Check one batch. @return STI_E_END if the segment must be rewritten */
@@ -422,13 +488,11 @@ static void scan_segment(struct brk_job *job)
     bool last = job->read.slice_count == 0;
     int rc = each_batch(run, scan_batch);
     if (rc == STI_E_END) {
-        stage(job);
+        rewrite_segment(job);
     } else if (rc != STI_OK) {
         brk_job_continue(job, rc, NULL);
     } else if (last) {
-        run->offset = run->segment_end;
-        run->empty_from = run->kept ? -1 : run->segment;
-        next_segment(job);
+        merge_or_keep_segment(job);
     } else {
         brk_job_read(job, run->offset, run->segment_end, READ_BYTES, scan_segment);
     }
@@ -437,7 +501,6 @@ static void scan_segment(struct brk_job *job)
 static void next_segment(struct brk_job *job)
 {
     struct run *run = run_of(job);
-    int64_t newest_ms;
     if (run->offset >= run->filter.end) {
         brk_job_exclusive(job, save_checkpoint);
         return;
@@ -445,7 +508,7 @@ static void next_segment(struct brk_job *job)
     run->segment = run->offset;
     run->kept = false;
     int rc = job->log->vt->segment(job->log->store, run->offset, &run->segment_end,
-                                   &run->segment_bytes, &newest_ms);
+                                   &run->segment_bytes, &run->segment_newest_ms);
     if (rc != STI_OK) { /* the segment has disappeared, so the log was reset */
         brk_job_continue(job, STI_E_CANCELLED, NULL);
         return;
@@ -464,9 +527,30 @@ static int track_producer(struct run *run, const struct sti_batch_header *header
     return producers_note(&run->filter.producers, &limits, header, header->base_offset, 0);
 }
 
+/* Allocate the offset map for the offsets from `first` on. They have at most one key each. */
+static int allocate_map(struct run *run, int64_t first)
+{
+    const struct sti_host *host = run->broker->host;
+    uint64_t needed = offset_map_bytes_for((uint64_t)(run->filter.end - first));
+    size_t allowed = brk_compaction_map_bytes(host, run->broker->compaction->conf);
+    size_t bytes = (size_t)MIN(needed, allowed);
+    uint64_t secret[2];
+
+    host->random(host->ctx, secret, sizeof secret);
+    if (!offset_map_init(&run->filter.map, bytes, first, secret)) {
+        return sti_err_set(
+            &run->job.err, STI_E_NO_MEMORY,
+            "cannot allocate %zu bytes for keys: lower broker.compaction_memory_bytes", bytes);
+    }
+    return STI_OK;
+}
+
 static int map_batch(struct run *run, const uint8_t *data, const struct sti_batch_header *header)
 {
     int rc = track_producer(run, header);
+    if (rc == STI_OK && run->filter.map.slots == NULL) {
+        rc = allocate_map(run, header->base_offset);
+    }
     if (rc == STI_OK) {
         rc = filter_map_batch(&run->filter, header, data, &run->job.err);
     }
@@ -554,13 +638,11 @@ bool brk_compact_begin(const struct brk_compact_plan *plan)
     struct brk_partition *part = plan->part;
     atomic_store(&brk_cleaner_of(part)->wanted, false);
     struct broker *broker = part->broker;
-    const struct brk_compaction_conf *conf = broker->compaction->conf;
     struct run *run = calloc(1, sizeof *run);
-    uint64_t secret[2];
     if (run == NULL) {
         return false;
     }
-    broker->host->random(broker->host->ctx, secret, sizeof secret);
+
     run->job = (struct brk_job){.check = check, .end = run_end};
     run->broker = broker;
     run->slot = plan->slot;
@@ -572,13 +654,15 @@ bool brk_compact_begin(const struct brk_compact_plan *plan)
     run->horizon.done = on_horizon;
     run->offset = brk_local_start(part);
     run->checkpoint = brk_partition_snapshot(part).compacted;
-    int64_t first = MAX(run->offset, run->checkpoint.end);
-    /* The base leaves a margin, because the first batch may begin before the log start offset. */
-    if (!offset_map_init(&run->filter.map, brk_compaction_map_bytes(broker->host, conf),
-                         first > INT32_MAX ? first - INT32_MAX : 0, secret)) {
-        free(run);
-        return false;
-    }
+
+    /* Retention deletes a segment by its newest record, so a merge keeps the older ones longer. */
+    run->merge_period_ms =
+        plan->retention_ms < 0 ? INT64_MAX : plan->retention_ms / MERGE_PERIODS + 1;
+
+    /* An engine without files chooses smaller segments itself, and would split a merged one again. */
+    bool has_files = (plan->log->vt->iface.caps & STI_STORAGE_FILES) != 0;
+    run->merged_bytes_max = has_files ? (uint64_t)plan->segment_bytes : 0;
+
     brk_job_init(&run->job, brk_log_ref(plan->log));
     brk_job_next(&run->job, query_horizon, 0);
     return true;

@@ -141,7 +141,10 @@ static void consider(struct candidate *candidate, struct brk_partition *part,
     struct brk_compact_plan plan = {.part = part,
                                     .log = brk_log_get(part),
                                     .now_ms = candidate->now_ms,
-                                    .delete_retention_ms = values->delete_retention_ms};
+                                    .delete_retention_ms = values->delete_retention_ms,
+                                    .segment_bytes = values->segment_bytes,
+                                    .retention_ms =
+                                        topic_config_deletes(values) ? values->retention_ms : -1};
     uint64_t now_us = sti_now_us(part->broker->host);
     struct usage usage = {.dirty = 0};
     bool due = false;

@@ -16,7 +16,7 @@ struct brk_compaction_conf {
     int64_t bytes_per_s, interval_ms, memory_bytes, parallel;
 };
 
-/* The memory for the offset map of one run. */
+/* The most memory for the offset map of one run. */
 static inline size_t brk_compaction_map_bytes(const struct sti_host *host,
                                               const struct brk_compaction_conf *conf)
 {
@@ -117,6 +117,8 @@ struct brk_compact_plan {
     struct brk_log *log;        /* from brk_log_get */
     int64_t end;                /* compact up to this segment boundary */
     int64_t now_ms, delete_retention_ms;
+    int64_t segment_bytes;
+    int64_t retention_ms; /* -1: segments are not deleted by age */
     struct brk_cleaner_slot *slot;
 };
 /* Start a run, which takes its own references. Returns false if memory has run out. */

@@ -3,6 +3,7 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "lib/base/siphash.h"
 
@@ -25,6 +26,12 @@ bool offset_map_init(struct offset_map *map, size_t bytes, int64_t base, const u
 uint64_t offset_map_keys_max(size_t bytes)
 {
     return bytes / sizeof(struct offset_map_slot) * LOAD_MAX_PERMILLE / 1000;
+}
+
+uint64_t offset_map_bytes_for(uint64_t keys)
+{
+    /* A map covers at most UINT32_MAX offsets. Half of the slots stay free. */
+    return (MIN(keys, UINT32_MAX) + 1) * 2 * sizeof(struct offset_map_slot);
 }
 
 void offset_map_fini(struct offset_map *map)
@@ -64,6 +71,10 @@ bool offset_map_put(struct offset_map *map, const void *key, size_t len, int64_t
 
 int64_t offset_map_get(const struct offset_map *map, const void *key, size_t len)
 {
+    if (map->count == 0) {
+        return -1;
+    }
+
     uint64_t hash[2];
     siphash128(map->secret, key, len, hash);
     const struct offset_map_slot *slot = find(map, hash);

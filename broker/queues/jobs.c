@@ -17,7 +17,7 @@ enum {
     QUIET_FAILURES = 8, /* a failure is reported only after this many */
     LETTERS_MAX = 4096, /* records in one job */
     SMALL_RANGES = 64,  /* a larger state is paced: see pace_writes */
-    RANGES_PER_US = 2,  /* about 6 MB/s, a tenth of the default broker.compaction_bytes_per_s */
+    RANGES_PER_US = 2,  /* about 6 MB/s, far less than compaction can remove */
     BURST_US = 100000
 };
 

@@ -613,10 +613,27 @@ static void test_keys(void **state)
     offset_map_fini(&keys);
 }
 
+static void test_the_defaults_follow_the_machine(void **state)
+{
+    const struct fixture *fix = *state;
+    const struct sti_node node = {.memory_bytes_max = UINT64_C(12) << 30}; /* half of 24 GiB */
+    const struct sti_host host = {.abi_minor = 1, .node = &node};
+
+    assert_true(offset_map_keys_max(brk_compaction_map_bytes(&host, &fix->conf.compaction)) >=
+                10000000);
+    assert_int_equal(fix->conf.compaction.bytes_per_s, INT64_MAX);
+
+    /* A small partition takes little of that memory. */
+    for (uint64_t keys = 1; keys < 1000; keys++) {
+        assert_in_range(offset_map_keys_max(offset_map_bytes_for(keys)), keys, 3 * keys);
+    }
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_keys),
+        cmocka_unit_test_setup_teardown(test_the_defaults_follow_the_machine, setup, teardown),
         cmocka_unit_test_setup_teardown(test_model, setup, teardown),
         cmocka_unit_test_setup_teardown(test_idle_log, setup, teardown),
         cmocka_unit_test_setup_teardown(test_little_memory, setup, teardown),

@@ -412,6 +412,7 @@ int smm_open_staged(struct sti_storage_partition *part, struct sti_storage_parti
     struct sti_storage_settings settings = part->settings;
     pthread_mutex_unlock(&part->mu);
     settings.flush_policy = STI_FLUSH_ONROLL;
+    settings.segment_ms = 0; /* a slow rewrite must not produce small segments */
     const struct sti_storage_open args = {
         .struct_size = sizeof args, .flags = STI_STORAGE_CREATE, .id = &id, .settings = &settings};
     smm_store_deleted_name(part->store, id.topic_id, id.partition, name);

@@ -49,11 +49,13 @@ static const struct sti_option *const options[] = {
                "Memory for the newest batches of partitions whose readers keep up: 1 to 32 KiB for "
                "each. The caches of all instances count against it. 0: always read the "
                "files." POOL_DEFAULT_HELP),
-    OPTION_INT(CONF, "scrub_bytes_per_s", scrub_bytes_per_s, "16M", 0, 1099511627776, "bytes",
+    OPTION_INT(CONF, "scrub_bytes_per_s", scrub_bytes_per_s, "-1", -1, 1099511627776, "bytes",
                "Rate at which stored data is read again in the background (scrub) to find "
-               "corruption early. 16 MiB/s reads 1.3 TiB per day. 0: disabled."),
+               "corruption early. -1: 16 MiB/s, or more if a pass would take over three days. 0: "
+               "disabled."),
     OPTION_INT(CONF, "scrub_delay_ms", scrub_delay_ms, "60000", 0, 86400000, "ms",
-               "Time from the start of the node to the first scrub of stored data."),
+               "Time from the start of the node until the scrub begins, or continues an "
+               "interrupted pass."),
     OPTION_INT(CONF, "scrub_interval_ms", scrub_interval_ms, "86400000", 1, 31536000000, "ms",
                "Time from the end of a scrub to the start of the next."),
     NULL};
@@ -192,6 +194,14 @@ static int start(void *self, struct sti_err *err)
     return rc;
 }
 
+static int drain(void *self, uint32_t deadline_ms, struct sti_err *err)
+{
+    (void)deadline_ms;
+    (void)err;
+    smm_scrub_drain(self);
+    return STI_OK;
+}
+
 static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     struct smm_store *store = self;
@@ -236,6 +246,7 @@ static const struct sti_iface *const provides[] = {&storage.iface, NULL};
 static const struct sti_lifecycle lifecycle = {.struct_size = sizeof(struct sti_lifecycle),
                                                .create = create,
                                                .start = start,
+                                               .drain = drain,
                                                .stop = stop,
                                                .destroy = destroy};
 

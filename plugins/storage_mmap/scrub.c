@@ -11,6 +11,10 @@
  * node. Each segment and partition also costs some bytes of the budget, so that 10,000 small
  * partitions take no more CPU than one large one.
  *
+ * Partitions are visited by hash bucket and then by name, which is the same order in each process.
+ * The position of an unfinished pass is saved in a file, so that a node that restarts often still
+ * checks all its data. The file is only a hint: without it, the pass starts from the beginning.
+ *
  * A timer of the host runs each step. The scrub opens one segment at a time with its own
  * descriptors, so that it does not disturb the read-ahead of readers. They count against
  * max_open_files.
@@ -21,6 +25,8 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
+#include <limits.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
@@ -37,6 +43,23 @@ enum {
     ENTRIES_BUF = 510 * 8,     /* the read buffer of an index file */
     HOLE_FACTOR = 4,           /* this many intervals without an entry are an error */
     PAGES_MAX = STEP_BYTES / 4096 + 2
+};
+
+#define POSITION_FILE "scrub-position"
+
+enum {
+    RATE_MIN = 16 << 20, /* the default rate in bytes per second, */
+    PASS_S = 3 * 86400,  /* unless a pass would take longer than this */
+    OPEN_WAITS_MAX = 10, /* seconds that a saved position waits for its partition to open */
+    SAVE_INTERVAL_US = 10000000,
+    POSITION_FILE_MAX = NAME_MAX + 64
+};
+
+/* A segment, in the order of a pass. All zero: the beginning. */
+struct position {
+    uint32_t bucket;
+    char name[NAME_MAX + 1]; /* of the partition */
+    int64_t base;
 };
 
 /* Reads an index file entry by entry. */
@@ -62,6 +85,10 @@ struct smm_scrub {
     uint32_t pass, bucket;
     bool begun; /* a pass is in progress */
     uint64_t begun_us, parts, segments, bytes, damaged, indexes;
+    struct position first, current; /* where this process has entered the pass, and where it is */
+    uint32_t open_waits;
+    uint64_t saved_us;
+    uint64_t bytes_per_s;
 
     int64_t next_base; /* the lowest base offset of the next segment */
     int fd;            /* the current segment's log; -1: none */
@@ -573,6 +600,39 @@ void smm_inspect(struct sti_storage_partition *part, int64_t offset)
     free(s);
 }
 
+/* ---- the position -------------------------------------------------------------------------- */
+
+/* An error is ignored: it only makes the next process read some data again. */
+static void position_save(const struct smm_scrub *s)
+{
+    char text[POSITION_FILE_MAX];
+    int len = snprintf(text, sizeof text, "%" PRIu32 " %" PRId64 " %s", s->current.bucket,
+                       s->current.base, s->current.name);
+
+    (void)sti_file_replace(s->store->dir_fd, POSITION_FILE, text, (size_t)len, false);
+}
+
+static struct position position_load(const struct smm_store *store)
+{
+    struct position position = {0};
+    char *text, *at;
+    size_t len;
+    if (sti_file_read(store->dir_fd, POSITION_FILE, POSITION_FILE_MAX, &text, &len) != 0) {
+        return position;
+    }
+
+    unsigned long bucket = strtoul(text, &at, 10);
+    int64_t base = strtoll(at, &at, 10);
+    if (bucket < SMM_BUCKETS && base >= 0 && *at == ' ') {
+        position.bucket = (uint32_t)bucket;
+        position.base = base;
+        (void)snprintf(position.name, sizeof position.name, "%s", at + 1);
+    }
+
+    free(text);
+    return position;
+}
+
 /* ---- a pass -------------------------------------------------------------------------------- */
 
 /* Scrub the current partition until `budget` is spent. @return false if it is finished */
@@ -583,11 +643,31 @@ static bool scrub_part(struct smm_scrub *s, uint64_t budget, uint64_t *spent)
             *spent += read_some(s);
         } else if (open_segment(s)) {
             *spent += SEGMENT_COST;
+            s->current.bucket = s->bucket;
+            s->current.base = s->base;
+            (void)snprintf(s->current.name, sizeof s->current.name, "%s", s->part->name);
         } else {
             return false;
         }
     }
     return true;
+}
+
+/* The next partition of the current bucket, or NULL. @locks table_mu held */
+static struct sti_storage_partition *next_in_bucket(const struct smm_scrub *s)
+{
+    const char *from = s->bucket == s->first.bucket ? s->first.name : "";
+    struct sti_storage_partition *next = NULL;
+
+    for (struct sti_storage_partition *part = s->store->table[s->bucket]; part != NULL;
+         part = part->table_next) {
+        bool skipped = part->scrub_pass == SMM_SCRUB_NEVER || part->scrub_pass == s->pass ||
+                       strcmp(part->name, from) < 0;
+        if (!skipped && (next == NULL || strcmp(part->name, next->name) < 0)) {
+            next = part;
+        }
+    }
+    return next;
 }
 
 /* Choose a partition, and keep it from being closed. @return false if the pass has visited all */
@@ -597,11 +677,7 @@ static bool acquire_partition(struct smm_scrub *s)
     pthread_mutex_lock(&store->table_mu);
     bool fresh = s->part == NULL;
     while (s->part == NULL && s->bucket < SMM_BUCKETS) {
-        struct sti_storage_partition *part = store->table[s->bucket];
-        while (part != NULL &&
-               (part->scrub_pass == SMM_SCRUB_NEVER || part->scrub_pass == s->pass)) {
-            part = part->table_next;
-        }
+        struct sti_storage_partition *part = next_in_bucket(s);
         if (part == NULL) {
             s->bucket++;
         } else {
@@ -614,7 +690,8 @@ static bool acquire_partition(struct smm_scrub *s)
     pthread_mutex_unlock(&store->table_mu);
     if (fresh) {
         close_segment(s); /* left over from a closed partition */
-        s->next_base = -1;
+        bool resumes = found && strcmp(s->part->name, s->first.name) == 0;
+        s->next_base = resumes ? s->first.base : -1;
         s->epoch = s->before_epoch = -1;
         s->parts += found ? 1 : 0;
     }
@@ -632,21 +709,56 @@ static void release_partition(struct smm_scrub *s, bool done)
     pthread_mutex_unlock(&s->store->table_mu);
 }
 
+uint64_t smm_scrub_rate(const struct smm_conf *conf, uint64_t log_bytes)
+{
+    if (conf->scrub_bytes_per_s >= 0) {
+        return (uint64_t)conf->scrub_bytes_per_s;
+    }
+    return MAX(log_bytes / PASS_S, (uint64_t)RATE_MIN);
+}
+
+/* True if the pass continues in a partition that is not open. The node may still be starting. */
+static bool first_is_closed(struct smm_scrub *s)
+{
+    if (s->first.name[0] == '\0' || faccessat(s->store->dir_fd, s->first.name, F_OK, 0) != 0) {
+        return false;
+    }
+
+    pthread_mutex_lock(&s->store->table_mu);
+    const struct sti_storage_partition *part = s->store->table[s->first.bucket];
+    while (part != NULL && strcmp(part->name, s->first.name) != 0) {
+        part = part->table_next;
+    }
+    bool closed = part == NULL || part->scrub_pass == SMM_SCRUB_NEVER;
+    pthread_mutex_unlock(&s->store->table_mu);
+    return closed;
+}
+
+/* @return false if the pass cannot begin yet */
 static bool begin_pass(struct smm_scrub *s)
 {
+    s->first = s->current = s->pass == 0 ? position_load(s->store) : (struct position){0};
+    if (s->open_waits < OPEN_WAITS_MAX && first_is_closed(s)) {
+        s->open_waits++;
+        return false;
+    }
+
     s->buf = malloc(STEP_BYTES);
     if (s->buf == NULL) {
         return false;
     }
+
     s->begun = true;
     s->pass = s->pass + 1 == SMM_SCRUB_NEVER ? 1 : s->pass + 1;
-    s->bucket = 0;
+    s->bucket = s->first.bucket;
     s->parts = s->segments = s->bytes = s->damaged = s->indexes = 0;
-    s->begun_us = sti_now_us(s->store->host);
+    s->begun_us = s->saved_us = sti_now_us(s->store->host);
+    s->bytes_per_s = smm_scrub_rate(s->store->conf, smm_measure(s->store));
+
     sti_log(s->store->host, STI_LOG_INFO, "scrub_begin",
             "scrub started: reading stored data again to find corruption",
-            STI_F_UINT("pass", s->pass),
-            STI_F_INT("bytes_per_s", s->store->conf->scrub_bytes_per_s));
+            STI_F_UINT("pass", s->pass), STI_F_UINT("bytes_per_s", s->bytes_per_s),
+            STI_F_STR("continues_at", s->first.name));
     return true;
 }
 
@@ -655,6 +767,8 @@ static void end_pass(struct smm_scrub *s)
     free(s->buf);
     s->buf = NULL;
     s->begun = false;
+    (void)unlinkat(s->store->dir_fd, POSITION_FILE, 0);
+
     sti_metric_add(s->store->metrics.scrub_passes, 1);
     sti_log(s->store->host, s->damaged > 0 ? STI_LOG_ERROR : STI_LOG_INFO, "scrub_end",
             s->damaged > 0 ? "scrub finished: some stored data is corrupted"
@@ -673,6 +787,8 @@ static uint64_t scrub_step(struct smm_scrub *s)
     if (!s->begun && !begin_pass(s)) {
         return 1000000u;
     }
+
+    uint64_t began_us = sti_now_us(s->store->host);
     while (spent < STEP_BYTES && acquire_partition(s)) {
         bool more = scrub_part(s, STEP_BYTES, &spent);
         release_partition(s, !more);
@@ -683,7 +799,17 @@ static uint64_t scrub_step(struct smm_scrub *s)
         end_pass(s);
         return (uint64_t)conf->scrub_interval_ms * 1000u;
     }
-    return spent * 1000000u / (uint64_t)conf->scrub_bytes_per_s + 1;
+
+    uint64_t now_us = sti_now_us(s->store->host);
+    if (now_us - s->saved_us >= SAVE_INTERVAL_US) {
+        s->saved_us = now_us;
+        position_save(s);
+        s->bytes_per_s = smm_scrub_rate(conf, smm_measure(s->store));
+    }
+
+    /* The time of the step counts towards the rate, but a slow disk still gets a pause. */
+    uint64_t period_us = spent * 1000000u / s->bytes_per_s + 1;
+    return period_us - MIN(now_us - began_us, period_us / 2);
 }
 
 static void scrub_run(struct smm_job *job)
@@ -723,7 +849,7 @@ int smm_scrub_start(struct smm_store *store, struct sti_err *err)
     return STI_OK;
 }
 
-void smm_scrub_stop(struct smm_store *store)
+void smm_scrub_drain(struct smm_store *store)
 {
     struct smm_scrub *s = store->scrub;
     if (s == NULL) {
@@ -735,10 +861,27 @@ void smm_scrub_stop(struct smm_store *store)
         free(s->job);
         s->job = NULL;
     }
+    pthread_mutex_unlock(&store->table_mu);
+}
+
+void smm_scrub_stop(struct smm_store *store)
+{
+    struct smm_scrub *s = store->scrub;
+    if (s == NULL) {
+        return;
+    }
+
+    smm_scrub_drain(store);
+    pthread_mutex_lock(&store->table_mu);
     while (s->job != NULL) {
         pthread_cond_wait(&s->idle, &store->table_mu);
     }
     pthread_mutex_unlock(&store->table_mu);
+
+    if (s->begun) {
+        position_save(s);
+    }
+
     close_segment(s);
     free(s->buf);
     pthread_cond_destroy(&s->idle);

@@ -432,6 +432,8 @@ int smm_open_staged(struct sti_storage_partition *part, struct sti_storage_parti
 /* Set the gauges that sum up all open partitions. */
 void smm_collect(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,
                  void *arg);
+/* Update the gauges of the open partitions. @return the bytes of their logs @locks none */
+uint64_t smm_measure(struct smm_store *store);
 /* Refuse appends until the partition is reopened. The first call logs the error and raises the
  * event `failed`.
  * @locks none, except write_mu */
@@ -843,7 +845,13 @@ void smm_damage_text(const struct sti_storage_partition *part, const struct smm_
 /* ---- scrub.c */
 /* Arm the timer of the scrub, unless it is disabled. @return STI_OK, STI_E_NO_MEMORY */
 int smm_scrub_start(struct smm_store *store, struct sti_err *err);
-/* Stop the scrub, and wait for a running step. All partitions must be closed. @thread main */
+/* The bytes per second at which the scrub reads an instance that stores `log_bytes`. */
+uint64_t smm_scrub_rate(const struct smm_conf *conf, uint64_t log_bytes);
+/* Run no more steps. Call this before the partitions close: the scrub would
+ * skip them, and take its pass for complete. It does not wait. @thread main */
+void smm_scrub_drain(struct smm_store *store);
+/* Stop the scrub, wait for a running step, and save the position. All partitions must be closed.
+ * @thread main */
 void smm_scrub_stop(struct smm_store *store);
 /* Allow the scrub to visit a partition. */
 void smm_scrub_add(struct sti_storage_partition *part);

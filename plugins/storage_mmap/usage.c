@@ -49,13 +49,10 @@ void smm_usage(struct sti_storage_partition *part, struct sti_storage_usage *out
     sti_result_copy(out, &usage);
 }
 
-void smm_collect(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,
-                 void *arg)
+uint64_t smm_measure(struct smm_store *store)
 {
-    struct smm_store *store = STI_CONTAINER_OF(collector, struct smm_store, collector);
     uint64_t bytes = 0, memory = sizeof *store, segments = 0;
-    (void)visitor;
-    (void)arg;
+
     for (uint32_t i = 0; i < SMM_BUCKETS; i++) {
         pthread_mutex_lock(&store->table_mu);
         for (struct sti_storage_partition *part = store->table[i]; part != NULL;
@@ -74,4 +71,13 @@ void smm_collect(struct sti_collector *collector, const struct sti_metrics_visit
     sti_metric_set(store->metrics.log_bytes, bytes);
     sti_metric_set(store->metrics.memory_bytes, memory);
     sti_metric_set(store->metrics.segments, segments);
+    return bytes;
+}
+
+void smm_collect(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,
+                 void *arg)
+{
+    (void)visitor;
+    (void)arg;
+    (void)smm_measure(STI_CONTAINER_OF(collector, struct smm_store, collector));
 }

@@ -314,6 +314,42 @@ class Fetch(Case):
             self.assertEqual(batches_of(self.fetch(offset)["records"]), expected)
             self.assertEqual(batches_of(self.fetch(offset, max_bytes=1)["records"]), expected[:1])
 
+    def compact(self, **settings):
+        configs = [{"name": key.replace("_", "."), "value": value} for key, value in {"cleanup_policy": "compact", **settings}.items()]
+        response = self.wire.call("IncrementalAlterConfigs", 1, resources=[{"resource_type": 2, "resource_name": "t", "configs": configs}])
+        self.assertEqual(response["responses"][0]["error_code"], 0)
+
+    def test_compacted_partitions_fill_a_fetch(self):
+        self.begin("broker.compaction_interval_ms=20", partitions=3, settings={**KEEP, "segment.bytes": "1048576", "flush.policy": "commit"})
+        for key in b"a", b"a", b"b", b"c", b"d", b"e", b"f":
+            records = batch([Record(bytes(400000), key, timestamp=NOW)])
+            for partition in range(3):
+                self.produce(records, partition=partition)
+        self.compact()
+        self.server.wait_metric("streamit_compaction_removed_records_total", 3)
+
+        for limit, batches in (1 << 20, 2), (1700000, 4):
+            partitions = self.fetch_rows(*({"partition": i, "fetch_offset": 1, "partition_max_bytes": limit} for i in range(3)))
+            self.assertEqual([len(each["records"]) // len(records) for each in partitions], [batches] * 3)
+
+    def merge(self, apart_ms, **settings):
+        """Compact 12 closed segments that have nothing to remove. Returns how many are left."""
+        self.begin("broker.compaction_interval_ms=20", partitions=1, settings={**KEEP, "segment.bytes": "16384", "flush.policy": "commit"})
+        for i in range(13):
+            self.produce(batch([Record(bytes(9000), b"%d" % i, timestamp=NOW - (12 - i) * apart_ms)]))
+        before = self.grpc.read("t", 0)
+
+        self.compact(segment_bytes="40000", **settings)
+        self.server.wait_log("compacted", end=12)
+        self.assertEqual(self.grpc.read("t", 0), before)
+        return len(self.server.segments("t", 0)) - 1
+
+    def test_small_segments_are_merged(self):
+        self.assertEqual(self.merge(HOUR_MS), 3)
+
+    def test_a_merge_does_not_keep_old_records_from_retention(self):
+        self.assertEqual(self.merge(NOW // 13, cleanup_policy="compact,delete", retention_ms=str(NOW * 5)), 4)
+
     def test_one_fetch_skips_any_number_of_empty_batches(self):
         self.begin("broker.compaction_interval_ms=20", settings=COMPACT)
         for i in range(300):  # the emptied batch of each producer stays

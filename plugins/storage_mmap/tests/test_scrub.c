@@ -332,6 +332,55 @@ static void test_rate_is_bounded(void **state)
     }
 }
 
+static void test_the_default_rate_follows_the_data(void **state)
+{
+    const uint64_t large = UINT64_C(10) << 40;
+    const struct smm_conf *defaults = (const void *)fx.conf;
+    (void)state;
+
+    assert_int_equal(smm_scrub_rate(defaults, 1 << 30), 16 << 20);
+    assert_int_equal(large / smm_scrub_rate(defaults, large), 3 * 86400);
+    assert_int_equal(smm_scrub_rate(&(struct smm_conf){.scrub_bytes_per_s = 5}, large), 5);
+}
+
+/* Each process lives for a third of a pass. Together they still check everything. */
+static void test_a_pass_continues_after_a_restart(void **state)
+{
+    enum { PARTS = 3, SECOND = 1000000 };
+    static const char *const topics[PARTS] = {"a", "b", "c"};
+    struct sti_storage_partition *parts[PARTS];
+    struct sti_storage_state st = {.struct_size = sizeof st};
+    (void)state;
+
+    for (int p = 0; p < PARTS; p++) {
+        fill(topics[p]);
+        assert_int_equal(fx.api->close(part, NULL), STI_OK);
+    }
+
+    for (int starts = 0; passes() == 0; starts++) {
+        assert_in_range(starts, 0, 8);
+        fx_stop(&fx);
+        fx_option(&fx, "scrub_bytes_per_s", 128 << 10); /* about a segment per second */
+        fx_option(&fx, "scrub_delay_ms", 1);
+        fx_start(&fx);
+
+        advance(starts > 0 ? SECOND / 2 : 0); /* the scrub is due before the partitions open */
+        for (int p = 0; p < PARTS; p++) {
+            assert_int_equal(fx_open(&fx, topics[p], 0, &parts[p], &st), STI_OK);
+        }
+        advance(4 * SECOND);
+
+        assert_int_equal(sti_plugin.life->drain(fx.self, 1000, NULL), STI_OK);
+        for (int p = 0; p < PARTS; p++) {
+            assert_int_equal(fx.api->close(parts[p], NULL), STI_OK);
+        }
+        advance(4 * SECOND); /* a slow stop */
+    }
+
+    assert_in_range(metric("streamit_storage_scrub_bytes_total"), PARTS * BATCHES * LEN,
+                    PARTS * BATCHES * LEN * 3 / 2);
+}
+
 static size_t resident(const char *path)
 {
     struct stat st;
@@ -810,6 +859,8 @@ int main(void)
         CASE(test_sound_data),
         CASE(test_unsynced_and_off),
         CASE(test_rate_is_bounded),
+        CASE(test_the_default_rate_follows_the_data),
+        CASE(test_a_pass_continues_after_a_restart),
         CASE(test_page_cache_is_left_alone),
         CASE(test_flip_every_byte_class),
         CASE(test_damage_at_the_edges),
