@@ -203,7 +203,7 @@ struct cat_image {
      * `listed` has an order that is the same on every node. */
     struct cat_page *by_name[CAT_PAGES], *by_id[CAT_PAGES], *listed[CAT_PAGES];
     /* The last CAT_DELETED_MAX deleted topics, oldest first. A node that was down uses them to
-     * delete its files. It reports and keeps the files of older deleted topics. Those that are
+     * delete its files. For older deleted topics, see ../topics/orphans.c. Those that are
      * beyond the newest CAT_DELETED_PARTITIONS_MAX partitions have only their first partition. */
     struct cat_page *deleted;
     struct cat_group_page *groups[CAT_GROUP_PAGES];

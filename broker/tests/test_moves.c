@@ -297,6 +297,54 @@ static void test_moved_by_old_metadata(void **state)
     assert_int_equal(fs_check_dense(fix->fs, "t", 0), 5);
 }
 
+static void delete_while_down(struct fixture *fix, const uint8_t id[16])
+{
+    size_t len;
+    uint8_t *command = cat_encode_delete(id, &len);
+    fm_append(fix->fm, command, len);
+    free(command);
+}
+
+/* Delete t while the node is down, and then so many other topics that the metadata forgets it. */
+static void miss_many_deletions(struct fixture *fix)
+{
+    uint8_t id[16];
+    cl_create(fix, "t", cl_self, 1);
+    fix_produce(fix, "t", 0, 5);
+    (void)cl_agreed(fix, id);
+    fix_stop(fix);
+    delete_while_down(fix, id);
+
+    for (int i = 0; i < CAT_DELETED_MAX; i++) {
+        const struct cat_create create = {
+            .name = "other", .id = id, .partitions = 1, .replication = 1, .replicas = cl_second};
+        size_t len;
+        memcpy(id, &i, sizeof i);
+        uint8_t *command = cat_encode_create(&create, &len);
+        fm_append(fix->fm, command, len);
+        free(command);
+        delete_while_down(fix, id);
+    }
+}
+
+static void test_many_missed_deletions_leave_no_files(void **state)
+{
+    struct fixture *fix = *state;
+    miss_many_deletions(fix);
+    cl_start(fix);
+    assert_false(fs_has(fix->fs, "t", 0));
+}
+
+/* Files that were not in use in the last run may belong to lost metadata. */
+static void test_many_missed_deletions_keep_orphans(void **state)
+{
+    struct fixture *fix = *state;
+    miss_many_deletions(fix);
+    blobs_set(&fix->fm->notes, "watermarks", "", 0);
+    cl_start(fix);
+    assert_true(fs_has(fix->fs, "t", 0));
+}
+
 /* ---- a start ------------------------------------------------------------------------------- */
 
 /* With several nodes the registration raises the leader epochs, not the start. */
@@ -439,6 +487,8 @@ int main(void)
         TEST(the_watermark_is_noted),
         TEST(moved_while_down),
         TEST(moved_by_old_metadata),
+        TEST(many_missed_deletions_leave_no_files),
+        TEST(many_missed_deletions_keep_orphans),
         TEST(nothing_is_raised),
         TEST(a_leader_with_a_full_disk_stays_eligible),
     };

@@ -225,6 +225,9 @@ void brk_applied_index_stop(struct broker *broker);
 
 /* Ticker function: search for topics that have files but are not in the metadata (orphans.c). */
 uint64_t brk_orphans_run(void *ctx);
+/* Remove the files of deleted topics, if the node has missed more deletions than the metadata lists.
+ * Call it after brk_watermarks_load, before any partition opens. It blocks. @locks none */
+void brk_orphans_remove_deleted(struct broker *broker);
 /* Ticker function: replace unusable replicas, and retry failed removals of files. A new failure
  * schedules the next run. */
 uint64_t brk_recheck_run(void *ctx);

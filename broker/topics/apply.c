@@ -753,6 +753,8 @@ void brk_topics_open_all(struct broker *broker)
     struct cat_cursor at = {0};
     const struct cat_topic *topic;
     brk_watermarks_load(broker); /* outside admin_mu, because it reads a file */
+    brk_orphans_remove_deleted(broker);
+
     pthread_mutex_lock(&broker->admin_mu);
     const struct cat_image *image = broker->catalog->image;
     brk_open_queue_pause(broker);

@@ -11,6 +11,10 @@
  * cluster state has a newer partition epoch than the local checkpoint
  * (partition/log/watermark_checkpoint.c). After a restore of older metadata, it may not.
  *
+ * The metadata lists only the last CAT_DELETED_MAX deletions. If all of them are newer than this
+ * node's last run, the metadata is far ahead of the files. A replica that was in use in that run, and
+ * whose topic is gone, was then deleted and not lost. Its files are removed at the start.
+ *
  * Topics are created and deleted during the search. A topic is known from before its files exist
  * until they are gone, so an orphan counts only if a second listing still contains it.
  */
@@ -18,6 +22,7 @@
 #include <string.h>
 
 #include "broker/topics/admin.h"
+#include "lib/base/buffer.h"
 
 enum {
     OPEN_POLL_MS = 10, /* the interval between checks whether all partitions are open */
@@ -172,4 +177,78 @@ uint64_t brk_orphans_run(void *ctx)
 void brk_orphans_start(struct broker *broker)
 {
     brk_ticker_schedule(&broker->topics->orphans.ticker, sti_now_us(broker->host));
+}
+
+/* ---- deletions that the metadata does not list any more ------------------------------------- */
+
+struct deleted_replica {
+    struct sti_partition_id id; /* without its name, because the array moves */
+    char topic[STI_TOPIC_NAME_MAX + 1];
+};
+
+struct deletion_search {
+    struct broker *broker;
+    const struct cat_image *image;
+    struct buffer found; /* of struct deleted_replica */
+};
+
+static int collect_deleted(void *arg, const struct sti_partition_id *id)
+{
+    struct deletion_search *search = arg;
+    struct brk_watermarks_entry entry;
+
+    /* Files that were orphans in the last run are not in the checkpoint, so they stay. */
+    bool was_in_use = brk_watermarks_find(search->broker, id->topic_id, id->partition, &entry);
+    if (was_in_use && cat_find_id(search->image, id->topic_id) == NULL) {
+        struct deleted_replica replica = {
+            .id = {.struct_size = sizeof replica.id, .partition = id->partition}};
+        memcpy(replica.id.topic_id, id->topic_id, sizeof replica.id.topic_id);
+        snprintf(replica.topic, sizeof replica.topic, "%s", id->topic);
+        buffer_put(&search->found, &replica, sizeof replica);
+    }
+    return STI_OK;
+}
+
+/* After any failure, the search for orphans reports the files that are left. */
+static void remove_deleted(void *arg, const struct sti_binding *binding)
+{
+    struct deletion_search *search = arg;
+    const struct sti_storage *vt = sti_storage_of(binding);
+    if (brk_disk_check_usable(brk_disk_find(search->broker, binding->name), NULL) != STI_OK) {
+        return;
+    }
+
+    search->found = (struct buffer){0};
+    (void)vt->list(binding->self, collect_deleted, search, NULL);
+
+    struct deleted_replica *replicas = (void *)search->found.data;
+    size_t count = search->found.failed ? 0 : search->found.len / sizeof *replicas;
+    for (size_t i = 0; i < count; i++) {
+        struct sti_partition_id *id = &replicas[i].id;
+        id->topic = replicas[i].topic;
+        if (vt->remove(binding->self, id, NULL) == STI_OK) {
+            sti_log(search->broker->host, STI_LOG_INFO, "replica_removed",
+                    "the topic was deleted while this node was down: removed its files",
+                    STI_F_STR("topic", id->topic), STI_F_INT("partition", id->partition));
+        }
+    }
+    free(replicas);
+}
+
+void brk_orphans_remove_deleted(struct broker *broker)
+{
+    struct deletion_search search = {.broker = broker, .image = cat_get(broker->catalog)};
+    const struct cat_page *deleted = search.image->deleted;
+    bool is_full = deleted != NULL && deleted->count == CAT_DELETED_MAX;
+
+    pthread_mutex_lock(&broker->admin_mu);
+    bool has_note = brk_was_noted(broker, 1);
+    bool missed_all =
+        is_full && has_note && !brk_was_noted(broker, deleted->slots[0].topic->deleted);
+    pthread_mutex_unlock(&broker->admin_mu);
+
+    if (missed_all) {
+        broker->host->each(broker->host->ctx, STI_STORAGE_ID, remove_deleted, &search);
+    }
+    cat_unref(search.image);
 }
