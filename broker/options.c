@@ -125,19 +125,20 @@ const struct sti_option *const brk_options[] = {
     OPTION_BOOL(CONF, "follower_reads", requests.follower_reads, "true",
                 "As a leader, send a Kafka consumer with client.rack to an in-sync replica in its "
                 "rack. Kafka: replica.selector.class."),
-    OPTION_INT(CONF, "group_bytes_max", groups.bytes_max, "-1", -1, INT64_MAX, "bytes",
-               "Limit on the memory of the consumer groups that this node coordinates: members, "
-               "subscriptions, offsets and their metadata. A member takes about 2 KB, and a "
-               "partition of a group 200 bytes. The sessions and locks of queue groups count too, "
-               "on the leaders of their partitions. 0: no limit." POOL_DEFAULT_HELP),
+    OPTION_INT(
+        CONF, "group_bytes_max", groups.bytes_max, "-1", -1, INT64_MAX, "bytes",
+        "Limit on the memory of the group members that this node coordinates, with their "
+        "subscriptions. A member takes about 2 KB. The sessions and locks of queue groups count "
+        "too, on the leaders of their partitions. The default has a ceiling, because a new "
+        "coordinator must load all members before it serves any. 0: no limit." POOL_DEFAULT_HELP),
     OPTION_INT(CONF, "group_initial_rebalance_delay_ms", groups.initial_delay_ms, "300", 0, 3600000,
                "ms",
                "How long an empty classic group waits for more members after each one that joins, "
                "before its first rebalance. Kafka's clients use classic groups by default."),
-    OPTION_INT(
-        CONF, "group_members_max", groups.members_max, "10000", 1, 1000000, NULL,
-        "Limit on the members of one consumer group. Beyond it, only a client with less than "
-        "a sixteenth of this number can add one."),
+    OPTION_INT(CONF, "group_members_max", groups.members_max, "10000", 1, 1000000, NULL,
+               "Limit on the members of one consumer group, because a rebalance delays the other "
+               "groups of its coordinator. Beyond it, only a client with less than "
+               "a sixteenth of this number can add one."),
     OPTION_INT(CONF, "group_lookups_max", groups.lookups_max, "768", 0, INT32_MAX, NULL,
                "Limit on the descriptions, resets and joins of groups that wait for offsets from "
                "leaders. Further calls fail with THROTTLED, and joins wait. Keep it below "
@@ -157,9 +158,6 @@ const struct sti_option *const brk_options[] = {
                "A member of a consumer group that has not polled for this long is removed. 0: 45 s "
                "for Kafka members with group.protocol=consumer, and 10 s for gRPC members. gRPC "
                "members can request another timeout, and classic members always do."),
-    OPTION_INT(CONF, "groups_per_partition_max", groups.groups_max, "10000", 1, 100000000, NULL,
-               "Limit on the consumer groups in each partition of __consumer_offsets. Beyond it, "
-               "only a client with less than a sixteenth of this number can add one."),
     OPTION_INT(CONF, "inflate_bytes_max", requests.inflate_bytes_max, "256M", 1, INT64_MAX, "bytes",
                "When the batches of one produce request have decompressed to this many bytes, its "
                "remaining batches fail with THROTTLED. A Kafka request pauses instead, and "
@@ -187,10 +185,11 @@ const struct sti_option *const brk_options[] = {
                   "Metadata instance to use; needed only if several are configured.",
                   .iface = STI_METADATA_ID),
     OPTION_INT(
-        CONF, "metrics_topics_max", topics.metrics_topics_max, "200", 0, 100000, NULL,
+        CONF, "metrics_topics_max", topics.metrics_topics_max, "2000", 0, 100000, NULL,
         "Topics with metrics of their own; all others are summed under topic=\"*\". The same "
-        "number limits the pairs of group and topic. Clients get equal shares. It also limits the "
-        "queue groups with metrics of their own."),
+        "number limits the pairs of group and topic; groups with members come first. Clients get "
+        "equal shares. It also limits the "
+        "queue groups with metrics of their own. Each topic adds about 700 bytes to a scrape."),
     OPTION_INT(CONF, "move_bytes_per_s", partitions.move_bytes_per_s, "128M", 1 << 20, INT64_MAX,
                "bytes",
                "Limit on the bytes per second that this node copies when it moves a topic to "
@@ -202,7 +201,8 @@ const struct sti_option *const brk_options[] = {
     OPTION_INT(CONF, "offsets_partitions", groups.partitions, "16", 1, BRK_OFFSETS_PARTITIONS_MAX,
                NULL,
                "Partitions of the internal topic __consumer_offsets. Only used when the topic is "
-               "created."),
+               "created. At most this many nodes coordinate groups; each partition costs files and "
+               "up to 16 MiB that are not compacted."),
     OPTION_INT(CONF, "offsets_retention_ms", groups.retention_ms, "2592000000", 1000, INT64_MAX,
                "ms",
                "The offsets of a consumer group are deleted when it has had no members and "
@@ -273,6 +273,12 @@ const struct sti_option *const brk_options[] = {
     OPTION_STRING(CONF, "replication", replication, NULL, 1, TOPIC_CONFIG_STORAGE_MAX,
                   "Replication instance to use; needed only if several are configured.",
                   .iface = STI_REPLICATION_ID),
+    OPTION_INT(CONF, "retained_bytes_max", limits.retained_bytes_max, "-1", -1, INT64_MAX, "bytes",
+               "Limit on the memory of what stays on this node after its clients have gone: groups "
+               "(1 KB each), their offsets (100 bytes for each partition, plus metadata) and "
+               "transactional ids (400 bytes). At its share, a client can add no groups or ids, "
+               "but its existing ones keep working. The default is at least group_bytes_max plus "
+               "transaction_bytes_max. 0: no limit." POOL_DEFAULT_HELP),
     OPTION_INT(CONF, "retention_check_interval_ms", partitions.retention_check_interval_ms,
                "300000", 10, 86400000, "ms", "How often retention is applied."),
     OPTION_INT(CONF, "retention_clock_settle_ms", partitions.retention_clock_settle_ms, "600000", 0,
@@ -298,9 +304,8 @@ const struct sti_option *const brk_options[] = {
                "Limit on the topics that one client has created, unless it may alter the cluster; "
                "0: no limit."),
     OPTION_INT(CONF, "transaction_bytes_max", transactions.bytes_max, "-1", -1, INT64_MAX, "bytes",
-               "Limit on the memory of the transactional ids that this node coordinates. An id "
-               "takes about 500 bytes, and each partition of its open transaction 1 KiB. 0: no "
-               "limit." POOL_DEFAULT_HELP),
+               "Limit on the memory of the open transactions that this node coordinates: 1 KiB for "
+               "each of their partitions. 0: no limit." POOL_DEFAULT_HELP),
     OPTION_INT(
         CONF, "transaction_timeout_max_ms", transactions.timeout_max_ms, "3600000", 1, INT32_MAX,
         "ms",
@@ -309,20 +314,15 @@ const struct sti_option *const brk_options[] = {
     OPTION_INT(CONF, "transactional_id_expiration_ms", transactions.expiration_ms, "604800000",
                1000, INT64_MAX, "ms",
                "A transactional id is forgotten when it has had no transaction for this long."),
-    OPTION_INT(
-        CONF, "transactional_ids_per_partition_max", transactions.ids_max, "100000", 1, 100000000,
-        NULL,
-        "Limit on the transactional ids in each partition of __transaction_state. Beyond it, "
-        "new ones are refused until others expire."),
     OPTION_INT(CONF, "transactions_aborted_cached_max", partitions.transactions_aborted_max,
                "10000", 2, 1000000, NULL,
                "Aborted transactions that each partition keeps in memory. Beyond it, some fetches "
                "with read_committed also read batch headers."),
-    OPTION_INT(
-        CONF, "transactions_per_partition_max", partitions.transactions_open_max, "1000", 1, 100000,
-        NULL,
-        "Limit on the open transactions in one partition; more get THROTTLED. The last eighth "
-        "is for clients that have few."),
+    OPTION_INT(CONF, "transactions_per_partition_max", partitions.transactions_open_max, "1000", 1,
+               100000, NULL,
+               "Limit on the open transactions in one partition, whose replicas all keep them in "
+               "memory; more get THROTTLED. The last eighth "
+               "is for clients that have few."),
 
     TOPIC_CONFIG_ROWS(DEFAULT_INT, DEFAULT_WORD, DEFAULT_NAME, TOPIC_CONFIG_ROW_NONE,
                       TOPIC_CONFIG_ROW_NONE, TOPIC_CONFIG_ROW_NONE) NULL};

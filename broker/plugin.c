@@ -77,6 +77,51 @@ static int partitions_check(struct broker *broker, struct sti_err *err)
     return STI_OK;
 }
 
+/* The total of retained state. A configuration that raises the limit of groups or transactions gets
+ * as much room for their offsets and ids. */
+static uint64_t retained_total(struct broker *broker)
+{
+    const struct brk_conf *conf = conf_of(broker);
+    uint64_t total = pool_total(broker->host, POOL_RETAINED, conf->limits.retained_bytes_max);
+    if (conf->limits.retained_bytes_max >= 0) {
+        return total;
+    }
+
+    uint64_t groups = pool_total(broker->host, POOL_GROUPS, conf->groups.bytes_max);
+    uint64_t transactions =
+        pool_total(broker->host, POOL_TRANSACTIONS, conf->transactions.bytes_max);
+    if (groups == 0 || transactions == 0) {
+        return 0;
+    }
+    return groups + transactions > total ? groups + transactions : total;
+}
+
+static bool retained_init(struct broker *broker, const void *options)
+{
+    (void)options;
+    pool_init_shared(&broker->limits->retained, broker->host,
+                     &(struct pool_limits){.resource = "retained_bytes",
+                                           .what = "bytes of groups, offsets and transactional ids",
+                                           .total_option = "broker.retained_bytes_max",
+                                           .total = retained_total(broker)});
+    return true;
+}
+
+static void retained_start(struct broker *broker)
+{
+    pool_publish(&broker->limits->retained, broker->host);
+}
+
+static void retained_stop(struct broker *broker)
+{
+    pool_unpublish(&broker->limits->retained);
+}
+
+static void retained_fini(struct broker *broker)
+{
+    pool_fini(&broker->limits->retained);
+}
+
 static void partitions_start(struct broker *broker)
 {
     pool_publish(&broker->partitions->producer_bytes, broker->host);
@@ -135,6 +180,7 @@ static const struct brk_module modules[] = {
     {STATE(limits), CONF(limits), .init = brk_limits_init, .check = brk_limits_check,
      .bind = brk_limits_bind, .drain = brk_disk_stop, .stop = brk_limits_stop,
      .fini = brk_limits_fini},
+    {.init = retained_init, .start = retained_start, .stop = retained_stop, .fini = retained_fini},
     {STATE(partitions), CONF(partitions), .init = brk_partitions_init, .check = partitions_check,
      .start = partitions_start, .serve = brk_retention_start, .drain = brk_retention_stop,
      .stop = partitions_stop, .fini = brk_partitions_fini},

@@ -1,5 +1,8 @@
 /* charge.h -- charges new state of a coordinator to its client.
  *
+ * Groups, their offsets and transactional ids are *retained* for days after their clients have gone.
+ * They have their own pool, so that they take no room from members and open transactions.
+ *
  * A client has a share on each node. After a failover, one node may have to load several of these
  * shares, which can be more than its total. That must not stop the other clients. So what the largest
  * holder has beyond its share does not count against them; that client itself can add nothing.
@@ -28,6 +31,21 @@ static inline enum pool_verdict brk_journal_charge(struct pool_account *account,
     }
     pool_force(account, bytes);
     return POOL_OK;
+}
+
+/* The account that pays for the retained state of the client of `account`, which may be NULL. It is
+ * borrowed from `account`. */
+static inline struct pool_account *brk_retained_account(struct pool_account *account)
+{
+    return account != NULL && account->companion != NULL ? account->companion : account;
+}
+
+/* Charge retained state that is in use. It may exceed the client's share up to the total, so that
+ * neither abandoned nor inherited state stops a running application. Any thread. */
+static inline enum pool_verdict brk_charge_in_use(struct pool_account *account, uint64_t bytes)
+{
+    enum pool_verdict verdict = brk_journal_charge(account, bytes);
+    return verdict == POOL_OVER_CLIENT ? pool_overdraw(account, bytes) : verdict;
 }
 
 #endif /* STREAMIT_BROKER_COORDINATOR_CHARGE_H */

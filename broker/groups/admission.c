@@ -144,23 +144,10 @@ int grp_payer_open(struct broker *broker, const struct sti_request *request,
     return account_open(&broker->groups->state, request, payer, err);
 }
 
-/* How many groups or members a client may have although others have reached the limit `max`. */
+/* How many members a client may have although others have reached the limit `max`. */
 static int64_t guaranteed(int64_t max)
 {
     return (max + POOL_SMALL_PART - 1) / POOL_SMALL_PART;
-}
-
-static bool may_add_group(const struct grp_table *table, const struct pool_account *payer,
-                          int64_t max)
-{
-    int64_t left = guaranteed(max);
-    GRP_FOR_EACH (group, table) {
-        if (table->by_name.count < max || left == 0) {
-            break;
-        }
-        left -= group->charge.account == payer;
-    }
-    return left > 0;
 }
 
 /* Check that `payer` may add a member. An id that a classic member has not used yet counts too. */
@@ -189,21 +176,16 @@ static int check_member_count(const struct broker *broker, const struct grp_grou
 int grp_admit_group(struct grp_shard *shard, const char *name, struct pool_account *payer,
                     struct grp_group **group, struct sti_err *err)
 {
-    int64_t max = shard->broker->groups->conf->groups_max;
     *group = grp_find(&shard->groups, name);
     if (*group != NULL) {
         return STI_OK;
     }
-    int rc = grp_check_room(NULL, payer, GRP_GROUP_BYTES + strlen(name), err);
+
+    int rc = grp_check_retained(NULL, payer, GRP_GROUP_BYTES + strlen(name), false, err);
     if (rc != STI_OK) {
         return rc;
     }
-    if (!may_add_group(&shard->groups, payer, max)) {
-        return sti_err_set(
-            err, STI_E_RESOURCE_EXHAUSTED,
-            "group %.80s of %.80s would exceed broker.groups_per_partition_max = %lld", name,
-            payer->owner, (long long)max);
-    }
+
     *group = grp_get(&shard->groups, name, payer);
     /* The timer frees the group if the call fails. */
     coordinator_schedule(&shard->base, sti_now_us(shard->broker->host) + GRP_TICK_US);
@@ -366,11 +348,12 @@ int grp_admit_queue_state(struct grp_shard *shard, struct grp_partition *p, size
         rc = is_large ? brk_overdraft_check(shard->broker, request, &unused, err)
                       : brk_reserve_check(shard->broker, request, &unused, err);
     }
-    if (rc == STI_OK && is_large && cost > p->charge.bytes && is_far_over_limit(payer)) {
-        rc = grp_check_room(&p->charge, payer, cost, err);
+    if (rc == STI_OK && is_large && cost > p->charge.bytes &&
+        is_far_over_limit(brk_retained_account(payer))) {
+        rc = grp_check_retained(&p->charge, payer, cost, false, err);
     }
     if (rc == STI_OK) { /* until no commit is pending */
-        grp_charge_set(&p->charge, payer, MAX(cost, p->charge.bytes));
+        grp_charge_retained(&p->charge, payer, MAX(cost, p->charge.bytes));
     }
     return rc;
 }

@@ -6,8 +6,19 @@
 
 enum { ROOM_RECORDS = 8 /* a load checks the memory of the node after this many records */ };
 
+static bool is_below_total(struct resource_pool *pool)
+{
+    struct pool_account *nobody = pool_open(pool, "");
+    bool fits = nobody != NULL && pool_overdraw(nobody, 1) == POOL_OK;
+    if (fits) {
+        pool_give(nobody, 1);
+    }
+    pool_close(nobody);
+    return fits;
+}
+
 /* A load passes through all earlier states of its partition, and a client can have filled its share
- * in each partition at another time. So only one load at a time may exceed broker.group_bytes_max. */
+ * in each partition at another time. So only one load at a time may exceed the total of a pool. */
 static bool load_has_room(struct grp_shard *shard)
 {
     struct brk_groups *groups = shard->broker->groups;
@@ -16,12 +27,8 @@ static bool load_has_room(struct grp_shard *shard)
         atomic_load(&groups->overdrawing) == shard) {
         return true;
     }
-    struct pool_account *nobody = pool_open(&groups->state, "");
-    bool fits = nobody != NULL && pool_overdraw(nobody, 1) == POOL_OK;
-    if (fits) {
-        pool_give(nobody, 1);
-    }
-    pool_close(nobody);
+
+    bool fits = is_below_total(&groups->state) && is_below_total(groups->state.limits.companion);
     return fits || atomic_compare_exchange_strong(&groups->overdrawing, &none, shard);
 }
 

@@ -16,7 +16,8 @@ bool brk_groups_init(struct broker *broker, const void *options)
     pool_init_shared(
         &groups->state, broker->host,
         &(struct pool_limits){.resource = "group_bytes",
-                              .what = "bytes of consumer groups",
+                              .what = "bytes of group members",
+                              .companion = &broker->limits->retained,
                               .total_option = "broker.group_bytes_max",
                               .total = pool_total(broker->host, POOL_GROUPS, conf->bytes_max)});
     pool_init_shared(&groups->queries, broker->host,

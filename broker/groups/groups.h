@@ -24,7 +24,6 @@ struct brk_groups_conf {
     int64_t rebalance_timeout_ms;
     int64_t initial_delay_ms; /* of the first rebalance of a classic group */
     int64_t members_max;      /* per group */
-    int64_t groups_max;       /* per partition of the offsets topic */
     int64_t bytes_max;
     int64_t query_bytes_max;
     int64_t lookups_max;

@@ -358,9 +358,9 @@ static int row_admit(struct grp_group *group, const struct grp_member *member, i
         return p == NULL ? STI_E_NO_MEMORY : STI_OK;
     }
     cost = MAX(cost, p->charge.bytes); /* until no commit is pending */
-    rc = grp_check_room(&p->charge, payer, cost, err);
+    rc = grp_check_retained(&p->charge, payer, cost, group->member_count > 0, err);
     if (rc == STI_OK) {
-        grp_charge_set(&p->charge, payer, cost);
+        grp_charge_retained(&p->charge, payer, cost);
     }
     return rc;
 }

@@ -14,6 +14,7 @@
 enum { BRK_CACHED_ACCOUNTS = 2048 };
 
 struct brk_limits_conf {
+    int64_t retained_bytes_max;
     const char *auth;
     int64_t inflight_bytes_max, fetch_partitions_max, logins_waiting_max;
     struct quota_conf quota;
@@ -44,7 +45,8 @@ struct brk_limits {
     _Atomic int32_t secured_node; /* see brk_set_secured_node; -1: none */
     struct quota quota;
     struct brk_budget produce_budget; /* counts bytes */
-    struct brk_budget fetch_budget;   /* counts partitions */
+    struct resource_pool retained; /* groups, offsets and transactional ids: coordinator/charge.h */
+    struct brk_budget fetch_budget; /* counts partitions */
     pthread_mutex_t admit_mu;
     struct list admit_clients; /* the oldest waiting transport of each client. @locks admit_mu */
     atomic_uint admit_waiting; /* at least the number of waiting transports */

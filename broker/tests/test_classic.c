@@ -341,7 +341,7 @@ static void members_and_unused_ids_count_against_the_limit(void **state)
         c.call.flags = STI_CLASSIC_ID_FIRST;
     } while (call(fix, &c, STI_CLASSIC_JOIN) == STI_E_UNKNOWN_MEMBER && ++joined < 100);
     assert_int_equal(c.call.status, STI_E_RESOURCE_EXHAUSTED);
-    assert_int_equal(joined, 7);
+    assert_int_equal(joined, 8);
     assert_int_equal(call(fix, &b, STI_CLASSIC_JOIN), STI_OK);
     c.request.principal = "User:b";
     assert_int_equal(call(fix, &c, STI_CLASSIC_JOIN), STI_E_UNKNOWN_MEMBER);

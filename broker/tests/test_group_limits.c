@@ -2,6 +2,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "broker/limits/limits.h"
 #include "group_users.h"
 
 static uint64_t held(struct fixture *fix, const struct sti_request *who)
@@ -9,7 +10,7 @@ static uint64_t held(struct fixture *fix, const struct sti_request *who)
     const struct broker *broker = fix->self;
     struct pool_account *account = pool_open(&broker->groups->state, who->principal);
     assert_non_null(account);
-    uint64_t bytes = pool_held(account);
+    uint64_t bytes = pool_held(account) + pool_held(account->companion);
     pool_close(account);
     return bytes;
 }
@@ -21,7 +22,7 @@ static void a_client_at_its_limit_adds_nothing_and_can_free_state(void **state)
     char name[16], note[2000] = "";
     int groups = 0;
     memset(note, 'x', sizeof note - 1);
-    fix->conf.groups.bytes_max = fix_total_for(fix, 20000);
+    fix->conf.limits.retained_bytes_max = fix_total_for(fix, 20000);
     fix_restart(fix);
     assert_int_equal(fix_create(fix, "t", 8, NULL, NULL), STI_OK);
     assert_int_equal(join_as(fix, &r, &eve, "joined", "t"), STI_OK);
@@ -34,19 +35,21 @@ static void a_client_at_its_limit_adds_nothing_and_can_free_state(void **state)
     assert_int_equal(commit_as(fix, &bob, "g0", 0, note), STI_OK); /* in a group of eve */
     virtual_host_run(vh, 2 * TICK_US);
     uint64_t before[] = {held(fix, &eve), held(fix, &bob)};
-    assert_in_range(before[0], 18000, 20000);
+    uint64_t member_bytes = ((struct broker *)fix->self)->groups->state.used;
+    assert_in_range(before[0] - member_bytes, 18000, 20000);
     assert_in_range(before[1], 2000, 2200);
     /* The owners are stored, and a smaller share drops nothing. */
-    fix->conf.groups.bytes_max = fix_total_for(fix, 10000);
+    fix->conf.limits.retained_bytes_max = fix_total_for(fix, 10000);
     fix_restart(fix);
     assert_int_equal(run_as(fix, &eve, STI_GROUP_LIST, NULL, NULL), STI_OK);
     virtual_host_run(vh, TICK_US);
     assert_int_equal(held(fix, &eve), before[0]);
     assert_int_equal(held(fix, &bob), before[1]);
-    assert_int_equal(join_as(fix, &refused, &eve, "joined", "t"), STI_E_RESOURCE_EXHAUSTED);
-    assert_string_equal(refused.call.err.msg,
-                        "User:eve would exceed its share of bytes of consumer groups "
-                        "(node.client_share_percent of broker.group_bytes_max = 10000)");
+    assert_int_equal(join_as(fix, &refused, &eve, "new", "t"), STI_E_RESOURCE_EXHAUSTED);
+    assert_string_equal(
+        refused.call.err.msg,
+        "User:eve would exceed its share of bytes of groups, offsets and transactional ids "
+        "(node.client_share_percent of broker.retained_bytes_max = 10000)");
     assert_int_equal(commit_as(fix, &eve, "new", 0, NULL), STI_E_RESOURCE_EXHAUSTED);
     assert_int_equal(commit_as(fix, &eve, "g1", 7, NULL), STI_E_RESOURCE_EXHAUSTED);
     assert_int_equal(commit_as(fix, &eve, "g1", 0, "note"), STI_E_RESOURCE_EXHAUSTED);
@@ -73,7 +76,7 @@ static void new_partitions_do_not_take_a_member_beyond_its_limit(void **state)
 {
     struct fixture *fix = *state;
     struct reader r;
-    fix->conf.groups.bytes_max = fix_total_for(fix, 8000);
+    fix->conf.limits.retained_bytes_max = 5000;
     fix_restart(fix);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(join_as(fix, &r, &eve, "g", "t*"), STI_OK);
@@ -81,21 +84,18 @@ static void new_partitions_do_not_take_a_member_beyond_its_limit(void **state)
     assert_int_equal(fix_alter(fix, "t", 50, NULL, NULL), STI_OK);
     assert_int_equal(reader_poll(fix, &r), STI_E_RESOURCE_EXHAUSTED);
     assert_int_equal(join_as(fix, &r, &eve, "g", "t*"), STI_E_RESOURCE_EXHAUSTED);
-    assert_in_range(held(fix, &eve), 1, 8000);
+    assert_in_range(held(fix, &eve), 1, 5000);
 }
 
-static void one_client_cannot_use_up_the_groups_or_members(void **state)
+static void one_client_cannot_use_up_the_members(void **state)
 {
     struct fixture *fix = *state;
     struct reader r;
-    fix->conf.groups.groups_max = fix->conf.groups.members_max = 1;
+    fix->conf.groups.members_max = 1;
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
-    assert_int_equal(join_as(fix, &r, &eve, "a", "none"), STI_OK); /* a, c: the same shard */
+    assert_int_equal(join_as(fix, &r, &eve, "a", "none"), STI_OK);
     assert_int_equal(join_as(fix, &r, &eve, "a", "none"), STI_E_RESOURCE_EXHAUSTED);
-    assert_int_equal(commit_as(fix, &eve, "c", 0, NULL), STI_E_RESOURCE_EXHAUSTED);
-    assert_int_equal(run_as(fix, &eve, STI_GROUP_RESET, "c", NULL), STI_E_RESOURCE_EXHAUSTED);
     assert_int_equal(join_as(fix, &r, &bob, "a", "none"), STI_OK);
-    assert_int_equal(commit_as(fix, &bob, "c", 0, NULL), STI_OK);
 }
 
 static void the_offsets_topic_is_created_beyond_the_limits(void **state)
@@ -116,7 +116,7 @@ static void loaded_state_beyond_a_limit_does_not_stop_another_client(void **stat
         assert_int_equal(commit_as(fix, &eve, name, 0, NULL), STI_OK);
     }
     int64_t group_bytes = (int64_t)held(fix, &eve) / 6;
-    fix->conf.groups.bytes_max = 4 * group_bytes;
+    fix->conf.limits.retained_bytes_max = 4 * group_bytes;
     fix_restart(fix);
     virtual_host_run(vh, TICK_US);
     assert_int_equal(commit_as(fix, &eve, "x", 0, NULL), STI_E_RESOURCE_EXHAUSTED);
@@ -165,7 +165,7 @@ static void a_join_without_room_for_its_topics_does_not_change_the_group(void **
     int32_t epoch = group_g(fix)->epoch;
     const struct broker *broker = fix->self;
     broker->groups->state.limits.per_client =
-        held(fix, &eve) + group_g(fix)->members[0]->charge.bytes - 1;
+        broker->groups->state.used + group_g(fix)->members[0]->charge.bytes - 1;
     assert_int_equal(join_as(fix, &refused, &eve, "g", "t"), STI_E_RESOURCE_EXHAUSTED);
     assert_int_equal(group_g(fix)->epoch, epoch);
 }
@@ -708,10 +708,11 @@ static void clients_divide_the_series_of_lag_and_only_a_large_one_waits(void **s
     }
     struct series series = lag_after_a_round(fix);
     assert_true(series.count['e'] == 5 && series.records['e'] == 10 && series.records['*'] == 30);
+    virtual_host_run(vh, 600 * (uint64_t)TICK_US); /* the groups of eve become unused */
     assert_int_equal(commit_as(fix, &bob, "b0", 99, NULL), STI_OK);
     assert_int_equal(commit_as(fix, &bob, "b1", 99, NULL), STI_OK);
     struct pool_account *large =
-        pool_open(&((struct broker *)fix->self)->groups->state, eve.principal);
+        pool_open(&((struct broker *)fix->self)->limits->retained, eve.principal);
     pool_force(large, 1 << 30);
     series = lag_after_a_round(fix);
     assert_true(series.count['e'] == 3 && series.count['b'] == 2 && series.records['*'] == 34);
@@ -726,6 +727,58 @@ static void clients_divide_the_series_of_lag_and_only_a_large_one_waits(void **s
     assert_int_equal(commit_as(fix, &bob, "b4", 99, NULL), STI_OK);
     series = lag_after_a_round(fix);
     assert_true(series.count['e'] == 3 && series.count['b'] == 2 && series.count['*'] == 1);
+}
+
+static void unused_groups_neither_hide_nor_delay_the_lag_of_others(void **state)
+{
+    struct fixture *fix = *state;
+    struct reader r;
+    fix->conf.topics.metrics_topics_max = 2;
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    fix_produce(fix, "t", 0, 1);
+    for (char name[] = "u0"; name[1] <= '9'; name[1]++) {
+        assert_int_equal(commit_as(fix, &eve, name, 0, NULL), STI_OK);
+    }
+
+    /* This stands for millions of offsets. */
+    struct pool_account *large =
+        pool_open(shard_of_g(fix)->groups.pool->limits.companion, eve.principal);
+    pool_force(large, 1 << 30);
+    virtual_host_run(vh, 600 * (uint64_t)TICK_US);
+    pool_give(large, 1 << 30);
+    pool_close(large);
+
+    for (char name[] = "r0"; name[1] <= '9'; name[1]++) {
+        assert_int_equal(commit_as(fix, &eve, name, 0, NULL), STI_OK);
+    }
+    assert_int_equal(commit_as(fix, &eve, "members", 0, NULL), STI_OK);
+    assert_int_equal(join_as(fix, &r, &eve, "members", "t"), STI_OK);
+
+    struct series series = lag_after_a_round(fix);
+    assert_int_equal(series.count['m'], 1);
+    assert_int_equal(series.count['r'], 1);
+    assert_int_equal(series.count['u'], 0);
+}
+
+/* The restart with a lower limit stands for a node that inherits the groups of another one. */
+static void abandoned_groups_do_not_stop_a_group_in_use(void **state)
+{
+    struct fixture *fix = *state;
+    struct reader r;
+    assert_int_equal(fix_create(fix, "t", 8, NULL, NULL), STI_OK);
+    for (char name[] = "a"; name[0] <= 'z'; name[0]++) {
+        assert_int_equal(commit_as(fix, &eve, name, 0, NULL), STI_OK);
+    }
+
+    fix->conf.groups.bytes_max = (int64_t)held(fix, &eve) * 4 / 3; /* it holds 1.5 shares */
+    fix->conf.limits.retained_bytes_max = fix->conf.groups.bytes_max;
+    fix_restart(fix);
+    virtual_host_run(vh, TICK_US);
+    assert_int_equal(commit_as(fix, &eve, "new", 0, NULL), STI_E_RESOURCE_EXHAUSTED);
+
+    assert_int_equal(join_as(fix, &r, &eve, "g", "t"), STI_OK);
+    reader_await(fix, &r, 8);
+    assert_int_equal(commit_as(fix, &bob, "other", 0, NULL), STI_OK);
 }
 
 static void tombstones_count_while_they_wait(void **state)
@@ -809,7 +862,7 @@ static void only_one_load_at_a_time_exceeds_the_limit(void **state)
     for (int32_t i = 0; i < 20; i++) {
         assert_int_equal(commit_as(fix, &eve, "g", i, NULL), STI_OK);
     }
-    fix->conf.groups.bytes_max = 1000;
+    fix->conf.limits.retained_bytes_max = 1000;
     fix_restart(fix);
     assert_int_equal(committed(fix, 19), 1);
     struct brk_groups *groups = ((struct broker *)fix->self)->groups;
@@ -832,7 +885,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         TEST(a_client_at_its_limit_adds_nothing_and_can_free_state),
         TEST(new_partitions_do_not_take_a_member_beyond_its_limit),
-        TEST(one_client_cannot_use_up_the_groups_or_members),
+        TEST(one_client_cannot_use_up_the_members),
         TEST(the_offsets_topic_is_created_beyond_the_limits),
         TEST(loaded_state_beyond_a_limit_does_not_stop_another_client),
         TEST(members_that_were_never_matched_are_limited_after_a_load),
@@ -850,6 +903,8 @@ int main(void)
         TEST(clients_take_turns_at_a_shard),
         TEST(only_one_load_at_a_time_exceeds_the_limit),
         TEST(clients_divide_the_series_of_lag_and_only_a_large_one_waits),
+        TEST(unused_groups_neither_hide_nor_delay_the_lag_of_others),
+        TEST(abandoned_groups_do_not_stop_a_group_in_use),
         TEST(tombstones_count_while_they_wait),
         TEST(owners_take_turns_and_a_group_keeps_its_order),
         TEST(a_large_shard_pauses_between_searches_for_cancelled_polls),

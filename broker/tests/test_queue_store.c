@@ -307,7 +307,7 @@ static void a_stuck_write_ends_in_time_or_with_its_coordinator(void **state)
 static void a_client_over_its_memory_limit_can_finish_records(void **state)
 {
     struct fixture *fix = *state;
-    fix->conf.groups.bytes_max = fix_total_for(fix, 20000);
+    fix->conf.limits.retained_bytes_max = fix_total_for(fix, 20000);
     reload(fix);
     struct grp_queue_store call = begin(fix, 2), other = leader_of(fix, 1);
     struct grp_queue_state wide = wide_state(4000);

@@ -124,14 +124,15 @@ static void each_call_needs_its_right(void **state)
 static void a_user_neither_uses_up_nor_replaces_the_ids_of_others(void **state)
 {
     struct fixture *fix = *state;
-    fix->conf.transactions.ids_max = 16;
+    fix->conf.limits.retained_bytes_max = fix_total_for(fix, 4000);
+    fix_restart(fix);
     (void)start_as(fix, "User:bob", "other");
     struct producer bob = start_as(fix, "User:bob", id_of(fix, 0)), eve;
     int count = 0;
     do {
         eve = user("User:eve", id_of(fix, ++count));
     } while (call(fix, &eve, STI_TRANSACTION_INIT, 0) == STI_OK);
-    assert_int_equal(count - 1, 8);
+    assert_in_range(count - 1, 8, 12);
     fix_restart(fix);
     assert_int_equal(call(fix, &eve, STI_TRANSACTION_INIT, 0), STI_E_RESOURCE_EXHAUSTED);
     (void)start_as(fix, "User:bob", id_of(fix, 20));
@@ -147,6 +148,7 @@ static void ids_and_verifications_have_limits(void **state)
 {
     struct fixture *fix = *state;
     fix->conf.transactions.bytes_max = fix_total_for(fix, 1600);
+    fix->conf.limits.retained_bytes_max = fix_total_for(fix, 600);
     fix_restart(fix);
     struct producer eve = start_as(fix, "User:eve", "a"), more = user("User:eve", "b");
     SEND(&eve, 0);
@@ -172,7 +174,7 @@ static void loaded_state_beyond_a_limit_does_not_stop_another_client(void **stat
         (void)start_as(fix, "User:eve", id);
     }
     fix->node.client_share_percent = 40;
-    fix->conf.transactions.bytes_max = 4000;
+    fix->conf.limits.retained_bytes_max = 3000;
     fix_restart(fix);
     virtual_host_run(vh, TICK_US);
     struct producer eve = user("User:eve", "x"), bob = start_as(fix, "User:bob", "y");

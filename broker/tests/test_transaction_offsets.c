@@ -415,7 +415,7 @@ static void pending_offsets_count_against_the_limit(void **state)
 static uint64_t held_by(struct fixture *fix, const char *owner)
 {
     struct pool_account *account = pool_open(&((struct broker *)fix->self)->groups->state, owner);
-    uint64_t held = pool_held(account);
+    uint64_t held = pool_held(account) + pool_held(account->companion);
     pool_close(account);
     return held;
 }

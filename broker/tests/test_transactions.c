@@ -495,7 +495,8 @@ static void test_a_loss_counts_after_a_reassignment_to_one_replica(void **state)
 static void test_old_ids_stay_and_keep_room_for_their_transactions(void **state)
 {
     struct fixture *fix = *state;
-    fix->conf.transactions.bytes_max = fix_total_for(fix, 16000);
+    fix->conf.transactions.bytes_max = fix_total_for(fix, 4000);
+    fix->conf.limits.retained_bytes_max = fix->conf.transactions.bytes_max;
     fix_restart(fix);
     struct producer first = start(fix, "first", 0), more;
     char id[] = "A";

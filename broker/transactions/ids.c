@@ -8,9 +8,8 @@
 #include "lib/base/siphash.h"
 
 enum {
-    ID_BYTES = 512,   /* plus the name */
+    ID_BYTES = sizeof(struct txn) + 64, /* with the allocator and the table; plus the name */
     ROW_BYTES = 1024, /* with the leader's entry, and the marker while it is written */
-    SPARE_PART = 8,   /* a new id must leave room for this fraction of what its client holds */
     VISITS_MAX = 1000 /* idle ids that one tick drops */
 };
 
@@ -40,9 +39,14 @@ static void table_remove(struct txn_shard *shard, struct txn *txn)
     list_remove(&txn->node);
 }
 
-static uint64_t cost_of(const char *id, uint32_t rows)
+static uint64_t id_cost(const char *id)
 {
-    return ID_BYTES + strlen(id) + (uint64_t)rows * ROW_BYTES;
+    return ID_BYTES + strlen(id);
+}
+
+static uint64_t partitions_cost(uint32_t count)
+{
+    return (uint64_t)count * ROW_BYTES;
 }
 
 /* Find or add a client, and count one more id for it. Returns NULL if memory has run out. */
@@ -79,6 +83,7 @@ static void uncharge(struct txn *txn)
 {
     if (txn->owner != NULL) {
         pool_give(txn->account, txn->charged);
+        pool_give(brk_retained_account(txn->account), id_cost(txn->id));
         list_remove(&txn->by_owner);
         owner_close(txn->owner);
     }
@@ -86,13 +91,16 @@ static void uncharge(struct txn *txn)
     txn->account = NULL;
 }
 
-/* Make `owner`, which is given, the owner of an id. It has been charged `bytes`. */
-static void set_owner(struct txn *txn, struct txn_owner *owner, uint64_t bytes)
+/* Make `owner`, which is given, the owner of an id. It is charged even beyond its limits. */
+static void set_owner(struct txn *txn, struct txn_owner *owner)
 {
     uncharge(txn);
     txn->owner = owner;
     txn->account = owner->account;
-    txn->charged = bytes;
+
+    txn->charged = partitions_cost(txn->row_count);
+    pool_force(txn->account, txn->charged);
+    pool_force(brk_retained_account(txn->account), id_cost(txn->id));
 }
 
 void txn_free(struct txn *txn)
@@ -154,8 +162,7 @@ int txn_replay(struct txn_shard *shard, const struct sti_record *record, struct 
         txn_free(txn);
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
-    set_owner(txn, payer, cost_of(txn->id, txn->row_count));
-    pool_force(txn->account, txn->charged);
+    set_owner(txn, payer);
     relink(shard, txn);
     return STI_OK;
 }
@@ -203,73 +210,76 @@ void txn_expire(struct txn_shard *shard)
     }
 }
 
-/* Check the number of ids; the count of `owner` includes the new one. A client may have half of
- * them, and the last eighth is for those that have few. No id is dropped to make room: its producer
- * may still repeat a commit, and must get the outcome. */
-static int check_count(const struct txn_shard *shard, const struct txn_owner *owner,
-                       struct sti_err *err)
+/* Charge for partitions of an open transaction. */
+static int charge(const struct txn_owner *owner, uint64_t bytes, struct sti_err *err)
 {
-    int64_t max = shard->broker->transactions->conf->ids_max;
-    bool small = owner->count <= MAX(max / POOL_SMALL_PART, 1);
-    bool within = owner->count <= max - max / 2;
-    if (within && shard->ids.count < (small ? max : max - max / POOL_RESERVE_PART)) {
-        return STI_OK;
-    }
-    return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
-                       "too many transactional ids are in use; %.60s may have half of "
-                       "broker.transactional_ids_per_partition_max = %lld, and an id stays for "
-                       "broker.transactional_id_expiration_ms",
-                       owner->account->owner, (long long)max);
-}
-
-/* Charge an owner, if it has room for `spare` more bytes. */
-static int charge(const struct txn_owner *owner, uint64_t bytes, uint64_t spare,
-                  struct sti_err *err)
-{
-    enum pool_verdict verdict = brk_journal_charge(owner->account, bytes + spare);
+    enum pool_verdict verdict = brk_journal_charge(owner->account, bytes);
     if (verdict != POOL_OK) {
         return pool_refusal(owner->account, verdict, STI_E_RESOURCE_EXHAUSTED, err);
     }
-    pool_give(owner->account, spare);
     return STI_OK;
+}
+
+/* Check that a client has room to take over `txn`, or for a new id if that is NULL. No id is dropped
+ * to make room: its producer may still repeat a commit, and must get the outcome. */
+static int check_room(const struct txn_owner *owner, const char *id, const struct txn *txn,
+                      struct sti_err *err)
+{
+    struct pool_account *retained = brk_retained_account(owner->account);
+    uint64_t bytes = id_cost(id);
+    enum pool_verdict verdict =
+        txn != NULL ? brk_charge_in_use(retained, bytes) : brk_journal_charge(retained, bytes);
+    if (verdict != POOL_OK) {
+        return pool_refusal(retained, verdict, STI_E_RESOURCE_EXHAUSTED, err);
+    }
+    pool_give(retained, bytes);
+
+    bytes = txn != NULL ? partitions_cost(txn->row_count) : 0;
+    int rc = charge(owner, bytes, err);
+    if (rc == STI_OK) {
+        pool_give(owner->account, bytes);
+    }
+    return rc;
 }
 
 int txn_admit(struct txn_shard *shard, const char *id, const struct sti_request *request,
               struct txn **out, struct sti_err *err)
 {
     char name[CLIENT_NAME_SIZE];
-    struct txn *txn = txn_find(shard, id), *fresh = txn == NULL ? txn_new(id) : NULL;
     client_name_of(request, name);
-    struct txn_owner *owner = owner_open(shard, name);
-    uint64_t bytes = cost_of(id, txn == NULL ? 0 : txn->row_count);
+    struct txn *txn = txn_find(shard, id);
     *out = txn;
-    if (owner == NULL || (txn == NULL && fresh == NULL)) {
-        free(fresh);
-        owner_close(owner);
+    if (txn != NULL && strcmp(txn->account->owner, name) == 0) {
+        return STI_OK;
+    }
+
+    struct txn_owner *owner = owner_open(shard, name);
+    if (owner == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
-    int rc = fresh != NULL ? check_count(shard, owner, err) : STI_OK;
-    bool pays = rc == STI_OK && (txn == NULL || txn->owner != owner);
-    /* Ids must not take the room for the partitions of their transactions. */
-    uint64_t spare = fresh != NULL ? pool_held(owner->account) / SPARE_PART : 0;
-    if (pays && (rc = charge(owner, bytes, spare, err)) == STI_OK && fresh != NULL &&
-        !hash_table_add(&shard->ids, &fresh->by_id, hash_of(shard, fresh->id))) {
-        pool_give(owner->account, bytes);
-        rc = sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-    }
-    if (rc != STI_OK || !pays) {
-        free(fresh);
+    int rc = check_room(owner, id, txn, err);
+    if (rc != STI_OK) {
         owner_close(owner);
         return rc;
     }
-    *out = fresh != NULL ? fresh : txn;
-    set_owner(*out, owner, bytes);
+
+    if (txn == NULL) {
+        txn = txn_new(id);
+        if (txn == NULL || !hash_table_add(&shard->ids, &txn->by_id, hash_of(shard, id))) {
+            free(txn);
+            owner_close(owner);
+            return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+        }
+    }
+
+    set_owner(txn, owner);
+    *out = txn;
     return STI_OK;
 }
 
 int txn_resize(struct txn *txn, uint32_t count, struct sti_err *err)
 {
-    uint64_t bytes = cost_of(txn->id, count);
+    uint64_t bytes = partitions_cost(count);
     if (count == 0) {
         pool_give(txn->account, txn->charged - bytes);
         free(txn->rows);
@@ -282,7 +292,7 @@ int txn_resize(struct txn *txn, uint32_t count, struct sti_err *err)
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "a transaction has at most %u partitions",
                            STI_TRANSACTION_PARTITIONS_MAX);
     }
-    int rc = charge(txn->owner, bytes - txn->charged, 0, err);
+    int rc = charge(txn->owner, bytes - txn->charged, err);
     struct txn_row *rows = rc == STI_OK ? realloc(txn->rows, count * sizeof *rows) : NULL;
     if (rows != NULL) {
         txn->rows = rows;

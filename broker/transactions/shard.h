@@ -71,7 +71,7 @@ struct txn {
     uint32_t row_count;
     struct txn_row *rows; /* sorted by txn_partition_compare */
 
-    uint64_t charged;
+    uint64_t charged; /* for `rows`; the id itself is retained state */
     /* The timeout, the next attempt of markers, or when to store their completion. */
     uint64_t due_us;
     uint64_t failed_us; /* when a marker of this transaction first failed; 0: none has */

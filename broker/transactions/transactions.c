@@ -14,10 +14,12 @@ bool brk_transactions_init(struct broker *broker, const void *options)
     pool_init_shared(&all->state, broker->host,
                      &(struct pool_limits){
                          .resource = "transaction_bytes",
-                         .what = "bytes of transactional ids",
+                         .what = "bytes of open transactions",
+                         .companion = &broker->limits->retained,
                          .total_option = "broker.transaction_bytes_max",
                          .total = pool_total(broker->host, POOL_TRANSACTIONS, conf->bytes_max)});
     struct pool_limits limits = all->state.limits;
+    limits.companion = NULL;
     limits.resource = "transaction_question_bytes";
     limits.what = "bytes of partitions that wait to join transactions";
     pool_init(&all->verifications, &limits);

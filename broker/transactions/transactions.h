@@ -8,7 +8,6 @@
 
 struct brk_transactions_conf {
     int64_t timeout_max_ms, expiration_ms;
-    int64_t ids_max; /* per partition of the topic */
     int64_t bytes_max;
     int32_t first_epoch; /* of a new producer ID. It is no option: only tests set it */
 };

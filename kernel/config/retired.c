@@ -14,6 +14,8 @@ static const struct krn_retired rows[] = {
     {"broker", "group_lookups_per_client_max", .instead = "node.client_share_percent"},
     {"broker", "group_match_steps_per_client_per_s", .instead = "the quota request_percentage"},
     {"broker", "group_query_bytes_per_client_max", .instead = "node.client_share_percent"},
+    {"broker", "groups_per_partition_max", .instead = "broker.retained_bytes_max"},
+    {"broker", "transactional_ids_per_partition_max", .instead = "broker.retained_bytes_max"},
     {"broker", "inflate_threads_max", .instead = "docs/guides/limits.md"},
     {"broker", "inflight_share_percent", .instead = "node.client_share_percent"},
     {"broker", "pause_heavy_owners",

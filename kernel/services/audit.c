@@ -436,9 +436,42 @@ static int file_open(const struct krn_audit *audit)
     return open(audit->conf.path, O_WRONLY | O_APPEND | O_CREAT | O_NONBLOCK | O_CLOEXEC, 0600);
 }
 
+/* Rename a full file to PATH.old. Links and pipes are left to the operator. After a failure the file
+ * keeps growing, which is better than to lose lines. */
+static void file_rotate(struct krn_audit *audit)
+{
+    const struct krn_audit_conf *conf = &audit->conf;
+    struct stat st;
+    if (conf->file_bytes_max == 0 || lstat(conf->path, &st) != 0) {
+        return;
+    }
+    if (!S_ISREG(st.st_mode) || st.st_size < conf->file_bytes_max) {
+        return;
+    }
+
+    char *old;
+    if (asprintf(&old, "%s.old", conf->path) < 0) {
+        return;
+    }
+    if (rename(conf->path, old) == 0) {
+        krn_log_event(audit->log, STI_LOG_INFO, "audit_log_rotated",
+                      "the audit log has reached node.audit_log_bytes_max, and replaces this file",
+                      STI_F_STR("file", old));
+    } else {
+        krn_log_event(audit->log, STI_LOG_WARN, "audit_log_failed",
+                      "cannot rename the full audit log", STI_F_STR("file", conf->path),
+                      STI_F_STR("error", strerror(errno)));
+    }
+    free(old);
+}
+
 /* Append `unwritten` to the file, and sync it. @return 0 or an errno value */
 static int file_append(struct krn_audit *audit)
 {
+    if (audit->sent == 0) { /* a line must not span two files */
+        file_rotate(audit);
+    }
+
     int fd = file_open(audit), error = 0;
     if (fd < 0) {
         return errno;

@@ -36,6 +36,7 @@ struct krn_audit;
 struct krn_audit_conf {
     const char *path; /* valid until krn_audit_free */
     int64_t repeat_ms, entries_max, bytes_per_client_max;
+    int64_t file_bytes_max; /* a file of this size replaces PATH.old; 0: never */
 };
 
 struct krn_audit_stats {

@@ -18,7 +18,13 @@
 #include "kernel/services/audit.h"
 #include "test_host.h"
 
-enum { ENTRIES_MAX = 1000, BYTES_MAX = 256 << 10, REPEATS = 20000, THREADS = 4 };
+enum {
+    ENTRIES_MAX = 1000,
+    BYTES_MAX = 256 << 10,
+    FILE_MAX = 64 << 20,
+    REPEATS = 20000,
+    THREADS = 4
+};
 
 static char *dir, path[600];
 static FILE *log_file;
@@ -251,6 +257,26 @@ static void test_a_cut_line_does_not_spoil_the_next(void **state)
     assert_int_equal(sum_of("name", "after").lines, 1);
 }
 
+static void test_a_full_file_replaces_the_previous_one(void **state)
+{
+    (void)state;
+    char old[sizeof path + 4];
+    struct stat st;
+    snprintf(old, sizeof old, "%s.old", path);
+    add(true, "User:a", "h:1", "t");
+    krn_audit_flush(audit);
+
+    for (int i = 0; i < 2; i++) {
+        assert_int_equal(truncate(path, FILE_MAX + i), 0);
+        add(true, "User:a", "h:1", "t");
+        krn_audit_flush(audit);
+
+        assert_int_equal(stat(old, &st), 0);
+        assert_int_equal(st.st_size, FILE_MAX + i);
+        assert_int_equal(sum_of("name", "t").lines, 1);
+    }
+}
+
 static int set_up(void **state)
 {
     (void)state;
@@ -259,8 +285,8 @@ static int set_up(void **state)
     log_file = tmpfile();
     node_log = krn_log_new(fileno(log_file), KRN_LOG_JSON, STI_LOG_INFO);
     assert_int_equal(krn_executor_new(&executor, 2, NULL), STI_OK);
-    audit = krn_audit_new(&(struct krn_audit_conf){path, 600000, ENTRIES_MAX, BYTES_MAX}, executor,
-                          node_log);
+    audit = krn_audit_new(&(struct krn_audit_conf){path, 600000, ENTRIES_MAX, BYTES_MAX, FILE_MAX},
+                          executor, node_log);
     return 0;
 }
 
@@ -286,6 +312,7 @@ int main(void)
         TEST(test_floods_are_counted_and_leave_room),
         TEST(test_many_machines_with_many_names_are_not_refused),
         TEST(test_the_names_of_another_client_do_not_lock_an_administrator_out),
+        TEST(test_a_full_file_replaces_the_previous_one),
         TEST(test_lines_wait_for_the_file),
         TEST(test_the_last_lines_go_to_the_log),
         TEST(test_a_cut_line_does_not_spoil_the_next),

@@ -193,7 +193,7 @@ static void test_pool_sizes(void **state)
     for (enum memory_pool pool = 0; pool < MEMORY_POOLS; pool++) {
         sum += pool_total(&host, pool, -1) * (pool_sizes[pool].divided_by != NULL ? 4 : 1);
     }
-    assert_in_range(sum - pool_total(&host, POOL_INFLIGHT, -1), 50 << 20, 75 << 20);
+    assert_in_range(sum - pool_total(&host, POOL_INFLIGHT, -1), 50 << 20, 100 << 20);
     assert_int_equal(pool_total(&host, POOL_REQUESTS, 7), 7);
     assert_int_equal(pool_client_limit(&host, 0), 0);
     assert_int_equal(pool_client_limit(&host, 1), 1);

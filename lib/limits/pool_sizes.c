@@ -8,9 +8,9 @@
 
 enum { SHARE_PERCENT_DEFAULT = 50 };
 
-/* Requests in flight are also in POOL_REQUESTS. The other rows add up to three quarters.
- * The rest is for the allocator, for cached buffers, and for what may exceed a total: reserves, and
- * the first request of a client. */
+/* Requests in flight are also in POOL_REQUESTS. The other rows add up to at most 100. The
+ * allocator, cached buffers and what may exceed a total use the reserves of the pools, which large
+ * clients cannot fill, and the memory beyond node.memory_bytes_max. */
 const struct pool_size pool_sizes[MEMORY_POOLS] = {
     [POOL_REQUESTS] = {"plugins.*.memory_bytes_max", "requests and responses", 32, 1024,
                        STI_TRANSPORT_ID},
@@ -22,10 +22,12 @@ const struct pool_size pool_sizes[MEMORY_POOLS] = {
                              256, STI_TRANSPORT_ID},
     [POOL_FETCH_COPIES] = {"broker.fetch_copy_bytes_max", "batches that fetches have copied", 10,
                            1024, NULL},
-    [POOL_GROUPS] = {"broker.group_bytes_max", "consumer groups and their offsets", 4, 128, NULL},
+    [POOL_GROUPS] = {"broker.group_bytes_max", "members of groups", 4, 128, NULL},
     [POOL_GROUP_QUERIES] = {"broker.group_query_bytes_max", "queries about groups", 2, 32, NULL},
-    [POOL_PRODUCERS] = {"broker.producer_state_bytes_max", "idempotent producers", 4, 512, NULL},
-    [POOL_TRANSACTIONS] = {"broker.transaction_bytes_max", "transactional ids", 2, 512, NULL},
+    [POOL_RETAINED] = {"broker.retained_bytes_max", "groups, their offsets, and transactional ids",
+                       22, 1024, NULL},
+    [POOL_PRODUCERS] = {"broker.producer_state_bytes_max", "idempotent producers", 6, 512, NULL},
+    [POOL_TRANSACTIONS] = {"broker.transaction_bytes_max", "open transactions", 2, 512, NULL},
     [POOL_COMPACTION] = {"broker.compaction_memory_bytes", "keys during compaction", 4, 16384,
                          NULL},
     [POOL_REMOTE_CACHE] = {"broker.remote_cache_bytes", "records from the object store", 6, 64,

@@ -75,6 +75,27 @@ void client_name_of(const struct sti_request *request, char owner[CLIENT_NAME_SI
     owner[len] = '\0';
 }
 
+/* @return NULL if memory has run out */
+static struct pool_account *account_new(struct resource_pool *pool, const char *owner)
+{
+    size_t size = strlen(owner) + 1;
+    struct pool_account *account = calloc(1, sizeof *account + size);
+    if (account == NULL) {
+        return NULL;
+    }
+    account->pool = pool;
+    memcpy(account->owner, owner, size);
+
+    if (pool->limits.companion != NULL) {
+        account->companion = pool_open(pool->limits.companion, owner);
+        if (account->companion == NULL) {
+            free(account);
+            return NULL;
+        }
+    }
+    return account;
+}
+
 struct pool_account *pool_open(struct resource_pool *pool, const char *owner)
 {
     struct list *bucket = &pool->buckets[hash32_text(HASH32_INIT, owner) % POOL_BUCKETS];
@@ -87,11 +108,8 @@ struct pool_account *pool_open(struct resource_pool *pool, const char *owner)
         }
     }
     if (found == NULL) {
-        size_t size = strlen(owner) + 1;
-        found = calloc(1, sizeof *found + size);
+        found = account_new(pool, owner);
         if (found != NULL) {
-            found->pool = pool;
-            memcpy(found->owner, owner, size);
             list_push_back(bucket, &found->node);
         }
     }
@@ -120,6 +138,7 @@ __attribute__((noinline)) static void close_last(struct pool_account *account)
     pthread_mutex_unlock(&pool->mu);
     if (last) {
         STI_ASSERT(pool_held(account) == 0);
+        pool_close(account->companion);
         free(account);
     }
 }

@@ -9,7 +9,8 @@
  * whole limits do not stop the others. Forced charges can fill it too, unless it is a firm reserve.
  *
  * Threads. Any thread may call any function, except pool_init and pool_fini. Opening, closing
- * and pool_usage take one leaf lock. Charges use only atomic operations, unless they are refused.
+ * and pool_usage take the pool's lock, and under it only that of its companion.
+ * Charges use only atomic operations, unless they are refused.
  */
 #ifndef STREAMIT_LIB_LIMITS_RESOURCE_POOL_H
 #define STREAMIT_LIB_LIMITS_RESOURCE_POOL_H
@@ -43,6 +44,9 @@ struct pool_limits {
     /* Forced charges of large clients do not fill the reserve, so small clients may exceed the total.
      * Each large client still uses as much of the reserve as one small client can. */
     bool firm_reserve;
+    /* NULL, or a pool in which each account keeps one of the same client open. It must live longer
+     * than these accounts, and have no companion itself. */
+    struct resource_pool *companion;
 };
 
 /* Only `limits` may be read by the caller. */
@@ -58,11 +62,12 @@ struct resource_pool {
     char per_client_option[160]; /* for pool_init_shared */
 };
 
-/* What one client holds. The caller may read `pool` and `owner`, and may use `large`. */
+/* What one client holds. The caller may read `pool`, `companion` and `owner`, and use `large`. */
 struct pool_account {
     struct resource_pool *pool;
-    struct list_node node; /* @locks pool->mu */
-    _Atomic uint32_t refs; /* changes from or to 0 only under pool->mu */
+    struct pool_account *companion; /* NULL if the pool has none */
+    struct list_node node;          /* @locks pool->mu */
+    _Atomic uint32_t refs;          /* changes from or to 0 only under pool->mu */
     _Atomic uint64_t used;
     _Atomic uint32_t large; /* the client's large charges, for a caller that lets them take turns */
     char owner[];

@@ -100,13 +100,13 @@ class Offsets(Case):
         self.assertEqual(self.wire.call("DescribeGroups", 5, groups=["b"])["groups"][0]["members"][0]["group_instance_id"], "i?")
 
     def test_the_log_names_the_limit_that_refuses_a_commit_or_a_join(self):
-        self.start("broker.group_bytes_max=128k", t=20)
+        self.start("broker.retained_bytes_max=128k", "broker.group_bytes_max=16k", t=20)
         self.assertEqual(self.commit(*[("t", p, 1, "x" * 4096) for p in range(20)])[-1], 28)
         answer = self.wire.call("JoinGroup", 3, group_id="h", session_timeout_ms=600000, rebalance_timeout_ms=1000, protocol_type="consumer",
                                 protocols=[{"name": "p", "metadata": bytes(8192)}])
         self.assertEqual(answer["error_code"], 81)
-        for api in ("OffsetCommit", "JoinGroup"):
-            self.assertIn("node.client_share_percent of broker.group_bytes_max", str(self.host.wait_log("group_refused", api=api)))
+        for api, option in (("OffsetCommit", "retained_bytes_max"), ("JoinGroup", "group_bytes_max")):
+            self.assertIn(f"node.client_share_percent of broker.{option}", str(self.host.wait_log("group_refused", api=api)))
 
     def test_rights(self):
         self.start_secured(("read", "group", "g"), ("read", "topic", "t"), ("describe", "topic", "seen"), t=1, seen=1, secret=1)

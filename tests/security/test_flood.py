@@ -36,7 +36,7 @@ MB = 1 << 20
 
 # The limits on the node's memory.
 LIMITS = {"plugins.transport_grpc.memory_bytes_max": 32 * MB, "broker.group_bytes_max": MB, "broker.group_query_bytes_max": 2 * MB,
-          "broker.producer_state_bytes_max": MB, "broker.transaction_bytes_max": MB, "broker.fetch_copy_bytes_max": MB}
+          "broker.producer_state_bytes_max": MB, "broker.transaction_bytes_max": MB, "broker.retained_bytes_max": 2 * MB, "broker.fetch_copy_bytes_max": MB}
 GROWTH_MAX = 1.25 * sum(LIMITS.values())
 SETTINGS = {
     **LIMITS,

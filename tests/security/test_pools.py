@@ -81,6 +81,14 @@ class Full(Case):
         for _ in range(100):
             self.wires[client].receive()
 
+    def offsets_and_ids(self, client):
+        self.commit(client)
+        self.transactional_ids(client)
+
+    def member(self, client):
+        self.connect(client).send("JoinGroup", 3, group_id="members", session_timeout_ms=600000, rebalance_timeout_ms=600000,
+                                  protocol_type="other", protocols=[{"name": "p", "metadata": bytes(100000)}])
+
     def produce(self, client, records):
         rows = [{"index": i, "records": records} for i in range(PARTITIONS)]
         self.wires[client].call("Produce", 7, acks=-1, timeout_ms=200, topic_data=[{"name": "t", "partition_data": rows}])
@@ -124,7 +132,7 @@ class Full(Case):
             harness.until("a coordinator", lambda kind=kind: self.wires[CLIENTS[0]].call("FindCoordinator", 1, key="k", key_type=kind)["error_code"] == 0)
         before = self.anonymous_bytes()
         self.produce(CLIENTS[0], kafka_wire.batch([bytes(29000)]))
-        pools = [("broker", "group_bytes", self.commit), ("broker", "transaction_bytes", self.transactional_ids),
+        pools = [("broker", "group_bytes", self.member), ("broker", "retained_bytes", self.offsets_and_ids),
                  ("broker", "producer_state_bytes", self.producers), ("transport_kafka", "fetch_session_bytes", self.session),
                  ("transport_kafka", "call_bytes", self.unfinished_request), ("transport_grpc", "call_bytes", self.unfinished_calls)]
 

@@ -6,10 +6,12 @@
  *
  * Fairness. A shard has one small query at a time, and owners take turns to add a topic to it. So
  * the memory does not grow with the offsets, and no round waits for that of another owner. An owner
- * with many offsets rests longer between its rounds.
+ * with many offsets rests longer between its rounds. Unused groups are left out of most rounds, so
+ * that they do not delay the others.
  *
  * At most broker.metrics_topics_max pairs of group and topic have their own series, in equal parts
- * for the owners that need them. The others are combined under group="*", topic="*".
+ * for the owners that need them. Groups in use come first (enum rank).
+ * The others are combined under group="*", topic="*".
  */
 #include "broker/groups/shard.h"
 
@@ -19,20 +21,31 @@
 
 enum {
     REFRESH_US = 5000000,
-    ROW_US = 100,    /* the least rest of an owner, for each offset that it has on this node */
-    QUERY_ROWS = 512 /* a query ends with the topic that reaches this many partitions */
+    UNUSED_MS = 600000, /* without members or commits */
+    ROW_US = 100,       /* the least rest of an owner, for each offset that it has on this node */
+    QUERY_ROWS = 512    /* a query ends with the topic that reaches this many partitions */
+};
+
+/* The order in which the groups of an owner get series. */
+enum rank {
+    RANK_MEMBERS,
+    RANK_RECENT, /* it commits without members, or they have just gone */
+    RANK_UNUSED,
+    RANKS
 };
 
 /* A pair of group and topic that can get its own series. */
 struct lag_row {
     const char *group, *topic;
+    enum rank rank;
     struct grp_lag lag;
 };
 
 /* The result of a round. The names follow the rows. */
 struct lag_result {
     uint32_t groups, members, count;
-    struct grp_lag rest; /* of the pairs beyond broker.metrics_topics_max */
+    uint64_t used_offsets; /* of the groups that are not RANK_UNUSED */
+    struct grp_lag rest;   /* of the pairs beyond broker.metrics_topics_max */
     struct lag_row rows[];
 };
 
@@ -44,6 +57,8 @@ struct lag_owner {
     struct pool_account *account;   /* holds a reference; may be NULL */
     struct list unvisited, visited; /* of struct grp_group */
     bool in_round;
+    bool with_unused;          /* this round also queries the unused groups */
+    uint64_t unused_due_us;    /* the earliest time of the next such round */
     uint64_t due_us;           /* the time of the next round */
     struct lag_result *result; /* or NULL. @locks lags_mu */
 };
@@ -127,37 +142,76 @@ void grp_lags_clear(struct grp_shard *shard)
 
 /* ---- rounds -------------------------------------------------------------------------------- */
 
-/* Copy the known lags of the visited groups. @return NULL if memory has run out */
-static struct lag_result *result_new(const struct lag_owner *owner, uint32_t rows_max)
+static enum rank rank_of(const struct grp_group *group, int64_t now_ms)
 {
-    size_t count = 0, text = 0;
-    LIST_FOR_EACH (group, &owner->visited, struct grp_group, lag_node) {
-        for (uint32_t t = 0; t < group->topic_count && count < rows_max; t++) {
-            if (group->topics[t]->lag.known) {
-                count++;
-                text += strlen(group->name) + strlen(group->topics[t]->name) + 2;
+    if (group->member_count > 0) {
+        return RANK_MEMBERS;
+    }
+    return group->active_ms > now_ms - UNUSED_MS ? RANK_RECENT : RANK_UNUSED;
+}
+
+/* Add a group to a result that has room for `rows_max` pairs.
+ * @param names  where the next names go; NULL: only count
+ * @return the bytes of the names */
+static size_t result_add(struct lag_result *result, const struct grp_group *group, enum rank rank,
+                         uint32_t rows_max, char *names)
+{
+    size_t len = 0;
+    result->groups++;
+    result->members += group->member_count;
+
+    for (uint32_t t = 0; t < group->topic_count; t++) {
+        const struct grp_topic *topic = group->topics[t];
+        if (rank != RANK_UNUSED) {
+            result->used_offsets += (uint64_t)topic->count;
+        }
+        if (!topic->lag.known) {
+            continue;
+        }
+        if (result->count == rows_max) {
+            lag_add(&result->rest, &topic->lag);
+            result->rest.known = true;
+            continue;
+        }
+
+        if (names != NULL) {
+            char *topic_name = stpcpy(names + len, group->name) + 1;
+            (void)stpcpy(topic_name, topic->name);
+            result->rows[result->count] =
+                (struct lag_row){names + len, topic_name, rank, topic->lag};
+        }
+        result->count++;
+        len += strlen(group->name) + strlen(topic->name) + 2;
+    }
+    return len;
+}
+
+/* Call result_add for the visited groups, by rank. */
+static size_t result_fill(struct lag_result *result, const struct lag_owner *owner, int64_t now_ms,
+                          uint32_t rows_max, char *names)
+{
+    size_t len = 0;
+    for (enum rank rank = 0; rank < RANKS; rank++) {
+        LIST_FOR_EACH (group, &owner->visited, struct grp_group, lag_node) {
+            if (rank_of(group, now_ms) == rank) {
+                len +=
+                    result_add(result, group, rank, rows_max, names == NULL ? NULL : names + len);
             }
         }
     }
-    struct lag_result *result = calloc(1, sizeof *result + count * sizeof *result->rows + text);
-    if (result == NULL) {
-        return NULL;
-    }
-    char *at = (char *)(result->rows + count);
-    LIST_FOR_EACH (group, &owner->visited, struct grp_group, lag_node) {
-        result->groups++;
-        result->members += group->member_count;
-        for (uint32_t t = 0; t < group->topic_count; t++) {
-            const struct grp_topic *topic = group->topics[t];
-            if (topic->lag.known && result->count < count) {
-                char *name = stpcpy(at, group->name) + 1;
-                result->rows[result->count++] = (struct lag_row){at, name, topic->lag};
-                at = stpcpy(name, topic->name) + 1;
-            } else if (topic->lag.known) {
-                lag_add(&result->rest, &topic->lag);
-                result->rest.known = true;
-            }
-        }
+    return len;
+}
+
+/* Copy the known lags of the visited groups. @return NULL if memory has run out */
+static struct lag_result *result_new(const struct lag_owner *owner, int64_t now_ms,
+                                     uint32_t rows_max)
+{
+    struct lag_result size = {.count = 0};
+    size_t len = result_fill(&size, owner, now_ms, rows_max, NULL);
+
+    struct lag_result *result = calloc(1, sizeof *result + size.count * sizeof *result->rows + len);
+    if (result != NULL) {
+        (void)result_fill(result, owner, now_ms, rows_max, (char *)(result->rows + size.count));
     }
     return result;
 }
@@ -166,17 +220,28 @@ static struct lag_result *result_new(const struct lag_owner *owner, uint32_t row
 static void round_end(struct grp_shard *shard, struct lag_owner *owner)
 {
     struct broker *broker = shard->broker;
-    struct lag_result *result =
-        result_new(owner, (uint32_t)broker->topics->conf->metrics_topics_max);
+    struct lag_result *result = result_new(owner, sti_now_ms(broker->host),
+                                           (uint32_t)broker->topics->conf->metrics_topics_max);
+
+    /* The offsets in all shards count, so it is no use to spread the groups over them. */
+    uint64_t used_offsets = 0;
     pthread_mutex_lock(&broker->groups->lags_mu);
     struct lag_result *old = owner->result;
     owner->result = result;
+    LIST_FOR_EACH (other, &broker->groups->lags, struct lag_owner, in_node) {
+        if (other->account == owner->account && other->result != NULL) {
+            used_offsets += other->result->used_offsets;
+        }
+    }
     pthread_mutex_unlock(&broker->groups->lags_mu);
     free(old);
-    /* The account covers all shards, so it is no use to spread the groups over them. */
-    const struct pool_account *account = owner->account;
-    uint64_t offsets = account == NULL ? 0 : pool_held(account) / GRP_PARTITION_BYTES;
-    owner->due_us = MAX(owner->due_us, sti_now_us(broker->host) + offsets * ROW_US);
+
+    uint64_t now_us = sti_now_us(broker->host);
+    owner->due_us = MAX(owner->due_us, now_us + used_offsets * ROW_US);
+    if (owner->with_unused && owner->account != NULL) {
+        owner->unused_due_us = now_us + pool_held(owner->account) / GRP_PARTITION_BYTES * ROW_US;
+    }
+
     owner->in_round = false;
     list_move_all(&owner->visited, &owner->unvisited); /* new groups go last */
     list_move_all(&owner->unvisited, &owner->visited);
@@ -249,13 +314,17 @@ struct pair {
 };
 
 /* Take the next topic of the owner whose turn it is. The topic is NULL if its group has no more. */
-static struct pair take_turn(struct grp_shard *shard)
+static struct pair take_turn(struct grp_shard *shard, int64_t now_ms)
 {
     struct lag_owner *owner =
         LIST_OBJECT(list_pop_front(&shard->lag.turns), struct lag_owner, turn);
     struct grp_group *group =
         LIST_OBJECT(list_first(&owner->unvisited), struct grp_group, lag_node);
     struct pair pair = {.group = group};
+
+    if (group != NULL && !owner->with_unused && rank_of(group, now_ms) == RANK_UNUSED) {
+        group->lag_topic = group->topic_count; /* it keeps its last lag */
+    }
     if (group != NULL && group->lag_topic < group->topic_count) {
         pair.topic = group->topics[group->lag_topic++];
     }
@@ -296,8 +365,10 @@ static void query_next(struct grp_shard *shard)
     if (shard->lag.querying || shard->base.ending || list_is_empty(&shard->lag.turns)) {
         return;
     }
+
+    int64_t now_ms = sti_now_ms(shard->broker->host);
     while (MAX(rows, count) < QUERY_ROWS && !list_is_empty(&shard->lag.turns)) {
-        struct pair pair = take_turn(shard);
+        struct pair pair = take_turn(shard, now_ms);
         if (pair.topic != NULL) {
             pairs[count++] = pair;
             rows += (size_t)pair.topic->count;
@@ -331,6 +402,7 @@ void grp_lag_refresh(struct grp_shard *shard, uint64_t now_us)
             owner_free(shard->broker->groups, owner);
         } else if (is_idle && now_us >= owner->due_us && !list_is_linked(&owner->turn)) {
             owner->in_round = true;
+            owner->with_unused = now_us >= owner->unused_due_us;
             owner->due_us = now_us + REFRESH_US;
             list_push_back(&shard->lag.turns, &owner->turn);
         }
@@ -423,34 +495,69 @@ static struct division divide(const struct brk_groups *groups)
     return (struct division){.each = low, .spare = max - (uint32_t)series_count(groups, low)};
 }
 
+/* The state of grp_lags_visit. */
+struct series_walk {
+    grp_lag_fn *visit;
+    void *arg;
+    struct division division;
+    uint32_t taken; /* pairs of the current client */
+    struct grp_lag rest;
+};
+
+/* Visit the pairs of one rank. Those without a series are added to walk->rest. */
+static void visit_rank(struct series_walk *walk, const struct lag_result *result, enum rank rank)
+{
+    struct division *division = &walk->division;
+    for (uint32_t i = 0; result != NULL && i < result->count; i++) {
+        const struct lag_row *pair = &result->rows[i];
+        if (pair->rank != rank) {
+            continue;
+        }
+
+        if (walk->taken < division->each + (division->spare > 0)) {
+            division->spare -= walk->taken == division->each;
+            walk->visit(walk->arg, pair->group, pair->topic, &pair->lag);
+        } else {
+            lag_add(&walk->rest, &pair->lag);
+            walk->rest.known = true;
+        }
+        walk->taken++;
+    }
+}
+
+/* Visit the pairs of one client by rank. Its owners in other shards follow `first` in the list. */
+static void visit_client(struct series_walk *walk, const struct list *all,
+                         const struct lag_owner *first)
+{
+    walk->taken = 0;
+    for (enum rank rank = 0; rank < RANKS; rank++) {
+        const struct lag_owner *owner = first;
+        while (owner != NULL && owner->account == first->account) {
+            visit_rank(walk, owner->result, rank);
+            owner = LIST_OBJECT(list_next(all, &owner->in_node), struct lag_owner, in_node);
+        }
+    }
+}
+
 void grp_lags_visit(const struct brk_groups *groups, grp_lag_fn *visit, void *arg)
 {
     STI_ASSERT_LOCKED(&groups->lags_mu);
-    struct division division = divide(groups);
-    const struct pool_account *account = NULL;
-    struct grp_lag rest = {.known = false};
-    uint32_t taken = 0;
+    struct series_walk walk = {.visit = visit, .arg = arg, .division = divide(groups)};
+    const struct lag_owner *previous = NULL;
+
     LIST_FOR_EACH (owner, &groups->lags, struct lag_owner, in_node) {
-        const struct lag_result *result = owner->result;
-        taken = owner->account == account ? taken : 0;
-        account = owner->account;
-        for (uint32_t k = 0; result != NULL && k < result->count; k++, taken++) {
-            const struct lag_row *row = &result->rows[k];
-            if (taken < division.each + (division.spare > 0)) {
-                division.spare -= taken == division.each;
-                visit(arg, row->group, row->topic, &row->lag);
-            } else {
-                lag_add(&rest, &row->lag);
-                rest.known = true;
-            }
+        if (previous == NULL || previous->account != owner->account) {
+            visit_client(&walk, &groups->lags, owner);
         }
-        if (result != NULL && result->rest.known) {
-            lag_add(&rest, &result->rest);
-            rest.known = true;
+        if (owner->result != NULL && owner->result->rest.known) {
+            lag_add(&walk.rest, &owner->result->rest);
+            walk.rest.known = true;
         }
+        previous = owner;
     }
-    if (rest.known) {
-        visit(arg, "*", "*", &rest);
+
+    if (walk.rest.known) {
+        visit(arg, "*", "*", &walk.rest);
     }
 }
 

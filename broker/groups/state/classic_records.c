@@ -95,7 +95,11 @@ static void read_rest(const struct grp_table *table, struct grp_group *group, st
     for (uint32_t i = 0; i < group->member_count; i++) {
         assigned += group->members[i]->classic->assignment_len;
     }
-    read_owner(table, in, &group->charge, group->charge.bytes);
+
+    struct pool_account *creator = get_owner(table, in);
+    grp_charge_retained(&group->charge, creator, group->charge.bytes);
+    pool_close(creator);
+
     read_owner(table, in, &group->classic->charge, assigned);
     for (uint32_t i = 0; i < group->member_count; i++) {
         struct grp_member *member = group->members[i];

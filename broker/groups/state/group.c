@@ -43,7 +43,7 @@ struct grp_group *grp_get(struct grp_table *table, const char *name, struct pool
         free(group);
         return NULL;
     }
-    grp_charge_set(&group->charge, payer, GRP_GROUP_BYTES + strlen(name));
+    grp_charge_retained(&group->charge, payer, GRP_GROUP_BYTES + strlen(name));
     list_push_back(&table->all, &group->node);
     group->serial = ++table->serial;
     return group;
@@ -111,8 +111,8 @@ size_t grp_metadata_len(const struct sti_group_row *row)
 
 void grp_charge_metadata(struct grp_partition *partition, struct pool_account *payer)
 {
-    grp_charge_set(&partition->charge, partition->metadata == NULL ? NULL : payer,
-                   grp_metadata_cost(partition->metadata_len));
+    grp_charge_retained(&partition->charge, partition->metadata == NULL ? NULL : payer,
+                        grp_metadata_cost(partition->metadata_len));
 }
 
 void grp_set_stored(struct grp_group *group, int32_t epoch)
@@ -314,7 +314,14 @@ static void make_past(struct grp_group *group, struct grp_subscription *s,
     s->match_count = s->match_capacity = 0;
     s->named_index = s->checked_index = s->search.began_index = 0;
     grp_names_free(&s->missing);
-    grp_charge_set(&s->charge, payer, grp_subscription_cost(s->len, s->topic_count));
+
+    /* A member can always leave, so this cannot be refused. If the retained state is at its total,
+     * the subscription keeps the room that its member had. */
+    size_t cost = grp_subscription_cost(s->len, s->topic_count);
+    if (grp_check_retained(NULL, payer, cost, true, NULL) == STI_OK) {
+        payer = brk_retained_account(payer);
+    }
+    grp_charge_set(&s->charge, payer, cost);
     group->past_epoch = grp_next_epoch(group);
 }
 

@@ -150,14 +150,14 @@ struct grp_partition {
     uint32_t commits_pending;    /* commits that are queued, being written, or in a transaction */
     uint32_t txn_pending;        /* those of them that are in a transaction */
     int32_t last_epoch;          /* leader epoch of the record before `offset`; -1: not known */
+    uint32_t metadata_len;       /* here, it needs no padding */
     int64_t offset;              /* the committed offset; -1: none */
     int64_t stored_at;           /* where the record of `offset` is in the offsets topic */
     char *metadata;              /* the metadata of the commit, or the state of a queue; or NULL */
-    uint32_t metadata_len;
-    struct grp_charge charge; /* for `metadata`, and for that of pending commits */
-    int64_t skipped_to;       /* the log start offset at the last warning about skipped records */
-    int32_t read_status;      /* why the assignee cannot read it, as of its last poll; not stored */
-    bool reported;            /* the poll or deletion that is being processed lists it */
+    struct grp_charge charge;    /* for `metadata`, and for that of pending commits */
+    int64_t skipped_to;  /* the log start offset at the last warning about skipped records */
+    int32_t read_status; /* why the assignee cannot read it, as of its last poll; not stored */
+    bool reported;       /* the poll or deletion that is being processed lists it */
 };
 
 /* A partition beyond the array of its topic. These exist only during a load: otherwise one small

@@ -3,25 +3,43 @@
 
 #include <string.h>
 
-#include "broker/coordinator/charge.h"
 #include "streamit/status.h"
 
 /* Metadata is charged in steps, so that a client at its share can commit a slightly longer text. */
 enum { METADATA_STEP = 64 };
 
-int grp_check_room(const struct grp_charge *charge, struct pool_account *account, size_t bytes,
-                   struct sti_err *err)
+static int check_room(const struct grp_charge *charge, struct pool_account *account, size_t bytes,
+                      bool in_use, struct sti_err *err)
 {
     size_t paid = charge != NULL && charge->account == account ? charge->bytes : 0;
     if (account == NULL || bytes <= paid) {
         return STI_OK;
     }
-    enum pool_verdict verdict = brk_journal_charge(account, bytes - paid);
+
+    enum pool_verdict verdict = in_use ? brk_charge_in_use(account, bytes - paid)
+                                       : brk_journal_charge(account, bytes - paid);
     if (verdict != POOL_OK) {
         return pool_refusal(account, verdict, STI_E_RESOURCE_EXHAUSTED, err);
     }
     pool_give(account, bytes - paid);
     return STI_OK;
+}
+
+int grp_check_room(const struct grp_charge *charge, struct pool_account *account, size_t bytes,
+                   struct sti_err *err)
+{
+    return check_room(charge, account, bytes, false, err);
+}
+
+int grp_check_retained(const struct grp_charge *charge, struct pool_account *payer, size_t bytes,
+                       bool in_use, struct sti_err *err)
+{
+    return check_room(charge, brk_retained_account(payer), bytes, in_use, err);
+}
+
+void grp_charge_retained(struct grp_charge *charge, struct pool_account *payer, size_t bytes)
+{
+    grp_charge_set(charge, brk_retained_account(payer), bytes);
 }
 
 void grp_charge_set(struct grp_charge *charge, struct pool_account *account, size_t bytes)

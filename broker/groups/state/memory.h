@@ -14,6 +14,8 @@
  * | a commit in a transaction, until that ends | its client, if its first record names one |
  * | the connections of transactional producers | the client that has added the last one |
  *
+ * Groups, topics, metadata, queue states and past subscriptions are retained state (charge.h).
+ *
  * A call checks with grp_check_room before it adds state. The state itself is charged without a
  * check, so that a new coordinator loads all of it. A NULL account pays nothing and has no limit.
  */
@@ -22,9 +24,9 @@
 
 #include <stddef.h>
 
-#include "lib/limits/resource_pool.h"
+#include "broker/coordinator/charge.h"
 
-/* The costs in bytes. They include the working memory of the assignment, but not the exported lag.
+/* The costs in bytes. They include neither the exported lag nor the one running assignment of a shard.
  * Each member pays for its subscription even if others share it: its record repeats the names, and
  * the time of an assignment grows with members x topics. */
 enum {
@@ -35,7 +37,7 @@ enum {
     GRP_NAME_BYTES = 8,           /* for each name or pattern of a subscription */
     GRP_MATCH_BYTES = 16,         /* for each member and each topic that it subscribes to */
     GRP_TOPIC_BYTES = 256,        /* plus the name */
-    GRP_PARTITION_BYTES = 192,
+    GRP_PARTITION_BYTES = 96,
     GRP_TXN_COMMIT_BYTES = 2048 /* for a commit in a transaction, plus its rows */
 };
 
@@ -49,6 +51,12 @@ struct grp_charge {
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED */
 int grp_check_room(const struct grp_charge *charge, struct pool_account *account, size_t bytes,
                    struct sti_err *err);
+/* Like grp_check_room, for retained state of the client of `payer`.
+ * @param in_use  its group has members: see brk_charge_in_use */
+int grp_check_retained(const struct grp_charge *charge, struct pool_account *payer, size_t bytes,
+                       bool in_use, struct sti_err *err);
+/* Like grp_charge_set, for retained state of the client of `payer`. */
+void grp_charge_retained(struct grp_charge *charge, struct pool_account *payer, size_t bytes);
 /* Replace a charge, even beyond the limits. */
 void grp_charge_set(struct grp_charge *charge, struct pool_account *account, size_t bytes);
 /* Give a charge back. */

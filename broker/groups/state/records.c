@@ -123,7 +123,7 @@ static struct grp_topic *offset_topic(struct grp_table *table, const char *name,
     struct grp_topic *topic =
         group == NULL ? NULL : topic_of(table, group, topic_name, tags->id, 0, payer);
     if (topic != NULL) {
-        grp_charge_set(&topic->charge, payer, topic->charge.bytes);
+        grp_charge_retained(&topic->charge, payer, topic->charge.bytes);
     }
     pool_close(payer);
     if (topic != NULL && grp_partition_of(topic, index) == NULL) {
@@ -193,7 +193,7 @@ static int read_offset(struct grp_table *table, const char *name, struct cursor 
     } else {
         if (metadata != NULL) { /* until no commit is pending */
             size_t cost = grp_metadata_cost(row.metadata_len);
-            grp_charge_set(&p->charge, payer, MAX(cost, p->charge.bytes));
+            grp_charge_retained(&p->charge, payer, MAX(cost, p->charge.bytes));
         }
         memcpy(row.topic_id, topic->id, sizeof row.topic_id);
         *txn = (struct grp_txn_offset){.group = group, .row = row};
@@ -466,7 +466,7 @@ static int read_server_driven(struct grp_table *table, struct grp_group *group,
     }
     if (rc == STI_OK) {
         struct pool_account *payer = get_owner(table, value);
-        grp_charge_set(&group->charge, payer, group->charge.bytes);
+        grp_charge_retained(&group->charge, payer, group->charge.bytes);
         pool_close(payer);
         rc = group->split ? read_queue_mark(group, value, err) : STI_OK;
     }

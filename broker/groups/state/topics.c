@@ -11,6 +11,8 @@
 
 enum { SPARSE_MAX = 64 }; /* at this many sparse partitions, a topic gets its full array */
 
+_Static_assert(sizeof(struct grp_partition) <= GRP_PARTITION_BYTES, "a partition is paid for");
+
 static const struct grp_partition empty_partition = {.offset = -1, .last_epoch = -1};
 
 void *grp_pointers_fit(void *array, uint32_t count)
@@ -110,8 +112,8 @@ static void sparse_move(struct grp_topic *topic)
 
 static void topic_charge(struct grp_topic *topic, struct pool_account *payer)
 {
-    grp_charge_set(&topic->charge, payer,
-                   grp_topic_cost(topic->name, topic->count + (int32_t)topic->sparse_count));
+    grp_charge_retained(&topic->charge, payer,
+                        grp_topic_cost(topic->name, topic->count + (int32_t)topic->sparse_count));
 }
 
 static bool topic_grow(struct grp_topic *topic, int32_t count, struct pool_account *payer)
@@ -168,10 +170,12 @@ int grp_topic_check(const struct grp_group *group, const char *name, int32_t cou
                     struct pool_account *payer, struct sti_err *err)
 {
     const struct grp_topic *topic = grp_find_topic(group, name);
-    return topic != NULL && topic->count >= count
-               ? STI_OK
-               : grp_check_room(topic == NULL ? NULL : &topic->charge, payer,
-                                grp_topic_cost(name, count), err);
+    if (topic != NULL && topic->count >= count) {
+        return STI_OK;
+    }
+
+    return grp_check_retained(topic == NULL ? NULL : &topic->charge, payer,
+                              grp_topic_cost(name, count), group->member_count > 0, err);
 }
 
 struct grp_topic *grp_topic_put(struct grp_group *group, const char *name, const uint8_t id[16],
