@@ -22,6 +22,7 @@ enum {
     SHORT_READ_BYTES = 1024, /* read ahead before a login, and after a large frame */
     /* Smaller frames do not queue behind the large ones of a client that is short of memory. */
     SMALL_FRAME_BYTES = 16 << 10,
+    LOGIN_BYTES_MAX = 17 << 10,   /* a SaslAuthenticate request with a token of 16 KiB */
     UNSENT_BYTES_MAX = 256 << 10, /* no request starts while more than this has not been sent */
     /* One full request of a client with default settings exceeds this. */
     WINDOW_BASE_BYTES = 512 << 10,
@@ -207,8 +208,8 @@ static const char *why_too_large(const struct kfk_conn *conn)
     return "a request exceeds max_message_bytes, or the client uses another protocol";
 }
 
-/* Check the size of a frame, and get its buffer. The few bytes of a login are never refused, so
- * clients without credentials cannot keep users out by holding memory. */
+/* Check the size of a frame, and get its buffer. A login never waits for memory, so clients without
+ * credentials cannot keep users out by holding it. The limit on connections bounds these buffers. */
 static void frame_begin(struct kfk_conn *conn)
 {
     struct kfk_session *session = &conn->session;
@@ -228,13 +229,16 @@ static void frame_begin(struct kfk_conn *conn)
         kfk_conn_fail(conn, KFK_CLOSE_TOO_LARGE, "a request before authentication exceeds 64 KiB");
         return;
     }
-    bool login = !session->authenticated && len <= SHORT_READ_BYTES;
+
+    bool login = !session->authenticated && len <= LOGIN_BYTES_MAX;
     if (!login && !session->authenticated && pool_is_tight(session->account)) {
         /* An anonymous client that the node admits need not wait behind the others. */
         (void)kfk_session_check(session, "request", NULL);
     }
-    conn->frame = len <= SMALL_FRAME_BYTES ? buffer_new(conn, len, login ? ~0u : 0)
-                                           : net_buffer_new(&conn->base, session->account, len, 0);
+
+    bool skips_queue = login || len <= SMALL_FRAME_BYTES;
+    conn->frame = skips_queue ? buffer_new(conn, len, login ? ~0u : 0)
+                              : net_buffer_new(&conn->base, session->account, len, 0);
     if (conn->frame == NULL) {
         kfk_conn_fail(conn, KFK_CLOSE_FAILED, "out of memory");
     } else {

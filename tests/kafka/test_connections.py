@@ -395,6 +395,10 @@ class Secured(Case):
                       lambda: self.host.metric('streamit_resource_used{transport_kafka,resource="unauthenticated_call_bytes"}') > 4 * MB - 17000)
         self.holds_nothing()
         self.assertTrue(self.serves(self.connect(tls=context)))
+        for size in 1300, 16500:  # the sizes of a usual and of the longest token
+            login = self.connect(tls=context)
+            login.call("SaslHandshake", 1, mechanism="PLAIN")
+            self.assertEqual(login.call("SaslAuthenticate", 1, auth_bytes=b"x" * size)["error_code"], 58)  # SASL_AUTHENTICATION_FAILED
         anonymous, root = self.connect(tls=context), self.connect(tls=self.ca.context(self.ca.client("root")))
         for connection, size in ((anonymous, 30000), (root, 3 * MB)):
             connection.send_frame(header(18, 0).ljust(size, b"\x00"))
