@@ -60,11 +60,19 @@ static void trim_idle(struct heap *heap)
     heap->used_bytes = 0;
 }
 
+static size_t kept_bytes(const struct heap *heap)
+{
+    if (heap->memory_bytes == 0) {
+        return HEAP_KEPT_BYTES;
+    }
+    return (size_t)MIN(heap->memory_bytes / 2, (uint64_t)HEAP_KEPT_BYTES);
+}
+
 /* The free memory of one arena serves neither the others nor large blocks, so different loads in a
  * row would add up. @return true if it has trimmed */
 static bool trim_excess(struct heap *heap, size_t resident)
 {
-    if (resident <= MAX((size_t)HEAP_KEPT_BYTES, heap->used_bytes + heap->used_bytes / 8)) {
+    if (resident <= MAX(kept_bytes(heap), heap->used_bytes + heap->used_bytes / 8)) {
         return false;
     }
     (void)malloc_trim(MALLOC_TOP_PAD_BYTES);
@@ -88,7 +96,7 @@ uint32_t heap_trim(struct heap *heap, uint64_t tasks)
     }
     heap->free_bytes = 0;
     size_t resident = heap_resident_bytes();
-    if (resident > HEAP_KEPT_BYTES / 2) {
+    if (resident > kept_bytes(heap) / 2) {
         heap->wait_ms = trim_excess(heap, resident) ? TRIMMED_WAIT_MS : BUSY_WAIT_MS;
     }
     return heap->wait_ms;

@@ -12,17 +12,18 @@
 #include <stddef.h>
 #include <stdint.h>
 
-/* A busy node returns no memory while it holds less than this. */
+/* A busy node returns no memory while it holds less than this, and less than half of memory_bytes. */
 enum { HEAP_KEPT_BYTES = 256 << 20 };
 
-/* The state of heap_trim. Initialize it with zeros. */
+/* The state of heap_trim. Set the first field, and the others to zero. */
 struct heap {
-    uint64_t tasks;    /* the count at the start of this period */
-    uint32_t age_ms;   /* time since this period started */
-    bool idle;         /* the node was idle in the last period */
-    size_t free_bytes; /* what the last trim of an idle node could not return */
-    size_t used_bytes; /* the most that was resident after a trim, since the node was idle */
-    uint32_t wait_ms;  /* the last result of heap_trim */
+    uint64_t memory_bytes; /* node.memory_bytes_max; 0: unknown */
+    uint64_t tasks;        /* the count at the start of this period */
+    uint32_t age_ms;       /* time since this period started */
+    bool idle;             /* the node was idle in the last period */
+    size_t free_bytes;     /* what the last trim of an idle node could not return */
+    size_t used_bytes;     /* the most that was resident after a trim, since the node was idle */
+    uint32_t wait_ms;      /* the last result of heap_trim */
 };
 
 /* Limit the number of arenas. Call this before any thread exists. */

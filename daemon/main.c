@@ -214,7 +214,7 @@ static int exit_status(int status)
 static void serve(struct krn_node *node, const sigset_t *waited)
 {
     enum { WATCHDOG_MS = 2000 };
-    struct heap heap = {0};
+    struct heap heap = {.memory_bytes = krn_node_memory_bytes(node)};
     long wait_ms = heap_trim(&heap, krn_node_activity(node)), unfed_ms = 0;
     for (;;) {
         const struct timespec wait = {wait_ms / 1000, wait_ms % 1000 * 1000000};

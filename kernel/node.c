@@ -753,6 +753,11 @@ const char *krn_node_address(struct krn_node *node, const char *instance)
     return address;
 }
 
+uint64_t krn_node_memory_bytes(const struct krn_node *node)
+{
+    return node->services.node.memory_bytes_max;
+}
+
 uint64_t krn_node_activity(struct krn_node *node)
 {
     struct krn_executor_stats stats = {0};

@@ -86,6 +86,8 @@ int krn_node_folder(const char *config_path, char **data_dir, int32_t *node_id,
 size_t krn_node_instance_count(const struct krn_node *node);
 /* The number of executor tasks that have run, as a measure of activity; 0 before the start. */
 uint64_t krn_node_activity(struct krn_node *node);
+/* The effective node.memory_bytes_max. */
+uint64_t krn_node_memory_bytes(const struct krn_node *node);
 /* For a watchdog: true if the urgent strand has run a task since the last call. The node must be
  * started. */
 bool krn_node_responds(struct krn_node *node);

@@ -66,6 +66,15 @@ static void test_a_busy_node_keeps_only_what_it_was_seen_to_use(void **state)
     assert_in_range(run(&heap, 0), 0, 16);
 }
 
+static void test_a_small_node_keeps_less(void **state)
+{
+    (void)state;
+    struct heap heap = {.memory_bytes = 64 * MIB};
+    allocate(64);
+    release(64);
+    assert_in_range(run(&heap, BUSY_TASKS), 0, 16);
+}
+
 static void test_an_idle_node_sleeps(void **state)
 {
     (void)state;
@@ -81,6 +90,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_a_busy_node_keeps_a_little),
         cmocka_unit_test(test_a_busy_node_keeps_only_what_it_was_seen_to_use),
+        cmocka_unit_test(test_a_small_node_keeps_less),
         cmocka_unit_test(test_an_idle_node_sleeps),
     };
     heap_keep_free_memory();
