@@ -18,7 +18,8 @@
  * may wait for that CPU. So between two syncs, the job starts the write-back of small appends in
  * pieces. This write-behind does not wait for the disk and moves no synced end. The next sync reports
  * the errors of the disk. An error in starting the write-back counts as a failed sync, because the
- * file system may have dropped the pages, and may report that only once.
+ * file system may have dropped the pages, and may report that only once. Small logs take part:
+ * partitions that grow evenly get their first sync together, and would write all their data at once.
  *
  * A log without readers (STI_APPEND_NO_READERS) drops a closed segment from the page cache once it
  * is synced, so that the next writes reuse its pages (decision 0085). The active segment stays
@@ -202,7 +203,7 @@ static bool behind_range(const struct sti_storage_partition *part, uint32_t *fro
     const struct smm_segment *seg = smm_segment_active(part);
     *from = MAX(seg->synced_size, seg->behind_size);
     *to = seg->size - seg->size % BEHIND_BYTES;
-    return *from < *to && !is_small(part) && part->settings.flush_policy != STI_FLUSH_COMMIT &&
+    return *from < *to && part->settings.flush_policy != STI_FLUSH_COMMIT &&
            part->sync_target <= part->synced_end && part->waiters == NULL && !part->sync_paused;
 }
 

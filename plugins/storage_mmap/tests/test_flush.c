@@ -623,6 +623,22 @@ static void test_a_hint_causes_an_early_sync(void **state)
     assert_int_equal(check_truth(), part->written_end);
 }
 
+static void test_write_behind_begins_in_a_small_log(void **state)
+{
+    enum { PIECE = 512 << 10, HALF = PIECE / 2 / LEN + 1 };
+    struct sti_storage_state opened = {.struct_size = sizeof opened};
+    (void)state;
+    assert_int_equal(fx.api->close(part, NULL), STI_OK);
+    fx.settings.segment_bytes = 4 << 20;
+    assert_int_equal(fx_open(&fx, "small", STI_STORAGE_CREATE, &part, &opened), STI_OK);
+
+    behind_bytes = 0;
+    assert_int_equal(append_behind(HALF, 0), 0);
+    assert_int_equal(append_behind(HALF, 0), PIECE);
+    assert_int_equal(part->seg_count, 1);
+    assert_int_equal(part->synced_end, 0);
+}
+
 static void test_write_behind_syncs_nothing_but_can_fail(void **state)
 {
     enum { PIECE = 512 << 10, HALF = PIECE / 2 / LEN + 1 };
@@ -725,6 +741,7 @@ int main(void)
         CASE(test_a_sync_changes_no_age, setup),
         CASE(test_only_closed_segments_without_readers_leave_the_cache, setup),
         CASE(test_write_behind_syncs_nothing_but_can_fail, setup),
+        CASE(test_write_behind_begins_in_a_small_log, setup),
         CASE(test_a_hint_causes_an_early_sync, setup),
         CASE(test_background_syncs_leave_a_thread_free, setup),
         CASE(test_a_commit_does_not_wait_for_background_syncs, setup),
