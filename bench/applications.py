@@ -5,11 +5,14 @@ loads/application.go is the client of all systems. A row is NODESxPARTITIONS[-co
 StreamIt starts with an empty folder for each row. Kafka runs afterwards, and keeps running between rows so that its code stays compiled.
 A round is one second of a continuous load. After the rounds, perf counts system calls; that needs root.
 It counts for five seconds in BUILD, which includes one refresh of consumer lag, and for one second in the other systems.
+
+--lasting runs other loads instead, which are long enough for the disk to take part. Each is one round, on servers that were started for it.
 """
 
 import argparse
 import collections
 import contextlib
+import itertools
 import json
 import os
 import re
@@ -31,7 +34,8 @@ import run  # noqa: E402
 import table  # noqa: E402
 from measure import Failure, Skipped, harness  # noqa: E402
 
-import packages  # noqa: E402  (in the path since measure was imported)
+import certificates  # noqa: E402  (in the path since measure was imported)
+import packages  # noqa: E402
 
 CLIENT = "github.com/twmb/franz-go@v1.22.4"
 RATE, SIZE = 5000, 200
@@ -50,6 +54,24 @@ EVENTS = {"raw_syscalls:sys_enter": "calls", "syscalls:sys_enter_openat": "opens
 ROW_RATIOS = (("1x1000", "1x100"), ("3x1000", "3x100"), ("1x100-commit", "1x100"), ("3x100-commit", "3x100"))
 BEGIN, END = "<!-- written by bench/applications.py -->", "<!-- end of applications.py -->"
 Row = collections.namedtuple("Row", "name nodes partitions commit rate")
+
+LASTING_LOADS = ("steady", "tls", "catch-up")
+LASTING_PARTITIONS, LASTING_SIZE, LASTING_MB_PER_S = 12, 1000, 40
+CATCH_UP_S = 10
+LASTING_SETTINGS = (f"franz-go sends records of {LASTING_SIZE:,} B into {LASTING_PARTITIONS} partitions, with acks=all, to a group of four consumers. "
+                    "`tls` encrypts the connections of clients and replication. `catch-up` continues `steady`: the files are evicted from the "
+                    f"page cache, and another consumer reads them from the start, for at most {CATCH_UP_S} s. The latencies are those of the group.")
+LASTING_METRICS = {**page.LASTING_METRICS, "client_cores": "client, cores", "compiler_cores": "Kafka's compilers, cores",
+                   "steal_pct": "steal, %", "late_max_ms": "longest stall of a CPU, ms", "read_mb": "disk reads, MB", "written_mb": "disk writes, MB"}
+
+
+def list_of(*choices):
+    """An argument type: some of the choices, with commas between them."""
+    def parse(text):
+        if not set(text.split(",")) <= set(choices):
+            raise argparse.ArgumentTypeError(f"choose from {','.join(choices)}")
+        return text.split(",")
+    return parse
 
 
 def row_list(text):
@@ -70,6 +92,16 @@ def build_client():
 # ---- measuring
 
 
+@contextlib.contextmanager
+def attempt(errors, what):
+    """Add a failure of the block to `errors`, so that the other loads go on."""
+    print(time.strftime("%T"), what, file=sys.stderr, flush=True)
+    try:
+        yield
+    except (Failure, Skipped, AssertionError, OSError) as error:
+        errors.append(f"bench: {what}: {error}")
+
+
 def next_line(client):
     line = client.stdout.readline()
     if not line:
@@ -77,19 +109,19 @@ def next_line(client):
     return json.loads(line)
 
 
-def latencies(client):
+def latencies(client, command=""):
     """Since the last call."""
-    os.write(client.stdin.fileno(), b"\n")
+    os.write(client.stdin.fileno(), f"{command}\n".encode())
     return next_line(client)
 
 
-def one_round(servers, client):
+def one_round(servers, client, sleep_s=1, command=""):
     def cpu_s():
         return {"cores": servers.cpu_s(), "compiler_cores": servers.compiler_s(), "client_cores": measure.cpu_s(client.pid)}
     before, begin = cpu_s(), time.monotonic()
     latencies(client)
-    time.sleep(1)
-    values = latencies(client)
+    time.sleep(sleep_s)
+    values = latencies(client, command)
     after, seconds = cpu_s(), time.monotonic() - begin
     return {**values, **{name: (after[name] - before[name]) / seconds for name in before}}
 
@@ -135,30 +167,92 @@ def measure_all(folder, options):
     """Returns {row: {system: rounds}}, and the errors of the rows that failed. The other rows go on."""
     results, errors = {row.name: {} for row in options.rows}, []
 
-    @contextlib.contextmanager
-    def attempt(what):
-        print(time.strftime("%T"), what, file=sys.stderr, flush=True)
-        try:
-            yield
-        except (Failure, Skipped, AssertionError, OSError) as error:
-            errors.append(f"bench: {what}: {error}")
-
     compared = [row for row in options.rows if row.nodes * row.partitions <= options.replicas_max]
     for row in options.rows:
         sets = [f"broker.partitions_per_topic_max={max(row.partitions, 1000)}", *options.set]
         for system, build in (("streamit", harness.BUILD), ("other", row in compared and options.beside)):
             if build:
                 harness.DAEMON = os.path.abspath(os.path.join(build, "bin", "streamitd"))
-                with attempt(f"{row.name}, {SYSTEMS[system]}"), \
+                with attempt(errors, f"{row.name}, {SYSTEMS[system]}"), \
                         contextlib.closing(peers.StreamIt(tempfile.mkdtemp(dir=folder), row.nodes, sets)) as servers:
                     own = {"count_s": LAG_REFRESH_S, "profile": options.profile} if system == "streamit" else {}
                     results[row.name][system] = measure_row(servers, row, options, **own)
     for nodes in () if options.no_kafka else sorted({row.nodes for row in compared}):
-        with attempt(f"start of Kafka, {nodes} node(s)"), contextlib.closing(peers.Kafka(tempfile.mkdtemp(dir=folder), nodes)) as servers:
+        with attempt(errors, f"start of Kafka, {nodes} node(s)"), contextlib.closing(peers.Kafka(tempfile.mkdtemp(dir=folder), nodes)) as servers:
             # The topics stay, because a deletion would disturb the next row. So the smallest goes first.
             for i, row in enumerate(sorted((row for row in compared if row.nodes == nodes), key=lambda row: row.partitions)):
-                with attempt(f"{row.name}, Kafka"):
+                with attempt(errors, f"{row.name}, Kafka"):
                     results[row.name]["kafka"] = measure_row(servers, row, options, 2 * WARM_UP_S if i else KAFKA_WARM_UP_S)
+    return results, errors
+
+
+# ---- loads that last
+
+
+def lasting_round(servers, client, sleep_s, command=""):
+    """A round, with what the disk and the hypervisor did meanwhile."""
+    with measure.watch() as machine:
+        begin = time.monotonic()
+        values = one_round(servers, client, sleep_s, command)
+        seconds = time.monotonic() - begin
+    return {**values, **machine, "seconds": seconds, "rate": values["records"] * LASTING_SIZE / 1e6 / seconds}
+
+
+def evict(paths):
+    """Pages that a server has mapped stay cached. So the report shows what the disk has read."""
+    for path in paths:
+        with open(path, "rb") as file:
+            os.fdatasync(file)
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+def lasting_loads(servers, options):
+    """Yields the name and the values of each load on these servers."""
+    topic = "lasting"
+    servers.create(topic, LASTING_PARTITIONS)
+    rate = options.mb_per_s * 1_000_000 // LASTING_SIZE
+    args = [options.client, servers.bootstrap, topic, str(LASTING_PARTITIONS), str(rate), str(LASTING_SIZE)]
+    env = {**os.environ, "APPLICATION_TLS_CA": servers.ca.file if servers.ca else ""}
+    client = harness.spawn(args, env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+
+    try:
+        next_line(client)
+        time.sleep(min(KAFKA_WARM_UP_S, options.seconds) if isinstance(servers, peers.Kafka) else WARM_UP_S)
+        yield "tls" if servers.ca else "steady", lasting_round(servers, client, options.seconds)
+
+        if "catch-up" in options.lasting and not servers.ca:
+            evict(servers.segments(topic, "*"))
+            time.sleep(WARM_UP_S)  # the records that the eviction has delayed do not count
+            yield "catch-up", lasting_round(servers, client, 0, f"catch-up {CATCH_UP_S}")
+        measure.finish(client, args)
+    finally:
+        measure.end(client)
+
+
+def lasting_servers(folder, system, nodes, tls, options):
+    os.sync()  # the disk finishes with the files of the last load
+    measure.need_disk(folder, nodes * options.mb_per_s * 1e6 * (KAFKA_WARM_UP_S + options.seconds + 2 * CATCH_UP_S))
+    ca = certificates.Authority(os.path.join(folder, "ca")) if tls else None
+    if system == "kafka":
+        return peers.Kafka(folder, nodes, ca=ca)
+
+    build = options.beside if system == "other" else harness.BUILD
+    harness.DAEMON = os.path.abspath(os.path.join(build, "bin", "streamitd"))
+    return peers.StreamIt(folder, nodes, options.set, ca)
+
+
+def measure_lasting(folder, options):
+    """Returns {load: {system: values}}, and the errors of the loads that failed."""
+    results, errors = {}, []
+    systems = [system for system in options.systems if system != "kafka" or not options.no_kafka] + (["other"] if options.beside else [])
+    tls_modes = sorted({load == "tls" for load in options.lasting})
+
+    for nodes, tls, system in itertools.product(map(int, options.nodes), tls_modes, systems):
+        where = "1 node" if nodes == 1 else f"{nodes} nodes"
+        with attempt(errors, f"{where}, {'TLS' if tls else 'plain'}, {SYSTEMS[system]}"), \
+                contextlib.closing(lasting_servers(tempfile.mkdtemp(dir=folder), system, nodes, tls, options)) as servers:
+            for load, values in lasting_loads(servers, options):
+                results.setdefault(f"{where}, {load}", {})[SYSTEMS[system]] = values
     return results, errors
 
 
@@ -188,12 +282,25 @@ def report(results):
             ["row", "system", *METRICS.values()])
 
 
-def write(results, facts):
-    """Replace what was measured in results.json, and write the documents. The other build is not stored."""
-    rows = json.loads(harness.read(run.RESULTS)).get(page.APPLICATIONS, {}).get("rows", {})
+def store(entry, results, facts):
+    """Replace what was measured in an entry of results.json, and return all its loads. The other build is not stored."""
+    rows = json.loads(harness.read(run.RESULTS)).get(entry, {}).get("rows", {})
     for name, systems in results.items():
-        rows.setdefault(name, {}).update({system: rounds for system, rounds in systems.items() if system != "other"})
-    run.write({page.APPLICATIONS: {"facts": facts, "rows": rows}})
+        rows.setdefault(name, {}).update({system: rounds for system, rounds in systems.items() if system not in ("other", SYSTEMS["other"])})
+    run.write({entry: {"facts": facts, "rows": rows}})
+    return rows
+
+
+def write_lasting(results, facts):
+    rows = store(page.LASTING, results, facts)
+    parts = ["<!-- written by bench/applications.py, loads that last -->", "## Loads that last", LASTING_SETTINGS,
+             table.markdown(*page.lasting_table(rows, LASTING_METRICS)), "; ".join(f"{name}: {value}" for name, value in facts.items()),
+             "<!-- end of the loads that last -->"]
+    measure.write_section("\n\n".join(parts) + "\n")
+
+
+def write(results, facts):
+    rows = store(page.APPLICATIONS, results, facts)
     measure.write_section("\n\n".join([BEGIN, "## Applications with many partitions", SETTINGS, table.markdown(*report(rows)),
                                        "; ".join(f"{name}: {value}" for name, value in facts.items()), END]) + "\n")
 
@@ -210,9 +317,20 @@ def arguments():
     parser.add_argument("--dir", help="make the data folder here: which disk is measured")
     parser.add_argument("--profile", metavar="FILE", help="record one more second of BUILD's nodes with perf, in FILE.ROW")
     parser.add_argument("--write", action="store_true", help="merge into bench/results.json; write bench/RESULTS.md and docs/PERFORMANCE.md")
+
+    lasting = parser.add_argument_group("loads that last", LASTING_SETTINGS)
+    lasting.add_argument("--lasting", nargs="?", type=list_of(*LASTING_LOADS), const=LASTING_LOADS, metavar="LOAD,...",
+                         help=f"run these instead of the rows (default: {','.join(LASTING_LOADS)})")
+    lasting.add_argument("--systems", type=list_of("streamit", "kafka"), default="streamit,kafka", help="default: %(default)s")
+    lasting.add_argument("--nodes", type=list_of("1", "3"), default="1,3", help="default: %(default)s")
+    lasting.add_argument("--seconds", type=int, default=60, help="of steady and tls (default: %(default)s)")
+    lasting.add_argument("--mb-per-s", type=int, default=LASTING_MB_PER_S, help="the rate of the producers (default: %(default)s)")
+
     options = parser.parse_args()
-    if options.rounds < 1:
-        parser.error("--rounds: at least 1")
+    if options.write and options.mb_per_s != LASTING_MB_PER_S:
+        parser.error(f"--write: the documents describe {LASTING_MB_PER_S} MB/s")
+    if min(options.rounds, options.seconds, options.mb_per_s) < 1:
+        parser.error("--rounds, --seconds, --mb-per-s: at least 1")
     if shutil.which("go") is None:
         parser.error("the client needs Go")
     return options
@@ -227,12 +345,18 @@ def main():
     with tempfile.TemporaryDirectory(prefix="streamit-bench-", dir=options.dir) as folder:
         facts = dict(measure.machine(folder))
         try:
-            results, errors = measure_all(folder, options)
+            results, errors = measure_lasting(folder, options) if options.lasting else measure_all(folder, options)
         finally:
             harness._kill_all()
-    print(SETTINGS, table.plain(*report(results)), sep="\n\n")
-    if options.write:
-        write(results, facts)
+
+    if options.lasting:
+        print(LASTING_SETTINGS, table.plain(*page.lasting_table(results, LASTING_METRICS)), sep="\n\n")
+        if options.write:
+            write_lasting(results, facts)
+    else:
+        print(SETTINGS, table.plain(*report(results)), sep="\n\n")
+        if options.write:
+            write(results, facts)
     sys.exit("\n".join(errors) or 0)
 
 

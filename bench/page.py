@@ -25,6 +25,7 @@ LINES = (
     ("Idle memory", "MB", "start", "resident_mb", True),
 )
 APPLICATIONS = "applications"  # the entry of applications.py in the results
+LASTING = "lasting"  # that of applications.py --lasting
 QUEUES = "queues"  # that of queues.py
 # Title, row of queues.py, metric.
 QUEUE_LINES = (
@@ -82,7 +83,7 @@ is acknowledged. The README and the full results compare round by round, so thei
 - **To all:** a load lasts a few seconds at most, and there is no real network. On a virtual machine, the host can stop the CPUs for
   milliseconds, and tail latencies then differ several times between rounds. Trust factors, not percents.
 
-{applications}{queues}## Repeat it
+{applications}{lasting}{queues}## Repeat it
 
     make bench BENCH_ARGS='--rows figures'
 
@@ -104,6 +105,19 @@ A latency of seconds means that the cores were too few for the load, and says no
 `bench/applications.py build --write` repeats this. Measured on {when:.10}, at commit {commit}.
 
 """
+LASTING_TEXT = """## Loads that last
+
+These loads run long enough for the disk to take part: 40 MB/s of records of 1 KB into 12 partitions, with `acks=all` and a group that reads them.
+`tls` encrypts the connections of clients and replication. In `catch-up`, another consumer also reads the topic from its start, from the disk.
+
+{table}
+
+Latency runs from the scheduled send until the group has the record. All nodes and the client share the cores and one disk, so three nodes write 120 MB/s to it.
+A hypervisor that stops a CPU also raises the p99: [all results](../bench/RESULTS.md#loads-that-last) have the longest such stall of each load.
+`bench/applications.py build --lasting --write` repeats this. Measured on {when:.10}, at commit {commit}.
+
+"""
+LASTING_METRICS = {"seconds": "seconds", "rate": "MB/s", "p50": "p50, ms", "p99": "p99, ms", "cores": "servers, cores", "catch_up": "catch-up, MB/s"}
 QUEUES_TEXT = """## Queues
 
 [Queue groups](guides/queues.md) beside Kafka's share groups, with records of 100 B in one partition and the same client.
@@ -185,6 +199,17 @@ def queues_text(rows, facts):
     return QUEUES_TEXT.format(table=table.markdown(lines, ["", "StreamIt", "Kafka"]), **facts)
 
 
+def lasting_table(rows, metrics):
+    """The lines and the head of a table, from {load: {system: values}}."""
+    lines = [[load, system, *(table.number(values[metric]) if metric in values else "" for metric in metrics)]
+             for load, systems in sorted(rows.items()) for system, values in systems.items()]
+    return lines, ["load", "system", *metrics.values()]
+
+
+def lasting_text(facts, rows):
+    return LASTING_TEXT.format(table=table.markdown(*lasting_table(rows, LASTING_METRICS)), **facts)
+
+
 def text(results):
     lines = []
     for title, unit, group, metric, _ in LINES:
@@ -197,6 +222,7 @@ def text(results):
     where = f"Measured on {all_of('when', 10)}, at commit {all_of('commit')}. The machine: {all_of('machine')}." if facts else "Not measured yet."
     return PAGE.format(table=table.markdown(lines, ["", *PLAYERS.values()]), facts=where, kafka=measure.kafka_java.VERSION,
                        applications=APPLICATIONS_TEXT.format(**results[APPLICATIONS]["facts"]) if APPLICATIONS in results else "",
+                       lasting=lasting_text(**results[LASTING]) if LASTING in results else "",
                        queues=queues_text(**results[QUEUES]) if QUEUES in results else "")
 
 

@@ -27,6 +27,7 @@ from cluster import Cluster
 # The heap and the collector of kafka-server-start.sh. The last option keeps compiler threads alive, so that their time can be read.
 BROKER_JVM = ["java", "-Xms1g", "-Xmx1g", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35",
               "-XX:-UseDynamicNumberOfCompilerThreads"]
+TLS_HOSTS = "localhost,127.0.0.1"
 Running = collections.namedtuple("Running", "port pid ready_s")
 
 
@@ -99,13 +100,15 @@ class Servers:
     """What Kafka and StreamIt have in common. `addresses` and `pids` are by node ID."""
 
     CREATED_AT_ONCE = 1 << 30
+    ca = None  # a certificates.Authority, if clients and replication use TLS
 
     @property
     def bootstrap(self):
         return ",".join(self.addresses.values())
 
     def call(self, api, version, node=1, **fields):
-        with kafka_wire.Connection(self.addresses[node]) as wire:
+        tls = self.ca.context() if self.ca else None
+        with kafka_wire.Connection(self.addresses[node], tls=tls, server_hostname="localhost") as wire:
             return wire.call(api, version, **fields)
 
     def partitions(self, topic, node=1):
@@ -142,9 +145,9 @@ class Servers:
         answer = self.call("ListOffsets", 1, leader, replica_id=-1, topics=[{"name": topic, "partitions": [{"partition_index": 0, "timestamp": -1}]}])
         return answer["topics"][0]["partitions"][0]["offset"]
 
-    def segments(self, topic):
-        """The files of the first partition."""
-        return sorted(glob.glob(f"{self.folder}/{self.LOG_FOLDERS}/{topic}-0/*.log"))
+    def segments(self, topic, partition=0):
+        """The files of a partition on all nodes; "*" selects all partitions."""
+        return sorted(glob.glob(f"{self.folder}/{self.LOG_FOLDERS}/{topic}-{partition}/*.log"))
 
     def _threads_s(self, compilers):
         total = 0
@@ -173,12 +176,20 @@ class StreamIt(Servers):
     LOG_FOLDERS, TOPIC_CONFIG = "*/storage_mmap", {}
     SYNC_CONFIG = {"flush.policy": "commit"}
 
-    def __init__(self, folder, count, sets=()):
+    def __init__(self, folder, count, sets=(), ca=None):
         os.makedirs(folder, exist_ok=True)
-        self.folder, self.cluster = folder, Cluster(folder, sets=sets).start() if count > 1 else None
+        self.folder, self.ca = folder, ca
+        self.cluster = Cluster(folder, sets=sets) if count > 1 else None
+        self.nodes = self.cluster.nodes if self.cluster else {1: harness.Node(folder, sets=sets)}
+        if ca:
+            instances = ["transport_kafka", "peer_grpc"] if self.cluster else ["transport_kafka"]
+            for i, node in self.nodes.items():
+                node.sets = [*node.sets, *ca.sets(*instances, pair=ca.node(i, TLS_HOSTS))]
+
         if self.cluster:
-            self.cluster.wait_voters()
-        self.nodes = self.cluster.nodes if self.cluster else {1: harness.Node(folder, sets=sets).start()}
+            self.cluster.start().wait_voters()
+        else:
+            self.nodes[1].start()
         self.addresses = {i: node.kafka for i, node in self.nodes.items()}
         self.grpc = ",".join(node.server for node in self.nodes.values())
 
@@ -201,8 +212,8 @@ class Kafka(Servers):
     CREATED_AT_ONCE = 5000  # partitions; its controller refuses a request that writes more than 10,000 records
     SYNC_CONFIG = {"flush.messages": 1}
 
-    def __init__(self, folder, count, more_settings=None):
-        self.folder, self.processes = folder, {}
+    def __init__(self, folder, count, more_settings=None, ca=None):
+        self.folder, self.processes, self.ca = folder, {}, ca
         self.warm_up = None  # its seconds, once it is done
         self.addresses, voters = ({i: f"127.0.0.1:{harness.reserve_port()}" for i in range(1, count + 1)} for _ in range(2))
         for i, address in self.addresses.items():
@@ -212,6 +223,8 @@ class Kafka(Servers):
                         "offsets.topic.replication.factor": count, "offsets.topic.num.partitions": 1,
                         "transaction.state.log.replication.factor": count, "transaction.state.log.min.isr": min(count, 2),
                         "transaction.state.log.num.partitions": 1, "group.initial.rebalance.delay.ms": 0, "log.segment.delete.delay.ms": 0}
+            if ca:
+                settings.update(self.tls_settings(i), listeners=f"SSL://{address},CONTROLLER://{voters[i]}")
             with open(f"{folder}/kafka{i}.properties", "w", encoding="ascii") as file:
                 file.writelines(f"{key}={value}\n" for key, value in {**settings, **(more_settings or {})}.items())
             kafka_java.run("kafka.tools.StorageTool", "format", "-t", "c3RyZWFtaXQtYmVuY2ghIQ", "-c", file.name)
@@ -221,6 +234,14 @@ class Kafka(Servers):
         for i in self.addresses:
             harness.until(f"node {i} of Kafka knows all brokers", functools.partial(self.knows_all, i))
         self.ready_s, self.resident_mb = time.monotonic() - begin, measure.memory_mb(self.processes[1].pid, "VmRSS")
+
+    def tls_settings(self, node):
+        pair = self.ca.node(node, TLS_HOSTS)
+        with open(f"{self.folder}/keystore{node}.pem", "wb") as keystore:
+            keystore.write(harness.read(pair.key) + harness.read(pair.certificate))
+        return {"listener.security.protocol.map": "SSL:SSL,CONTROLLER:PLAINTEXT", "inter.broker.listener.name": "SSL",
+                "ssl.keystore.type": "PEM", "ssl.keystore.location": keystore.name,
+                "ssl.truststore.type": "PEM", "ssl.truststore.location": self.ca.file}
 
     def knows_all(self, node):
         with contextlib.suppress(ConnectionError):

@@ -121,7 +121,7 @@ def section(results):
 def merge(path, new):
     """Replace the entries of these groups in a file of results. Returns all its entries."""
     results = {**(json.loads(harness.read(path)) if os.path.exists(path) else {}), **new}
-    names = [*(group.name for group in GROUPS), page.APPLICATIONS, page.QUEUES]
+    names = [*(group.name for group in GROUPS), page.APPLICATIONS, page.LASTING, page.QUEUES]
     with open(path, "w", encoding="utf-8") as file:
         file.write("{\n" + ",\n".join(f'"{name}": {json.dumps(results[name])}' for name in names if name in results) + "\n}\n")
     return results

@@ -3,11 +3,16 @@
 // It writes a first record to each partition, and starts a group of consumers. Then it prints a line, and producers send RATE records
 // per second with random keys, in an open loop. For each line of standard input, it prints the latencies since the line before. A latency
 // runs from the time at which a record was scheduled until a consumer has it. At the end of the input, it checks that every record arrived.
+//
+// After the line "catch-up SECONDS", another consumer first reads the topic from its start, for at most that time.
+// If APPLICATION_TLS_CA names the certificate of a CA, all connections use TLS.
 package main
 
 import (
 	"bufio"
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"encoding/binary"
 	"fmt"
 	"log"
@@ -63,6 +68,14 @@ func until(what string, condition func() bool) {
 }
 
 func connect(options ...kgo.Opt) *kgo.Client {
+	if path := os.Getenv("APPLICATION_TLS_CA"); path != "" {
+		pem, err := os.ReadFile(path)
+		check(err)
+		roots := x509.NewCertPool()
+		roots.AppendCertsFromPEM(pem)
+		options = append(options, kgo.DialTLSConfig(&tls.Config{RootCAs: roots, ServerName: "localhost"}))
+	}
+
 	client, err := kgo.NewClient(append(options, kgo.SeedBrokers(servers...), kgo.DefaultProduceTopic(topic),
 		kgo.ProducerLinger(time.Millisecond), kgo.ProducerBatchCompression(kgo.NoCompression()),
 		kgo.MetadataMinAge(100*time.Millisecond), kgo.DisableClientMetrics())...)
@@ -126,18 +139,45 @@ func produce(stop *atomic.Bool) (sent int) {
 	for i := range clients {
 		clients[i] = connect()
 	}
+	noise := make([]byte, size) // nothing is compressed, so all values can have the same bytes
+	rand.Read(noise)
+
 	for begin := time.Since(origin); !stop.Load(); sent++ {
 		due := begin + time.Duration(sent)*time.Second/time.Duration(rate)
 		time.Sleep(due - time.Since(origin))
 		bytes := make([]byte, 8+size)
-		rand.Read(bytes)
+		binary.BigEndian.PutUint64(bytes, rand.Uint64())
+		copy(bytes[8:], noise)
 		binary.BigEndian.PutUint64(bytes[8:], uint64(due))
 		clients[sent%producers].Produce(ctx, kgo.KeySliceRecord(bytes[:8], bytes[8:]), func(_ *kgo.Record, err error) { check(err) })
 	}
 	return sent
 }
 
-func report() {
+// Reads as many records as the topic has now, unless the time ends before. Returns MB/s.
+func catchUp(limit time.Duration) float64 {
+	lock.Lock()
+	backlog := received
+	lock.Unlock()
+
+	client := connect(kgo.ConsumeTopics(topic))
+	defer client.Close()
+	limited, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+
+	begin, count := time.Now(), 0
+	for count < backlog && limited.Err() == nil {
+		count += client.PollFetches(limited).NumRecords()
+	}
+	return float64(count*size) / 1e6 / time.Since(begin).Seconds()
+}
+
+func report(command string) {
+	more, seconds := "", 0
+	if _, err := fmt.Sscanf(command, "catch-up %d", &seconds); err == nil {
+		more = fmt.Sprintf(`,"catch_up":%.1f`, catchUp(time.Duration(seconds)*time.Second))
+	}
+
 	until("a record arrives", func() bool { return len(latencies) > 0 })
 	lock.Lock()
 	taken := latencies
@@ -145,7 +185,7 @@ func report() {
 	lock.Unlock()
 	slices.Sort(taken)
 	ms := func(percent int) float64 { return taken[len(taken)*percent/100].Seconds() * 1000 }
-	fmt.Printf(`{"records":%d,"p50":%.3f,"p99":%.3f}`+"\n", len(taken), ms(50), ms(99))
+	fmt.Printf(`{"records":%d,"p50":%.3f,"p99":%.3f%s}`+"\n", len(taken), ms(50), ms(99), more)
 }
 
 func main() {
@@ -157,7 +197,7 @@ func main() {
 	var stop atomic.Bool
 	go func() {
 		for input := bufio.NewScanner(os.Stdin); input.Scan(); {
-			report()
+			report(input.Text())
 		}
 		stop.Store(true)
 	}()
