@@ -27,6 +27,7 @@
 #include "broker/compaction/compaction.h"
 #include "broker/limits/diskspace.h"
 #include "lib/base/assert.h"
+#include "lib/limits/pool_sizes.h"
 
 enum {
     READ_BYTES = 256 << 10,  /* bytes that one task reads */
@@ -648,6 +649,8 @@ bool brk_compact_begin(const struct brk_compact_plan *plan)
     run->slot = plan->slot;
     run->started_us = sti_now_us(broker->host);
     run->filter.large_mu = &broker->compaction->large_mu;
+    /* A node with more memory may have accepted a batch. Its rewrite holds it twice. */
+    run->filter.decompressed_max = pool_decompressed_max(broker->host, 50);
     run->filter.end = plan->end;
     run->filter.now_ms = plan->now_ms;
     run->filter.delete_retention_ms = MIN(plan->delete_retention_ms, INT64_MAX - plan->now_ms);

@@ -44,9 +44,19 @@ static int open_batch(struct filter *filter, const uint8_t *data, size_t len, st
             pthread_mutex_lock(filter->large_mu);
         }
     }
+
     if (filter->large) {
-        rc = sti_batch_iter_init_slices(iter, &batch, 1, STI_BATCH_INFLATED_MAX, err);
+        size_t max =
+            filter->decompressed_max != 0 ? filter->decompressed_max : STI_BATCH_INFLATED_MAX;
+        rc = sti_batch_iter_init_slices(iter, &batch, 1, max, err);
     }
+    if (rc == STI_E_MESSAGE_TOO_LARGE) {
+        /* It cannot be skipped: its keys would return when their tombstones are removed. */
+        return sti_err_wrap(err, rc,
+                            "the batch at offset %lld needs a larger node.memory_bytes_max",
+                            (long long)iter->header.base_offset);
+    }
+
     if (rc == STI_OK && (iter->header.attributes & STI_BATCH_CODEC_MASK) != STI_CODEC_NONE) {
         filter->inflated += (uintptr_t)iter->end - (uintptr_t)iter->pos;
     }

@@ -29,10 +29,11 @@ struct filter {
     struct buffer aborted;               /* struct sti_aborted, for the next batches below `end` */
     int64_t now_ms, delete_retention_ms; /* their sum does not overflow */
     pthread_mutex_t *large_mu;           /* held while `large` is set; may be NULL */
-    bool large;         /* the open batch decompresses to more than STI_BATCH_SMALL_MAX */
-    int64_t horizon_ms; /* out: earliest time to remove a kept tombstone; 0: none */
-    uint64_t removed;   /* out: number of records removed */
-    uint64_t inflated;  /* out: bytes that were decompressed */
+    size_t decompressed_max; /* a batch with more bytes fails; 0: STI_BATCH_INFLATED_MAX */
+    bool large;              /* the open batch decompresses to more than STI_BATCH_SMALL_MAX */
+    int64_t horizon_ms;      /* out: earliest time to remove a kept tombstone; 0: none */
+    uint64_t removed;        /* out: number of records removed */
+    uint64_t inflated;       /* out: bytes that were decompressed */
     struct sti_batch_iter iter;
     struct sti_batch_builder *builder;
 };

@@ -15,9 +15,13 @@
 #include "broker/requests/offset_header.h"
 #include "broker/requests/produce.h"
 #include "broker/topics/validators.h"
+#include "lib/limits/pool_sizes.h"
 
 /* A mirror can skip offsets quickly. This leaves enough of them for all later appends. */
 #define EXPECTED_OFFSET_MAX (INT64_C(1) << 62)
+
+/* The part of node.memory_bytes_max for one decompressed batch. Its compaction needs it twice more. */
+enum { DECOMPRESSED_PERCENT = 20 };
 
 /* Check the condition that a row has in its flags. */
 static int condition_check(struct brk_batch *batch, struct sti_err *err)
@@ -64,6 +68,42 @@ static int size_check(const struct brk_batch *batch, uint64_t len, struct sti_er
     return STI_OK;
 }
 
+/* Refuse a batch that decompresses to more than the node's memory allows. The check of the format has
+ * only two fixed limits, so a node with little memory decompresses a large batch twice.
+ * @thread in the slot for large batches */
+__attribute__((noinline)) static int
+memory_check(struct brk_produce *p, const struct brk_batch *batch, struct sti_err *err)
+{
+    const struct sti_host *host = p->broker->host;
+    size_t max = pool_decompressed_max(host, DECOMPRESSED_PERCENT);
+    if (max == STI_BATCH_INFLATED_MAX) {
+        return STI_OK;
+    }
+
+    struct sti_batch_iter records = {0};
+    int rc =
+        sti_batch_iter_init_slices(&records, batch->row->slices, batch->row->slice_count, max, err);
+    sti_batch_iter_fini(&records);
+    if (rc == STI_OK) {
+        return STI_OK;
+    }
+
+    const struct brk_partition *part = batch->part;
+    p->inflated += max;
+    if (rc != STI_E_MESSAGE_TOO_LARGE) {
+        return sti_err_wrap(err, rc, "%s-%d", part->topic, part->index);
+    }
+
+    char client[CLIENT_NAME_SIZE];
+    client_name_of(batch->request, client);
+    sti_limit_reached(host, "node.memory_bytes_max", client);
+    return sti_err_set(
+        err, rc,
+        "%.80s-%d: the batch decompresses to more than %zu bytes, which is the limit "
+        "for this node's memory (node.memory_bytes_max): send smaller batches",
+        part->topic, part->index, max);
+}
+
 /* @param records  out: at the first record */
 static int format_check(struct brk_produce *p, struct brk_batch *batch, uint64_t len, bool queued,
                         struct sti_batch_iter *records, struct sti_err *err)
@@ -71,23 +111,33 @@ static int format_check(struct brk_produce *p, struct brk_batch *batch, uint64_t
     struct brk_partition *part = batch->part;
     bool compacts = atomic_load_explicit(&brk_live_config(part)->compacts, memory_order_relaxed);
     uint32_t checks = STI_CHECK_CRC | STI_CHECK_PRODUCER | STI_CHECK_RECORDS;
-    checks |= p->large ? 0 : STI_CHECK_SMALL;
+    checks |= p->large && !p->validated ? 0 : STI_CHECK_SMALL;
     checks |= batch->mirrored ? STI_CHECK_SPARSE : 0;
+
     uint64_t inflated = 0;
     int rc = sti_batch_check_and_iter(batch->row->slices, batch->row->slice_count, checks, len,
                                       &batch->header, &inflated, records, err);
+    if (rc == STI_E_MESSAGE_TOO_LARGE && p->validated) {
+        /* Nothing can interrupt a validator, so it must not get the only slot for large batches. */
+        p->inflated += inflated;
+        return sti_err_wrap(err, rc, "%.80s-%d has a validator, and needs smaller batches",
+                            part->topic, part->index);
+    }
     if (rc == STI_E_MESSAGE_TOO_LARGE && queued && !p->large) {
         return BRK_FOUND_LARGE;
     }
+
     p->inflated += inflated;
     if (rc != STI_OK) {
         return sti_err_wrap(err, rc, "%s-%d", part->topic, part->index);
     }
+
     if (compacts &&
         (rc = brk_compaction_check_batch(part, &batch->header, inflated, err)) != STI_OK) {
         sti_metric_add(part->broker->metrics.refused_message_bytes, 1);
         return rc;
     }
+
     bool has_producer = batch->transaction != NULL || batch->header.producer_id >= 0 ||
                         (batch->header.attributes & STI_BATCH_TRANSACTIONAL) != 0;
     return has_producer ? brk_transaction_check(batch, err) : STI_OK;
@@ -226,6 +276,9 @@ int brk_produce_check_batch(struct brk_produce *p, struct brk_batch *batch, bool
     int rc = batch->conditional || batch->mirrored ? condition_check(batch, err) : STI_OK;
     if (rc == STI_OK) {
         rc = size_check(batch, len, err);
+    }
+    if (rc == STI_OK && p->large) {
+        rc = memory_check(p, batch, err);
     }
     if (rc == STI_OK) {
         rc = format_check(p, batch, len, queued, &records, err);

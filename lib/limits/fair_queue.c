@@ -2,7 +2,10 @@
 #include "lib/limits/fair_queue.h"
 
 #include "lib/base/assert.h"
+#include <sys/param.h>
+
 #include "lib/base/cores.h"
+#include "lib/limits/pool_sizes.h"
 
 void fair_queue_init(struct fair_queue *queue, const struct sti_host *host, uint32_t max,
                      uint32_t per_owner_max)
@@ -14,7 +17,9 @@ void fair_queue_init(struct fair_queue *queue, const struct sti_host *host, uint
 
 void fair_queue_init_cpu(struct fair_queue *queue, const struct sti_host *host)
 {
+    /* A container with little memory may see all cores of a large machine. */
     uint32_t cores = (uint32_t)cores_available();
+    cores = MIN(cores, pool_decompressions_max(host));
     cores = cores < FAIR_SLOTS_MAX ? cores : FAIR_SLOTS_MAX - 1;
     fair_queue_init(queue, host, cores + 1, cores);
 }

@@ -56,7 +56,7 @@ struct large_batches {
 void fair_queue_init(struct fair_queue *queue, const struct sti_host *host, uint32_t max,
                      uint32_t per_owner_max);
 
-/* The same for work that keeps a core busy. One client can use all cores. */
+/* The same for work that keeps a core busy. One client can use all cores, if memory allows. */
 void fair_queue_init_cpu(struct fair_queue *queue, const struct sti_host *host);
 
 /* No turn may wait or run. */

@@ -4,6 +4,7 @@
 #include <sys/param.h>
 
 #include "streamit/metrics.h"
+#include "streamit/record_batch.h"
 #include "streamit/transport.h"
 
 enum { SHARE_PERCENT_DEFAULT = 50 };
@@ -65,4 +66,26 @@ uint64_t pool_client_limit(const struct sti_host *host, uint64_t total)
     uint64_t percent = node_of(host)->client_share_percent;
     percent = percent != 0 ? percent : SHARE_PERCENT_DEFAULT;
     return total / 100 * percent + (total % 100 * percent + 99) / 100; /* cannot overflow */
+}
+
+size_t pool_decompressed_max(const struct sti_host *host, uint32_t percent)
+{
+    uint64_t bytes = node_of(host)->memory_bytes_max * percent / 100;
+    if (bytes == 0 || bytes > STI_BATCH_INFLATED_MAX) {
+        return STI_BATCH_INFLATED_MAX;
+    }
+    return (size_t)MAX(bytes, STI_BATCH_SMALL_MAX);
+}
+
+uint32_t pool_decompressions_max(const struct sti_host *host)
+{
+    /* A client can use the queues for produce, validators, searches and decoding together. One task
+     * in each takes about this much, with the windows of zstd and a parsed JSON value. */
+    enum { TASKS_BYTES = 128 << 20 };
+
+    uint64_t memory = node_of(host)->memory_bytes_max;
+    if (memory == 0) {
+        return UINT32_MAX;
+    }
+    return (uint32_t)MAX(memory / TASKS_BYTES, 1);
 }

@@ -13,9 +13,11 @@
 /* A parsed element can take 80 times its length. These limits keep a value below about 40 MB. */
 enum { VALUE_BYTES_MAX = 4 << 20, ELEMENTS_MAX = 100000, NAME_MAX_LEN = 255 };
 
-/* Each list points into the text of validator.config, and ends at a space or with that text. */
+/* The required names are the keys of two objects, which serve as hash tables. So the time for a
+ * record depends on its size, and not on the number of names. NULL: there is no such list. */
 struct rules {
-    const char *fields, *headers;
+    json_t *fields;
+    json_t *headers; /* each value is the index of the last record that had the header */
 };
 
 /* Copy the next name of a list, and advance the list.
@@ -32,43 +34,85 @@ static bool name_next(const char **list, char name[NAME_MAX_LEN + 1])
     return true;
 }
 
-static int rules_parse(const char *config, struct rules *rules, struct sti_err *err)
+/* Read a list of names into a new object, and advance *at to the end of the list. */
+static int names_parse(const char **at, json_t **names, struct sti_err *err)
 {
     char name[NAME_MAX_LEN + 1];
-    rules->fields = rules->headers = "";
+    *names = json_object();
+    do {
+        if (!name_next(at, name)) {
+            return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a name must have 1 to %d characters",
+                               NAME_MAX_LEN);
+        }
+        if (json_object_set_new_nocheck(*names, name, json_integer(-1)) != 0) {
+            return sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
+        }
+    } while ((*at)[-1] == ',');
+    return STI_OK;
+}
+
+/* Call rules_fini afterwards, also after an error. */
+static int rules_parse(const char *config, struct rules *rules, struct sti_err *err)
+{
+    rules->fields = rules->headers = NULL;
     for (const char *at = config + strspn(config, " "); *at != '\0'; at += strspn(at, " ")) {
-        const char **list = strncmp(at, "fields=", 7) == 0    ? &rules->fields
-                            : strncmp(at, "headers=", 8) == 0 ? &rules->headers
-                                                              : NULL;
-        if (list == NULL || **list != '\0') {
+        json_t **names = NULL;
+        if (strncmp(at, "fields=", 7) == 0) {
+            names = &rules->fields;
+        } else if (strncmp(at, "headers=", 8) == 0) {
+            names = &rules->headers;
+        }
+        if (names == NULL || *names != NULL) {
             return sti_err_set(
                 err, STI_E_INVALID_ARGUMENT,
                 "expected fields=NAME,... or headers=NAME,..., each once; found \"%.40s\"", at);
         }
+
         at += strcspn(at, "=") + 1;
-        *list = at;
-        do {
-            if (!name_next(&at, name)) {
-                return sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                                   "a name must have 1 to %d characters", NAME_MAX_LEN);
-            }
-        } while (at[-1] == ',');
+        int rc = names_parse(&at, names, err);
+        if (rc != STI_OK) {
+            return rc;
+        }
     }
     return STI_OK;
 }
 
-static bool has_header(const struct sti_record *record, const char *wanted)
+static void rules_fini(struct rules *rules)
 {
+    json_decref(rules->fields);
+    json_decref(rules->headers);
+}
+
+/* A record can have millions of headers, so they are read only once. */
+static int headers_check(struct rules *rules, const struct sti_record *record, int32_t index,
+                         struct sti_err *err)
+{
+    if (rules->headers == NULL) {
+        return STI_OK;
+    }
+
     const uint8_t *pos = record->headers, *end = pos + record->headers_len, *value;
     const char *name;
     uint32_t len;
     int64_t value_len;
     while (sti_record_header_next(&pos, end, &name, &len, &value, &value_len) == STI_OK) {
-        if (len == strlen(wanted) && memcmp(name, wanted, len) == 0) {
-            return true;
+        if (len == 0 || len > NAME_MAX_LEN || memchr(name, 0, len) != NULL) {
+            continue;
+        }
+        char key[NAME_MAX_LEN + 1];
+        memcpy(key, name, len);
+        key[len] = '\0';
+        (void)json_integer_set(json_object_get(rules->headers, key), index); /* ignores NULL */
+    }
+
+    for (void *at = json_object_iter(rules->headers); at != NULL;
+         at = json_object_iter_next(rules->headers, at)) {
+        if (json_integer_value(json_object_iter_value(at)) != index) {
+            return sti_err_set(err, STI_E_INVALID_ARGUMENT, "the header \"%.100s\" is missing",
+                               json_object_iter_key(at));
         }
     }
-    return false;
+    return STI_OK;
 }
 
 /* This also counts inside strings, because it runs before the parser. */
@@ -86,8 +130,9 @@ static bool is_too_large(const uint8_t *value, uint32_t len)
 
 static int document_check(const struct rules *rules, const json_t *document, struct sti_err *err)
 {
-    char name[NAME_MAX_LEN + 1];
-    for (const char *list = rules->fields; name_next(&list, name);) {
+    for (void *at = json_object_iter(rules->fields); at != NULL;
+         at = json_object_iter_next(rules->fields, at)) {
+        const char *name = json_object_iter_key(at);
         if (json_object_get(document, name) == NULL) {
             return sti_err_set(err, STI_E_INVALID_ARGUMENT, "the value has no field \"%.100s\"",
                                name);
@@ -133,26 +178,26 @@ static int configure(void *self, const char *config, struct sti_err *err)
 {
     struct rules rules;
     (void)self;
-    return rules_parse(config, &rules, err);
+    int rc = rules_parse(config, &rules, err);
+    rules_fini(&rules);
+    return rc;
 }
 
 static int check(void *self, struct sti_validation *batch, struct sti_err *err)
 {
     struct rules rules;
     struct sti_record record;
-    char name[NAME_MAX_LEN + 1];
     (void)self;
+
     int rc = rules_parse(batch->config, &rules, err) == STI_OK ? STI_OK : STI_E_UNAVAILABLE;
     while (rc == STI_OK && sti_validation_next(batch, &record)) {
-        for (const char *list = rules.headers; name_next(&list, name);) {
-            if (!has_header(&record, name)) {
-                return sti_err_set(err, STI_E_INVALID_ARGUMENT, "the header \"%.100s\" is missing",
-                                   name);
-            }
+        rc = headers_check(&rules, &record, batch->record, err);
+        if (rc == STI_OK && record.value != NULL) {
+            rc = value_check(&rules, record.value, record.value_len, err);
         }
-        rc = record.value == NULL ? STI_OK
-                                  : value_check(&rules, record.value, record.value_len, err);
     }
+
+    rules_fini(&rules);
     return rc;
 }
 

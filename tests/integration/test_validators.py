@@ -18,7 +18,7 @@ from grpc_client import pb  # noqa: E402
 from record_batch import ZSTD, Record  # noqa: E402
 from schema_registry import Registry, framed  # noqa: E402
 
-INVALID_RECORD = 87
+MESSAGE_TOO_LARGE, INVALID_RECORD = 10, 87
 JSON = 'file = "validator_json.so";'
 GATE = f'file = "{os.path.join(harness.BUILD, "tests", "plugins", "validator_gate.so")}";'
 
@@ -166,7 +166,7 @@ class Json(Case):
         for value in b"", b"{", b"{}x", b"1 2", b"[1,]", b"NaN", b"01", b'"\xc0\x80"', b'"\n"', b"1\0", b"{'a':1}":
             self.refused("is not JSON", value)
         self.refused("nested too deeply", b"[" * 99999)
-        for value in b"[" + b"{}," * 50000 + b"1]", b'"' + b"a" * (20 << 20) + b'"':
+        for value in b"[" + b"{}," * 50000 + b"1]", b'"' + b"a" * (5 << 20) + b'"':
             self.refused("has more than", value, codec=ZSTD)
 
     def test_fields_and_headers(self):
@@ -177,6 +177,28 @@ class Json(Case):
         self.refused('header "source" is missing', good, Record(good.value, headers=[(b"h", b""), (b"sour", b"")]))
         self.refused('no field "sum"', good, Record(b'{"id":{"sum":1}}', headers=headers))
         self.refused('no field "id"', Record(b'["id","sum"]', headers=headers))
+
+    def test_a_validator_gets_no_large_batch(self):
+        self.begin(JSON)
+        result = self.produce(*[b"1".ljust(1 << 20)] * 17, codec=ZSTD)
+        self.assertEqual(result["error_code"], MESSAGE_TOO_LARGE)
+        self.assertIn("has a validator", result["error_message"])
+
+    def test_the_time_does_not_grow_with_the_required_names(self):
+        names = [a + b for a in "abcdefghijklmnopqr" for b in "abcdefghijklmnopqr"]
+        records = [Record(None, headers=[(b"", b"")] * 4000 + [(name.encode(), b"") for name in names])] * 100
+
+        def cpu_ticks():
+            return sum(map(int, harness.read(f"/proc/{self.host.process.pid}/stat").split()[13:15]))
+
+        def cost(required):
+            self.alter("validator.config=headers=" + ",".join(required))
+            before = cpu_ticks()
+            self.accepted(*records)
+            return cpu_ticks() - before
+
+        self.begin(JSON)
+        self.assertLess(cost(names), 10 * (cost(names[:1]) + 2))
 
 
 class SchemaIds(Case):

@@ -15,8 +15,10 @@ import confluent_kafka
 import harness
 import http2
 import kafka_wire
+from record_batch import ZSTD, Record
 
 MB = 1 << 20
+MESSAGE_TOO_LARGE = 10
 PARTITIONS = 64
 CLIENTS = [(f"127.0.0.{i}", 0) for i in range(2, 6)]
 
@@ -45,6 +47,30 @@ class Small(Case):
             for _ in range(6000):
                 self.assertEqual(len(consumer.poll(harness.WAIT_S)), 20000)
         self.assertEqual(len(self.cli(self.host, "consume", "t", "--from", "beginning", "--until-end", "--format", "%o").out.split()), 6000)
+
+    def produce_zeros(self, size, **options):
+        partitions = [{"index": 0, "records": kafka_wire.batch([Record(bytes(size), key=b"k")], **options)}]
+        with kafka_wire.Connection(self.host.kafka) as wire:
+            response = wire.call("Produce", 9, acks=-1, timeout_ms=60000, topic_data=[{"name": "t", "partition_data": partitions}])
+        return response["responses"][0]["partition_responses"][0]["error_code"]
+
+    def test_the_memory_limits_a_decompressed_batch(self):
+        self.start(128 * MB)
+        self.cli(self.host, "create-topic", "t")
+        self.assertEqual([self.produce_zeros(size * MB, codec=ZSTD) for size in (25, 26)], [0, MESSAGE_TOO_LARGE])
+        self.host.wait_log("limit_reached", option="node.memory_bytes_max")
+
+    def test_a_stored_batch_beyond_the_memory_is_readable_but_not_compacted(self):
+        self.start(1024 * MB)
+        self.cli(self.host, "create-topic", "t", "--config", "segment.bytes=1M")
+        self.assertEqual([self.produce_zeros(17 * MB, codec=ZSTD), self.produce_zeros(600000), self.produce_zeros(600000)], [0] * 3)
+        self.host.stop()
+
+        self.start(32 * MB, "broker.compaction_interval_ms=50")
+        self.cli(self.host, "alter-topic", "t", "--config", "cleanup.policy=compact")
+        harness.until("a compaction ends", lambda: self.host.events("compaction_failed") or self.host.events("compacted"))
+        self.assertIn("node.memory_bytes_max", str(self.host.events("compaction_failed")))
+        self.assertEqual(self.cli(self.host, "consume", "t", "--from", "beginning", "--until-end", "--format", "%o").out.split(), ["0", "1", "2"])
 
     def test_the_memory_limits_the_connections(self):
         self.start(32 * MB)

@@ -53,6 +53,19 @@ static void test_owners_alternate(void **state)
     assert_string_equal(b.started, "aabcabaa");
 }
 
+static void test_little_memory_limits_the_cpu_slots(void **state)
+{
+    const struct sti_node node = {.memory_bytes_max = 128 << 20};
+    const struct sti_host host = {.abi_minor = 1, .node = &node};
+    struct fair_queue queue;
+    (void)state;
+
+    fair_queue_init_cpu(&queue, &host);
+    assert_int_equal(queue.per_owner_max, 1);
+    assert_int_equal(queue.max, 2);
+    fair_queue_fini(&queue);
+}
+
 static void test_last_place_is_for_a_newcomer(void **state)
 {
     struct bench b;
@@ -105,6 +118,7 @@ static void test_owners_in_one_bucket_alternate(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {cmocka_unit_test(test_owners_alternate),
+                                       cmocka_unit_test(test_little_memory_limits_the_cpu_slots),
                                        cmocka_unit_test(test_last_place_is_for_a_newcomer),
                                        cmocka_unit_test(test_owners_in_one_bucket_alternate),
                                        cmocka_unit_test(test_limit_of_an_owner),
