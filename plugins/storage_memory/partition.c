@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "lib/base/hash.h"
 #include "storage_memory.h"
 
 enum { CHUNK_MIN = 4096 };
@@ -38,7 +39,8 @@ static struct sti_storage_partition **find_part(struct sme_store *store,
                                                 const struct sti_partition_id *id)
 {
     STI_ASSERT_LOCKED(&store->mu);
-    struct sti_storage_partition **link = &store->parts;
+    uint32_t hash = hash32_text(HASH32_INIT, id->topic) + (uint32_t)id->partition;
+    struct sti_storage_partition **link = &store->parts[hash % SME_BUCKETS];
     while (*link != NULL &&
            ((*link)->partition != id->partition || strcmp((*link)->topic, id->topic) != 0)) {
         link = &(*link)->next;
@@ -137,8 +139,7 @@ int sme_open(void *self, const struct sti_storage_open *args, struct sti_storage
         if (part == NULL) {
             rc = over ? STI_E_RESOURCE_EXHAUSTED : STI_E_NO_MEMORY;
         } else {
-            part->next = store->parts;
-            store->parts = part;
+            *find_part(store, id) = part;
         }
     }
     if (rc == STI_OK) {
@@ -300,12 +301,14 @@ int sme_list(void *self, int (*visit)(void *arg, const struct sti_partition_id *
     int rc = STI_OK;
     (void)err;
     pthread_mutex_lock(&store->mu);
-    for (struct sti_storage_partition *part = store->parts; part != NULL && rc == STI_OK;
-         part = part->next) {
-        struct sti_partition_id id = {
-            .struct_size = sizeof id, .partition = part->partition, .topic = part->topic};
-        memcpy(id.topic_id, part->topic_id, sizeof id.topic_id);
-        rc = visit(arg, &id);
+    for (size_t i = 0; i < SME_BUCKETS; i++) {
+        for (struct sti_storage_partition *part = store->parts[i]; part != NULL && rc == STI_OK;
+             part = part->next) {
+            struct sti_partition_id id = {
+                .struct_size = sizeof id, .partition = part->partition, .topic = part->topic};
+            memcpy(id.topic_id, part->topic_id, sizeof id.topic_id);
+            rc = visit(arg, &id);
+        }
     }
     pthread_mutex_unlock(&store->mu);
     return rc;

@@ -45,10 +45,12 @@ static int start(void *self, struct sti_err *err)
 static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     struct sme_store *store = self;
-    while (store->parts != NULL) {
-        struct sti_storage_partition *part = store->parts;
-        store->parts = part->next;
-        sme_part_free(part);
+    for (size_t i = 0; i < SME_BUCKETS; i++) {
+        while (store->parts[i] != NULL) {
+            struct sti_storage_partition *part = store->parts[i];
+            store->parts[i] = part->next;
+            sme_part_free(part);
+        }
     }
     return sti_work_wait(store->work, deadline_ms, err);
 }

@@ -21,13 +21,15 @@ struct sme_conf {
     int64_t bytes_max;
 };
 
+enum { SME_BUCKETS = 1024 };
+
 struct sme_store {
     const struct sti_host *host;
     const struct sme_conf *conf;
     struct sti_metric *bytes_metric, *refused_metric;
     _Atomic int64_t bytes; /* capacity of all chunks, even those that only slices hold */
     pthread_mutex_t mu;
-    struct sti_storage_partition *parts;
+    struct sti_storage_partition *parts[SME_BUCKETS]; /* a hash table */
     struct sti_work *work; /* counts the chunks, so that `stop` can wait for them */
 };
 
