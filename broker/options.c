@@ -49,16 +49,17 @@ const struct sti_option *const brk_options[] = {
         "compaction advances, for at most a minute. A transaction "
         "is aborted if it stays open for over 15 s after committing offsets, and about this "
         "much is written to that partition meanwhile. At least 64M, or 0 for no limit."),
-    OPTION_INT(
-        CONF, "logins_waiting_max", limits.logins_waiting_max, "2048", 1, 65536, NULL,
-        "Limit on logins that wait for their password to be checked. Beyond it, a login whose "
-        "address, network and user name have the most failed and waiting ones gets THROTTLED."),
+    OPTION_INT(CONF, "logins_waiting_max", limits.logins_waiting_max, "2048", 1, 65536, NULL,
+               "Limit on logins that wait for their password to be checked. Beyond it, a login "
+               "whose address, network and user name have the most failed and waiting ones gets "
+               "THROTTLED. Logins in a longer queue would time out."),
     OPTION_BOOL(CONF, "auto_create_kafka_only", topics.auto_create_kafka_only, "false",
                 "Apply auto_create_topics only to Kafka clients. The streamit command and other "
                 "gRPC clients then get UNKNOWN_TOPIC for a missing topic."),
     OPTION_INT(CONF, "auto_create_parallel", topics.auto_create_parallel, "64", 1, 10000, NULL,
-               "Limit on the topics that are created on first use at the same time. A client that "
-               "may not alter the cluster gets half. Further requests fail and can be retried."),
+               "Limit on the topics that are created on first use at the same time. A client "
+               "that may not alter the cluster gets half. Further requests fail and can be "
+               "retried. This leaves room in the metadata log for elections."),
     OPTION_BOOL(CONF, "auto_create_topics", topics.auto_create_topics, "false",
                 "Create a missing topic, with default settings, when a client produces to it or "
                 "asks for its leader."),
@@ -115,13 +116,14 @@ const struct sti_option *const brk_options[] = {
                "bytes",
                "Limit on the memory that fetches use for lists of aborted transactions, and for "
                "copies of batches that clients have not read yet. 0: no limit." POOL_DEFAULT_HELP),
-    OPTION_INT(CONF, "fetch_partitions_max", limits.fetch_partitions_max, "200000", 1, 100000000,
-               NULL,
+    OPTION_INT(CONF, "fetch_partitions_max", limits.fetch_partitions_max, "0", 0, 100000000, NULL,
                "Limit on the partitions of fetch requests in flight, including waiting ones; "
-               "further requests fail with THROTTLED. With authentication, users that hold little "
-               "may exceed it, up to about twice."),
+               "further requests fail with THROTTLED. With authentication, users that hold "
+               "little may exceed it, up to about twice. 0: one for each 4 KiB of "
+               "node.memory_bytes_max, and at least 200,000."),
     OPTION_INT(CONF, "fetch_wait_max_ms", requests.fetch_wait_max_ms, "300000", 0, 3600000, "ms",
-               "Longest time that a fetch request may wait for records."),
+               "Longest time that a fetch request may wait for records. A waiting request holds "
+               "memory; after this time the client gets an empty response and fetches again."),
     OPTION_BOOL(CONF, "follower_reads", requests.follower_reads, "true",
                 "As a leader, send a Kafka consumer with client.rack to an in-sync replica in its "
                 "rack. Kafka: replica.selector.class."),
@@ -133,8 +135,10 @@ const struct sti_option *const brk_options[] = {
         "coordinator must load all members before it serves any. 0: no limit." POOL_DEFAULT_HELP),
     OPTION_INT(CONF, "group_initial_rebalance_delay_ms", groups.initial_delay_ms, "300", 0, 3600000,
                "ms",
-               "How long an empty classic group waits for more members after each one that joins, "
-               "before its first rebalance. Kafka's clients use classic groups by default."),
+               "How long an empty classic group waits for more members after each one that "
+               "joins, before its first rebalance. Kafka's clients use classic groups by "
+               "default. The delay is shorter than Kafka's 3 s, so that a single consumer starts "
+               "sooner."),
     OPTION_INT(CONF, "group_members_max", groups.members_max, "10000", 1, 1000000, NULL,
                "Limit on the members of one consumer group, because a rebalance delays the other "
                "groups of its coordinator. Beyond it, only a client with less than "
@@ -159,9 +163,10 @@ const struct sti_option *const brk_options[] = {
                "for Kafka members with group.protocol=consumer, and 10 s for gRPC members. gRPC "
                "members can request another timeout, and classic members always do."),
     OPTION_INT(CONF, "inflate_bytes_max", requests.inflate_bytes_max, "256M", 1, INT64_MAX, "bytes",
-               "When the batches of one produce request have decompressed to this many bytes, its "
-               "remaining batches fail with THROTTLED. A Kafka request pauses instead, and "
-               "continues until produce_timeout_ms."),
+               "When the batches of one produce request have decompressed to this many bytes, "
+               "its remaining batches fail with THROTTLED. A Kafka request pauses instead, and "
+               "continues until produce_timeout_ms. This keeps a small request from occupying a "
+               "thread for long."),
     OPTION_INT(
         CONF, "inflight_bytes_max", limits.inflight_bytes_max, "-1", -1, INT64_MAX, "bytes",
         "Limit on the bytes of produce requests in flight; further requests wait, or fail with "
@@ -193,7 +198,8 @@ const struct sti_option *const brk_options[] = {
     OPTION_INT(CONF, "move_bytes_per_s", partitions.move_bytes_per_s, "128M", 1 << 20, INT64_MAX,
                "bytes",
                "Limit on the bytes per second that this node copies when it moves a topic to "
-               "another storage instance. It must be above the rate of the busiest partition."),
+               "another storage instance. It must be above the rate of the busiest partition. "
+               "The default leaves a part of the disks' bandwidth to clients."),
     OPTION_STRING(CONF, "objects", tiering.objects, NULL, 1, TOPIC_CONFIG_STORAGE_MAX,
                   "Objects instance that stores the old records of tiered topics; needed only if "
                   "several are configured. All nodes must reach the same store.",
@@ -216,15 +222,19 @@ const struct sti_option *const brk_options[] = {
     OPTION_INT(CONF, "opening_wait_max_ms", partitions.opening_wait_max_ms, "10000", 1, 3600000,
                "ms",
                "Longest time that a request waits for a partition that is still being opened, "
-               "before it fails with UNAVAILABLE."),
-    OPTION_INT(CONF, "partitions_max", topics.partitions_max, "20000", 1, 10000000, NULL,
-               "Limit on the partitions of all topics."),
-    OPTION_INT(CONF, "partitions_per_client_max", topics.partitions_per_client_max, "10000", 0,
+               "before it fails with UNAVAILABLE. Clients then retry, before their own timeout."),
+    OPTION_INT(CONF, "partitions_max", topics.partitions_max, "0", 0, 10000000, NULL,
+               "Limit on the partitions of all topics of the cluster. 0: one for each 8 KiB of "
+               "node.memory_bytes_max, because a node may get a replica of each."),
+    OPTION_INT(CONF, "partitions_per_client_max", topics.partitions_per_client_max, "-1", -1,
                10000000, NULL,
                "Limit on the partitions of the topics that one client has created, unless it may "
-               "alter the cluster; 0: no limit."),
-    OPTION_INT(CONF, "partitions_per_topic_max", topics.partitions_per_topic_max, "1000", 1,
-               1000000, NULL, "Limit on the partitions of one topic."),
+               "alter the cluster; 0: no limit. -1: node.client_share_percent of partitions_max."),
+    OPTION_INT(CONF, "partitions_per_topic_max", topics.partitions_per_topic_max, "20000", 1,
+               1000000, NULL,
+               "Limit on the partitions of one topic. Each change of a leader copies the "
+               "metadata of the whole topic, and one request of a consumer must be able to name "
+               "all its partitions."),
     OPTION_STRING(CONF, "peer", cluster.peer, NULL, 1, TOPIC_CONFIG_STORAGE_MAX,
                   "Peer instance for calls to other nodes; needed only if several are configured.",
                   .iface = STI_PEER_ID),
@@ -239,7 +249,8 @@ const struct sti_option *const brk_options[] = {
                "Limit on the client IDs, and on the principals, whose usage is tracked. Beyond it, "
                "the one that was idle for the longest time is forgotten."),
     OPTION_INT(CONF, "quota_window_ms", limits.quota.window_ms, "1000", 1, 3600000, "ms",
-               "Allowed burst: a client that was idle may use the quota of this time at once.",
+               "Allowed burst: a client that was idle may use the quota of this time at once. It "
+               "is shorter than Kafka's 11 s, so that a burst delays other clients only briefly.",
                .flags = STI_OPT_RELOADABLE),
     OPTION_ROW(CONF, "quotas", limits.quota.rules, TABLE,
                "Quotas of client IDs and principals. Requests beyond a quota fail with THROTTLED "
@@ -257,9 +268,9 @@ const struct sti_option *const brk_options[] = {
                "How long objects stay in the store after retention has dropped them, so that reads "
                "and restores in progress can end. A deleted topic is checked again after 6 times "
                "this delay, and an idle partition after 144 times."),
-    OPTION_INT(CONF, "remote_uploads_max", tiering.uploads_max, "4", 1, 64, NULL,
-               "Limit on the partitions that upload at the same time. Each holds up to 128 MiB of "
-               "its log in the page cache."),
+    OPTION_INT(CONF, "remote_uploads_max", tiering.uploads_max, "10", 1, 64, NULL,
+               "Limit on the partitions that upload at the same time. Each holds up to 128 MiB "
+               "of its log in the page cache."),
     OPTION_INT(CONF, "reopen_max_ms", partitions.reopen_max_ms, "60000", 1, 86400000, "ms",
                "Longest time between two attempts to open a partition that is offline; see "
                "reopen_min_ms."),
@@ -285,10 +296,11 @@ const struct sti_option *const brk_options[] = {
                86400000, "ms",
                "After a jump of the system clock, deletion by time pauses until the clock has "
                "been steady for this long; 0: no pause."),
-    OPTION_INT(
-        CONF, "session_timeout_ms", cluster.session_timeout_ms, "2000", 100, 600000, "ms",
-        "A node that does not answer the controller for this long is considered failed, and other "
-        "nodes become leaders of its partitions. The end of a process is detected at once."),
+    OPTION_INT(CONF, "session_timeout_ms", cluster.session_timeout_ms, "2000", 100, 600000, "ms",
+               "A node that does not answer the controller for this long is considered failed, "
+               "and other nodes become leaders of its partitions. The end of a process is "
+               "detected at once. It is shorter than Kafka's 9 s, because these partitions take "
+               "no records meanwhile. Raise it if machines or the network can pause for longer."),
     OPTION_INT(CONF, "slow_request_ms", requests.slow_request_ms, "1000", 0, 3600000, "ms",
                "Produce and fetch requests that take this long are logged as slow_request with the "
                "time of each stage. Time spent waiting for records does not count. 0: never."),
@@ -297,12 +309,12 @@ const struct sti_option *const brk_options[] = {
                "topics are never changed; differences are logged as warnings.",
                .flags = STI_OPT_ROOT, .nested = declared_options,
                .nested_size = sizeof(struct brk_declared)),
-    OPTION_INT(CONF, "topics_max", topics.topics_max, "10000", 1, 10000000, NULL,
-               "Limit on the number of topics."),
-    OPTION_INT(CONF, "topics_per_client_max", topics.topics_per_client_max, "5000", 0, 10000000,
+    OPTION_INT(CONF, "topics_max", topics.topics_max, "0", 0, 10000000, NULL,
+               "Limit on the number of topics. 0: one for each 16 KiB of node.memory_bytes_max."),
+    OPTION_INT(CONF, "topics_per_client_max", topics.topics_per_client_max, "-1", -1, 10000000,
                NULL,
-               "Limit on the topics that one client has created, unless it may alter the cluster; "
-               "0: no limit."),
+               "Limit on the topics that one client has created, unless it may alter the "
+               "cluster; 0: no limit. -1: node.client_share_percent of topics_max."),
     OPTION_INT(CONF, "transaction_bytes_max", transactions.bytes_max, "-1", -1, INT64_MAX, "bytes",
                "Limit on the memory of the open transactions that this node coordinates: 1 KiB for "
                "each of their partitions. 0: no limit." POOL_DEFAULT_HELP),
@@ -318,11 +330,10 @@ const struct sti_option *const brk_options[] = {
                "10000", 2, 1000000, NULL,
                "Aborted transactions that each partition keeps in memory. Beyond it, some fetches "
                "with read_committed also read batch headers."),
-    OPTION_INT(CONF, "transactions_per_partition_max", partitions.transactions_open_max, "1000", 1,
+    OPTION_INT(CONF, "transactions_per_partition_max", partitions.transactions_open_max, "10000", 1,
                100000, NULL,
                "Limit on the open transactions in one partition, whose replicas all keep them in "
-               "memory; more get THROTTLED. The last eighth "
-               "is for clients that have few."),
+               "memory; more get THROTTLED. The last eighth is for clients that have few."),
 
     TOPIC_CONFIG_ROWS(DEFAULT_INT, DEFAULT_WORD, DEFAULT_NAME, TOPIC_CONFIG_ROW_NONE,
                       TOPIC_CONFIG_ROW_NONE, TOPIC_CONFIG_ROW_NONE) NULL};

@@ -68,7 +68,8 @@ const struct sti_option *const krn_node_options[] = {
                "The part of each pool that one client may hold. A client is a principal, or an "
                "address without authentication."),
     OPTION_INT(CONF, "metrics_max", metrics_max, "16384", 64, 1048576, NULL,
-               "Limit on the values in the metrics registry. Further metrics are not counted."),
+               "Limit on the values in the metrics registry. Further metrics are not counted. "
+               "This bounds the memory that a faulty plugin can take."),
     OPTION_ENUM(CONF, "log_level", log_level, "info", krn_level_words,
                 "Lowest level of the log lines that are written.", .flags = STI_OPT_RELOADABLE),
     OPTION_ROW(CONF, "log_levels", log_levels, STRINGS,
@@ -90,10 +91,11 @@ const struct sti_option *const krn_node_options[] = {
                "audit_repeat_ms. Each different action, name and address takes about 250 bytes. "
                "Beyond half of it, names and addresses get separate lines. Beyond it, requests "
                "that need a new line fail with THROTTLED; descriptions are counted without their "
-               "names instead."),
+               "names instead. This keeps one principal from filling the disk quickly."),
     OPTION_INT(CONF, "audit_entries_max", audit.entries_max, "100000", 1000, 10000000, NULL,
                "Limit on the different allowed events that the audit log counts at a time; one "
-               "principal can use half of it. Beyond it, requests fail with THROTTLED."),
+               "principal can use half of it. Beyond it, requests fail with THROTTLED. This "
+               "bounds its memory without losing an event."),
     NULL};
 
 const char *krn_version(void)

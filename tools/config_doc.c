@@ -200,16 +200,20 @@ static void markdown_head(FILE *out)
 static void markdown_pools(FILE *out)
 {
     fputs("## Memory pools\n\n"
-          "While its option is -1, a pool gets a part of `node.memory_bytes_max`, up to its "
-          "largest default. Any other value applies as it is.\n"
+          "While its option is -1, a pool gets a part of `node.memory_bytes_max`. "
+          "Any other value applies as it is.\n"
           "One client may hold `node.client_share_percent` of each pool, except those for "
           "compaction, the object store and the newest batches.\n\n"
-          "| memory for | option | part | largest default |\n| --- | --- | --- | --- |\n",
+          "| memory for | option | part |\n| --- | --- | --- |\n",
           out);
     for (const struct pool_size *pool = pool_sizes; pool < pool_sizes + MEMORY_POOLS; pool++) {
-        fprintf(out, "| %s | `%s` | %" PRIu32 " %%%s | %" PRIu32 " MiB |\n", pool->what,
-                pool->option, pool->percent, pool->divided_by != NULL ? ", divided" : "",
-                pool->mib_max);
+        fprintf(out, "| %s | `%s` | %" PRIu32 " %%%s", pool->what, pool->option, pool->percent,
+                pool->divided_by != NULL ? ", divided" : "");
+        if (pool == &pool_sizes[POOL_GROUPS]) {
+            fprintf(out, ", at most %" PRIu32 " MiB, which keeps a failover short",
+                    pool->fixed_mib);
+        }
+        fputs(" |\n", out);
     }
     fputs("\n\"Divided\" means equal parts for all gRPC and Kafka listeners, or for all metrics "
           "plugins. An instance keeps its size when a reload\n"

@@ -115,7 +115,9 @@ enum { TOPIC_CONFIG_STORAGE_MAX = 64, TOPIC_CONFIG_VALUE_MAX = 1024 };
         "How long records are kept. A segment is deleted when its newest record is older than "    \
         "this. -1: no limit.")                                                                     \
     INT("segment.bytes", segment_bytes, "128M", 1 << 14, 1 << 30, "bytes",                         \
-        "Limit on the size of a segment. A new one is started before an append would exceed it.")  \
+        "Limit on the size of a segment. A new one is started before an append "                   \
+        "would exceed it. It is below Kafka's 1G, because the last segment is read "               \
+        "after a crash.")                                                                          \
     INT("segment.ms", segment_ms, "7d", 1, INT64_MAX, "ms",                                        \
         "A segment older than this, or than retention.ms, is closed at the next append.")          \
     NAME("storage", storage, "storage_mmap",                                                       \

@@ -426,7 +426,8 @@ int grp_admit_assignments(struct broker *broker, struct grp_group *group,
 
 uint32_t grp_names_max(const struct broker *broker)
 {
-    return (uint32_t)MAX(broker->topics->conf->topics_max, (int64_t)GRP_NAMES_MAX);
+    uint32_t topics_max = brk_topics_capacity(broker->host, broker->topics->conf).topics;
+    return MAX(topics_max, GRP_NAMES_MAX);
 }
 
 void grp_spend(struct grp_shard *shard, const struct grp_charge *payer, uint64_t steps)

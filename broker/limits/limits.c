@@ -58,6 +58,19 @@ static int bind_auth(struct broker *broker, struct sti_err *err)
     return rc == STI_OK ? rc : sti_err_wrap(err, rc, "broker.auth = \"%s\"", wanted);
 }
 
+static uint64_t fetch_partitions_max(const struct broker *broker)
+{
+    /* The listeners count the memory of fetches too, so the minimum is safe on a small node. */
+    enum { PARTITION_BYTES = 4 << 10, DEFAULT_MIN = 200000 };
+    int64_t configured = broker->limits->conf->fetch_partitions_max;
+    if (configured != 0) {
+        return (uint64_t)configured;
+    }
+
+    uint64_t fit = broker->host->node->memory_bytes_max / PARTITION_BYTES;
+    return fit > DEFAULT_MIN ? fit : DEFAULT_MIN;
+}
+
 bool brk_limits_init(struct broker *broker, const void *options)
 {
     const struct brk_limits_conf *conf = options;
@@ -74,7 +87,7 @@ bool brk_limits_init(struct broker *broker, const void *options)
                      &(struct pool_limits){.resource = "fetch_partitions",
                                            .what = "partitions in fetch requests",
                                            .total_option = "broker.fetch_partitions_max",
-                                           .total = (uint64_t)conf->fetch_partitions_max});
+                                           .total = fetch_partitions_max(broker)});
     pthread_mutex_init(&limits->admit_mu, NULL);
     quota_init(&limits->quota, broker->host);
     brk_disk_init(broker);

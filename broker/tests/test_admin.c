@@ -79,9 +79,9 @@ static void test_counts_and_limits(void **state)
     refused(fix, fix->vt->create_topic, &t, STI_E_UNSUPPORTED,
             "topic t: replication 2 needs a cluster; this node uses replication, which keeps 1 "
             "replica");
-    topic_call_init(&t, "t", 1001);
+    topic_call_init(&t, "t", 20001);
     refused(fix, fix->vt->create_topic, &t, STI_E_RESOURCE_EXHAUSTED,
-            "topic t: 1001 partitions exceed broker.partitions_per_topic_max = 1000");
+            "topic t: 20001 partitions exceed broker.partitions_per_topic_max = 20000");
     fix->conf.topics.partitions_max = 3;
     assert_int_equal(fix_create(fix, "a", 2, NULL, NULL), STI_OK);
     topic_call_init(&t, "t", 2);

@@ -304,10 +304,10 @@ static void test_restart_while_partitions_are_postponed(void **state)
     slow_removal.plain = fix->fs->vtable;
     fix->fs->vtable.remove = slow_remove;
     fix->fs->vtable.close = close_ends_removal;
-    fix->conf.topics.partitions_max = 0;
+    fix->conf.topics.partitions_max = 1;
     fix_start(fix);
     fix_wait_serving(fix);
-    commit_owned(fix, slow, "User:eve", 1);
+    commit_owned(fix, slow, "User:eve", 2);
     commit_owned(fix, other, "User:bob", 1);
     fix_wait_idle(fix);
     commit_deletion(fix, slow);

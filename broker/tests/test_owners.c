@@ -216,6 +216,36 @@ static void test_nodes_cannot_exceed_a_limit_together(void **state)
     fix_free(fix);
 }
 
+/* Ask whether a topic could be created. */
+static int validate(struct fixture *fix, const struct sti_request *client, int32_t partitions)
+{
+    topic_call_init(&last, "wide", partitions);
+    last.call.request = client;
+    last.call.flags = STI_TOPIC_VALIDATE_ONLY;
+    return topic_call_run(fix, fix->vt->create_topic, &last);
+}
+
+static void test_default_limits_follow_the_memory(void **state)
+{
+    (void)state;
+    for (int32_t mib = 32; mib <= 128; mib *= 4) {
+        struct fixture *fix = fix_new();
+        test_host_provide(fix->th, "guard", &guard.iface, NULL);
+        fix->conf.limits.auth = "guard";
+        fix->node.last_end = STI_END_UNCLEAN;
+        fix->node.memory_bytes_max = (uint64_t)mib << 20;
+        fix->node.client_share_percent = 25;
+        fix_start(fix);
+
+        int32_t total = mib * 128;
+        assert_int_equal(validate(fix, &root, total), STI_OK);
+        assert_int_equal(validate(fix, &root, total + 1), STI_E_RESOURCE_EXHAUSTED);
+        assert_int_equal(validate(fix, &eve, total / 4), STI_OK);
+        assert_int_equal(validate(fix, &eve, total / 4 + 1), STI_E_RESOURCE_EXHAUSTED);
+        fix_free(fix);
+    }
+}
+
 static void test_the_reserve_is_for_small_owners(void **state)
 {
     struct fixture *fix = node_new();
@@ -471,6 +501,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_shares),
+        cmocka_unit_test(test_default_limits_follow_the_memory),
         cmocka_unit_test(test_proposed_changes_count),
         cmocka_unit_test(test_a_client_has_few_proposals_in_flight),
         cmocka_unit_test(test_nodes_cannot_exceed_a_limit_together),

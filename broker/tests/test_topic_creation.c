@@ -97,7 +97,7 @@ static void test_declared_wrong(void **state)
     static const struct brk_declared named = {.where = "f:1: topics[0]", .name = "a b"};
     static const struct brk_declared again = {.where = "f:2: topics[1]", .name = "a"};
     static const struct brk_declared wide = {
-        .where = "f:1: topics[0]", .name = "w", .partitions = 1001};
+        .where = "f:1: topics[0]", .name = "w", .partitions = 20001};
     static const struct brk_declared range = {
         .where = "f:1: topics[0]", .name = "r", .config = {.count = 1, .items = bad}};
     static const struct brk_declared pair = {
@@ -116,8 +116,8 @@ static void test_declared_wrong(void **state)
             "digits, dot, underscore and hyphen");
     refused(fix, two, 2, "f:2: topics[1]: topic a is declared twice, see node.cfg:7: topics[0]");
     refused(fix, three, 1,
-            "f:1: topics[0]: topic w: 1001 partitions exceed broker.partitions_per_topic_max = "
-            "1000");
+            "f:1: topics[0]: topic w: 20001 partitions exceed broker.partitions_per_topic_max = "
+            "20000");
     refused(fix, four, 1,
             "f:1: topics[0]: topic r: segment.bytes: expected a size from 16k to "
             "1G (such as 64k, 4M, 2G; a plain number counts bytes), found \"1\"");

@@ -204,7 +204,7 @@ static int growth_check(struct broker *broker, const struct sti_topic_change *ca
         return sti_err_set(err, rc,
                            "the owner of the topic has no room for more partitions "
                            "(broker.partitions_per_client_max = %lld)",
-                           (long long)broker->topics->conf->partitions_per_client_max);
+                           (long long)broker->topics->owners.partitions.limits.per_client);
     }
     return rc != STI_OK || owned ? rc
                                  : cat_check_limits(image, &target->limits, cat->name, "", 0,

@@ -10,7 +10,7 @@
  * same name is still closing: its partitions exist and count as pending, but are not opened yet.
  *
  * A node that catches up applies commands much faster than it removes files. So the new partitions
- * of an owner are postponed while it has more than broker.partitions_max that are being removed. They
+ * of an owner are postponed while it has more than removals_max() that are being removed. They
  * take no memory, and those that are deleted meanwhile never exist on this node.
  *
  * The static functions that work on topics and partitions run under admin_mu. The ticker, the
@@ -113,6 +113,15 @@ static void topic_grow(struct brk_topic *topic, const struct cat_topic *from, in
     free(old);
 }
 
+/* Partitions that are being removed take memory beyond broker.partitions_max. The disk decides how
+ * fast they go, so a longer backlog would not help a large node. */
+static int64_t removals_max(const struct broker *broker)
+{
+    enum { BACKLOG_MAX = 20000 };
+    uint32_t partitions = brk_topics_capacity(broker->host, broker->topics->conf).partitions;
+    return partitions < BACKLOG_MAX ? partitions : BACKLOG_MAX;
+}
+
 /* True if too many partitions of an owner are being removed. */
 static bool has_backlog(const struct broker *broker, uint64_t owner)
 {
@@ -120,7 +129,7 @@ static bool has_backlog(const struct broker *broker, uint64_t owner)
     for (const struct brk_topic *t = broker->topics->undone; t != NULL; t = t->undone_next) {
         count += t->deleted && t->pending > 0 && t->owner == owner ? t->partition_count : 0;
     }
-    return count > broker->topics->conf->partitions_max;
+    return count > removals_max(broker);
 }
 
 static void topic_set_postponed(struct brk_topic *topic, int32_t count)
@@ -536,7 +545,7 @@ static void purge_retry(struct broker *broker, const struct cat_topic *from, int
  * broker.partitions_max of them are tried, and orphans.c reports the files of the others. */
 static void purge_missed(struct broker *broker, const struct cat_page *deleted)
 {
-    int64_t tries = broker->topics->conf->partitions_max;
+    int64_t tries = brk_topics_capacity(broker->host, broker->topics->conf).partitions;
     for (uint32_t i = 0; deleted != NULL && i < deleted->count; i++) {
         const struct cat_topic *topic = deleted->slots[i].topic;
         if (brk_was_applied(broker, topic->deleted, topic->id, -1)) {

@@ -151,11 +151,11 @@ int brk_declared_check(const struct sti_host *host, const struct topic_config_de
                        const struct brk_topics_conf *conf, struct sti_err *err)
 {
     int rc = STI_OK;
-    if ((int64_t)conf->declared.count > conf->topics_max) {
-        return sti_err_set(err, STI_E_CONFIG,
-                           "%s: %zu topics are declared, broker.topics_max = %lld",
-                           row_at(conf, (size_t)conf->topics_max)->where, conf->declared.count,
-                           (long long)conf->topics_max);
+    uint32_t topics_max = brk_topics_capacity(host, conf).topics;
+    if (conf->declared.count > topics_max) {
+        return sti_err_set(
+            err, STI_E_CONFIG, "%s: %zu topics are declared, broker.topics_max = %lld",
+            row_at(conf, (size_t)topics_max)->where, conf->declared.count, (long long)topics_max);
     }
     for (size_t i = 0; rc == STI_OK && i < conf->declared.count; i++) {
         rc = row_check(host, defaults, conf, i, err);

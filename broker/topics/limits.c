@@ -13,32 +13,72 @@
  */
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "broker/topics/admin.h"
 #include "lib/base/principal.h"
 
 enum { PARTITIONS_PER_CHANGE = 10 }; /* this many partitions cost as much as one change */
 
+/* ---- capacity ------------------------------------------------------------------------------- */
+
+enum {
+    PARTITION_BYTES = 8 << 10, /* an idle replica takes about 5 KiB */
+    TOPIC_BYTES = 16 << 10,
+    ASSUMED_MEMORY_BYTES = 160000 << 10, /* if the host does not state it, as in a simulation */
+    TOTAL_MAX = 10000000                 /* the highest value of the options */
+};
+
+static uint32_t total_of(const struct sti_host *host, int64_t configured, uint64_t bytes_each)
+{
+    if (configured != 0) {
+        return (uint32_t)configured;
+    }
+
+    bool known = host->node != NULL && host->node->memory_bytes_max != 0;
+    uint64_t memory = known ? host->node->memory_bytes_max : ASSUMED_MEMORY_BYTES;
+    return (uint32_t)MIN(memory / bytes_each, TOTAL_MAX);
+}
+
+static uint32_t share_of(const struct sti_host *host, int64_t configured, uint32_t total)
+{
+    return configured >= 0 ? (uint32_t)configured : (uint32_t)pool_client_limit(host, total);
+}
+
+/* The number of nodes does not count, because a client can put all its replicas on one of them. */
+struct cat_limits brk_topics_capacity(const struct sti_host *host,
+                                      const struct brk_topics_conf *conf)
+{
+    uint32_t topics = total_of(host, conf->topics_max, TOPIC_BYTES);
+    uint32_t partitions = total_of(host, conf->partitions_max, PARTITION_BYTES);
+
+    return (struct cat_limits){.topics = topics,
+                               .partitions = partitions,
+                               .topics_share = share_of(host, conf->topics_per_client_max, topics),
+                               .partitions_share =
+                                   share_of(host, conf->partitions_per_client_max, partitions)};
+}
+
 /* ---- lifecycle ------------------------------------------------------------------------------ */
 
 void brk_owners_init(struct broker *broker)
 {
-    const struct brk_topics_conf *conf = broker->topics->conf;
+    const struct cat_limits limits = brk_topics_capacity(broker->host, broker->topics->conf);
     struct brk_owners *owners = &broker->topics->owners;
     pool_init(&owners->topics,
               &(struct pool_limits){.resource = "topics",
                                     .what = "topics",
                                     .total_option = "broker.topics_max",
                                     .per_client_option = "broker.topics_per_client_max",
-                                    .total = (uint64_t)conf->topics_max,
-                                    .per_client = (uint64_t)conf->topics_per_client_max});
+                                    .total = limits.topics,
+                                    .per_client = limits.topics_share});
     pool_init(&owners->partitions,
               &(struct pool_limits){.resource = "partitions",
                                     .what = "partitions",
                                     .total_option = "broker.partitions_max",
                                     .per_client_option = "broker.partitions_per_client_max",
-                                    .total = (uint64_t)conf->partitions_max,
-                                    .per_client = (uint64_t)conf->partitions_per_client_max});
+                                    .total = limits.partitions,
+                                    .per_client = limits.partitions_share});
     pool_publish(&owners->topics, broker->host);
     pool_publish(&owners->partitions, broker->host);
 }

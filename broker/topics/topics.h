@@ -24,8 +24,9 @@ struct brk_topics_conf {
     int64_t auto_create_parallel;
     int64_t default_partitions;
     int64_t default_replication; /* 0: brk_topic_default_replication */
-    int64_t partitions_per_topic_max, partitions_max, topics_max;
-    int64_t partitions_per_client_max, topics_per_client_max;
+    int64_t partitions_per_topic_max;
+    /* Read these four through brk_topics_capacity, which derives their defaults. */
+    int64_t partitions_max, topics_max, partitions_per_client_max, topics_per_client_max;
     bool limit_topic_settings;
     int64_t metrics_topics_max;
 };
@@ -119,6 +120,9 @@ void brk_topic_metrics_stop(struct broker *broker);
 /* Close all partitions, and wait for them. Returns false if none closes for `deadline_ms`. */
 bool brk_topics_close_all(struct broker *broker, uint32_t deadline_ms);
 
+/* The limits on topics and partitions: the options, or what fits into node.memory_bytes_max. */
+struct cat_limits brk_topics_capacity(const struct sti_host *host,
+                                      const struct brk_topics_conf *conf);
 /* Check the length and the characters of a topic name. @return STI_OK, STI_E_INVALID_ARGUMENT */
 int brk_topic_name_check(const char *name, struct sti_err *err);
 /* The replicas of a topic if neither the client nor broker.default_replication gives a number. */

@@ -142,11 +142,13 @@ struct cat_limits brk_topic_limits(const struct broker *broker, const struct cat
         !cat_level_finalized(image, CAT_LEVEL_TOPIC_LIMITS)) {
         return (struct cat_limits){0};
     }
-    return (struct cat_limits){.topics = (uint32_t)conf->topics_max,
-                               .partitions = (uint32_t)conf->partitions_max,
-                               .topics_share = shares ? (uint32_t)conf->topics_per_client_max : 0,
-                               .partitions_share =
-                                   shares ? (uint32_t)conf->partitions_per_client_max : 0};
+
+    struct cat_limits limits = brk_topics_capacity(broker->host, conf);
+    if (!shares) {
+        limits.topics_share = 0;
+        limits.partitions_share = 0;
+    }
+    return limits;
 }
 
 int brk_topic_limits_check(struct broker *broker, const struct sti_topic_change *call,
@@ -156,30 +158,34 @@ int brk_topic_limits_check(struct broker *broker, const struct sti_topic_change 
     if ((call->flags & BRK_TOPIC_INTERNAL) != 0) {
         return STI_OK;
     }
+
     const char *name = call->name;
     int32_t partitions = call->partitions;
     const struct brk_topics_conf *conf = broker->topics->conf;
+    const struct cat_limits limits = brk_topics_capacity(broker->host, conf);
     int64_t existing =
         (int64_t)broker->catalog->image->partition_count + broker->topics->reserved_partitions;
     int64_t topics = (int64_t)broker->catalog->image->topic_count + broker->topics->reserved_topics;
+
     if (partitions > conf->partitions_per_topic_max) {
         sti_metric_add(broker->metrics.refused_topic_partitions, 1);
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
                            "topic %s: %d partitions exceed broker.partitions_per_topic_max = %lld",
                            name, partitions, (long long)conf->partitions_per_topic_max);
     }
-    if (more > conf->partitions_max - existing) {
+    if (more > limits.partitions - existing) {
         sti_metric_add(broker->metrics.refused_partitions, 1);
         return sti_err_set(
             err, STI_E_RESOURCE_EXHAUSTED,
             "topic %s: %d more partitions would exceed broker.partitions_max = %lld (%lld exist)",
-            name, more, (long long)conf->partitions_max, (long long)existing);
+            name, more, (long long)limits.partitions, (long long)existing);
     }
-    if (new_topic && topics >= conf->topics_max) {
+    if (new_topic && topics >= limits.topics) {
         sti_metric_add(broker->metrics.refused_topics, 1);
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
                            "topic %s would exceed broker.topics_max = %lld", name,
-                           (long long)conf->topics_max);
+                           (long long)limits.topics);
     }
+
     return brk_owner_limits_check(broker, owner, new_topic ? 1 : 0, more, err);
 }

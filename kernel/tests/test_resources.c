@@ -203,10 +203,23 @@ static void test_pool_sizes(void **state)
     assert_int_equal(pool_client_limit(&host, 100), 50);
 }
 
+static void test_pools_grow_with_the_machine(void **state)
+{
+    const struct sti_node node = {.memory_bytes_max = UINT64_C(100) << 30};
+    const struct sti_host host = {.struct_size = sizeof host, .abi_minor = 1, .node = &node};
+    (void)state;
+
+    for (enum memory_pool pool = 0; pool < MEMORY_POOLS; pool++) {
+        uint64_t part = (uint64_t)pool_sizes[pool].percent << 30;
+        assert_int_equal(pool_total(&host, pool, -1), pool == POOL_GROUPS ? 128 << 20 : part);
+    }
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_families_span_instances), cmocka_unit_test(test_conditions),
-        cmocka_unit_test(test_a_limit_that_acts_is_visible), cmocka_unit_test(test_pool_sizes)};
+        cmocka_unit_test(test_a_limit_that_acts_is_visible), cmocka_unit_test(test_pool_sizes),
+        cmocka_unit_test(test_pools_grow_with_the_machine)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

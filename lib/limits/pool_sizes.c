@@ -52,13 +52,20 @@ uint64_t pool_total(const struct sti_host *host, enum memory_pool pool, int64_t 
     if (configured >= 0) {
         return (uint64_t)configured;
     }
-    uint64_t most = (uint64_t)size->mib_max << 20;
+
+    uint64_t fixed = (uint64_t)size->fixed_mib << 20;
     uint64_t bytes = node_of(host)->memory_bytes_max * size->percent / 100;
-    if (bytes != 0 && size->divided_by != NULL && STI_HAS(host, provider_count)) {
+    if (bytes == 0) {
+        return fixed;
+    }
+
+    if (size->divided_by != NULL && STI_HAS(host, provider_count)) {
         uint32_t count = host->provider_count(host->ctx, size->divided_by);
         bytes /= MAX(count, 1);
     }
-    return bytes != 0 ? MIN(bytes, most) : most;
+
+    /* A new coordinator loads all members, and matches their subscriptions, before it serves. */
+    return pool == POOL_GROUPS ? MIN(bytes, fixed) : bytes;
 }
 
 uint64_t pool_client_limit(const struct sti_host *host, uint64_t total)

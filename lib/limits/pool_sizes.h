@@ -1,7 +1,7 @@
 /* pool_sizes.h -- derives the sizes of pools from node.memory_bytes_max and
  * node.client_share_percent. Any thread may call these functions.
  *
- * A host that does not state these values, as in a simulation, gives each pool its largest default.
+ * A host that does not state these values, as in a simulation, gives each pool a fixed size.
  */
 #ifndef STREAMIT_LIB_LIMITS_POOL_SIZES_H
 #define STREAMIT_LIB_LIMITS_POOL_SIZES_H
@@ -32,7 +32,7 @@ enum memory_pool {
 struct pool_size {
     const char *option, *what;
     uint32_t percent;       /* of node.memory_bytes_max */
-    uint32_t mib_max;       /* the largest default */
+    uint32_t fixed_mib;     /* if the host states no memory; also the ceiling of POOL_GROUPS */
     const char *divided_by; /* NULL, or the interface whose instances get equal parts */
 };
 

@@ -68,20 +68,31 @@ uint64_t net_node_bytes(const struct sti_host *host)
     return known ? host->node->memory_bytes_max : UINT64_MAX;
 }
 
+uint64_t net_connection_bytes_max(const struct sti_host *host, int64_t bytes_max)
+{
+    enum { CONNECTION_PART = 8, DEFAULT_BYTES_MAX = 128 << 20 };
+    uint64_t part = pool_total(host, POOL_REQUESTS, bytes_max) / CONNECTION_PART;
+
+    /* A larger machine serves more connections, but each of them still has one thread. */
+    return bytes_max < 0 ? MIN(part, DEFAULT_BYTES_MAX) : part;
+}
+
 void net_listener_limit(const struct sti_host *host, int64_t most, struct net_conf *conf)
 {
-    conf->connections_max = (uint32_t)most;
     if (most == 0) {
+        conf->connections_max = 0;
         return;
     }
+
     descriptors_init(&conf->descriptors, host);
     uint32_t fit = (uint32_t)descriptors_connections_max(&conf->descriptors);
     fit = (uint32_t)MIN(fit, net_node_bytes(host) / CONNECTION_BYTES);
     conf->all_connections_max = fit;
+    conf->connections_max = most < 0 ? fit : (uint32_t)MIN(most, fit);
     if (most <= fit) {
         return;
     }
-    conf->connections_max = fit;
+
     sti_log(host, STI_LOG_INFO, "connections_limited",
             "connections_max is too high for the limit of open files or for node.memory_bytes_max: "
             "using a lower limit",

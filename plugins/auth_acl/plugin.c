@@ -165,8 +165,10 @@ static const struct sti_option *const options[] = {
                "Iterations of SCRAM-SHA-256 for new passwords. More iterations make guessing and "
                "logins slower.",
                .flags = STI_OPT_RELOADABLE),
-    OPTION_INT(CONF, "entries_max", entries_max, "20000", 1, 200000, NULL,
-               "Limit on the number of users and rules together.", .flags = STI_OPT_RELOADABLE),
+    OPTION_INT(CONF, "entries_max", entries_max, "200000", 1, 200000, NULL,
+               "Limit on the number of users and rules together. Each change rebuilds the table "
+               "of all of them.",
+               .flags = STI_OPT_RELOADABLE),
     NULL};
 
 static const struct sti_auth auth = {

@@ -162,7 +162,8 @@ static const struct sti_option *const prom_options[] = {
                "\"*.example.com\" matches a domain, and \"*\" every name."),
     OPTION_INT(CONF, "connections_max", connections_max, "64", 1, 10000, NULL,
                "Limit on open connections. Beyond it, the longest idle one is closed: first of a "
-               "network or address that has many, last of addresses that have authenticated."),
+               "network or address that has many, last of addresses that have authenticated. The "
+               "default leaves the open files to clients and segments."),
     OPTION_INT(CONF, "connections_per_address_max", connections_per_address_max, "32", 1, 10000,
                NULL,
                "Limit on open connections per client address. Beyond it, the connection of that "

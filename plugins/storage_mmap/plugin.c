@@ -44,7 +44,8 @@ static const struct sti_option *const options[] = {
                "reserve whole segments instead, each at most 1/128 of the free space."),
     OPTION_INT(CONF, "max_maps", max_maps, "4096", 8, 1000000, NULL,
                "Limit on memory-mapped segments, including closed ones that slow readers still "
-               "use. Reads that need another one return copies."),
+               "use. Reads that need another one return copies. Linux limits the maps of a "
+               "process (vm.max_map_count)."),
     OPTION_INT(CONF, "tail_cache_bytes", tail_cache_bytes, "-1", -1, 1099511627776, "bytes",
                "Memory for the newest batches of partitions whose readers keep up: 1 to 32 KiB for "
                "each. The caches of all instances count against it. 0: always read the "

@@ -8,10 +8,6 @@
 #include "lib/tls/options.h"
 #include "streamit/transport.h"
 
-enum {
-    CONNECTION_PART = 8, /* one connection may hold an eighth of memory_bytes_max */
-};
-
 static void destroy(void *self)
 {
     struct kfk_listener *listener = self;
@@ -114,7 +110,7 @@ static int listen_for_clients(struct kfk_listener *listener, int *port, struct s
         .loops = (uint32_t)conf->poller_threads,
         .connections_per_address_max = (uint32_t)conf->connections_per_address_max,
         .memory_bytes_max = listener->memory.clients.limits.total,
-        .connection_bytes_max = listener->memory.clients.limits.total / CONNECTION_PART,
+        .connection_bytes_max = net_connection_bytes_max(listener->host, conf->memory_bytes_max),
         .idle_ms = (uint32_t)conf->connection_idle_ms,
         .stall_ms = (uint32_t)conf->stall_timeout_ms,
         .gather_us = (uint32_t)conf->gather_us,
@@ -218,26 +214,29 @@ static const struct sti_option *const options[] = {
         "Limit on the requests in flight on one connection. At the limit, the node stops reading "
         "from the connection until a response has been sent."),
     INT(memory_bytes_max, "-1", -1, INT64_C(1) << 40, "bytes",
-        "Memory for requests and for responses other than stored batches. The requests of one "
-        "connection may use an eighth of it. When it is used up, requests wait. 0: no "
-        "limit." POOL_DEFAULT_HELP),
+        "Memory for requests and for responses other than stored batches. The requests of "
+        "one connection may use an eighth of it, by default at most 128M. When it is used "
+        "up, requests wait. 0: no limit." POOL_DEFAULT_HELP),
     INT(unread_bytes_per_client_max, "128M", 0, INT64_C(1) << 40, "bytes",
-        "Limit on the bytes of fetched records that one client has not read yet. Beyond half of "
-        "it, its Fetch requests return less, down to one batch. Beyond all of it, they return no "
-        "records. 0: no limit."),
-    INT(connections_max, "15000", 0, 1 << 20, NULL,
-        "Limit on open connections. Beyond it, idle connections are closed; if there are none, the "
-        "new one is. All listeners together get about three quarters of the open files of the "
-        "process. 0: no limit."),
+        "Limit on the bytes of fetched records that one client has not read yet. Beyond "
+        "half of it, its Fetch requests return less, down to one batch. Beyond all of it, "
+        "they return no records. It does not grow with the machine, because more unread "
+        "bytes do not make a slow reader faster. 0: no limit."),
+    INT(connections_max, "-1", -1, 1 << 20, NULL,
+        "Limit on open connections. Beyond it, idle connections are closed; if there are "
+        "none, the new one is. All listeners together get about three quarters of the "
+        "open files of the process, and one connection for each 64 KiB of "
+        "node.memory_bytes_max. -1: only these limits. 0: no limit."),
     INT(connections_per_address_max, "0", 0, 1 << 20, NULL,
         "Limit on open connections per client address. 0: no limit."),
     INT(connection_idle_ms, "600000", 0, 86400000, "ms",
         "A connection without requests for this long is closed; clients reconnect by themselves. "
         "0: never."),
     INT(stall_timeout_ms, "30000", 0, 86400000, "ms",
-        "A connection is closed if a request stops arriving, a complete request waits for memory, "
-        "or a response is not read, for this long. A new connection has the same time to "
-        "authenticate and send its first request. 0: never."),
+        "A connection is closed if a request stops arriving, a complete request waits for "
+        "memory, or a response is not read, for this long. A new connection has the same "
+        "time to authenticate and send its first request. The default is the "
+        "request.timeout.ms of Kafka's clients. 0: never."),
     INT(reauthentication_ms, "0", 0, 2592000000, "ms",
         "A client that has used SASL must log in again within this time, or its connection closes "
         "at its next request. 0: never. A new password closes connections in any case."),

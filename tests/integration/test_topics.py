@@ -83,7 +83,7 @@ class Declared(TestCase):
                               ('name = "a"; config = [ "segment.bytes=1" ];', "topics[0]", "segment.bytes", "from 16k"),
                               ('name = "a"; config = [ "no.such=1" ];', "no.such"),
                               ('name = "a"; config = [ "segment.bytes" ];', "KEY=VALUE"),
-                              ('name = "a"; partitions = 1001;', "broker.partitions_per_topic_max = 1000"),
+                              ('name = "a"; partitions = 20001;', "broker.partitions_per_topic_max = 20000"),
                               ('name = "a"; config = [ "storage=tape" ];', "no storage instance", "this node has storage_mmap"),
                               ('name = "a"; partitions = -1;', "topics[0].partitions", "-1"),
                               ('name = "a"; partitoins = 1;', "partitoins", "did you mean"),

@@ -28,27 +28,32 @@ extern const struct sti_requirement *const gsv_needs[];
                    "Port that clients are told to connect to. 0: the port of the listener."),      \
         OPTION_INT(conf, "poller_threads", poller_threads, "1", 1, GSV_POLLERS_MAX, NULL,          \
                    "Threads that serve the connections. One is enough for up to two cores."),      \
-        OPTION_INT(                                                                                \
-            conf, "max_message_bytes", max_message_bytes, "16777216", 65536, 1 << 30, "bytes",     \
-            "Limit on the bytes of record batches in one request. Larger requests are refused."),  \
+        OPTION_INT(conf, "max_message_bytes", max_message_bytes, "16777216", 65536, 1 << 30,       \
+                   "bytes",                                                                        \
+                   "Limit on the bytes of record batches in one request. Larger requests are "     \
+                   "refused. A request can need four times its size in memory."),                  \
         OPTION_INT(conf, "max_concurrent_streams", max_concurrent_streams, "1024", 1, 1 << 20,     \
                    NULL, "Limit on the calls in flight on one connection."),                       \
         OPTION_INT(conf, "calls_in_flight_max", calls_in_flight_max, "65536", 1, 1 << 24, NULL,    \
                    "Limit on the calls in flight on all connections. Further calls fail with "     \
-                   "THROTTLED. A client that has used its part loses its longest idle call. Half " \
-                   "of that part may be waiting fetches, fetch streams and members of groups."),   \
+                   "THROTTLED. A client that has used its part loses its longest idle call. "      \
+                   "Half of that part may be waiting fetches, fetch streams and members of "       \
+                   "groups. It bounds the memory of idle calls."),                                 \
         OPTION_INT(conf, "partitions_per_call_max", partitions_per_call_max, "4096", 1, 1 << 20,   \
-                   NULL, "Limit on the partitions in one call."),                                  \
+                   NULL,                                                                           \
+                   "Limit on the partitions in one call. It bounds the time for which a call "     \
+                   "occupies a network thread."),                                                  \
         OPTION_INT(conf, "fetch_response_bytes_max", fetch_response_bytes_max, "67108864", 1024,   \
                    1 << 30, "bytes",                                                               \
                    "Limit on the bytes of one fetch response. The first batch is returned even "   \
                    "if it is larger."),                                                            \
-        OPTION_INT(                                                                                \
-            conf, "memory_bytes_max", memory_bytes_max, "-1", -1, INT64_C(1) << 40, "bytes",       \
-            "Memory for calls: their messages, decoded requests, and responses other than stored " \
-            "batches. The messages of one connection may use an eighth of it. When it is used "    \
-            "up, clients that send data have to wait, and other requests fail with THROTTLED. "    \
-            "0: no limit." POOL_DEFAULT_HELP),                                                     \
+        OPTION_INT(conf, "memory_bytes_max", memory_bytes_max, "-1", -1, INT64_C(1) << 40,         \
+                   "bytes",                                                                        \
+                   "Memory for calls: their messages, decoded requests, and responses other "      \
+                   "than stored batches. The messages of one connection may use an eighth of "     \
+                   "it, by default at most 128M. When it is used up, clients that send data "      \
+                   "have to wait, and other requests fail with THROTTLED. 0: no "                  \
+                   "limit." POOL_DEFAULT_HELP),                                                    \
         OPTION_INT(conf, "stream_requests_max", stream_requests_max, "64", 1, 65536, NULL,         \
                    "Limit on the requests in flight on one produce stream. At the limit, the "     \
                    "node stops reading from the stream until a request completes."),               \
@@ -67,14 +72,16 @@ extern const struct sti_requirement *const gsv_needs[];
         OPTION_INT(conf, "unread_bytes_per_client_max", unread_bytes_per_client_max, "128M", 0,    \
                    INT64_C(1) << 40, "bytes",                                                      \
                    "Limit on the bytes of fetched records and other long responses that one "      \
-                   "client has not read yet. Beyond half of it, fetches return less, down to one " \
-                   "batch. Beyond all of it, requests fail with THROTTLED, and fetch streams "     \
-                   "wait. 0: no limit."),                                                          \
-        OPTION_INT(conf, "connections_max", connections_max, "15000", 0, 1 << 20, NULL,            \
-                   "Limit on open connections. Beyond it, idle connections are closed; if there "  \
-                   "are none, calls on new connections fail with RESOURCE_EXHAUSTED. All "         \
+                   "client has not read yet. Beyond half of it, fetches return less, down to "     \
+                   "one batch. Beyond all of it, requests fail with THROTTLED, and fetch "         \
+                   "streams wait. It does not grow with the machine, because more unread bytes "   \
+                   "do not make a slow reader faster. 0: no limit."),                              \
+        OPTION_INT(conf, "connections_max", connections_max, "-1", -1, 1 << 20, NULL,              \
+                   "Limit on open connections. Beyond it, idle connections are closed; if "        \
+                   "there are none, calls on new connections fail with RESOURCE_EXHAUSTED. All "   \
                    "listeners together get about three quarters of the open files of the "         \
-                   "process. 0: no limit. Has no effect in transport_grpc_core.so."),              \
+                   "process, and one connection for each 64 KiB of node.memory_bytes_max. -1: "    \
+                   "only these limits. 0: no limit. Has no effect in transport_grpc_core.so."),    \
         OPTION_INT(conf, "connections_per_address_max", connections_per_address_max, "0", 0,       \
                    1 << 20, NULL,                                                                  \
                    "Limit on open connections per client address. 0: no limit. Has no effect in "  \

@@ -261,8 +261,7 @@ static void metrics_init(struct listener *listener)
 /* ---- the plugin ------------------------------------------------------------------------------ */
 
 enum {
-    CONNECTION_PART = 8, /* one connection may hold an eighth of memory_bytes_max */
-    BACKLOG_PART = 16,   /* the backlogs of all connections may take this much in addition */
+    BACKLOG_PART = 16, /* of memory_bytes_max, in addition, for the backlogs of all connections */
     BACKLOG_BYTES_MIN = 8 << 20,
     /* A request that exceeds the size limit by up to this much is still read, so that the services
      * can refuse it with their own error. */
@@ -287,7 +286,7 @@ static void conf_fill(struct h2_conf *out, const struct sti_host *host, const st
         .message_slack_bytes = SLACK_BYTES,
         .backlog_bytes_max = total == 0 ? 0 : MAX(total / BACKLOG_PART, BACKLOG_BYTES_MIN),
         .net.memory_bytes_max = total,
-        .net.connection_bytes_max = total / CONNECTION_PART,
+        .net.connection_bytes_max = net_connection_bytes_max(host, gsv->memory_bytes_max),
         .keepalive_ms = clamp_u32(gsv->keepalive_ms),
         .keepalive_timeout_ms = clamp_u32(gsv->keepalive_timeout_ms),
         .keepalive_min_interval_ms = clamp_u32(gsv->keepalive_min_interval_ms),

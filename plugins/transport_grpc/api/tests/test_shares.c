@@ -252,7 +252,7 @@ static void test_files(void **state)
     low = before;
     low.rlim_cur = FILES;
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &low), 0);
-    struct served *f = *state = served_new("connections_max=15000", 1);
+    struct served *f = *state = served_new("connections_max=-1", 1);
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &before), 0);
     struct sockaddr_in at = {.sin_family = AF_INET,
                              .sin_port = htons((uint16_t)f->port),
