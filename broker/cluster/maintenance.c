@@ -30,6 +30,7 @@ struct change {
     const struct cat_image *image; /* the rows point into this image */
     struct cat_plan moves;
     struct brk_log_search search;
+    struct fair_task planning;
     struct cat_elect *elects;
     uint32_t elect_count, at; /* `at` is the number of rows proposed so far */
     bool listed;              /* the call lists partitions, and they have been checked */
@@ -466,40 +467,32 @@ static int change_authorize(struct broker *broker, const struct sti_cluster_chan
                                 action, err);
 }
 
-int brk_change_cluster(void *self, struct sti_cluster_change *call, struct sti_err *err)
+/* Plan an authorized change, and begin to carry it out. */
+static void change_start(struct change *change)
 {
-    struct broker *broker = self;
+    struct broker *broker = change->proposal.broker;
+    struct sti_cluster_change *call = change->call;
     struct sti_err cause;
-    uint32_t retry_after_ms;
     uint8_t *command = NULL;
     size_t len = 0;
-    int rc =
-        brk_request_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms, err);
-    struct change *change = rc == STI_OK ? calloc(1, sizeof *change) : NULL;
-    if (change == NULL) {
-        return rc == STI_OK ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory") : rc;
-    }
+    int rc = STI_OK;
+
     sti_err_clear(&cause);
-    call->changed = 0;
-    change->call = call;
-    change->proposal.broker = broker;
-    change->proposal.done = change_next;
     change->image = cat_get(broker->catalog);
-    rc = change_authorize(broker, call, &cause);
-    bool finalize = call->operation == STI_CLUSTER_FINALIZE;
-    if (rc == STI_OK && change->image->nodes == NULL && !finalize && !has_rows(call)) {
-        rc = sti_err_set(&cause, STI_E_PRECONDITION, "this node is not part of a cluster");
-    }
-    if (rc == STI_OK && finalize) {
+    if (call->operation == STI_CLUSTER_FINALIZE) {
         uint32_t level = newest_level(change->image);
         call->changed = (int32_t)level;
         command = brk_level_command(broker, level, &len); /* refused if a node is too old */
-    } else if (rc == STI_OK && has_rows(call)) {
+    } else if (has_rows(call)) {
         rc = rows_plan(change, &cause);
-    } else if (rc == STI_OK) {
-        rc = call->operation <= STI_CLUSTER_REMOVE ? change_node(change, &command, &len, &cause)
-                                                   : change_partitions(change, &cause);
+    } else if (change->image->nodes == NULL) {
+        rc = sti_err_set(&cause, STI_E_PRECONDITION, "this node is not part of a cluster");
+    } else if (call->operation <= STI_CLUSTER_REMOVE) {
+        rc = change_node(change, &command, &len, &cause);
+    } else {
+        rc = change_partitions(change, &cause);
     }
+
     if (rc != STI_OK || (call->flags & STI_CLUSTER_VALIDATE_ONLY) != 0) {
         free(command);
         change_end(change, rc, &cause);
@@ -515,6 +508,60 @@ int brk_change_cluster(void *self, struct sti_cluster_change *call, struct sti_e
     } else {
         change_next(&change->proposal, STI_OK, &cause);
     }
+}
+
+static void change_start_on_executor(struct sti_task *task)
+{
+    struct change *change = STI_CONTAINER_OF(task, struct change, planning.task);
+    struct broker *broker = change->proposal.broker;
+    uint64_t client = change->planning.owner;
+
+    change_start(change); /* may free it */
+
+    fair_queue_leave(&broker->fair_queues.cpu, client);
+    sti_work_end(broker->pending);
+}
+
+int brk_change_cluster(void *self, struct sti_cluster_change *call, struct sti_err *err)
+{
+    struct broker *broker = self;
+    uint32_t retry_after_ms;
+    int rc =
+        brk_request_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    struct change *change = calloc(1, sizeof *change);
+    if (change == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+    call->changed = 0;
+    change->call = call;
+    change->proposal.broker = broker;
+    change->proposal.done = change_next;
+
+    struct sti_err cause;
+    sti_err_clear(&cause);
+    rc = change_authorize(broker, call, &cause);
+    if (rc != STI_OK) {
+        change_end(change, rc, &cause);
+        return STI_OK;
+    }
+
+    /* Placing replicas can take a second, which is too long for a network thread. The other
+     * changes are quick, and must also work while a hung disk occupies the executor. */
+    bool places_replicas = call->operation == STI_CLUSTER_REMOVE ||
+                           (call->operation == STI_CLUSTER_MOVE && !has_rows(call));
+    if (!places_replicas) {
+        change_start(change);
+        return STI_OK;
+    }
+
+    change->planning.task.run = change_start_on_executor;
+    change->planning.owner = client_key_of(call->request);
+    sti_work_begin(broker->pending);
+    fair_queue_enter(&broker->fair_queues.cpu, &change->planning);
     return STI_OK;
 }
 

@@ -768,11 +768,14 @@ static void test_describes_a_node_alone(void **state)
 struct change_call {
     struct sti_cluster_change call;
     struct flag done;
+    pthread_t thread; /* that ran `done` */
 };
 
 static void on_change(struct sti_cluster_change *call)
 {
-    flag_raise(&((struct change_call *)call->user)->done);
+    struct change_call *c = call->user;
+    c->thread = pthread_self();
+    flag_raise(&c->done);
 }
 
 /* @return its status */
@@ -918,6 +921,27 @@ static void test_a_drain_fails_while_the_node_leads(void **state)
     fix_free(fix);
 }
 
+static void test_a_plan_leaves_the_thread_of_its_caller(void **state)
+{
+    static const int32_t operations[] = {STI_CLUSTER_MOVE, STI_CLUSTER_REMOVE};
+    struct fixture *fix = controller_new();
+    (void)state;
+
+    for (size_t i = 0; i < sizeof operations / sizeof *operations; i++) {
+        struct change_call c = {.call = {.struct_size = sizeof c.call,
+                                         .operation = operations[i],
+                                         .flags = STI_CLUSTER_VALIDATE_ONLY,
+                                         .node_id = OTHER,
+                                         .done = on_change,
+                                         .user = &c}};
+        assert_int_equal(fix->vt->change_cluster(fix->self, &c.call, NULL), STI_OK);
+        flag_wait(&c.done, 1);
+        assert_false(pthread_equal(c.thread, pthread_self()));
+    }
+
+    fix_free(fix);
+}
+
 static void test_a_removal_that_needs_a_loss_says_so(void **state)
 {
     struct fixture *fix = controller_new();
@@ -995,6 +1019,7 @@ int main(void)
         cmocka_unit_test(test_an_operator_accepts_a_loss),
         cmocka_unit_test(test_operators_change_nodes),
         cmocka_unit_test(test_a_drain_fails_while_the_node_leads),
+        cmocka_unit_test(test_a_plan_leaves_the_thread_of_its_caller),
         cmocka_unit_test(test_a_removal_that_needs_a_loss_says_so),
         cmocka_unit_test(test_a_node_is_emptied),
     };
