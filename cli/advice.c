@@ -164,6 +164,10 @@ const struct advice advice[] = {
      "`streamit describe-transaction` shows its partitions. If its producer will not return, end "
      "it with `streamit abort-transaction`. See StreamItTransactionOpenTooLong in "
      "docs/reference/OPERATIONS.md."},
+    {"thread_saturated", false,
+     "The connections of such a thread wait, even if other cores are idle.",
+     "If most threads are saturated, raise poller_threads of this plugin, or add cores or nodes. "
+     "Otherwise spread the load over more clients and partitions."},
     {"limit_reached", false,
      "In the last five minutes, this client got less, waited, or was refused.",
      "Find out whether it needs so much. Raise the option, or give each application its own user."},

@@ -64,8 +64,14 @@ function(streamit_test name)
     set(configuration CONFIGURATIONS ${CMAKE_MATCH_1})
   endif()
 
+  # These tests have the network threads of a machine with 16 cores. Other tests of clusters keep the default.
+  set(environment ${STREAMIT_TEST_ENVIRONMENT})
+  if(STREAMIT_TSAN OR (name MATCHES "^(cluster|groups)_" AND NOT "release" IN_LIST ARG_LABELS))
+    list(APPEND environment STREAMIT_TEST_NETWORK_THREADS=8)
+  endif()
+
   add_test(NAME ${name} ${configuration} COMMAND ${ARG_COMMAND})
-  set_tests_properties(${name} PROPERTIES ${properties} LABELS "${ARG_LABELS}" ENVIRONMENT "${STREAMIT_TEST_ENVIRONMENT}")
+  set_tests_properties(${name} PROPERTIES ${properties} LABELS "${ARG_LABELS}" ENVIRONMENT "${environment}")
 endfunction()
 
 # streamit_scripts(PREFIX NAMES... LABELS ...): the test PREFIX_NAME for each script test_NAME.py, with the options of streamit_test.

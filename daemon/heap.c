@@ -14,7 +14,8 @@ enum {
     MALLOC_MMAP_BYTES = 8 << 20,
     MALLOC_TRIM_BYTES = 512 << 20,
     MALLOC_TOP_PAD_BYTES = 1 << 20,
-    MALLOC_ARENAS = 4,
+    MALLOC_ARENAS_MIN = 4,
+    MEMORY_BYTES_PER_ARENA = 512 << 20,
     PERIOD_MS = 2000,
     BUSY_WAIT_MS = 100,       /* a flood can allocate 100 MB in this time */
     TRIMMED_WAIT_MS = 500,    /* limits the cost for a load that needs the memory again */
@@ -22,9 +23,10 @@ enum {
     IDLE_FREE_BYTES = 2 << 20 /* less free memory is not worth a malloc_trim */
 };
 
-void heap_limit_arenas(void)
+void heap_limit_arenas(int32_t cores, uint64_t memory_bytes)
 {
-    (void)mallopt(M_ARENA_MAX, MALLOC_ARENAS);
+    uint64_t arenas = MIN((uint64_t)cores, memory_bytes / MEMORY_BYTES_PER_ARENA);
+    (void)mallopt(M_ARENA_MAX, (int)MAX(arenas, MALLOC_ARENAS_MIN));
 }
 
 void heap_keep_free_memory(void)

@@ -26,8 +26,9 @@ struct heap {
     uint32_t wait_ms;      /* the last result of heap_trim */
 };
 
-/* Limit the number of arenas. Call this before any thread exists. */
-void heap_limit_arenas(void);
+/* Allow an arena for each core, so that threads rarely share its lock. Each arena keeps free
+ * memory, so there are fewer under a low limit on memory. Call this before any thread exists. */
+void heap_limit_arenas(int32_t cores, uint64_t memory_bytes);
 
 /* Let malloc keep free memory. Call this only after the start: calloc clears memory that was kept,
  * which would make the large, empty tables of an idle node resident. */

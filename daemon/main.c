@@ -22,6 +22,8 @@
 #include "heap.h"
 #include "kafka_variables.h"
 #include "kernel/node.h"
+#include "lib/base/cgroup.h"
+#include "lib/base/cores.h"
 #include "lib/base/secret.h"
 #include "lib/base/stdfds.h"
 #include "notify.h"
@@ -159,7 +161,7 @@ static void allow_termination(void)
 static void tune_process(void)
 {
     struct rlimit files;
-    heap_limit_arenas();
+    heap_limit_arenas(cores_available(), cgroup_memory_limit());
     if (getrlimit(RLIMIT_NOFILE, &files) == 0 && files.rlim_cur < files.rlim_max) {
         files.rlim_cur = files.rlim_max;
         (void)setrlimit(RLIMIT_NOFILE, &files);

@@ -545,7 +545,8 @@ static void member_add(struct broker *broker, const struct cat_node *node)
                                        .node_id = node->id,
                                        .address = member->address,
                                        .state = on_connection_state,
-                                       .ctx = member};
+                                       .ctx = member,
+                                       .flags = STI_PEER_DIAL_URGENT};
     if (node->id != broker->host->node->node_id &&
         sti_peer_of(peer)->dial(peer->self, &dial, &connection, &err) != STI_OK) {
         sti_log(broker->host, STI_LOG_WARN, "node_not_dialed", err.msg,

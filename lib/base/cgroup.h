@@ -10,6 +10,9 @@
  * @thread any */
 uint64_t cgroup_limit(const char *name);
 
+/* Like cgroup_limit("cpu.max"), for cgroups of version 1 or 2. */
+uint64_t cgroup_cpu_limit(void);
+
 /* Like cgroup_limit("memory.max"), for cgroups of version 1 or 2. */
 uint64_t cgroup_memory_limit(void);
 

@@ -42,7 +42,8 @@ int h2_call_dial(struct h2 *h2, const struct h2_dial *dial, struct h2_call **out
 {
     struct net_conn *base;
     *out = NULL;
-    int rc = net_dial_new(h2->net, dial->address, dial->connect_timeout_ms, &base, err);
+    int rc =
+        net_dial_new(h2->net, dial->address, dial->connect_timeout_ms, dial->urgent, &base, err);
     if (rc != STI_OK) {
         return rc;
     }

@@ -263,7 +263,8 @@ static int parse_input(struct conn *conn, const uint8_t *data, size_t len)
     while (len > 0 && !conn->base.closing) {
         size_t n;
         int rc = 0;
-        if (conn->in.have == 0 && (is_backlogged(conn) || is_turn_over(conn))) {
+        if (conn->in.have == 0 &&
+            (conn->base.moving || is_backlogged(conn) || is_turn_over(conn))) {
             return pause_input(conn, data, len);
         }
         if (conn->in.preface_left > 0) {
@@ -337,7 +338,9 @@ static int advance_direct(struct conn *conn, size_t len)
 bool h2_conn_read(struct net_conn *base)
 {
     struct conn *conn = h2_conn_of(base);
-    struct loop *loop = conn->loop;
+    struct loop *loop = &conn->h2->loops[base->loop_index];
+    conn->loop = loop; /* the connection may have moved */
+
     uint8_t *rest = conn->in.rest;
     int reads = READS_PER_TURN;
     conn->in.frames = 0;

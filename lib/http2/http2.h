@@ -228,6 +228,7 @@ struct h2_dial {
     uint32_t connect_timeout_ms;
     const struct h2_header *headers; /* copied */
     size_t header_count;
+    bool urgent; /* both sides use their urgent loop, if they have one (net_conf.urgent_loop) */
     void *user;
 };
 

@@ -69,6 +69,7 @@ struct conn {
     bool takes_calls;         /* it was accepted, and has not had its final GOAWAY */
     uint64_t final_goaway_us; /* when the final GOAWAY of a drain is due; UINT64_MAX once sent */
     uint32_t ping_strikes;
+    bool has_settings;      /* the first SETTINGS frame of the peer has arrived */
     uint64_t cost, cost_us; /* a leaky bucket of resets and SETTINGS, and its last update */
     /* The frame that is being received. */
     struct {

@@ -11,6 +11,9 @@
 #include <string.h>
 
 #include "http2_internal.h"
+
+/* A private setting that marks an urgent connection. Other servers ignore it (RFC 9113, 6.5.2). */
+enum { SETTINGS_URGENT = 0xf571 };
 #include "lib/base/poison.h"
 
 enum {
@@ -105,6 +108,22 @@ static void on_settings(struct conn *conn)
     }
 }
 
+/* SETTINGS is the first frame of a connection, so no call ties it to its loop yet. */
+static void choose_loop(struct conn *conn, const nghttp2_settings *settings)
+{
+    bool is_first = !conn->has_settings && conn->last_stream == 0;
+    conn->has_settings = true;
+    if (!is_first || conn->base.dialed || !conn->h2->conf.net.urgent_loop) {
+        return;
+    }
+
+    bool urgent = false;
+    for (size_t i = 0; i < settings->niv; i++) {
+        urgent = urgent || settings->iv[i].settings_id == SETTINGS_URGENT;
+    }
+    net_conn_move(&conn->base, urgent);
+}
+
 static void on_headers(struct conn *conn, const nghttp2_frame *frame, struct h2_call *call)
 {
     bool ended = (frame->hd.flags & NGHTTP2_FLAG_END_STREAM) != 0;
@@ -137,6 +156,7 @@ static int on_frame(nghttp2_session *session, const nghttp2_frame *frame, void *
     case NGHTTP2_SETTINGS:
         if ((frame->hd.flags & NGHTTP2_FLAG_ACK) == 0) {
             on_settings(conn);
+            choose_loop(conn, &frame->settings);
         }
         break;
     case NGHTTP2_PING:
@@ -210,7 +230,10 @@ int h2_session_new(struct conn *conn)
         {NGHTTP2_SETTINGS_NO_RFC7540_PRIORITIES, 1},
         {conn->base.dialed ? NGHTTP2_SETTINGS_ENABLE_PUSH : NGHTTP2_SETTINGS_MAX_CONCURRENT_STREAMS,
          conn->base.dialed ? 0 : h2->conf.calls_per_connection_max},
+        {SETTINGS_URGENT, 1}, /* must be last */
     };
+    size_t count = sizeof settings / sizeof *settings - (conn->base.urgent ? 0 : 1);
+
     int rc = conn->base.dialed
                  ? nghttp2_session_client_new2(&conn->session, h2->callbacks, conn, h2->option)
                  : nghttp2_session_server_new2(&conn->session, h2->callbacks, conn, h2->option);
@@ -218,5 +241,5 @@ int h2_session_new(struct conn *conn)
         conn->session = NULL;
         return -1;
     }
-    return nghttp2_submit_settings(conn->session, 0, settings, sizeof settings / sizeof *settings);
+    return nghttp2_submit_settings(conn->session, 0, settings, count);
 }

@@ -1,4 +1,4 @@
-/* accept.c -- accepts connections, assigns them to the loops in turn, and limits their number.
+/* accept.c -- accepts connections, spreads them over the loops, and limits their number.
  *
  * When connections_max is reached, the new connection goes to the fullest loop, because a client can
  * choose on which loops it keeps its connections. One of that loop is evicted:
@@ -466,8 +466,7 @@ static void choose_loop(struct net_conn *conn)
     }
     for (unsigned i = 0; i < net->conf.loops; i++) {
         if (atomic_load(&net->loops[i].conn_count) > atomic_load(&conn->loop->conn_count)) {
-            conn->loop = &net->loops[i];
-            conn->loop_index = i;
+            net_conn_set_loop(conn, &net->loops[i]);
         }
     }
 }
@@ -616,4 +615,70 @@ void net_accept(struct net_loop *loop)
             net_conn_unref(conn);
         }
     }
+}
+
+/* ---- moving to a loop of the right kind ------------------------------------------------------ */
+
+void net_conn_move(struct net_conn *conn, bool urgent)
+{
+    STI_ASSERT(conn->net->conf.urgent_loop && !conn->dialed && !conn->served);
+    bool is_on_urgent_loop = conn->loop_index == 0;
+    bool is_refused = conn->refusal != NULL || conn->lacks_tls;
+
+    conn->urgent = urgent;
+    conn->moving = urgent != is_on_urgent_loop && !is_refused;
+    net_schedule_flush(conn);
+}
+
+static void join_loop(struct net_task *task)
+{
+    struct net_conn *conn = task->conn;
+    struct net_loop *loop = conn->loop;
+
+    /* This pass may have begun before the times that the other loop has stored. */
+    loop->now_us = sti_now_us(conn->net->host);
+    (void)atomic_fetch_add(&loop->conn_count, 1);
+    list_push_back(&loop->conns, &conn->loop_node);
+    list_push_back(&loop->unused, &conn->idle_node);
+
+    if (loop->stop_phase != STOP_NONE || !net_conn_watch(conn, EPOLL_CTL_ADD, conn->events)) {
+        net_conn_close_now(conn, NULL);
+        return;
+    }
+
+    net_check_at(conn, loop->now_us);
+    net_schedule_flush(conn);
+}
+
+static void join_loop_unauthenticated(struct net_task *task)
+{
+    unauthenticated_enter(task->conn);
+    join_loop(task);
+}
+
+bool net_accept_move(struct net_conn *conn)
+{
+    struct net *net = conn->net;
+    struct net_loop *from = conn->loop;
+    conn->moving = false;
+    if (conn->closing || conn->draining || conn->out != NULL) {
+        return false;
+    }
+
+    bool is_unauthenticated = list_is_linked(&conn->unauthenticated_node);
+    conn->task.run = is_unauthenticated ? join_loop_unauthenticated : join_loop;
+
+    (void)epoll_ctl(from->epoll_fd, EPOLL_CTL_DEL, conn->fd, NULL);
+    net_unauthenticated_leave(conn, 0);
+    list_remove(&conn->idle_node);
+    list_remove(&conn->flush_node);
+    list_remove(&conn->loop_node);
+    (void)atomic_fetch_sub(&from->conn_count, 1);
+
+    net_conn_set_loop(conn, conn->urgent ? &net->loops[0] : net_emptiest_loop(net));
+    if (!net_post(conn, &conn->task)) { /* that loop has stopped, and this one is about to */
+        net_conn_set_loop(conn, from);
+        conn->task.run(&conn->task);
+    }
+    return true;
 }

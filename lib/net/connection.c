@@ -36,6 +36,36 @@ bool net_conn_may_read(const struct net_conn *conn)
 
 /* ---- open ------------------------------------------------------------------------------------ */
 
+struct net_loop *net_emptiest_loop(struct net *net)
+{
+    unsigned first = net->conf.urgent_loop ? 1 : 0, count = net->conf.loops - first;
+
+    /* Each round begins one loop later. Many clients open an idle connection and then a busy one,
+     * so a fixed order would leave every second loop without work. */
+    unsigned number = atomic_fetch_add(&net->next_loop, 1);
+    unsigned start = (number + number / count) % count;
+
+    struct net_loop *emptiest = &net->loops[first + start];
+    for (unsigned i = 1; i < count; i++) {
+        struct net_loop *loop = &net->loops[first + (start + i) % count];
+        if (atomic_load(&loop->assigned) < atomic_load(&emptiest->assigned)) {
+            emptiest = loop;
+        }
+    }
+    return emptiest;
+}
+
+void net_conn_set_loop(struct net_conn *conn, struct net_loop *loop)
+{
+    if (conn->loop != NULL) {
+        (void)atomic_fetch_sub(&conn->loop->assigned, 1);
+    }
+
+    (void)atomic_fetch_add(&loop->assigned, 1);
+    conn->loop = loop;
+    conn->loop_index = loop->index;
+}
+
 struct net_conn *net_conn_new(struct net *net, int fd)
 {
     struct net_conn *conn = calloc(1, net->protocol->conn_size);
@@ -46,8 +76,7 @@ struct net_conn *net_conn_new(struct net *net, int fd)
     (void)atomic_fetch_add(&net->refs, 1);
     conn->net = net;
     conn->ctx = net->ctx;
-    conn->loop_index = atomic_fetch_add(&net->next_loop, 1) % net->conf.loops;
-    conn->loop = &net->loops[conn->loop_index];
+    net_conn_set_loop(conn, net->conf.urgent_loop ? &net->loops[0] : net_emptiest_loop(net));
     conn->fd = fd;
     conn->id = atomic_fetch_add(&net->next_id, 1);
     conn->marks_end = &conn->marks;
@@ -63,6 +92,10 @@ void net_conn_unref(struct net_conn *conn)
 {
     if (atomic_fetch_sub_explicit(&conn->refs, 1, memory_order_acq_rel) == 1) {
         struct net *net = conn->net;
+        if (!conn->closed) { /* it never reached its loop */
+            (void)atomic_fetch_sub(&conn->loop->assigned, 1);
+        }
+
         net_dial_free(conn); /* if dialing was never started */
         free(conn->requester);
         free(conn);
@@ -246,6 +279,10 @@ static uint32_t input_events(const struct net_conn *conn)
 
 void net_conn_flush(struct net_conn *conn)
 {
+    if (conn->moving && net_accept_move(conn)) {
+        return;
+    }
+
     if (conn->resumed && conn->muted_us == 0 && !conn->closing && !run_read(conn)) {
         return;
     }
@@ -318,6 +355,7 @@ void net_conn_close_now(struct net_conn *conn, const char *error)
     net_handshake_dequeue(conn);
     net_unauthenticated_leave(conn, 0);
     net_address_leave(conn);
+    (void)atomic_fetch_sub(&conn->loop->assigned, 1);
     (void)atomic_fetch_sub(&conn->net->connections, 1);
     (void)atomic_fetch_sub(&conn->loop->conn_count, 1);
     sti_metric_sub(conn->net->conf.descriptors.connections, conn->dialed ? 0 : 1);

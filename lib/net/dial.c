@@ -188,8 +188,8 @@ static struct net_dial *dial_new(const char *address)
     return dial;
 }
 
-int net_dial_new(struct net *net, const char *address, uint32_t timeout_ms, struct net_conn **out,
-                 struct sti_err *err)
+int net_dial_new(struct net *net, const char *address, uint32_t timeout_ms, bool urgent,
+                 struct net_conn **out, struct sti_err *err)
 {
     *out = NULL;
     int rc = net_start(net, err);
@@ -205,6 +205,11 @@ int net_dial_new(struct net *net, const char *address, uint32_t timeout_ms, stru
     dial->timeout_ms = timeout_ms;
     conn->dial = dial;
     conn->dialed = true;
+    conn->urgent = urgent;
+    if (net->conf.urgent_loop && !urgent) {
+        net_conn_set_loop(conn, net_emptiest_loop(net));
+    }
+
     (void)snprintf(conn->peer, sizeof conn->peer, "%s", address);
     *out = conn;
     return STI_OK;

@@ -22,6 +22,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/epoll.h>
+#include <time.h>
 #include <unistd.h>
 
 #include "net_internal.h"
@@ -239,6 +240,10 @@ static int wait_ms(struct net_loop *loop)
     if (atomic_load(&loop->net->pool.bytes) > 0) {
         until_us = MIN(until_us, now_us + POOL_TRIM_US);
     }
+    if (loop->usage.percent > 0) { /* the metric must return to 0 */
+        until_us = MIN(until_us, loop->usage.at_us + NET_USAGE_PERIOD_US);
+    }
+
     if (until_us == UINT64_MAX) {
         return -1;
     }
@@ -433,6 +438,13 @@ void net_loop_pass(struct net_loop *loop)
     }
 }
 
+static uint64_t thread_cpu_us(void)
+{
+    struct timespec used = {0};
+    (void)clock_gettime(CLOCK_THREAD_CPUTIME_ID, &used);
+    return (uint64_t)used.tv_sec * 1000000 + (uint64_t)used.tv_nsec / 1000;
+}
+
 void *net_loop_main(void *arg)
 {
     struct net_loop *loop = arg;
@@ -440,7 +452,12 @@ void *net_loop_main(void *arg)
     net_current_loop = loop;
     while (!try_finish(loop)) {
         net_loop_pass(loop);
+        if (loop->now_us >= loop->usage.at_us + NET_USAGE_PERIOD_US) {
+            net_usage_update(loop, thread_cpu_us());
+        }
     }
+
+    net_usage_fini(loop);
     net_current_loop = NULL;
     pthread_mutex_lock(&net->mu);
     net->running--;

@@ -91,6 +91,8 @@ void net_free(struct net *net)
 int net_new(const struct sti_host *host, const struct net_conf *conf,
             const struct net_protocol *protocol, void *ctx, struct net **out, struct sti_err *err)
 {
+    STI_ASSERT(!conf->urgent_loop || (conf->loops > 1 && conf->broker == NULL));
+
     struct net *net = calloc(1, sizeof *net);
     *out = NULL;
     if (net == NULL || (net->loops = calloc(conf->loops, sizeof *net->loops)) == NULL) {
@@ -132,6 +134,7 @@ int net_start(struct net *net, struct sti_err *err)
         struct net_loop *loop = &net->loops[net->threads];
         char name[16];
         (void)snprintf(name, sizeof name, "%.13s%u", net->conf.thread_name, loop->index % 100);
+        net_usage_init(loop);
         rc = pthread_create(&loop->thread, NULL, net_loop_main, loop);
         if (rc == 0) {
             (void)pthread_setname_np(loop->thread, name);

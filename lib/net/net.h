@@ -6,7 +6,7 @@
  * buffer_pool.h has the memory for requests, and output.h sends responses. README.md shows how the parts
  * fit together.
  *
- * Threads. A connection belongs to one loop for its whole life. All its callbacks and tasks run on
+ * Threads. A connection stays on one loop, except for net_conn_move. All its callbacks and tasks run on
  * that loop's thread and must not block. A function that takes a connection may be called only on
  * that thread, unless it is tagged `@thread any`. No such function runs a callback before it
  * returns. Other threads reach a connection with net_post, or with net_borrow of output.h.
@@ -71,6 +71,8 @@ struct net_conn {
     const char *refusal;     /* the limit on connections that this one exceeds, or NULL */
     bool lacks_tls;          /* the connection is plain, but the listener requires TLS */
     bool connect_refused;    /* dialing failed because nothing listens at the address */
+    bool urgent;             /* see net_conf.urgent_loop */
+    bool moving;             /* see net_conn_move */
     bool draining;           /* `drain` has been called */
     bool closing;            /* net_conn_close has been called */
     bool closed;             /* set before the callback `closed` */
@@ -169,6 +171,9 @@ struct net_protocol {
 struct net_conf {
     const char *thread_name; /* at most 13 characters; the index of the loop is appended */
     uint32_t loops;          /* at least 1 */
+    /* Keep the first of at least two loops for urgent connections. Accepted connections begin
+     * there, and the protocol calls net_conn_move when it knows their kind. Not with `broker`. */
+    bool urgent_loop;
     uint32_t connections_max, connections_per_address_max; /* see accept.c */
     struct descriptors descriptors; /* all zero if there is no limit for all listeners */
     uint32_t all_connections_max;
@@ -232,6 +237,11 @@ void net_stats(const struct net *net, struct net_stats *out);
 /* Take and drop a reference. @thread any */
 void net_conn_ref(struct net_conn *conn);
 void net_conn_unref(struct net_conn *conn);
+
+/* With net_conf.urgent_loop, give an accepted connection a loop of its kind. Call this from `read`,
+ * before the first request, while no task or other thread refers to the connection. The protocol
+ * must begin no request while conn->moving is set. Afterwards conn->loop_index may have changed. */
+void net_conn_move(struct net_conn *conn, bool urgent);
 
 /* Report that an accepted connection has requests in progress, or has none any more. Idle
  * connections time out, and are the first to be evicted. A new connection is idle. */
@@ -317,11 +327,12 @@ void net_check_at(struct net_conn *conn, uint64_t due_us);
 /* Create an outgoing connection to "host:port" or "[::1]:port". The caller initializes the
  * protocol's fields, and then calls net_dial_start, or net_conn_unref to give up.
  * @param timeout_ms  for the name lookup, the TCP connection and the TLS handshake together
+ * @param urgent  see net_conf.urgent_loop
  * @return STI_OK, STI_E_NO_MEMORY, STI_E_RESOURCE_EXHAUSTED (threads), STI_E_UNAVAILABLE (after
  * net_stop)
  * @thread any */
-int net_dial_new(struct net *net, const char *address, uint32_t timeout_ms, struct net_conn **out,
-                 struct sti_err *err);
+int net_dial_new(struct net *net, const char *address, uint32_t timeout_ms, bool urgent,
+                 struct net_conn **out, struct sti_err *err);
 
 /* Hand the connection and the caller's reference to its loop. `open` follows, or only `closed` with
  * conn->error set. The connection uses TLS if net_conf.tls is set, unless TLS is optional and the

@@ -80,6 +80,7 @@ struct net {
     struct trusted_addresses known;
     struct list names; /* of resolver.c, the least recently used first */
     unsigned name_count;
+    unsigned saturated_loops;
 };
 
 /* What another thread can request of a loop's next pass, as bits. */
@@ -103,6 +104,13 @@ struct net_load {
     uint64_t pos, len;
 };
 
+/* The latest measurement of a loop's thread. */
+struct net_usage {
+    struct sti_metric *gauge;
+    uint64_t at_us, cpu_us; /* when it was taken, and the CPU time of the thread until then */
+    uint64_t percent;       /* of a core, since the measurement before */
+};
+
 struct net_loop {
     struct net *net;
     unsigned index;
@@ -112,6 +120,7 @@ struct net_loop {
     atomic_bool sleeping;
     atomic_uint signals;       /* enum net_signal */
     atomic_uint conn_count;    /* the length of `conns` */
+    atomic_uint assigned;      /* conn_count, plus the connections that are on their way here */
     atomic_int stop_requested; /* enum net_stop */
     pthread_mutex_t mu;        /* guards `lendable`; held from net_borrow to net_give_back */
     bool lendable;             /* the loop's thread waits for events */
@@ -125,6 +134,7 @@ struct net_loop {
     struct net_task *deferred, **deferred_end;
     struct net_output *spare_out;
     struct net_load load;
+    struct net_usage usage;
     struct list cold_outputs; /* struct net_output that wait for `load`, in order of arrival */
     struct list conns;
     struct list unused, idle; /* connections that never had a request; that have none now */
@@ -171,7 +181,11 @@ void net_signal(struct net *net, const struct net_loop *except, unsigned signals
 
 /* ---- connection.c ---------------------------------------------------------------------------- */
 
-/* Allocate a connection for the next loop in turn. @return NULL if memory has run out
+/* The loop with the fewest connections, other than the urgent one. @thread any */
+struct net_loop *net_emptiest_loop(struct net *net);
+/* Assign a connection that is in no list of a loop. @thread any */
+void net_conn_set_loop(struct net_conn *conn, struct net_loop *loop);
+/* Allocate a connection for the urgent loop, or else the emptiest. @return NULL if memory has run out
  * @thread any */
 struct net_conn *net_conn_new(struct net *net, int fd);
 /* Call epoll_ctl for the socket. @return false on failure; conn->error is set */
@@ -202,6 +216,8 @@ void net_conn_close_now(struct net_conn *conn, const char *error);
 void net_accept(struct net_loop *loop);
 /* The task that adds an accepted connection to its loop. */
 void net_accept_admit(struct net_task *task);
+/* Carry out net_conn_move. @return true if the caller must not use the connection any more */
+bool net_accept_move(struct net_conn *conn);
 /* Evict connections if this listener is the reason why all listeners together have too many. */
 void net_accept_make_room(struct net_loop *loop);
 /* Stop or continue watching the listener. */
@@ -230,6 +246,17 @@ void net_gather_turn_begin(struct net_conn *conn);
 void net_gather_turn_end(struct net_conn *conn);
 /* Check the pause of a connection, which may extend it. @return true if a turn is due */
 bool net_gather_is_over(struct net_conn *conn);
+
+/* ---- saturation.c ---------------------------------------------------------------------------- */
+
+enum { NET_USAGE_PERIOD_US = 5000000 };
+
+/* Register the metric of a loop, before its thread starts. @thread any */
+void net_usage_init(struct net_loop *loop);
+/* Publish the usage since the previous call. @param cpu_us  the total CPU time of the thread */
+void net_usage_update(struct net_loop *loop, uint64_t cpu_us);
+/* Withdraw what was published, because the thread ends. */
+void net_usage_fini(struct net_loop *loop);
 
 /* ---- handshake.c ----------------------------------------------------------------------------- */
 

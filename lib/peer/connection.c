@@ -32,6 +32,7 @@ struct sti_peer_connection {
     struct list_node node; /* core->mu: in core->connections */
     int32_t node_id;
     char *address;
+    bool urgent;
     void (*state)(void *ctx, struct sti_peer_connection *connection,
                   const struct sti_peer_event *event);
     void *ctx;
@@ -227,6 +228,7 @@ static void connect_attempt(struct sti_peer_connection *c)
     uint64_t now_us = sti_now_us(core->host);
     if (link != NULL) {
         pco_link_ref(link);
+        link->urgent = c->urgent;
         link->connection = hung_up ? NULL : c;
     }
     if (!hung_up && link == NULL) {
@@ -543,9 +545,14 @@ int pco_dial(void *self, const struct sti_peer_dial *args, struct sti_peer_conne
         free(c);
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a connection to %s", args->address);
     }
+
+    bool has_flags =
+        args->struct_size >= offsetof(struct sti_peer_dial, flags) + sizeof args->flags;
+    bool urgent = has_flags && (args->flags & STI_PEER_DIAL_URGENT) != 0;
     *c = (struct sti_peer_connection){.core = core,
                                       .node_id = args->node_id,
                                       .address = address,
+                                      .urgent = urgent,
                                       .state = args->state,
                                       .ctx = args->ctx,
                                       .phase = WAITING,

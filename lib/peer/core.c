@@ -167,8 +167,11 @@ int pco_serve(void *self, const struct sti_peer_service *service, struct sti_err
         rc = sti_err_set(err, STI_E_NO_MEMORY, "%s: too many services; the limit is %d",
                          core->host->instance, PCO_SERVICES_MAX);
     } else {
-        *slot = (struct pco_service){.handle = service->handle, .ctx = service->ctx, .used = true};
+        slot->used = true;
+        slot->handle = service->handle;
+        slot->ctx = service->ctx;
         (void)snprintf(slot->name, sizeof slot->name, "%s", service->name);
+        atomic_store(&slot->serving, true);
     }
     pthread_mutex_unlock(&core->mu);
     return rc;
@@ -179,13 +182,14 @@ int pco_withdraw(void *self, const char *name, struct sti_err *err)
     struct pco *core = self;
     pthread_mutex_lock(&core->mu);
     struct pco_service *service = find(core, name);
-    if (service == NULL || service->withdrawing) {
+    if (service == NULL || !atomic_load(&service->serving)) {
         pthread_mutex_unlock(&core->mu);
         return sti_err_set(err, STI_E_NOT_FOUND, "%s: there is no service %s", core->host->instance,
                            name);
     }
-    service->withdrawing = true;
-    while (service->running > 0) {
+
+    atomic_store(&service->serving, false);
+    while (atomic_load(&service->running) > 0) {
         (void)pthread_cond_wait(&core->changed, &core->mu);
     }
     service->used = false;
@@ -193,26 +197,42 @@ int pco_withdraw(void *self, const char *name, struct sti_err *err)
     return STI_OK;
 }
 
-bool pco_handle(struct pco *core, struct sti_peer_incoming *incoming)
+/* Run the handler if the slot has the service of this call. @param service  may be NULL */
+static bool try_handle(struct pco *core, struct pco_service *service,
+                       struct sti_peer_incoming *incoming)
 {
-    pthread_mutex_lock(&core->mu);
-    struct pco_service *service = find(core, incoming->service);
-    if (service == NULL || service->withdrawing) {
-        pthread_mutex_unlock(&core->mu);
+    if (service == NULL) {
         return false;
     }
-    service->running++;
-    void (*handle)(void *, struct sti_peer_incoming *) = service->handle;
-    void *ctx = service->ctx;
-    pthread_mutex_unlock(&core->mu);
-    handle(ctx, incoming);
-    pthread_mutex_lock(&core->mu);
-    service->running--;
-    if (service->withdrawing) {
-        pthread_cond_broadcast(&core->changed);
+
+    (void)atomic_fetch_add(&service->running, 1);
+    bool matches = atomic_load(&service->serving) && strcmp(service->name, incoming->service) == 0;
+    if (matches) {
+        service->handle(service->ctx, incoming);
     }
+    (void)atomic_fetch_sub(&service->running, 1);
+
+    if (!atomic_load(&service->serving)) { /* pco_withdraw may be waiting */
+        pthread_mutex_lock(&core->mu);
+        pthread_cond_broadcast(&core->changed);
+        pthread_mutex_unlock(&core->mu);
+    }
+    return matches;
+}
+
+bool pco_handle(struct pco_link *link, struct sti_peer_incoming *incoming)
+{
+    /* Most links call only one service, so they do not need the lock that all threads share. */
+    struct pco *core = link->core;
+    if (try_handle(core, link->service, incoming)) {
+        return true;
+    }
+
+    pthread_mutex_lock(&core->mu);
+    link->service = find(core, incoming->service);
     pthread_mutex_unlock(&core->mu);
-    return true;
+
+    return try_handle(core, link->service, incoming);
 }
 
 int pco_info(void *self, struct sti_peer_info *out, struct sti_err *err)

@@ -36,12 +36,14 @@ struct pco_link {
     struct pco *core;
     atomic_uint refs;
     bool incoming;
+    bool urgent;                  /* dialed with STI_PEER_DIAL_URGENT; set before ops->open */
     int32_t node_id;              /* the remote node, once its hello has arrived */
     int32_t certified_id;         /* set by the engine: the node in the certificate, or -1 */
     char from[64];                /* set by the engine: the dialing side's address, or "" */
     atomic_bool handshake_done;   /* a hello has arrived; if incoming, it was accepted */
     bool refused;                 /* the hello was refused; receiving thread only */
     uint64_t payload_max;         /* the smaller limit of both sides; set by the hello */
+    struct pco_service *service;  /* of the latest call, or NULL; receiving thread only */
     bool listed;                  /* the link is in core->links until it is freed */
     bool evicted;                 /* core->mu: it is being closed in favor of a new link */
     struct list_node node;        /* core->mu: in core->links */
@@ -80,8 +82,10 @@ struct pco_service {
     char name[STI_PEER_NAME_MAX + 1];
     void (*handle)(void *ctx, struct sti_peer_incoming *incoming);
     void *ctx;
-    unsigned running;
-    bool used, withdrawing;
+    bool used; /* core->mu */
+    /* A thread that has raised `running` and then sees `serving` may read name, handle and ctx. */
+    atomic_uint running;
+    atomic_bool serving;
 };
 
 /* The metrics of one direction. A counter in `calls` is registered when its status first occurs. */
@@ -147,7 +151,7 @@ int pco_info(void *self, struct sti_peer_info *out, struct sti_err *err);
 /* Return the limit on incoming connections: connections_max, or its default for this machine. */
 uint32_t pco_incoming_max(const struct sti_host *host, const struct pco_conf *conf);
 /* Run the handler of an incoming call. @return false if its service is not registered */
-bool pco_handle(struct pco *core, struct sti_peer_incoming *incoming);
+bool pco_handle(struct pco_link *link, struct sti_peer_incoming *incoming);
 
 /* ---- link.c: links in both directions -------------------------------------------------------- */
 /* Initialize a link that is all zero, with one reference for the engine. */

@@ -354,7 +354,7 @@ static bool on_call(struct pco_link *link, const struct pco_frame *frame, struct
         (void)sti_err_set(&err, STI_E_UNAVAILABLE, "node %d is stopping",
                           (int)core->host->node->node_id);
         pco_respond(&call->pub, STI_E_UNAVAILABLE, &err, NULL, 0);
-    } else if (!pco_handle(core, &call->pub)) {
+    } else if (!pco_handle(link, &call->pub)) {
         (void)sti_err_set(&err, STI_E_UNAVAILABLE, "node %d has no service %s",
                           (int)core->host->node->node_id, frame->service);
         pco_respond(&call->pub, STI_E_UNAVAILABLE, &err, NULL, 0);

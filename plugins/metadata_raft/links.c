@@ -546,7 +546,8 @@ struct mra_link *mra_link_connect(struct mra *mra, const char *address, bool con
                                        .node_id = -1,
                                        .address = link->address,
                                        .state = on_state,
-                                       .ctx = link};
+                                       .ctx = link,
+                                       .flags = STI_PEER_DIAL_URGENT};
     if (peer_of(mra)->dial(mra->peer.self, &dial, &link->connection, &err) != STI_OK) {
         sti_log(mra->host, STI_LOG_WARN, "metadata_not_dialed",
                 "cannot connect to another node of the cluster", STI_F_STR("address", address),

@@ -67,6 +67,7 @@ static void open_link(struct pco_link *base)
                                  .path = METHOD,
                                  .connect_timeout_ms =
                                      (uint32_t)node->conf->peer.connect_timeout_ms,
+                                 .urgent = base->urgent,
                                  .user = link};
     pthread_mutex_lock(&base->mu); /* orders the dial against close_link */
     int rc = h2_call_dial(node->h2, &dial, &link->call, &err);

@@ -8,7 +8,7 @@
 #include "peer_grpc.h"
 
 enum {
-    POLLERS_MAX = 16,
+    POLLERS_MAX = 64,
     SPARE_CONNECTIONS = 16, /* for connections that are closing */
 };
 
@@ -23,8 +23,8 @@ static const struct sti_option *const options[] = {
                   "0.0.0.0, the name of the machine."),
     OPTION_INT(CONF, "advertised_port", advertised_port, "0", 0, 65535, NULL,
                "Port that other nodes are told to connect to. 0: the port of the listener."),
-    OPTION_INT(CONF, "poller_threads", poller_threads, "1", 1, POLLERS_MAX, NULL,
-               "Threads that serve the connections. One is enough for up to two cores."),
+    OPTION_INT(CONF, "poller_threads", poller_threads, "0", 0, POLLERS_MAX, NULL,
+               CORES_POLLER_THREADS_HELP " One more serves only Raft and heartbeats."),
     OPTION_INT(CONF, "keepalive_ms", keepalive_ms, "5000", 100, 3600000, "ms",
                "A keepalive ping is sent on a connection on which nothing arrived for this long."),
     OPTION_INT(CONF, "keepalive_timeout_ms", keepalive_timeout_ms, "5000", 100, 3600000, "ms",
@@ -44,7 +44,8 @@ static void conf_fill(struct h2_conf *out, const struct sti_host *host, const st
     uint64_t message = (uint64_t)conf->peer.message_bytes_max;
     *out = (struct h2_conf){
         .net.thread_name = "peer",
-        .net.loops = (uint32_t)conf->poller_threads,
+        .net.loops = cores_poller_threads(conf->poller_threads) + 1,
+        .net.urgent_loop = true,
         .net.connections_max = 2 * pco_incoming_max(host, &conf->peer) + SPARE_CONNECTIONS,
         .calls_per_connection_max = 1,
         .message_bytes_max =
@@ -72,8 +73,7 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
         return rc;
     }
     pco_init(&node->core, host, &node->conf->peer, &pgr_ops, node);
-    uint32_t threads = (uint32_t)node->conf->poller_threads;
-    node->core.threads = threads > 0 ? threads : cores_network_threads();
+    node->core.threads = cores_poller_threads(node->conf->poller_threads);
     node->core.authenticated = tls_required(node->h2_conf.net.tls);
     *self = node;
     return STI_OK;

@@ -73,6 +73,7 @@ struct kfk_listener {
     uint64_t connection_base; /* keeps sti_request.connection apart from other listeners */
     struct tls *tls;
     struct net *net;
+    uint32_t loops;
     uint8_t *read_areas;     /* KFK_READ_BYTES for each loop */
     struct sti_work *work;   /* the connections that are open or have requests left */
     struct fair_queue turns; /* for kfk_offload */

@@ -5,6 +5,7 @@
 
 #include "connection.h"
 #include "lib/base/address.h"
+#include "lib/base/cores.h"
 #include "lib/tls/options.h"
 #include "streamit/transport.h"
 
@@ -66,7 +67,8 @@ static int create(const struct sti_host *host, const void *options, void **self,
     net_memory_init(&listener->memory, host, conf->memory_bytes_max);
     fetch_sessions_init(listener);
     listener->work = sti_work_new();
-    listener->read_areas = malloc((size_t)conf->poller_threads * KFK_READ_BYTES);
+    listener->loops = cores_poller_threads(conf->poller_threads);
+    listener->read_areas = malloc((size_t)listener->loops * KFK_READ_BYTES);
     int rc = listener->work != NULL && listener->read_areas != NULL
                  ? tls_new(host, &conf->tls, TLS_PORT_KAFKA, &listener->tls, err)
                  : sti_err_set(err, STI_E_NO_MEMORY, "out of memory for a listener");
@@ -107,7 +109,7 @@ static int listen_for_clients(struct kfk_listener *listener, int *port, struct s
     const struct kfk_conf *conf = listener->conf;
     struct net_conf net = {
         .thread_name = "kafka",
-        .loops = (uint32_t)conf->poller_threads,
+        .loops = listener->loops,
         .connections_per_address_max = (uint32_t)conf->connections_per_address_max,
         .memory_bytes_max = listener->memory.clients.limits.total,
         .connection_bytes_max = net_connection_bytes_max(listener->host, conf->memory_bytes_max),
@@ -197,8 +199,7 @@ static const struct sti_option *const options[] = {
                   "of a cluster the name of the machine."),
     INT(advertised_port, "0", 0, 65535, NULL,
         "Port that clients are told to connect to. 0: the port of the listener."),
-    INT(poller_threads, "1", 1, 64, NULL,
-        "Threads that serve the connections. One is enough for up to two cores."),
+    INT(poller_threads, "0", 0, 64, NULL, CORES_POLLER_THREADS_HELP),
     INT(gather_us, "500", 0, 10000, "us", NET_GATHER_HELP),
     INT(max_message_bytes, "100M", 65536, 1 << 30, "bytes",
         "Limit on the size of a request, like Kafka's socket.request.max.bytes. A larger request "

@@ -373,6 +373,7 @@ LAYOUT_FIELD(sti_transport, offers, 32, 8);
 
 LAYOUT_VALUE(STI_PEER_MAJOR, 1);
 LAYOUT_VALUE(STI_PEER_MINOR, 1);
+LAYOUT_VALUE(STI_PEER_DIAL_URGENT, 0x1u);
 LAYOUT_VALUE(STI_PEER_REMOTE, 1);
 LAYOUT_VALUE(STI_PEER_NAME_MAX, 63);
 LAYOUT_VALUE(STI_PEER_SLICE_MAX, 1024);
@@ -406,12 +407,13 @@ LAYOUT_FIELD(sti_peer_service, name, 8, 8);
 LAYOUT_FIELD(sti_peer_service, handle, 16, 8);
 LAYOUT_FIELD(sti_peer_service, ctx, 24, 8);
 
-LAYOUT_SIZE(sti_peer_dial, 32);
+LAYOUT_SIZE(sti_peer_dial, 40);
 LAYOUT_FIELD(sti_peer_dial, struct_size, 0, 4);
 LAYOUT_FIELD(sti_peer_dial, node_id, 4, 4);
 LAYOUT_FIELD(sti_peer_dial, address, 8, 8);
 LAYOUT_FIELD(sti_peer_dial, state, 16, 8);
 LAYOUT_FIELD(sti_peer_dial, ctx, 24, 8);
+LAYOUT_FIELD(sti_peer_dial, flags, 32, 8);
 
 LAYOUT_SIZE(sti_peer_call, 64);
 LAYOUT_FIELD(sti_peer_call, struct_size, 0, 4);

@@ -42,6 +42,14 @@ static void the_lowest_quota_on_the_path_counts(void **state)
     set_limit("pod/memory.max", "8589934592\n");
     assert_int_equal(cgroup_limit_at(root, "/pod/node", "memory.max"), UINT64_C(8) << 30);
     assert_true(unlink("pod/memory.max") == 0);
+
+    set_limit("pod/cpu.cfs_period_us", "50000\n");
+    set_limit("pod/cpu.cfs_quota_us", "-1\n");
+    assert_int_equal(cgroup_limit_at(root, "/pod/node", "cpu.cfs_quota_us"), UINT64_MAX);
+    set_limit("pod/cpu.cfs_quota_us", "175000\n");
+    assert_int_equal(cgroup_limit_at(root, "/pod/node", "cpu.cfs_quota_us"), 4);
+    assert_true(unlink("pod/cpu.cfs_period_us") == 0 && unlink("pod/cpu.cfs_quota_us") == 0);
+
     assert_true(unlink("cpu.max") == 0 && unlink("pod/cpu.max") == 0);
     assert_true(rmdir("pod") == 0 && rmdir(root) == 0);
 }
@@ -54,7 +62,10 @@ static void a_pinned_process_has_one_core(void **state)
     CPU_SET((size_t)sched_getcpu(), &one);
     assert_int_equal(sched_setaffinity(0, sizeof one, &one), 0);
     assert_int_equal(cores_available(), 1);
-    assert_int_equal(cores_network_threads(), 1);
+
+    assert_int_equal(unsetenv("STREAMIT_TEST_NETWORK_THREADS"), 0);
+    assert_int_equal(cores_poller_threads(0), 1);
+    assert_int_equal(cores_poller_threads(5), 5);
 }
 
 int main(void)

@@ -442,8 +442,8 @@ static void test_connections_max(void **state)
     end(&s);
 }
 
-/* Loops take connections in turn. One whose connections all have calls cannot make room, but has
- * another one do it for the next client. */
+/* The connections go to the loops 0, 1, 1, 0. One whose connections all have calls cannot make
+ * room, but has another one do it for the next client. */
 static void test_connections_of_loops(void **state)
 {
     struct service s;
@@ -454,11 +454,11 @@ static void test_connections_of_loops(void **state)
     conf.net.connections_max = 2;
     conf.net.loops = 2;
     service_start(&s, &conf);
-    int idle = raw_open(s.port), busy = raw_open(s.port);
+    int busy = raw_open(s.port), idle = raw_open(s.port);
     assert_true(raw_until(idle, &frame, RAW_SETTINGS, 0, WAIT_MS));
     assert_true(raw_call(busy, 1, "/t/hang", false));
     assert_true(reaches(&s.begun, 1));
-    /* It takes the place of the first. An address with all connections would get no room. */
+    /* It takes the place of the idle one. An address with all connections would get no room. */
     int next = raw_connect_from("127.0.0.9", s.port);
     assert_true(raw_closed(idle, WAIT_MS));
     assert_false(served(s.port));

@@ -373,12 +373,13 @@ static void test_the_fullest_loop_evicts(void **state)
     serve((struct net_conf){.loops = 2, .connections_max = 4, .authenticates = true});
     struct request *held[3] = {hold(connect_from(2), "hu", 2)};
     struct client *user = connect_idle_user(); /* it stays alone on the second loop */
+
+    /* As if the other client had opened connections on the second loop too, and closed them. */
+    (void)atomic_fetch_add(&net->loops[1].assigned, 2);
     held[1] = hold(connect_from(2), "hu", 2);
-    assert_int_equal(shutdown(connect_from(2)->fd, SHUT_RDWR), 0);
-    while (stats().connections > 3) {
-        (void)sched_yield();
-    }
     held[2] = hold(connect_from(2), "hu", 2);
+    (void)atomic_fetch_sub(&net->loops[1].assigned, 2);
+
     check_user_stays(user);
     for (size_t i = 0; i < 3; i++) {
         assert_true(frames_release(held[i]));

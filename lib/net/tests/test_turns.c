@@ -45,8 +45,8 @@ static void pass(void)
 static struct net_conn *admit_from(uint64_t address, int fds[2])
 {
     assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, fds), 0);
-    atomic_store(&net->next_loop, 0); /* the loop that this thread runs */
     struct net_conn *opened = net_conn_new(net, fds[0]);
+    net_conn_set_loop(opened, net->loops); /* the loop that this thread runs */
     opened->address_hash = address;
     net_accept_admit(&opened->task);
     return opened;
@@ -502,6 +502,72 @@ static void test_a_client_far_over_its_time_is_muted_for_a_second(void **state)
 
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
+static void test_connections_spread_evenly(void **state)
+{
+    struct net_conn *opened[8];
+    unsigned all[2] = {0}, busy[2] = {0};
+    (void)state;
+
+    /* Short connections between the long ones must not send those to the same loop. */
+    for (size_t i = 0; i < 7; i++) {
+        opened[i] = net_conn_new(net, -1);
+        all[opened[i]->loop_index]++;
+        for (int k = 0; k < 3; k++) {
+            net_conn_unref(net_conn_new(net, -1));
+        }
+    }
+    assert_int_equal(all[0] + 1, all[1]); /* the first loop also has `conn` */
+    for (size_t i = 0; i < 7; i++) {
+        net_conn_unref(opened[i]);
+    }
+
+    /* Each client has an idle connection and a busy one. */
+    for (size_t i = 0; i < 8; i++) {
+        opened[i] = net_conn_new(net, -1);
+        busy[opened[i]->loop_index] += (unsigned)i % 2;
+    }
+    assert_int_equal(busy[0], busy[1]);
+    for (size_t i = 0; i < 8; i++) {
+        net_conn_unref(opened[i]);
+    }
+}
+
+static int saturation_level;
+
+static void record_health(void *ctx, const char *condition, int level, const char *detail)
+{
+    (void)ctx;
+    (void)detail;
+    assert_string_equal(condition, "thread_saturated");
+    saturation_level = level;
+}
+
+static void use_cpu(struct net_loop *loop, uint64_t percent)
+{
+    loop->now_us = loop->usage.at_us + NET_USAGE_PERIOD_US;
+    net_usage_update(loop, loop->usage.cpu_us + NET_USAGE_PERIOD_US * percent / 100);
+    assert_int_equal(gauge_value(loop->usage.gauge), percent);
+}
+
+static void test_saturation_is_reported_while_any_loop_has_it(void **state)
+{
+    (void)state;
+    host.health = record_health;
+    net_usage_init(&net->loops[0]);
+    net_usage_init(&net->loops[1]);
+
+    use_cpu(&net->loops[0], 80);
+    assert_int_equal(saturation_level, STI_HEALTH_OK);
+
+    use_cpu(&net->loops[0], 95);
+    use_cpu(&net->loops[1], 100);
+    use_cpu(&net->loops[0], 0);
+    assert_int_equal(saturation_level, STI_HEALTH_ADVICE);
+
+    net_usage_fini(&net->loops[1]);
+    assert_int_equal(saturation_level, STI_HEALTH_OK);
+}
+
 int main(void)
 {
     static unsigned two_loops = 2;
@@ -521,6 +587,10 @@ int main(void)
         cmocka_unit_test_prestate_setup_teardown(
             test_an_address_with_most_connections_evicts_none_on_other_loops, setup, teardown,
             &two_loops),
+        cmocka_unit_test_prestate_setup_teardown(test_connections_spread_evenly, setup, teardown,
+                                                 &two_loops),
+        cmocka_unit_test_prestate_setup_teardown(test_saturation_is_reported_while_any_loop_has_it,
+                                                 setup, teardown, &two_loops),
         TEST(test_waiting_buffers_cost_no_memory_and_little_time),
         TEST(test_a_reset_closes_a_connection_that_is_no_longer_read),
         TEST(test_a_closed_connection_has_no_event_although_its_socket_has_a_copy),

@@ -1,4 +1,5 @@
 /* test_port.c -- the peer port with clients that are not nodes, and with slow or absent peers. */
+#include <semaphore.h>
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -268,9 +269,78 @@ static void test_flow_control(void **state)
     assert_int_equal(PEER->withdraw(node->self, "test", &err), STI_OK);
 }
 
+/* ---- urgent connections ---------------------------------------------------------------------- */
+
+static sem_t blocked, released, completed;
+
+/* The method "records" occupies its network thread until the test releases it. */
+static void block_or_respond(void *ctx, struct sti_peer_incoming *incoming)
+{
+    (void)ctx;
+    if (strcmp(incoming->method, "records") == 0) {
+        (void)sem_post(&blocked);
+        (void)sem_wait(&released);
+    }
+    PEER->respond(incoming, STI_OK, NULL, NULL, 0);
+}
+
+struct own_call {
+    struct sti_peer_call call;
+    struct sti_peer_connection *connection;
+    int status;
+};
+
+static void on_own_call(struct sti_peer_call *call, int status, const struct sti_err *err)
+{
+    (void)err;
+    STI_CONTAINER_OF(call, struct own_call, call)->status = status;
+    (void)sem_post(&completed);
+}
+
+/* Let the node call itself on a new connection. */
+static void call_self(struct node *node, const char *method, uint64_t flags, struct own_call *own)
+{
+    const struct sti_peer_dial args = {
+        .struct_size = sizeof args, .node_id = -1, .address = node->address, .flags = flags};
+    own->call = (struct sti_peer_call){.struct_size = sizeof own->call,
+                                       .service = "test",
+                                       .method = method,
+                                       .timeout_ms = WAIT_MS,
+                                       .done = on_own_call};
+
+    assert_int_equal(PEER->dial(node->self, &args, &own->connection, NULL), STI_OK);
+    assert_int_equal(PEER->call(own->connection, &own->call, NULL), STI_OK);
+}
+
+static void test_heartbeats_do_not_wait_behind_records(void **state)
+{
+    struct node *node = *state;
+    struct own_call records, heartbeat;
+    const struct sti_peer_service service = {
+        .struct_size = sizeof service, .name = "test", .handle = block_or_respond};
+    assert_int_equal(
+        sem_init(&blocked, 0, 0) | sem_init(&released, 0, 0) | sem_init(&completed, 0, 0), 0);
+    assert_int_equal(PEER->serve(node->self, &service, NULL), STI_OK);
+
+    call_self(node, "records", 0, &records);
+    assert_int_equal(sem_wait(&blocked), 0);
+    call_self(node, "heartbeat", STI_PEER_DIAL_URGENT, &heartbeat);
+    assert_int_equal(sem_wait(&completed), 0);
+
+    assert_int_equal(sem_post(&released), 0);
+    assert_int_equal(sem_wait(&completed), 0);
+    PEER->hang_up(records.connection);
+    PEER->hang_up(heartbeat.connection);
+    assert_int_equal(PEER->withdraw(node->self, "test", NULL), STI_OK);
+
+    assert_int_equal(heartbeat.status, STI_OK);
+    assert_int_equal(records.status, STI_OK);
+}
+
 int main(void)
 {
-    const struct CMUnitTest tests[] = {cmocka_unit_test(test_refused_at_once),
+    const struct CMUnitTest tests[] = {cmocka_unit_test(test_heartbeats_do_not_wait_behind_records),
+                                       cmocka_unit_test(test_refused_at_once),
                                        cmocka_unit_test(test_other_methods),
                                        cmocka_unit_test(test_large_greeting),
                                        cmocka_unit_test(test_silent_ones),

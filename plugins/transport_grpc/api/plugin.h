@@ -6,6 +6,7 @@
 #ifndef STREAMIT_TRANSPORT_GRPC_API_PLUGIN_H
 #define STREAMIT_TRANSPORT_GRPC_API_PLUGIN_H
 
+#include "lib/base/cores.h"
 #include "lib/base/option_row.h"
 #include "lib/limits/pool_sizes.h"
 #include "services.h"
@@ -26,8 +27,8 @@ extern const struct sti_requirement *const gsv_needs[];
                       "is 0.0.0.0, the address that the client has connected to."),                \
         OPTION_INT(conf, "advertised_port", advertised_port, "0", 0, 65535, NULL,                  \
                    "Port that clients are told to connect to. 0: the port of the listener."),      \
-        OPTION_INT(conf, "poller_threads", poller_threads, "1", 1, GSV_POLLERS_MAX, NULL,          \
-                   "Threads that serve the connections. One is enough for up to two cores."),      \
+        OPTION_INT(conf, "poller_threads", poller_threads, "0", 0, GSV_POLLERS_MAX, NULL,          \
+                   CORES_POLLER_THREADS_HELP),                                                     \
         OPTION_INT(conf, "max_message_bytes", max_message_bytes, "16777216", 65536, 1 << 30,       \
                    "bytes",                                                                        \
                    "Limit on the bytes of record batches in one request. Larger requests are "     \

@@ -15,6 +15,7 @@
 #include <unistd.h>
 
 #include "lib/base/address.h"
+#include "lib/base/cores.h"
 #include "lib/limits/pool_sizes.h"
 #include "thread_check.h"
 #include "transport.h"
@@ -117,7 +118,7 @@ static int port_open(struct tgr_transport *t, struct sti_err *err)
 
 static int pollers_start(struct tgr_transport *t, struct sti_err *err)
 {
-    while ((int64_t)t->poller_count < t->conf->poller_threads) {
+    while (t->poller_count < cores_poller_threads(t->conf->poller_threads)) {
         int rc = pthread_create(&t->pollers[t->poller_count], NULL, tgr_poller_main, t);
         if (rc != 0) {
             return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "cannot start poller thread %u: %s",

@@ -7,6 +7,7 @@
 #include <sys/param.h>
 
 #include "../api/plugin.h"
+#include "lib/base/cores.h"
 #include "lib/tls/options.h"
 #include "streamit/metrics.h"
 
@@ -279,7 +280,7 @@ static void conf_fill(struct h2_conf *out, const struct sti_host *host, const st
     uint64_t total = pool_total(host, POOL_REQUESTS, gsv->memory_bytes_max);
     *out = (struct h2_conf){
         .net.thread_name = "grpc",
-        .net.loops = clamp_u32(gsv->poller_threads),
+        .net.loops = cores_poller_threads(gsv->poller_threads),
         .net.connections_per_address_max = clamp_u32(gsv->connections_per_address_max),
         .calls_per_connection_max = clamp_u32(gsv->max_concurrent_streams),
         .message_bytes_max = (uint64_t)gsv->max_message_bytes + GSV_MESSAGE_SLACK_BYTES,

@@ -132,6 +132,10 @@ struct sti_peer_event {
     const struct sti_err *err; /* DOWN, GONE: the reason */
 };
 
+/* The connection carries heartbeats or votes, and no records. Both nodes should serve it on a
+ * thread that other connections cannot delay. A plugin may ignore this flag. */
+#define STI_PEER_DIAL_URGENT 0x1u
+
 /* A node to connect to. Borrowed for the call of dial; the strings are copied. */
 struct sti_peer_dial {
     uint32_t struct_size;
@@ -142,6 +146,7 @@ struct sti_peer_dial {
     void (*state)(void *ctx, struct sti_peer_connection *connection,
                   const struct sti_peer_event *event);
     void *ctx;
+    uint64_t flags; /* STI_PEER_DIAL_*. Since 1.1: a plugin checks struct_size first */
 };
 
 /* A call to make. Caller's memory until done. */
