@@ -79,9 +79,10 @@ const struct sti_option *const krn_node_options[] = {
     OPTION_STRING(CONF, "audit_log", audit.path, "audit.log", 1, PATH_BYTES_MAX,
                   "File of the audit log, which nodes with authentication or TLS write. A relative "
                   "path starts at the data folder. To rotate it, rename it."),
-    OPTION_INT(CONF, "audit_log_bytes_max", audit.file_bytes_max, "1G", 0, INT64_MAX, "bytes",
-               "At this size the audit log is renamed with the suffix .old, which deletes the "
-               "previous such file. 0: never; rotate it yourself."),
+    OPTION_INT(
+        CONF, "audit_log_bytes_max", audit.file_bytes_max, "0", 0, INT64_MAX, "bytes",
+        "At this size the audit log is renamed with the suffix .old, which deletes the "
+        "previous such file. 0: never, so that no user can erase lines by flooding the log."),
     OPTION_INT(
         CONF, "audit_repeat_ms", audit.repeat_ms, "60000", 1000, 86400000, "ms",
         "Repeats of an event within this time become one line of the audit log, with a count."),
