@@ -426,8 +426,16 @@ int grp_admit_assignments(struct broker *broker, struct grp_group *group,
 
 uint32_t grp_names_max(const struct broker *broker)
 {
-    uint32_t topics_max = brk_topics_capacity(broker->host, broker->topics->conf).topics;
-    return MAX(topics_max, GRP_NAMES_MAX);
+    enum { DEFAULT_MAX = 65536 };
+    const struct brk_topics_conf *conf = broker->topics->conf;
+    uint32_t names = brk_topics_capacity(broker->host, conf).topics;
+
+    /* Other groups wait while a subscription is read, and more memory does not make that faster. */
+    if (conf->topics_max == 0) {
+        names = MIN(names, DEFAULT_MAX);
+    }
+
+    return MAX(names, GRP_NAMES_MAX);
 }
 
 void grp_spend(struct grp_shard *shard, const struct grp_charge *payer, uint64_t steps)

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "broker/groups/admission.h"
 #include "broker/groups/shard.h"
 #include "group_fixture.h"
 
@@ -109,6 +110,21 @@ static void the_patterns_of_a_member_have_a_limited_length(void **state)
     assert_int_equal(reader_poll(fix, &r), STI_E_INVALID_ARGUMENT);
     r.call.topic_count = 26;
     reader_await(fix, &r, 1);
+}
+
+static void a_large_machine_still_limits_the_names_of_a_subscription(void **state)
+{
+    struct fixture *fix = *state;
+
+    fix_stop(fix);
+    fix->node.memory_bytes_max = UINT64_C(512) << 30;
+    fix_start(fix);
+    assert_int_equal(grp_names_max(fix->self), 65536);
+
+    fix_stop(fix);
+    fix->conf.topics.topics_max = 100000;
+    fix_start(fix);
+    assert_int_equal(grp_names_max(fix->self), 100000);
 }
 
 /* The topic names are in one record, which must fit into one message between nodes. */
@@ -965,6 +981,7 @@ int main(void)
         TEST(the_responses_to_descriptions_take_turns),
         TEST(a_reset_is_small_enough_to_be_replicated),
         TEST(joins_wait_while_many_removals_are_not_stored),
+        TEST(a_large_machine_still_limits_the_names_of_a_subscription),
         TEST(a_hundred_members_settle),
         TEST_FIRST_LEVEL(one_member_reads_everything_and_a_restart_keeps_its_offsets),
     };

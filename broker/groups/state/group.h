@@ -38,7 +38,7 @@ enum {
      * each. */
     GRP_PAST_MAX = 8,
     GRP_PAST_LEN_MAX = 16384,
-    GRP_NAMES_MAX = 10000, /* of a subscription, unless broker.topics_max is higher */
+    GRP_NAMES_MAX = 10000, /* of a subscription, unless grp_names_max allows more */
     /* Beyond this, the epochs restart. The rest of the range is for changes that wait for a write. */
     GRP_EPOCH_MAX = 1 << 30
 };
