@@ -11,10 +11,10 @@
 #include <string.h>
 
 #include "http2_internal.h"
+#include "lib/base/poison.h"
 
 /* A private setting that marks an urgent connection. Other servers ignore it (RFC 9113, 6.5.2). */
 enum { SETTINGS_URGENT = 0xf571 };
-#include "lib/base/poison.h"
 
 enum {
     PING_STRIKES_MAX = 2,

@@ -1,9 +1,9 @@
 /* fair_queue.c -- a list of waiting clients, each represented by its first turn. */
 #include "lib/limits/fair_queue.h"
 
-#include "lib/base/assert.h"
 #include <sys/param.h>
 
+#include "lib/base/assert.h"
 #include "lib/base/cores.h"
 #include "lib/limits/pool_sizes.h"
 
