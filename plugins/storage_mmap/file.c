@@ -1,7 +1,8 @@
 /* file.c -- opens, maps and closes the files of segments, within the limits of the instance.
  *
  * Files are reference counted, so eviction, retention, truncation and close never disturb a reader.
- * The last reference posts the closing to the executor. The plugin itself reads with pread only.
+ * Eviction closes an unused file itself; any other last reference posts the closing to the executor.
+ * The plugin itself reads with pread only.
  * Maps are for slices, and their pages are loaded before a slice is returned: a disk error then
  * causes a status here instead of SIGBUS in the reader.
  *
@@ -294,7 +295,16 @@ static void release_evicted(struct list *evicted)
             smm_index_shrink(file->unreserve_part);
             pthread_mutex_unlock(&file->unreserve_part->write_mu);
         }
-        smm_file_unref(file);
+
+        if (sti_shared_refs(&file->shared) > 1) {
+            smm_file_unref(file);
+            continue;
+        }
+
+        /* A detached file gets no new references. Close it now: the limit does not count it, and a
+         * wide request opens files faster than a busy executor closes them. */
+        sti_metric_sub(file->store->metrics.held_files, 1);
+        file_close(&file->task);
     }
 }
 

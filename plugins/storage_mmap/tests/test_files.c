@@ -12,7 +12,7 @@
 
 #include "storage_mmap.h"
 
-enum { OPEN_MAX = 8, SEGMENTS = 20, PAYLOAD = 16000, LEN = PAYLOAD + 61 };
+enum { THREADS = 3, OPEN_MAX = 8, SEGMENTS = 20, PAYLOAD = 16000, LEN = PAYLOAD + 61 };
 
 static struct fixture fx;
 static struct sti_storage_partition *part;
@@ -22,7 +22,7 @@ static int setup(void **state)
 {
     struct sti_storage_state st = {.struct_size = sizeof st};
     (void)state;
-    fx_init(&fx, 3);
+    fx_init(&fx, THREADS);
     fx_option(&fx, "max_open_files", OPEN_MAX);
     fx_option(&fx, "max_maps", 12);
     fx_option(&fx, "tail_cache_bytes", 0);
@@ -112,6 +112,41 @@ static void test_the_longest_unused_goes(void **state)
     for (int i = 2; i <= OPEN_MAX + 1; i++) {
         assert_true(is_open(i));
     }
+}
+
+static pthread_barrier_t executor_barrier;
+
+static void occupy_thread(struct sti_task *task)
+{
+    (void)task;
+    (void)pthread_barrier_wait(&executor_barrier);
+    (void)pthread_barrier_wait(&executor_barrier);
+}
+
+/* A wide fetch opens files faster than a busy executor would close them. */
+static void test_eviction_closes_without_the_executor(void **state)
+{
+    static struct sti_task tasks[THREADS];
+    const struct sti_host *host = part->store->host;
+    (void)state;
+
+    assert_int_equal(pthread_barrier_init(&executor_barrier, NULL, THREADS + 1), 0);
+    for (int i = 0; i < THREADS; i++) {
+        tasks[i].run = occupy_thread;
+        host->post(host->ctx, &tasks[i]);
+    }
+    (void)pthread_barrier_wait(&executor_barrier);
+
+    for (int i = 0; i < 10 * SEGMENTS; i++) {
+        struct smm_file *file;
+        assert_int_equal(smm_file_acquire(part, i % SEGMENTS, 0, &file, NULL), STI_OK);
+        smm_file_unref(file);
+    }
+    uint64_t open = metric("streamit_storage_open_segments");
+    (void)pthread_barrier_wait(&executor_barrier);
+
+    /* Files of the setup may still wait for the executor. */
+    assert_in_range(open, OPEN_MAX, OPEN_MAX + SEGMENTS);
 }
 
 /* Files that readers have let go are closed by the executor. */
@@ -507,6 +542,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         CASE(test_what_is_used_stays_open),
         CASE(test_the_longest_unused_goes),
+        CASE(test_eviction_closes_without_the_executor),
         CASE(test_maps_held_by_readers),
         CASE(test_files_held_by_readers),
         CASE(test_slices_are_not_copied),
