@@ -11,6 +11,7 @@ enum {
     IMMEDIATE_RETRIES_MAX = 3, /* retries at a new coordinator without backoff */
     ANSWER_US = 1000000,       /* extra time for a response; at least a sixth of the session */
     JOIN_MS = 2000,            /* how long a close waits for the member id, to leave with it */
+    READ_ERRORS_MAX = 1024,    /* in one request, because a server limits its number of fields */
     PAUSE_US = 50000           /* delay after an unchanged response that came at once */
 };
 
@@ -71,7 +72,7 @@ static grpc_byte_buffer *request_make(const struct member *m)
 {
     const struct sti_subscription *config = &m->config;
     Streamit__V1__PollAssignmentRequest request = STREAMIT__V1__POLL_ASSIGNMENT_REQUEST__INIT;
-    size_t count = m->assignment.count;
+    size_t count = m->assignment.count, errors = 0;
     uint64_t now = cl_now_us();
     struct {
         Streamit__V1__GroupPartition partition;
@@ -85,13 +86,16 @@ static grpc_byte_buffer *request_make(const struct member *m)
             streamit__v1__group_partition__init(row);
             row->topic = (char *)(uintptr_t)m->assignment.rows[i].topic;
             row->partition = m->assignment.rows[i].partition;
+
             int status = read_status(m, m->assignment.rows[i].reader, now);
-            if (status != STI_OK) {
+            if (status != STI_OK && errors < READ_ERRORS_MAX) {
+                errors++;
                 row->error = &rows[i].error;
                 streamit__v1__error__init(row->error);
                 row->error->code = (Streamit__V1__ErrorCode)-status;
             }
         }
+
         request.n_owned = count;
         request.group = (char *)(uintptr_t)config->group;
         request.member_id = (char *)(uintptr_t)m->id;
