@@ -21,6 +21,7 @@
 
 #include "cli.h"
 #include "lib/base/buffer.h"
+#include "parallel.h"
 
 enum {
     OPT_PARTITION = CLI_OPT_OWN,
@@ -47,6 +48,7 @@ struct consume {
     int64_t partition, parallel, count;
     int64_t last; /* start this many records before the end; -1: use `from` */
     struct sti_assigned from;
+    int64_t *starts; /* outside a group: the first offset to read, by partition */
     bool quiet;
     struct cli_format *format;
     pthread_mutex_t mu; /* protects standard output and the fields below */
@@ -412,6 +414,28 @@ static int start_offset(struct consume *c, int32_t partition, int64_t *offset, s
     return rc;
 }
 
+static int start_load(void *ctx, size_t partition, void **result, struct sti_err *err)
+{
+    struct consume *c = ctx;
+    (void)result;
+
+    return start_offset(c, (int32_t)partition, &c->starts[partition], err);
+}
+
+static int starts_look_up(struct consume *c, struct sti_err *err)
+{
+    size_t count = (size_t)c->source.partition_count;
+    c->starts = calloc(count + 1, sizeof *c->starts);
+    if (c->starts == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+
+    if (c->partition >= 0) {
+        return start_load(c, (size_t)c->partition, NULL, err);
+    }
+    return cli_parallel(count, start_load, NULL, c, err);
+}
+
 static int reader_open(struct consume *c, struct reader *r, int32_t index, int32_t readers,
                        struct sti_err *err)
 {
@@ -424,15 +448,15 @@ static int reader_open(struct consume *c, struct reader *r, int32_t index, int32
     if (r->assigned == NULL || r->finished == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
-    for (int32_t p = index;
-         c->source.group == NULL && rc == STI_OK && p < c->source.partition_count; p += readers) {
-        int64_t offset = 0;
+
+    for (int32_t p = index; c->source.group == NULL && p < c->source.partition_count;
+         p += readers) {
+        int64_t offset = c->starts[p];
         if (c->partition >= 0 && c->partition != p) {
             continue;
         }
-        rc = start_offset(c, p, &offset, err);
         /* An offset past the end is passed on, so that the server reports the error. */
-        if (rc == STI_OK && !(c->source.until_end && offset == c->source.ends[p])) {
+        if (!(c->source.until_end && offset == c->source.ends[p])) {
             r->assigned[r->count++] = (struct sti_assigned){
                 .topic = c->source.topic, .partition = p, .offset = offset, .timestamp_ms = -1};
         }
@@ -440,10 +464,11 @@ static int reader_open(struct consume *c, struct reader *r, int32_t index, int32
     r->left = r->count;
     r->step = readers;
     r->next_partition = index + (int32_t)r->count * readers;
+
     sti_consumer_config_init(&config);
     config.timeout_ms = c->cli->timeout_ms;
     config.read_uncommitted = c->source.uncommitted;
-    if (rc == STI_OK && (r->count > 0 || c->source.group != NULL)) {
+    if (r->count > 0 || c->source.group != NULL) {
         rc = sti_consumer_new(&r->consumer, c->cli->client, &config, r->assigned, r->count, err);
     }
     return rc == STI_OK && c->source.group != NULL ? subscribe(r, err) : rc;
@@ -466,6 +491,10 @@ static int consume_run(struct consume *c)
     int rc = strpbrk(c->source.topic, "*?") != NULL
                  ? STI_OK /* a pattern, which the group resolves */
                  : cli_source_look_up(c->cli, &c->source, c->partition, &err);
+    if (rc == STI_OK && c->source.group == NULL) {
+        rc = starts_look_up(c, &err);
+    }
+
     int64_t most = c->source.group != NULL ? c->parallel
                    : c->partition >= 0     ? 1
                                            : c->source.partition_count;
@@ -626,6 +655,7 @@ static int run(struct cli *cli, int argc, char **argv)
         cli_format_free(c->format);
     }
     pthread_mutex_destroy(&c->mu);
+    free(c->starts);
     free(c->source.ends);
     free(c);
     return status;

@@ -4,6 +4,7 @@
 #include <unistd.h>
 
 #include "cli.h"
+#include "parallel.h"
 #include "streamit/queues.h"
 
 int cli_list_offset(const struct cli *cli, const struct cli_source *source, int32_t partition,
@@ -31,6 +32,20 @@ static void warn_of_open_transaction(const char *topic, const struct sti_admin_d
     }
 }
 
+struct end_lookup {
+    const struct cli *cli;
+    struct cli_source *source;
+};
+
+static int end_load(void *ctx, size_t partition, void **result, struct sti_err *err)
+{
+    const struct end_lookup *lookup = ctx;
+    (void)result;
+
+    return cli_list_offset(lookup->cli, lookup->source, (int32_t)partition, STI_START_END,
+                           &lookup->source->ends[partition], err);
+}
+
 int cli_source_look_up(const struct cli *cli, struct cli_source *source, int64_t partition,
                        struct sti_err *err)
 {
@@ -39,26 +54,32 @@ int cli_source_look_up(const struct cli *cli, struct cli_source *source, int64_t
     if (rc != STI_OK) {
         return rc;
     }
+
     source->partition_count = (int32_t)d->partition_count;
     if (source->until_end && !source->uncommitted) {
         warn_of_open_transaction(source->topic, d, partition);
     }
     sti_admin_description_free(d);
+
     if (partition >= source->partition_count) {
         return sti_err_set(err, STI_E_UNKNOWN_PARTITION,
                            "topic %s has %d partitions; there is no partition %d", source->topic,
                            source->partition_count, (int)partition);
     }
+
     source->ends = calloc((size_t)source->partition_count, sizeof *source->ends);
     if (source->ends == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
-    for (int32_t i = 0; source->until_end && rc == STI_OK && i < source->partition_count; i++) {
-        if (partition < 0 || partition == i) {
-            rc = cli_list_offset(cli, source, i, STI_START_END, &source->ends[i], err);
-        }
+    if (!source->until_end) {
+        return STI_OK;
     }
-    return rc;
+
+    struct end_lookup lookup = {.cli = cli, .source = source};
+    if (partition >= 0) {
+        return end_load(&lookup, (size_t)partition, NULL, err);
+    }
+    return cli_parallel((size_t)source->partition_count, end_load, NULL, &lookup, err);
 }
 
 size_t cli_source_before_end(const struct cli_source *source, const struct sti_records *records)

@@ -33,11 +33,11 @@ static void *work_run(void *arg)
         int rc = work->load(work->ctx, i, &result, &err);
         pthread_mutex_lock(&work->mu);
 
-        while (work->visited < i) {
+        while (work->visit != NULL && work->visited < i) {
             pthread_cond_wait(&work->progress, &work->mu);
         }
 
-        if (result != NULL) {
+        if (work->visit != NULL && result != NULL) {
             work->visit(work->ctx, result);
         }
         if (rc != STI_OK && work->status == STI_OK) {

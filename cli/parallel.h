@@ -10,6 +10,7 @@ typedef int cli_load_fn(void *ctx, size_t i, void **result, struct sti_err *err)
 typedef void cli_visit_fn(void *ctx, void *result);
 
 /* Load and visit `count` items, and wait for all of them. An error stops further loads.
+ * @param visit  NULL: `load` returns no results, and no item waits for the earlier ones
  * @return STI_OK, or the first error of `load` */
 int cli_parallel(size_t count, cli_load_fn *load, cli_visit_fn *visit, void *ctx,
                  struct sti_err *err);
