@@ -4,6 +4,7 @@
 import os
 import subprocess
 import sys
+import threading
 import time
 import unittest
 
@@ -193,6 +194,18 @@ class Wide(Case):
         harness.until("each partition was fetched eight times", lambda: sum(calls) >= 800)
         self.assertLess(len(calls), 40, calls)
 
+    def test_a_heartbeat_reports_a_bounded_number_of_errors(self):
+        cluster = self.cluster(1, partitions=1100)
+        cluster.nodes[1].on_fetch = refuse(pb.UNAVAILABLE, retriable=True)
+        driver = self.driver(cluster.addresses)
+        driver.ok("consumer")
+        driver.ok("subscribe", "t", "start=1", "session_timeout_ms=3000")
+
+        def most_errors():
+            return max((sum(row.HasField("error") for row in poll.owned) for poll in cluster.groups.polls[:]), default=0)
+        driver.poll_until(lambda _: most_errors() >= 1024, "a heartbeat with errors", also="UNAVAILABLE")
+        self.assertEqual(most_errors(), 1024)
+
     def test_more_partitions_than_a_node_allows_in_a_call(self):
         node = self.node(sets=["plugins.transport_grpc.partitions_per_call_max=3"]).start()
         self.cli(node, "create-topic", "t", "--partitions", 11)
@@ -200,6 +213,15 @@ class Wide(Case):
         for partition in range(11):
             self.send(producer, 1, partition)
         self.assertEqual(self.cli(node, "consume", "t", "--from", "beginning", "--count", 11).out, "v0\n" * 11)
+
+    def test_offsets_are_looked_up_several_at_a_time(self):
+        cluster = self.cluster(1, partitions=8)
+        lookups = threading.Barrier(8, timeout=harness.WAIT_S)
+        self.addCleanup(lookups.abort)
+        cluster.nodes[1].on_list_offsets = lookups.wait
+
+        for start in (["--from", "beginning"], ["--last", 1]):
+            self.assertEqual(self.cli(cluster.addresses, "consume", "t", "--until-end", *start).out, "")
 
     def test_a_wide_commit_is_split(self):
         node = self.node().start()

@@ -51,6 +51,7 @@ class FakeServer(GroupCalls, streamit_pb2_grpc.StreamItServicer):
         self.on_fetch = None   # (request, context, log) -> iterator of responses, instead of ours
         self.on_describe = None  # (request) -> None: answer; (code, {fields of Error}): fail
         self.on_init = None    # likewise, for InitProducer
+        self.on_list_offsets = None  # () -> ignored; may block
         self.on_time = None    # (time in ms) -> the first offset since then, instead of the end
         self.leader = leader   # (host, port, node id), if it is another server
         self.node_id = 1
@@ -152,6 +153,9 @@ class FakeServer(GroupCalls, streamit_pb2_grpc.StreamItServicer):
         return pb.ListTopicsResponse(topics=[pb.TopicSummary(name="t", partitions=self.count, replication=len(self.ports))])
 
     def ListOffsets(self, request, context):
+        if self.on_list_offsets is not None:
+            self.on_list_offsets()
+
         out = pb.ListOffsetsResponse()
         for row in request.partitions:
             offset = 0 if row.timestamp_ms == -2 else len(self.values(row.partition))
