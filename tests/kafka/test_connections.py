@@ -304,7 +304,7 @@ class Unread(Case):
     def test_unread_records_shrink_only_the_responses_of_their_client(self):
         self.start(unread_bytes_per_client_max="32M", stall_timeout_ms=0)
         self.cli(self.host, "create-topic", "t", "--partitions", 1)
-        self.cli(self.host, "produce", "t", "--size", 500000, "--count", 48)
+        self.cli(self.host, "produce", "t", "--size", 500000, "--count", 48, "--batch-bytes", 600000)  # a batch begins at each offset
         deaf, waiter = self.connect(), self.connect()
         deaf.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65536)
         deaf.send("Fetch", 12, **fetch())
