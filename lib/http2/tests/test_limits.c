@@ -461,6 +461,9 @@ static void test_connections_of_loops(void **state)
     /* It takes the place of the idle one. An address with all connections would get no room. */
     int next = raw_connect_from("127.0.0.9", s.port);
     assert_true(raw_closed(idle, WAIT_MS));
+
+    /* Until its loop has admitted it, that loop still counts both, and would get the next one. */
+    assert_true(raw_until(next, &frame, RAW_SETTINGS, 0, WAIT_MS));
     assert_false(served(s.port));
     assert_true(raw_closed(next, WAIT_MS));
     assert_true(served_soon(s.port));
