@@ -96,9 +96,9 @@ static void leave_lane(struct isr_fetcher *fetcher)
     struct isr_fetcher *lower = live_lane_at(fetcher->node, index - highest_bit);
 
     pthread_mutex_lock(&fetcher->mu);
-    while (!list_is_empty(&fetcher->members)) {
-        struct isr_partition *part =
-            LIST_OBJECT(list_first(&fetcher->members), struct isr_partition, member);
+    struct list_node *first;
+    while ((first = list_first(&fetcher->members)) != NULL) {
+        struct isr_partition *part = STI_CONTAINER_OF(first, struct isr_partition, member);
         (void)atomic_fetch_add(&part->refs, 1);
         pthread_mutex_unlock(&fetcher->mu);
 
