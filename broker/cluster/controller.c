@@ -456,12 +456,17 @@ static uint64_t monitor_run(void *ctx)
 {
     struct broker *broker = ctx;
     struct brk_controller *c = &broker->cluster->controller;
-    uint64_t now = sti_now_us(broker->host), interval = brk_session_us(broker) / PINGS_PER_SESSION;
-    uint64_t next = now + interval;
+    uint64_t interval = brk_session_us(broker) / PINGS_PER_SESSION;
     struct brk_member *decided = NULL;
     int64_t median_ms = 0;
     const struct cat_image *image = cat_get(broker->catalog);
+
+    /* The clock is read under the lock. Otherwise a response could be newer than `now`, and its
+     * unsigned age would exceed any timeout. */
     pthread_mutex_lock(&c->mu);
+    uint64_t now = sti_now_us(broker->host);
+    uint64_t next = now + interval;
+
     if (c->leads && c->due_us != 0 && now > c->due_us + interval) {
         sessions_restart(c, now); /* this process was paused */
     }

@@ -602,7 +602,7 @@ struct grp_caller {
 
 static bool is_idle(const struct grp_caller *caller, uint64_t now)
 {
-    return now - caller->used_us > CALLER_IDLE_S * UINT64_C(1000000);
+    return now > caller->used_us + CALLER_IDLE_S * UINT64_C(1000000);
 }
 
 /* Find or add the entry of a producer, and make it the last one. A producer whose entry was

@@ -341,6 +341,39 @@ static void test_a_silent_node_delays_changes_once(void **state)
     fix_free(fix);
 }
 
+static void test_a_response_that_overtakes_the_monitor_fences_no_node(void **state)
+{
+    (void)state;
+    struct fixture *fix = controller_new();
+    struct broker *broker = fix->self;
+    struct brk_controller *c = &broker->cluster->controller;
+    const struct timespec moment = {.tv_nsec = 20000000};
+
+    fp_state(fix->fp, OTHER, STI_PEER_UP, 7);
+    lead(fix, true, 5);
+    answer_ping(fix, OTHER, 7, 1000, false);
+
+    /* The monitor waits for the lock, while the response to a ping is recorded. */
+    pthread_mutex_lock(&c->mu);
+    struct brk_member *member = brk_member_find(c, OTHER);
+    brk_ticker_schedule(&c->monitor, sti_now_us(broker->host));
+    nanosleep(&moment, NULL);
+    member->heard_us = member->applying_us = sti_now_us(broker->host);
+
+    /* Wait for that run, and for any command that it proposes. */
+    c->due_us = 0;
+    for (int i = 0; c->due_us == 0 || member->deciding; i++) {
+        pthread_mutex_unlock(&c->mu);
+        assert_true(i < FIX_PATIENCE_S * 50);
+        nanosleep(&moment, NULL);
+        pthread_mutex_lock(&c->mu);
+    }
+    pthread_mutex_unlock(&c->mu);
+
+    assert_int_equal(test_host_logged(fix->th, "node_fenced"), 0);
+    fix_free(fix);
+}
+
 static void test_fences_what_is_gone(void **state)
 {
     struct fixture *fix = controller_new();
@@ -1001,6 +1034,7 @@ int main(void)
         cmocka_unit_test(test_new_nodes_do_not_open_a_secured_cluster),
         cmocka_unit_test(test_leaves_in_order),
         cmocka_unit_test(test_refuses_without_contact),
+        cmocka_unit_test(test_a_response_that_overtakes_the_monitor_fences_no_node),
         cmocka_unit_test(test_a_silent_node_delays_changes_once),
         cmocka_unit_test(test_fences_what_is_gone),
         cmocka_unit_test(test_fences_what_was_replaced_before_it_was_known),
