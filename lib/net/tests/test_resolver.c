@@ -53,7 +53,8 @@ static int setup(void **state)
 {
     const struct net_conf conf = {.thread_name = "test", .loops = 1};
     (void)state;
-    port = lookups = 0;
+    port = 0;
+    lookups = 0;
     for (int i = 0; i < FRAMES_EVENTS; i++) {
         assert_int_equal(sem_init(&frames.events[i], 0, 0), 0);
     }
