@@ -18,6 +18,7 @@ set(STREAMIT_TEST_TIMES
   "integration_client_recovery      130"
   "chaos_kill_points                120"
   "integration_reload               120"
+  "cluster_disks                    100"
   "security_flood_kafka             120"
   "integration_cli_edges            110"
   "integration_client               110"
