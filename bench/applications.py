@@ -61,7 +61,7 @@ CATCH_UP_S = 10
 LASTING_SETTINGS = (f"franz-go sends records of {LASTING_SIZE:,} B into {LASTING_PARTITIONS} partitions, with acks=all, to a group of four consumers. "
                     "`tls` encrypts the connections of clients and replication. `catch-up` continues `steady`: the files are evicted from the "
                     f"page cache, and another consumer reads them from the start, for at most {CATCH_UP_S} s. The latencies are those of the group.")
-LASTING_METRICS = {**page.LASTING_METRICS, "client_cores": "client, cores", "compiler_cores": "Kafka's compilers, cores",
+LASTING_METRICS = {**page.LASTING_METRICS, "client_cores": "client, cores",
                    "steal_pct": "steal, %", "late_max_ms": "longest stall of a CPU, ms", "read_mb": "disk reads, MB", "written_mb": "disk writes, MB"}
 
 

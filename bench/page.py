@@ -113,11 +113,13 @@ These loads run long enough for the disk to take part: 40 MB/s of records of 1 K
 {table}
 
 Latency runs from the scheduled send until the group has the record. All nodes and the client share the cores and one disk, so three nodes write 120 MB/s to it.
+Where Kafka's compilers use much of a core, the cores are too few for it, and a Kafka that has run longer does better.
 A hypervisor that stops a CPU also raises the p99: [all results](../bench/RESULTS.md#loads-that-last) have the longest such stall of each load.
 `bench/applications.py build --lasting --write` repeats this. Measured on {when:.10}, at commit {commit}.
 
 """
-LASTING_METRICS = {"seconds": "seconds", "rate": "MB/s", "p50": "p50, ms", "p99": "p99, ms", "cores": "servers, cores", "catch_up": "catch-up, MB/s"}
+LASTING_METRICS = {"seconds": "seconds", "rate": "MB/s", "p50": "p50, ms", "p99": "p99, ms", "cores": "servers, cores", "catch_up": "catch-up, MB/s",
+                   "compiler_cores": "Kafka's compilers, cores"}
 QUEUES_TEXT = """## Queues
 
 [Queue groups](guides/queues.md) beside Kafka's share groups, with records of 100 B in one partition and the same client.
