@@ -111,14 +111,15 @@ if(SIM_CLUSTER)
 
   # Few seeds find these bugs, so their search begins at one that has. After a change of the code it may need thousands more.
   set(first_seed_3 340)
-  set(first_seed_7 1152)
+  set(first_seed_7 2170)
   set(first_seed_12 208)
   set(first_seed_35 613)
-  set(first_seed_74 1166)
+  set(first_seed_60 508)
+  set(first_seed_74 1661)
   set(first_seed_79 417)
   set(first_seed_82 787)
-  set(first_seed_88 1079)
-  set(first_seed_98 1955)
+  set(first_seed_88 1843)
+  set(first_seed_98 2155)
 
   # mutant_tests(FIRST LAST [OPTION...]): a test for each of these known bugs. It ends at the first seed that finds its bug.
   function(mutant_tests first last)
