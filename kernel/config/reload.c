@@ -266,8 +266,9 @@ static void waiting_keep(const struct krn_plan *plan)
     pthread_mutex_unlock(&reloads->mu);
 }
 
-/* Say what a reload that has not failed has achieved. */
-static void report(const struct krn_plan *plan)
+/* Publish which changes of a successful reload wait for a restart.
+ * @return a sentence that names them, in the plan's pool; NULL if there are none */
+static const char *report(const struct krn_plan *plan)
 {
     struct krn_node *node = plan->node;
     int count = plan->waiting->nelts;
@@ -283,10 +284,18 @@ static void report(const struct krn_plan *plan)
     krn_host_health(&node->services, NULL, "restart_needed",
                     count > 0 ? STI_HEALTH_DEGRADED : STI_HEALTH_OK, detail);
     krn_host_health(&node->services, NULL, "reload_failed", STI_HEALTH_OK, NULL);
-    krn_log_event(node->args.log, (count > 0 ? STI_LOG_WARN : STI_LOG_INFO) | STI_LOG_EVERY,
-                  count > 0 ? "reloaded_in_part" : "reloaded",
-                  count > 0 ? detail : "reloaded the configuration",
-                  STI_F_STR("config", node->args.config_path));
+    return count > 0 ? detail : NULL;
+}
+
+static void log_reloaded(struct krn_node *node, const char *needs_restart)
+{
+    if (needs_restart != NULL) {
+        krn_log_event(node->args.log, STI_LOG_WARN | STI_LOG_EVERY, "reloaded_in_part",
+                      needs_restart, STI_F_STR("config", node->args.config_path));
+    } else {
+        krn_log_event(node->args.log, STI_LOG_INFO | STI_LOG_EVERY, "reloaded",
+                      "reloaded the configuration", STI_F_STR("config", node->args.config_path));
+    }
 }
 
 static void report_failure(struct krn_node *node, const struct sti_err *err)
@@ -381,9 +390,10 @@ static int reload(struct krn_node *node, struct sti_plugins_call *call, const ch
     sti_err_clear(err);
     int status = prepare(&plan, err);
     bool switched = status == STI_OK && !plan.dry_run;
+    const char *needs_restart = NULL;
     if (switched) {
         switch_all(&plan);
-        report(&plan);
+        needs_restart = report(&plan);
     } else if (!plan.dry_run) {
         retire(&plan, false);
         options_undo(&plan, err);
@@ -394,7 +404,10 @@ static int reload(struct krn_node *node, struct sti_plugins_call *call, const ch
         answer(&plan, call, status, err);
     }
     if (switched) {
+        /* An old listener accepts connections, with its old options, until it drains. Whoever
+         * waits for the log line must get the new one. */
         retire(&plan, true);
+        log_reloaded(node, needs_restart);
     }
     krn_plan_clear(&plan);
     apr_pool_destroy(plan.scratch);

@@ -288,6 +288,8 @@ class Failures(Case):
         self.assertEqual(self.conditions(), {"will_hang"})
         self.assertEqual(self.reload(moody=MOODY, node=deadline), {"moody": "replaced"})
         self.visible(node, "an instance that a reload has dropped does not stop")
+        self.assertGreaterEqual(node.wait_log("reloaded")["time"], node.wait_log("plugin_not_stopped")["time"],
+                                "the log reports the end of a reload only after the old instances have had their time to stop")
         self.assertEqual((self.conditions(), node.get("/metrics")[1].count("\nmoody_running ")), ({"plugin_not_stopped"}, 1))
         self.assertEqual(self.reload(), {"moody": "removed", "node": "reloaded"})
         self.assertEqual(node.stop(), 1)
