@@ -91,7 +91,8 @@ struct brk_member {
     struct brk_proposal decision;           /* a command in flight while `deciding` */
     enum cat_node_action action;            /* the action of that command */
     const struct cat_image *before;         /* a reference to the state before that command */
-    struct brk_member *decided; /* links the members that need a command, in monitor_run */
+    struct brk_member *decided;  /* links the members that need a command, in monitor_run */
+    uint64_t dialed_incarnation; /* the process that the ticker `connections` last saw registered */
     /* The controller's mu protects the fields from here to timed_out. */
     /* Send times of the last ping, and of the last answered ping. */
     uint64_t pinged_us, answered_us;

@@ -544,6 +544,7 @@ static void member_add(struct broker *broker, const struct cat_node *node)
     atomic_init(&member->refs, 1);
     member->broker = broker;
     member->id = node->id;
+    member->dialed_incarnation = node->incarnation;
     member->heard_us = member->unfenced_us = sti_now_us(broker->host);
     memcpy(member->address, node->address, len);
     const struct sti_peer_dial dial = {.struct_size = sizeof dial,
@@ -595,8 +596,15 @@ static uint64_t connections_run(void *ctx)
             member_remove(broker, at);
             continue;
         }
+
+        /* A new process has one session timeout to respond. An attempt to connect that began
+         * before it ran can hang for longer, and the healthy node would be fenced. */
+        bool restarted = member->dialed_incarnation != node->incarnation;
+        member->dialed_incarnation = node->incarnation;
+
         pthread_mutex_lock(&c->mu);
-        bool stuck = is_stuck(member, sti_now_us(broker->host));
+        bool connecting = member->connection != NULL && member->up_us == 0;
+        bool stuck = is_stuck(member, sti_now_us(broker->host)) || (restarted && connecting);
         struct sti_peer_connection *queries = member->queries;
         pthread_mutex_unlock(&c->mu);
         if (stuck) {

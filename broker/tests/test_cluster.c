@@ -395,6 +395,26 @@ static void test_fences_what_is_gone(void **state)
     fix_free(fix);
 }
 
+/* An attempt to connect that began while the node was down can hang for longer than a session. */
+static void test_dials_again_when_a_node_registers(void **state)
+{
+    (void)state;
+    struct fixture *fix = controller_new();
+    const struct timespec moment = {.tv_nsec = 1000000};
+    unsigned severed = 0;
+
+    assert_int_equal(other_registers(fix, OTHER, 8, 9), STI_OK);
+
+    for (int i = 0; severed == 0 && i < FIX_PATIENCE_S * 1000; i++) {
+        nanosleep(&moment, NULL);
+        pthread_mutex_lock(&fix->fp->mu);
+        severed = fix->fp->nodes[OTHER].severed;
+        pthread_mutex_unlock(&fix->fp->mu);
+    }
+    assert_int_equal(severed, 1);
+    fix_free(fix);
+}
+
 /* This node lags: it connects to process 9 before it learns that 8 had registered. */
 static void test_fences_what_was_replaced_before_it_was_known(void **state)
 {
@@ -1037,6 +1057,7 @@ int main(void)
         cmocka_unit_test(test_a_response_that_overtakes_the_monitor_fences_no_node),
         cmocka_unit_test(test_a_silent_node_delays_changes_once),
         cmocka_unit_test(test_fences_what_is_gone),
+        cmocka_unit_test(test_dials_again_when_a_node_registers),
         cmocka_unit_test(test_fences_what_was_replaced_before_it_was_known),
         cmocka_unit_test(test_the_controller_has_a_new_disk),
         cmocka_unit_test(test_unfences_what_has_caught_up),
