@@ -1,15 +1,146 @@
-/* groups.c -- copies the committed offsets of groups.
+/* groups.c -- copies the committed offsets of groups, and names the groups that it cannot copy.
  *
- * An offset is stored with its metadata, but without a leader epoch. Java would take the
- * source's epoch for a truncation. A group that is ahead of the copy gets the end of the copy. A group that
- * has had a member in the target has moved, and is left alone. So is a queue group of the target.
- * librdkafka does not list those of the source.
+ * An offset is stored with its metadata, but without a leader epoch. Java would take the source's
+ * epoch for a truncation. A group that is ahead of the copy gets the end of the copy. A group that
+ * has had a member in the target may have moved there already, so its offsets only move forward.
+ *
+ * A permanent error affects only its group, but makes --finish fail. Queue groups always have one,
+ * because librdkafka cannot read their state.
  */
 #include "mirror.h"
 #include "streamit/offsets.h"
 #include "streamit/queues.h"
 
-enum { COMMIT_ROWS_MAX = 100 };
+enum {
+    COMMIT_PARTITIONS_MAX = 100,
+    REQUESTS_MAX = 256 /* in flight to the source */
+};
+
+/* A selected group of the source. */
+struct group {
+    struct hash_node node;
+    bool listed;       /* it is in the latest list */
+    bool may_be_queue; /* it is a queue group, or uses group.protocol=streams */
+    bool left_out;     /* a permanent error has been reported, and no copy has succeeded since */
+    bool ahead;        /* the target keeps a higher offset, and that has been reported */
+    char name[];
+};
+
+/* ---- the list of groups ---- */
+
+/* Mark a group as listed, if the options select it. The first call for a list sets its kind. */
+static void group_add(struct mirror *m, const char *name, bool may_be_queue)
+{
+    const struct options *options = &m->options;
+    bool is_excluded =
+        options->exclude_groups != NULL && options_match(&options->exclude_groups_regex, name);
+    if (is_excluded || !options_match(&options->groups_regex, name)) {
+        return;
+    }
+
+    uint64_t hash = hash64_text(HASH64_INIT, name);
+    struct group *group = NULL;
+    HASH_FOR_BUCKET (known, &m->groups, hash, struct group, node) {
+        if (strcmp(known->name, name) == 0) {
+            group = known;
+        }
+    }
+    if (group == NULL) {
+        size_t size = strlen(name) + 1;
+        group = must(calloc(1, sizeof *group + size));
+        memcpy(group->name, name, size);
+        (void)must(hash_table_add(&m->groups, &group->node, hash) ? group : NULL);
+    }
+
+    if (!group->listed) {
+        group->listed = true;
+        group->may_be_queue = may_be_queue;
+    }
+}
+
+/* After an error, the groups of the brokers that have responded are listed. */
+static int consumer_groups_list(struct mirror *m, struct sti_err *err)
+{
+    rd_kafka_event_t *event = NULL;
+    int rc = source_groups_list(m, &event, err);
+    if (rc != STI_OK) {
+        rd_kafka_event_destroy(event);
+        return rc;
+    }
+
+    size_t count = 0;
+    const rd_kafka_ListConsumerGroups_result_t *result =
+        rd_kafka_event_ListConsumerGroups_result(event);
+    const rd_kafka_ConsumerGroupListing_t **groups =
+        rd_kafka_ListConsumerGroups_result_valid(result, &count);
+    for (size_t i = 0; i < count; i++) {
+        group_add(m, rd_kafka_ConsumerGroupListing_group_id(groups[i]), false);
+    }
+
+    const rd_kafka_error_t **errors = rd_kafka_ListConsumerGroups_result_errors(result, &count);
+    if (count > 0) {
+        rc = source_error(rd_kafka_error_code(errors[0]), "list groups", err);
+    }
+    rd_kafka_event_destroy(event);
+    return rc;
+}
+
+/* Only rd_kafka_list_groups returns all kinds of groups. It cannot replace consumer_groups_list,
+ * because it forgets the error of one broker when the next one responds. */
+static int other_groups_list(struct mirror *m, struct sti_err *err)
+{
+    const struct rd_kafka_group_list *list = NULL;
+    rd_kafka_resp_err_t code =
+        rd_kafka_list_groups(m->source.lister, NULL, &list, source_timeout_ms(m));
+
+    if (list != NULL) {
+        for (int i = 0; i < list->group_cnt; i++) {
+            /* DescribeGroups calls a group dead if it does not use the classic protocol. */
+            const struct rd_kafka_group_info *info = &list->groups[i];
+            bool is_classic =
+                info->err == RD_KAFKA_RESP_ERR_NO_ERROR && strcmp(info->state, "Dead") != 0;
+            group_add(m, info->group, !is_classic);
+        }
+        rd_kafka_group_list_destroy(list);
+    }
+    return source_error(code, "list groups", err);
+}
+
+/* Bring m->groups up to date. */
+static void groups_list(struct mirror *m)
+{
+    HASH_FOR_EACH (group, &m->groups, struct group, node) {
+        group->listed = false;
+    }
+
+    struct sti_err err;
+    int rc = consumer_groups_list(m, &err);
+    if (rc == STI_OK) {
+        rc = other_groups_list(m, &err);
+    }
+    if (rc != STI_OK) {
+        report_error(m, rc, &err);
+        source_lister_close(&m->source);
+    }
+
+    HASH_FOR_EACH (group, &m->groups, struct group, node) {
+        if (!group->listed) {
+            hash_table_remove(&m->groups, &group->node);
+            free(group);
+        }
+    }
+}
+
+void groups_free(struct mirror *m)
+{
+    HASH_FOR_EACH (group, &m->groups, struct group, node) {
+        hash_table_remove(&m->groups, &group->node);
+        free(group);
+    }
+    hash_table_fini(&m->groups);
+}
+
+/* ---- the target ---- */
 
 static int by_partition(const void *a, const void *b)
 {
@@ -18,141 +149,265 @@ static int by_partition(const void *a, const void *b)
     return order != 0 ? order : x->partition - y->partition;
 }
 
-/* @param group  NULL if the target does not have the group */
-static bool is_committed(const struct sti_admin_group_description *group,
-                         const struct sti_admin_commit *at)
+/* @param target  NULL if the target does not have the group
+ * @return -1 if there is no offset */
+static int64_t committed_offset(const struct sti_admin_group_description *target, const char *topic,
+                                int32_t partition)
 {
-    const struct sti_admin_group_offset key = {.topic = at->topic, .partition = at->partition};
+    if (target == NULL || target->offset_count == 0) {
+        return -1;
+    }
+
+    const struct sti_admin_group_offset key = {.topic = topic, .partition = partition};
     const struct sti_admin_group_offset *found =
-        group == NULL || group->offset_count == 0
-            ? NULL
-            : bsearch(&key, group->offsets, group->offset_count, sizeof key, by_partition);
-    return found != NULL && found->committed == at->offset;
+        bsearch(&key, target->offsets, target->offset_count, sizeof key, by_partition);
+    return found == NULL ? -1 : found->committed;
 }
 
-/* Commit the rows, and free their metadata. Metadata that the target refuses is left out. */
-static int rows_commit(struct mirror *m, const char *name, const struct sti_admin_commit *rows,
-                       size_t count, bool is_last, struct sti_err *err)
+/* Metadata that the target refuses is left out. */
+static int offsets_commit(struct mirror *m, const char *name,
+                          const struct sti_admin_commit *commits, size_t count, bool is_last,
+                          struct sti_err *err)
 {
-    int rc = sti_admin_commit_offsets(m->target, name, rows, count, err);
-    bool one_by_one = rc == STI_E_INVALID_ARGUMENT;
-    rc = one_by_one ? STI_OK : rc;
-    for (size_t i = 0; i < count; i++) {
-        struct sti_admin_commit row = rows[i];
-        if (one_by_one && rc == STI_OK &&
-            (rc = sti_admin_commit_offsets(m->target, name, &row, 1, err)) ==
-                STI_E_INVALID_ARGUMENT) {
-            if (is_last) {
-                report_line("group %s: the metadata of %s-%d is left out: %s", name, row.topic,
-                            row.partition, err->msg);
-            }
-            row.metadata = NULL;
-            rc = sti_admin_commit_offsets(m->target, name, &row, 1, err);
+    int rc = sti_admin_commit_offsets(m->target, name, commits, count, err);
+    if (rc != STI_E_INVALID_ARGUMENT) {
+        return rc;
+    }
+
+    rc = STI_OK;
+    for (size_t i = 0; rc == STI_OK && i < count; i++) {
+        struct sti_admin_commit commit = commits[i];
+        rc = sti_admin_commit_offsets(m->target, name, &commit, 1, err);
+        if (rc != STI_E_INVALID_ARGUMENT) {
+            continue;
         }
-        free((void *)(uintptr_t)rows[i].metadata);
+
+        if (is_last) {
+            report_line("group %s: the metadata of %s-%d is left out: %s", name, commit.topic,
+                        commit.partition, err->msg);
+        }
+        commit.metadata = NULL;
+        rc = sti_admin_commit_offsets(m->target, name, &commit, 1, err);
     }
     return rc;
 }
 
-/* @param is_last  also store the offsets that have not changed, because their metadata may have
- * @return STI_E_PRECONDITION if the group must be left alone */
-static int offsets_store(struct mirror *m, const char *name,
+/* Describe a group of the target, and check that it accepts offsets.
+ * @param out  stays NULL if there is no such group; the caller frees it, also after an error */
+static int target_group_read(struct mirror *m, const char *name,
+                             struct sti_admin_group_description **out, struct sti_err *err)
+{
+    int rc = sti_admin_describe_group(m->target, name, out, err);
+    if (rc != STI_OK) {
+        return rc == STI_E_NOT_FOUND ? STI_OK : rc;
+    }
+
+    if (sti_admin_group_queue(*out) != NULL) {
+        return sti_err_set(err, STI_E_PRECONDITION, "it is a queue group in the target");
+    }
+    if ((*out)->member_count > 0) {
+        return sti_err_set(err, STI_E_PRECONDITION, "it has members in the target");
+    }
+    return STI_OK;
+}
+
+/* The offset that the target should get for one of the source. Negative if there is none. */
+static int64_t offset_in_copy(struct mirror *m, const rd_kafka_topic_partition_t *source)
+{
+    const struct partition *part = partition_find(m, source->topic, source->partition);
+    if (part == NULL || !part->running || part->comparing) {
+        return -1;
+    }
+    return MIN(source->offset, part->end);
+}
+
+/* @param is_last  also store the offsets that have not changed, because their metadata may have */
+static int offsets_store(struct mirror *m, struct group *group,
                          const rd_kafka_topic_partition_list_t *offsets, bool is_last,
                          struct sti_err *err)
 {
-    struct sti_admin_commit rows[COMMIT_ROWS_MAX] = {0};
-    size_t count = 0;
-    struct sti_admin_group_description *group = NULL;
-    int rc = sti_admin_describe_group(m->target, name, &group, err);
-    if (rc == STI_OK && sti_admin_group_queue(group) != NULL) {
-        rc = sti_err_set(err, STI_E_PRECONDITION, "it is a queue group in the target");
-    } else if (rc == STI_OK && (group->epoch > 0 || group->member_count > 0)) {
-        rc = sti_err_set(err, STI_E_PRECONDITION, "it has had a member in the target");
-    } else if (rc == STI_E_NOT_FOUND) {
-        rc = STI_OK;
+    bool reads_copies = false;
+    for (int i = 0; i < offsets->cnt; i++) {
+        if (offsets->elems[i].err != RD_KAFKA_RESP_ERR_NO_ERROR) {
+            return source_error(offsets->elems[i].err, group->name, err);
+        }
+        reads_copies = reads_copies || offset_in_copy(m, &offsets->elems[i]) >= 0;
     }
-    for (int i = 0; rc == STI_OK && offsets != NULL && i < offsets->cnt; i++) {
-        const rd_kafka_topic_partition_t *row = &offsets->elems[i];
-        const struct partition *part = partition_find(m, row->topic, row->partition);
-        if (part == NULL || !part->running || part->comparing) {
+    if (!reads_copies) {
+        return STI_OK;
+    }
+
+    struct sti_admin_group_description *target = NULL;
+    int rc = target_group_read(m, group->name, &target, err);
+    bool only_forward = target != NULL && target->epoch > 0;
+
+    struct sti_admin_commit *commits = must(calloc((size_t)offsets->cnt, sizeof *commits));
+    size_t count = 0;
+    bool is_ahead = false;
+    for (int i = 0; rc == STI_OK && i < offsets->cnt; i++) {
+        const rd_kafka_topic_partition_t *source = &offsets->elems[i];
+        int64_t offset = offset_in_copy(m, source);
+        int64_t committed = committed_offset(target, source->topic, source->partition);
+        if (offset < 0 || (offset == committed && !is_last)) {
             continue;
         }
-        struct sti_admin_commit at = {.topic = row->topic,
-                                      .partition = row->partition,
-                                      .offset = MIN(row->offset, part->end)};
-        report_error(m, source_error(row->err, name, err), err);
-        if (row->err == RD_KAFKA_RESP_ERR_NO_ERROR && at.offset >= 0 &&
-            (is_last || !is_committed(group, &at))) {
-            at.metadata =
-                row->metadata == NULL ? NULL : must(strndup(row->metadata, row->metadata_size));
-            rows[count++] = at;
+        if (only_forward && offset < committed) {
+            is_ahead = is_ahead || source->offset < committed;
+            continue;
         }
-        if (count == COMMIT_ROWS_MAX) {
-            rc = rows_commit(m, name, rows, count, is_last, err);
-            count = 0;
+
+        struct sti_admin_commit *commit = &commits[count++];
+        commit->topic = source->topic;
+        commit->partition = source->partition;
+        commit->offset = offset;
+        if (source->metadata != NULL) {
+            commit->metadata = must(strndup(source->metadata, source->metadata_size));
         }
     }
-    sti_admin_group_description_free(group);
-    return count > 0 ? rows_commit(m, name, rows, count, is_last, err) : rc;
+    sti_admin_group_description_free(target);
+
+    if (is_ahead && !group->ahead) {
+        report_line("warning: group %s keeps its higher offsets, because it has had members in the "
+                    "target. To use those of the source, delete the group in the target",
+                    group->name);
+    }
+    group->ahead = is_ahead;
+
+    for (size_t i = 0; rc == STI_OK && i < count; i += COMMIT_PARTITIONS_MAX) {
+        rc = offsets_commit(m, group->name, &commits[i], MIN(count - i, COMMIT_PARTITIONS_MAX),
+                            is_last, err);
+    }
+
+    for (size_t i = 0; i < count; i++) {
+        free((void *)(uintptr_t)commits[i].metadata);
+    }
+    free(commits);
+    return rc;
 }
 
-static int group_copy(struct mirror *m, const char *name, bool is_last, struct sti_err *err)
+/* ---- the copy ---- */
+
+/* Ask the source for the offsets of a group. @return the queue for source_await */
+static rd_kafka_queue_t *offsets_request(struct mirror *m, const char *name)
 {
+    /* With a timeout of their own, the requests to a lost coordinator all end at the same time. */
+    char reason[200];
+    rd_kafka_AdminOptions_t *options =
+        rd_kafka_AdminOptions_new(m->source.admin, RD_KAFKA_ADMIN_OP_LISTCONSUMERGROUPOFFSETS);
+    (void)rd_kafka_AdminOptions_set_request_timeout(options, source_timeout_ms(m), reason,
+                                                    sizeof reason);
+
     rd_kafka_queue_t *queue = rd_kafka_queue_new(m->source.admin);
     rd_kafka_ListConsumerGroupOffsets_t *request =
         rd_kafka_ListConsumerGroupOffsets_new(name, NULL);
-    rd_kafka_event_t *event = NULL;
-    const rd_kafka_group_result_t **results = NULL;
-    size_t count = 0;
-    rd_kafka_ListConsumerGroupOffsets(m->source.admin, &request, 1, NULL, queue);
+    rd_kafka_ListConsumerGroupOffsets(m->source.admin, &request, 1, options, queue);
+
     rd_kafka_ListConsumerGroupOffsets_destroy(request);
-    int rc = source_await(m, queue, name, &event, err);
+    rd_kafka_AdminOptions_destroy(options);
+    return queue;
+}
+
+/* Wait for the response to offsets_request, and store its offsets. */
+static int group_copy(struct mirror *m, struct group *group, rd_kafka_queue_t *queue, bool is_last,
+                      struct sti_err *err)
+{
+    rd_kafka_event_t *event = NULL;
+    const rd_kafka_topic_partition_list_t *offsets = NULL;
+    int rc = source_await(m, queue, group->name, &event, err);
     if (rc == STI_OK) {
-        results = rd_kafka_ListConsumerGroupOffsets_result_groups(
+        size_t count = 0;
+        const rd_kafka_group_result_t **results = rd_kafka_ListConsumerGroupOffsets_result_groups(
             rd_kafka_event_ListConsumerGroupOffsets_result(event), &count);
+        STI_ASSERT(count == 1);
+        offsets = rd_kafka_group_result_partitions(results[0]);
+        rc = source_error(rd_kafka_error_code(rd_kafka_group_result_error(results[0])), group->name,
+                          err);
+    } else if (event != NULL &&
+               rd_kafka_event_error(event) == RD_KAFKA_RESP_ERR_GROUP_ID_NOT_FOUND) {
+        rc = STI_OK; /* it was deleted, or is of a kind that has no committed offsets */
     }
-    if (count > 0 &&
-        (rc = source_error(rd_kafka_error_code(rd_kafka_group_result_error(results[0])), name,
-                           err)) == STI_OK) {
-        rc = offsets_store(m, name, rd_kafka_group_result_partitions(results[0]), is_last, err);
+
+    if (rc == STI_OK && offsets != NULL && offsets->cnt > 0) {
+        rc = offsets_store(m, group, offsets, is_last, err);
+    } else if (rc == STI_OK && group->may_be_queue) {
+        rc = sti_err_set(err, STI_E_UNSUPPORTED,
+                         "it is a queue group (share group), or a streams group without offsets. "
+                         "Set its start with `streamit alter-group` or `streamit reset-offsets`");
     }
     rd_kafka_event_destroy(event);
     return rc;
+}
+
+/* Copy up to REQUESTS_MAX groups. Their requests share the round trips to the source. */
+static void batch_copy(struct mirror *m, struct group *const *groups, size_t count, bool is_last)
+{
+    rd_kafka_queue_t *queues[REQUESTS_MAX];
+    for (size_t i = 0; i < count; i++) {
+        queues[i] = offsets_request(m, groups[i]->name);
+    }
+
+    for (size_t i = 0; i < count; i++) {
+        struct group *group = groups[i];
+        struct sti_err err;
+        int rc = group_copy(m, group, queues[i], is_last, &err);
+        if (rc == STI_OK) {
+            group->left_out = false;
+        } else if (error_is_temporary(&err)) {
+            report_error(m, rc, &err);
+        } else if (!group->left_out) {
+            group->left_out = true;
+            report_line("warning: group %s is not copied: %s", group->name, err.msg);
+        }
+    }
+}
+
+/* Fail if a group is left out. The topics then stay closed, so --finish can run again. */
+static void finish_check(struct mirror *m)
+{
+    const char *example = NULL;
+    size_t count = 0;
+    HASH_FOR_EACH (group, &m->groups, struct group, node) {
+        if (group->left_out) {
+            example = group->name;
+            count++;
+        }
+    }
+    if (example == NULL) {
+        return;
+    }
+
+    struct sti_err err;
+    int rc = sti_err_set(&err, STI_E_PRECONDITION,
+                         "cannot finish, because groups are not copied (%zu, such as %.80s): fix "
+                         "the causes in the warnings above, or use --exclude-groups",
+                         count, example);
+    report_error(m, rc, &err);
 }
 
 void groups_copy(struct mirror *m, bool is_last)
 {
-    rd_kafka_event_t *event = NULL;
-    const rd_kafka_ConsumerGroupListing_t **groups = NULL;
-    size_t count = 0, error_count = 0;
-    struct sti_err err;
+    bool finishes = is_last && m->options.finish;
+    if (m->options.groups == NULL && finishes) {
+        report_line("warning: no group is copied, because --groups is not given");
+    }
     if (m->options.groups == NULL || m->failure.code != STI_OK) {
         return;
     }
-    int rc = source_groups_list(m, &event, &err);
-    if (rc == STI_OK) {
-        const rd_kafka_ListConsumerGroups_result_t *result =
-            rd_kafka_event_ListConsumerGroups_result(event);
-        const rd_kafka_error_t **errors =
-            rd_kafka_ListConsumerGroups_result_errors(result, &error_count);
-        groups = rd_kafka_ListConsumerGroups_result_valid(result, &count);
-        rc = error_count == 0 ? rc
-                              : source_error(rd_kafka_error_code(errors[0]), "list groups", &err);
-    }
-    report_error(m, rc, &err);
-    bool is_complete = rc == STI_OK;
-    for (size_t i = 0; i < count && m->failure.code == STI_OK; i++) {
-        const char *name = rd_kafka_ConsumerGroupListing_group_id(groups[i]);
-        rc = options_match(&m->options.groups_regex, name) ? group_copy(m, name, is_last, &err)
-                                                           : STI_OK;
-        if (rc != STI_E_PRECONDITION) {
-            report_error(m, rc, &err);
-        } else if (is_last) {
-            report_line("group %s: skipped, because %s", name, err.msg);
+
+    groups_list(m);
+
+    struct group *batch[REQUESTS_MAX] = {NULL};
+    size_t count = 0;
+    HASH_FOR_EACH (group, &m->groups, struct group, node) {
+        batch[count++] = group;
+        if (count == REQUESTS_MAX) {
+            batch_copy(m, batch, count, is_last);
+            count = 0;
         }
     }
-    rd_kafka_event_destroy(event);
-    if (!is_complete) {
-        source_lister_close(&m->source);
+    batch_copy(m, batch, count, is_last);
+
+    if (finishes) {
+        finish_check(m);
     }
 }

@@ -144,6 +144,7 @@ int main(int argc, char **argv)
     } else {
         report_line("error: %s: %s", sti_status_name(m->failure.code), m->failure.msg);
     }
+    groups_free(m);
     topics_free(m);
     source_close(&m->source);
     sti_client_free(m->target);

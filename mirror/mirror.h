@@ -26,6 +26,8 @@ struct options {
     const char *from, *from_config, *server;
     const char *topics, *groups; /* the patterns; `groups` may be NULL */
     regex_t topics_regex, groups_regex;
+    const char *exclude_groups; /* a pattern, or NULL */
+    regex_t exclude_groups_regex;
     struct cli_credentials credentials;
     int64_t replication; /* 0: as in the source */
     int64_t timeout_ms, idle_ms;
@@ -97,6 +99,7 @@ struct mirror {
     struct source source;
     struct sti_client *target;
     struct hash_table topics;
+    struct hash_table groups; /* private to groups.c */
     struct run run;
     struct sti_batch_builder *builder;
     struct buffer headers; /* of one record, encoded */
@@ -112,6 +115,12 @@ struct mirror {
 static inline int64_t now_ms(void)
 {
     return timespec_now_ms(CLOCK_MONOTONIC);
+}
+
+/* True if a retry can succeed. */
+static inline bool error_is_temporary(const struct sti_err *err)
+{
+    return (err->traits & (STI_TRAIT_RETRIABLE | STI_TRAIT_REFRESH | STI_TRAIT_INDEFINITE)) != 0;
 }
 
 /* True if a topic is still copied. */
@@ -170,7 +179,7 @@ int source_timeout_ms(const struct mirror *m);
  * an error. */
 int source_await(const struct mirror *m, rd_kafka_queue_t *queue, const char *what,
                  rd_kafka_event_t **out, struct sti_err *err);
-/* Ask all brokers for their groups. The caller destroys *out, also after an error. */
+/* Ask all brokers for their consumer groups. The caller destroys *out, also after an error. */
 int source_groups_list(struct mirror *m, rd_kafka_event_t **out, struct sti_err *err);
 /* Call this after a failed or incomplete list. librdkafka asks every broker that a client has ever known,
  * so only a new client stops waiting for one that has left the cluster. */
@@ -221,8 +230,9 @@ void topics_start(struct mirror *m, bool sync_all);
 /* End append.mode=mirror. */
 void topics_finish(struct mirror *m);
 void topics_free(struct mirror *m);
-/* Copy the offsets of the groups that match --groups. No append may be in flight.
- * @param is_last  store all offsets, and name what is left out */
+/* Copy the offsets of the selected groups, and name those that are left out. No append may be in flight.
+ * @param is_last  store all offsets, and make --finish fail if a group is left out */
 void groups_copy(struct mirror *m, bool is_last);
+void groups_free(struct mirror *m);
 
 #endif /* STREAMIT_MIRROR_H */

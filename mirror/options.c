@@ -17,6 +17,8 @@ static const char help[] =
     "  --server LIST       gRPC addresses of the target ($STREAMIT_SERVER, localhost:8080)\n"
     "  --topics REGEX      copy the topics whose whole name matches (POSIX extended)\n"
     "  --groups REGEX      copy the offsets of these groups (default: none)\n"
+    "  --exclude-groups REGEX\n"
+    "                      leave these groups out; --finish fails if another is not copied\n"
     "  --until-end         stop at what was the end when the program started\n"
     "  --finish            copy until the source is idle, then open the topics for producers\n"
     "  --idle-ms N         how long the source must have had no write (default: 10s)\n"
@@ -42,6 +44,7 @@ static const struct option known[] = {
     {"server", required_argument, NULL, 's'},
     {"topics", required_argument, NULL, 't'},
     {"groups", required_argument, NULL, 'g'},
+    {"exclude-groups", required_argument, NULL, 'G'},
     {"until-end", no_argument, NULL, 'e'},
     {"finish", no_argument, NULL, 'E'},
     {"idle-ms", required_argument, NULL, 'i'},
@@ -119,6 +122,9 @@ static bool option_set(struct options *options, int option, const char *value)
     case 'g':
         options->groups = value;
         break;
+    case 'G':
+        options->exclude_groups = value;
+        break;
     case 'e':
         options->until_end = true;
         break;
@@ -173,6 +179,7 @@ void options_parse(struct options *options, int argc, char **argv)
     options->server = cli_or_env(options->server, "STREAMIT_SERVER");
     regex_compile("--topics", options->topics, &options->topics_regex);
     regex_compile("--groups", options->groups, &options->groups_regex);
+    regex_compile("--exclude-groups", options->exclude_groups, &options->exclude_groups_regex);
 }
 
 void options_fini(struct options *options)
@@ -180,6 +187,9 @@ void options_fini(struct options *options)
     regfree(&options->topics_regex);
     if (options->groups != NULL) {
         regfree(&options->groups_regex);
+    }
+    if (options->exclude_groups != NULL) {
+        regfree(&options->exclude_groups_regex);
     }
     secret_free(options->credentials.secret);
 }

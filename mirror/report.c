@@ -38,7 +38,7 @@ void report_error(struct mirror *m, int rc, const struct sti_err *err)
     if (rc == STI_OK || m->failure.code != STI_OK) {
         return;
     }
-    if ((err->traits & (STI_TRAIT_RETRIABLE | STI_TRAIT_REFRESH | STI_TRAIT_INDEFINITE)) == 0) {
+    if (!error_is_temporary(err)) {
         m->failure = *err;
         return;
     }

@@ -3,6 +3,7 @@
  * The consumer has no group, and commits nothing. All partitions deliver to one queue of limited size.
  */
 #include <errno.h>
+#include <stdatomic.h>
 
 #include "mirror.h"
 #include "properties.h"
@@ -11,8 +12,11 @@ enum {
     QUEUE_BYTES = 4000000, /* as in `fixed` */
     QUEUE_RECORDS = 20000,
     TIMEOUT_MAX_MS = 10000, /* no records are copied during a request */
-    WAKE_MS = 1000
+    WAKE_MS = 1000,
+    SCRAM_VERSION_MIN = 0x02060100 /* of librdkafka; older ones send their nonce twice */
 };
+
+#define NEWER_LIBRARY "Run streamit-mirror from the container image, or build it on Debian 13"
 
 /* --from-config can change these. */
 static const char *const defaults[][2] = {{"client.id", "streamit-mirror"},
@@ -66,12 +70,34 @@ int source_timeout_ms(const struct mirror *m)
     return (int)MIN(m->options.timeout_ms, TIMEOUT_MAX_MS);
 }
 
+/* Kafka reports a wrong nonce as a wrong password, so name that cause once. Older brokers and
+ * StreamIt accept such a nonce, which is why the login is tried at all. */
+static void login_failure_explain(rd_kafka_t *client)
+{
+    static atomic_flag explained = ATOMIC_FLAG_INIT;
+    char mechanism[32] = "";
+    size_t size = sizeof mechanism;
+    (void)rd_kafka_conf_get(rd_kafka_conf(client), "sasl.mechanisms", mechanism, &size);
+
+    bool is_affected =
+        strncmp(mechanism, "SCRAM", 5) == 0 && rd_kafka_version() < SCRAM_VERSION_MIN;
+    if (is_affected && !atomic_flag_test_and_set(&explained)) {
+        report_line("warning: even with the right password, a SCRAM login to Kafka 4 needs "
+                    "librdkafka 2.6.1 or later, and this is %s. " NEWER_LIBRARY,
+                    rd_kafka_version_str());
+    }
+}
+
 /* @thread the caller of rd_kafka_poll */
 static void on_error(rd_kafka_t *client, int code, const char *reason, void *arg)
 {
     struct mirror *m = arg;
     struct sti_err err;
     m->source.has_failed = m->source.has_failed || client == m->source.consumer;
+
+    if (code == RD_KAFKA_RESP_ERR__AUTHENTICATION) {
+        login_failure_explain(client);
+    }
     if (code != RD_KAFKA_RESP_ERR__ALL_BROKERS_DOWN) { /* each broker has a more exact error */
         report_error(m, sti_err_set(&err, STI_E_UNAVAILABLE, "source: %s", reason), &err);
     }
@@ -80,9 +106,15 @@ static void on_error(rd_kafka_t *client, int code, const char *reason, void *arg
 static int conf_set(rd_kafka_conf_t *conf, const char *key, const char *value, struct sti_err *err)
 {
     char reason[200];
-    return rd_kafka_conf_set(conf, key, value, reason, sizeof reason) == RD_KAFKA_CONF_OK
-               ? STI_OK
-               : sti_err_set(err, STI_E_CONFIG, "%s", reason);
+    if (rd_kafka_conf_set(conf, key, value, reason, sizeof reason) == RD_KAFKA_CONF_OK) {
+        return STI_OK;
+    }
+
+    if (strstr(reason, "OIDC depends on") != NULL) {
+        return sti_err_set(err, STI_E_CONFIG, "this librdkafka %s has no OIDC. " NEWER_LIBRARY,
+                           rd_kafka_version_str());
+    }
+    return sti_err_set(err, STI_E_CONFIG, "%s", reason);
 }
 
 static int conf_set_all(rd_kafka_conf_t *conf, const char *const (*rows)[2], struct sti_err *err)

@@ -67,14 +67,20 @@ class Move(Case):
         self.assertEqual([(row[0], row[3]) for row in read(self.new, "t")[-3:-1]], [(23, b"last"), (24, b"first")])
         self.assertIn("t: skipped, because it is open for producers", self.mirror("--finish", "--idle-ms", 1).end().err)
 
-    def test_queue_groups_are_left_alone(self):
+    def test_queue_groups_are_named_and_fail_the_finish(self):
         self.start()
         create(self.old, "t")
         create(self.new, "jobs")
         queue_states.half_done(self, self.source, self.old, "g-source", "t")
         queue_states.half_done(self, self.target, self.new, "g-target", "jobs")
         commit(self.old, "g-target", "t", 7)
-        self.assertIn("group g-target: skipped, because it is a queue group in the target", self.mirror("--until-end").end().err)
+        result = self.mirror("--finish", "--idle-ms", 1).end(1)
+        self.assertIn("group g-source is not copied: it is a queue group (share group)", result.err)
+        self.assertIn("group g-target is not copied: it is a queue group in the target", result.err)
+        self.assertIn("--exclude-groups", self.error(result, "PRECONDITION"))
+        self.assertEqual(self.settings("t")["append.mode"], "mirror")
+
+        self.assertNotIn("not copied", self.mirror("--finish", "--idle-ms", 1, "--exclude-groups", "g-(source|target)").end().err)
         self.assertNotIn("g-source", self.cli(self.target, "list-groups").out)
         self.assertEqual(len(queue_states.wait_for(self, self.target, "g-target", topic="jobs", lag=6)["partitions"]), 1)
 
@@ -106,7 +112,7 @@ class Follow(Case):
         mirror.kill()
         self.target.restart()
         commit(self.old, "g-stays", "t", 2)
-        self.assertIn("group g-classic: skipped", self.mirror("--until-end").end().err)
+        self.assertIn("group g-classic keeps its higher offsets", self.mirror("--until-end").end().err)
         self.assertEqual([committed(self.new, group, "t")[0] for group in ("g-classic", "g-grpc", "g-stays")], [3, 3, 2])
 
     def test_high_offsets_and_compaction(self):
