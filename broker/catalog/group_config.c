@@ -75,7 +75,7 @@ const struct group_setting group_settings[GROUP_SETTING_COUNT] = {
                              .max = HOUR_MS,
                              .unit = "ms",
                              .help =
-                                 "How long a released record waits for its next delivery. The time "
+                                 "How long a record waits after a release or a lost lock. The time "
                                  "doubles with each delivery. Kafka does not have this setting."},
     [GROUP_SESSION_TIMEOUT] =
         {.key = "share.session.timeout.ms",

@@ -77,6 +77,18 @@ static void expire_topics(struct grp_shard *shard, struct grp_group *group, int6
     }
 }
 
+/* True if a queue group has a state in some topic. That never expires, because the next worker would
+ * start at the end of the topic and skip the jobs that wait. */
+static bool has_queue_state(const struct grp_group *group)
+{
+    for (uint32_t t = 0; group->kind == GRP_QUEUE && t < group->topic_count; t++) {
+        if (grp_has_offsets(group->topics[t])) {
+            return true;
+        }
+    }
+    return false;
+}
+
 /* Delete the groups that were unused for the retention time. Free empty ones from failed calls. */
 static void expire(struct grp_shard *shard, uint64_t now)
 {
@@ -92,7 +104,7 @@ static void expire(struct grp_shard *shard, uint64_t now)
         if (!group->stale) {
             grp_topics_trim(group);
         }
-        if (group->member_count > 0) {
+        if (group->member_count > 0 && group->kind != GRP_QUEUE) {
             expire_topics(shard, group, now_ms, trusted);
         }
         grp_expire_callers(group, now);
@@ -104,7 +116,7 @@ static void expire(struct grp_shard *shard, uint64_t now)
             grp_drop(&shard->groups, group);
             continue;
         }
-        if (group->active_ms >= since_ms || !trusted) {
+        if (group->active_ms >= since_ms || !trusted || has_queue_state(group)) {
             continue;
         }
         struct sti_group_call *call = grp_internal_call(group->name, "", any, 0, 0, NULL);

@@ -7,6 +7,7 @@
  * A read reserves nothing. When it has ended, the call locks what is still available in its batches.
  * Most reads end at once. While one waits for the disk or the object store, other workers leave its
  * partitions alone, because they would read the same batches. They do so for at most EXCLUSIVE_READ_US.
+ * A partition that makes no progress pauses, so that it does not delay the others of its session.
  */
 #include <string.h>
 
@@ -21,7 +22,8 @@ enum {
     SKIP_BYTES = 256 << 10,    /* the size of a read behind batches without deliveries */
     SPREAD = 8, /* available records may lie this far apart, on average, in one read */
     EXCLUSIVE_READ_US = 50000,
-    PAUSE_US = 100000,       /* after an error, or a read that a limit has refused */
+    LOAD_WAIT_MS = 100,      /* the longest wait of a read for the object store */
+    PAUSE_US = 100000,       /* of an attachment, after an error or a read without progress */
     SEARCH_EXTRA_US = 100000 /* a call may search for records this long after max_wait_ms */
 };
 
@@ -258,6 +260,18 @@ static void attachment_end_turn(struct que_attachment *attachment, int status)
     list_push_back(status == STI_OK ? &session->ready : &session->failed, &attachment->node);
 }
 
+/* Pause an attachment whose records wait for memory, a quota or the object store. */
+static void attachment_pause(struct que_attachment *attachment)
+{
+    struct sti_queue_session *session = attachment->session;
+    attachment_end_turn(attachment, STI_E_WOULD_BLOCK);
+
+    /* Pauses end with max_wait_ms, so the call would try the same attachments again and again. */
+    if (session->group->now_us >= session->due_us) {
+        session->fetches = false;
+    }
+}
+
 /* Lock what a read has found, and respond. Without records and errors, the call continues later. */
 static void read_finish(struct que_read *read)
 {
@@ -272,11 +286,18 @@ static void read_finish(struct que_read *read)
                                 .exact = (call->flags & STI_QUEUE_RECORD_LIMIT) != 0 ||
                                          session->records_max < group->config.unfinished_max};
     uint64_t bytes = 0;
+
     session->is_reading = false;
     for (uint32_t i = 0; i < read->fetch.row_count; i++) {
-        advanced =
-            result_finish(STI_CONTAINER_OF(read->rows[i], struct result, row), &demand) || advanced;
+        struct result *result = STI_CONTAINER_OF(read->rows[i], struct result, row);
+        advanced = result_finish(result, &demand) || advanced;
+
+        /* A partition keeps its place if an earlier one may have used up the response. */
+        if (!advanced && !cancelled && result->row.status == STI_OK) {
+            attachment_pause(result->attachment);
+        }
     }
+
     for (uint32_t i = 0; i < read->count && !cancelled; i++) {
         struct result *result = read->results[i];
         if (result->row.status != STI_OK || result->locks.len > 0) {
@@ -289,14 +310,15 @@ static void read_finish(struct que_read *read)
             attachment_end_turn(result->attachment, result->row.status);
         }
     }
+
     if (call->fetched_count == 0) {
         que_read_free(session);
         session->skips = advanced;
-        session->paused_until_us = advanced ? 0 : group->now_us + PAUSE_US;
-        session->fetches = group->now_us < session->due_us + SEARCH_EXTRA_US;
+        session->fetches = session->fetches && group->now_us < session->due_us + SEARCH_EXTRA_US;
         que_wake(group, &session->task);
         return;
     }
+
     if (bytes > 0 && quota_active(quota, QUOTA_FETCH_BYTES)) {
         (void)quota_charge(quota, call->request, QUOTA_FETCH_BYTES, bytes, group->now_us);
     }
@@ -354,9 +376,15 @@ static void fetch_done(struct sti_fetch *fetch)
 static void read_start(struct que_read *read)
 {
     struct sti_queue_session *session = read->session;
+    const struct que_attachment *last_ready =
+        LIST_OBJECT(list_last(&session->ready), struct que_attachment, node);
+    bool others_are_ready =
+        read->count == 0 || read->results[read->count - 1]->attachment != last_ready;
+
     read->task.run = read_run;
     read->fetch = (struct sti_fetch){.struct_size = sizeof read->fetch,
-                                     .flags = STI_FETCH_MEMORY | BRK_FETCH_NESTED,
+                                     .flags = STI_FETCH_MEMORY | BRK_FETCH_NESTED | BRK_FETCH_POLL,
+                                     .max_wait_ms = others_are_ready ? 0 : LOAD_WAIT_MS,
                                      .request = session->call->request,
                                      .rows = read->rows,
                                      .row_count = read->fetch.row_count,
@@ -452,6 +480,16 @@ static void attachment_wait(struct que_attachment *attachment, const struct que_
     }
 }
 
+/* True if the queue has only new records to deliver, and gets no memory for their locks. */
+static bool lacks_memory(const struct que_attachment *attachment)
+{
+    const struct que_records *records = &attachment->queue->activity->records;
+    if (records->count == 0 || records->in_state[QUE_AVAILABLE] > 0) {
+        return false;
+    }
+    return que_reserve(attachment->queue, attachment->session->client->account, 1, NULL) != STI_OK;
+}
+
 /* Put the first ready attachments that have records or an error into session->read, until they promise
  * max_records. Attachments that have neither begin to wait for their queues. */
 static void choose(struct sti_queue_session *session)
@@ -465,6 +503,10 @@ static void choose(struct sti_queue_session *session)
         int rc = attachment_view(attachment, &view);
         if (rc == STI_OK && view.count == 0) {
             attachment_wait(attachment, &view);
+            continue;
+        }
+        if (rc == STI_OK && lacks_memory(attachment)) {
+            attachment_pause(attachment);
             continue;
         }
         if (rc == STI_OK && view.alone && wanted < session->call->max_records) {
@@ -538,18 +580,15 @@ void que_continue(struct sti_queue_session *session)
     if (group->now_us >= MIN(session->retry_us, session->due_us)) {
         list_move_all(&session->ready, &session->failed);
     }
-    bool paused = group->now_us < session->paused_until_us;
-    if (!paused) {
-        choose(session);
-    }
+
+    choose(session);
     if (session->read != NULL) {
         read_start(session->read);
-    } else if (!paused && !list_is_empty(&session->ready)) {
+    } else if (!list_is_empty(&session->ready)) {
         que_wake(group, &session->task);
     } else if (group->now_us < session->due_us) {
         uint64_t retry_us = list_is_empty(&session->failed) ? BRK_NEVER : session->retry_us;
-        uint64_t wake_us = paused ? session->paused_until_us : retry_us;
-        que_timer_set(group, &session->timer, MIN(wake_us, session->due_us));
+        que_timer_set(group, &session->timer, MIN(retry_us, session->due_us));
     } else {
         respond(session);
     }

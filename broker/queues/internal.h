@@ -171,7 +171,7 @@ struct sti_queue_session {
     size_t attachments_bytes; /* what is charged for its buckets, which never shrink */
     struct list
         ready; /* attachments that may have records or an error, in the order of their turns */
-    struct list failed; /* attachments that have reported an error */
+    struct list failed; /* attachments that pause, after an error or a read without progress */
     uint64_t retry_us;  /* when these are ready again */
     struct que_task task;
     struct que_timer timer;
@@ -188,7 +188,6 @@ struct sti_queue_session {
     struct que_pending_ack *pending_acks; /* one for each row */
     uint32_t acks_waiting;
     uint64_t acks_due_us, due_us; /* the ends of the waits for writes, and for records */
-    uint64_t paused_until_us;     /* after a read that a limit has refused */
     bool fetches;
     bool skips;            /* its last read had nothing to deliver */
     bool is_reading;       /* `read` has not ended */
@@ -272,6 +271,7 @@ void que_report_letters(struct que_queue *queue, const struct sti_err *err);
 /* Begin a task of the strand: read the clock and the settings, and follow brk_queues_drop. */
 void que_enter(struct que_group *group);
 /* Make room in an active queue for `more` records. If the array grows, `account` pays for all of it.
+ * The smallest array is never refused, and a larger one leaves room for members and sessions.
  * @return as que_charge, STI_E_NO_MEMORY */
 int que_reserve(struct que_queue *queue, struct pool_account *account, uint64_t more,
                 struct sti_err *err);

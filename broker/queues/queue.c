@@ -241,10 +241,10 @@ void que_detach(struct que_attachment *attachment)
         return;
     }
     struct que_group *group = queue->group;
-    uint32_t ended = queue->activity == NULL
-                         ? 0
-                         : que_records_abandon(&queue->activity->records,
-                                               attachment->session->holder, &group->config);
+    uint32_t ended = queue->activity == NULL ? 0
+                                             : que_records_abandon(&queue->activity->records,
+                                                                   attachment->session->holder,
+                                                                   &group->config, group->now_us);
     if (ended > 0) {
         que_count(group, QUE_EXPIRED_LOCKS, ended);
         que_changed(queue);

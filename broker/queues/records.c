@@ -92,6 +92,35 @@ static void hold(struct que_records *records, struct que_record *record, uint32_
 
 /* ---- deliveries ------------------------------------------------------------------------------ */
 
+static bool is_last_retry(const struct que_record *record, const struct group_config *config)
+{
+    return record->delivery_count > 0 &&
+           record->delivery_count + 1u >= config->delivery_count_limit;
+}
+
+bool que_record_is_suspect(const struct que_record *record, const struct group_config *config)
+{
+    return !record->released &&
+           (record->delivery_count >= QUE_SUSPECT_AFTER || is_last_retry(record, config));
+}
+
+bool que_record_is_alone(const struct que_record *record, const struct group_config *config)
+{
+    return is_last_retry(record, config) || que_record_is_suspect(record, config);
+}
+
+void que_records_delay_suspects(struct que_records *records, const struct group_config *config,
+                                uint64_t now_us, uint64_t delay_ms)
+{
+    QUE_FOR_EACH (record, records) {
+        if (record->state == QUE_AVAILABLE && que_record_is_suspect(record, config)) {
+            set_state(records, record, QUE_WAITING);
+            record->due_us = deadline(now_us, delay_ms);
+            records->due_us = MIN(records->due_us, record->due_us);
+        }
+    }
+}
+
 const struct que_record *que_records_first_available(struct que_records *records)
 {
     if (records->in_state[QUE_AVAILABLE] == 0) {
@@ -127,7 +156,7 @@ uint32_t que_records_lock(struct que_records *records, int64_t first, int64_t la
     const struct que_record *available = que_records_first_available(records);
     QUE_FOR_RANGE (record, records, available == NULL ? INT64_MAX : MAX(first, available->offset),
                    last) {
-        if (record->state == QUE_AVAILABLE && record->delivery_count >= QUE_ALONE_AFTER) {
+        if (record->state == QUE_AVAILABLE && que_record_is_alone(record, config)) {
             most = demand->taken + taken == 0 ? MIN(most, 1) : taken;
             demand->wanted = 0;
         }
@@ -189,17 +218,27 @@ uint64_t que_records_skip(struct que_records *records, int64_t first, int64_t la
 
 /* ---- the ends of locks ----------------------------------------------------------------------- */
 
-/* Count a delivery that has ended without an accept. */
-static void unlock(struct que_records *records, struct que_record *record,
-                   const struct group_config *config)
+/* Count a delivery that has ended without an accept, and begin the backoff. */
+static void unlock(struct que_records *records, struct que_record *record, bool released,
+                   const struct group_config *config, uint64_t now_us)
 {
+    uint64_t backoff_ms = (uint64_t)config->retry_backoff_ms << MIN(record->delivery_count, 31);
+    if (!released && que_record_is_suspect(record, config)) {
+        /* One burst of crashes, which another record may cause, must not use up its deliveries. */
+        backoff_ms = MAX(backoff_ms, (uint64_t)QUE_WINDOW_MS);
+    }
+
     set_state(records, record, QUE_WAITING);
     record->delivery_count++;
+    record->released = released;
     record->unstored = true;
     record->storing = false;
     record->due_us = 0;
+
     if (record->delivery_count >= config->delivery_count_limit) {
         record->fate = GRP_QUEUE_EXHAUSTED;
+    } else if (backoff_ms > 0) {
+        record->due_us = deadline(now_us, MIN(backoff_ms, (uint64_t)QUE_BACKOFF_MAX_MS));
     }
 }
 
@@ -258,12 +297,10 @@ static void apply_ack(struct que_records *records, struct que_record *record,
     } else if (ack->type == STI_QUEUE_RENEW) {
         hold(records, record, record->holder, deadline(now_us, config->lock_ms));
     } else {
-        uint64_t backoff_ms = (uint64_t)config->retry_backoff_ms << MIN(record->delivery_count, 31);
-        unlock(records, record, config);
+        unlock(records, record, ack->type == STI_QUEUE_RELEASE, config, now_us);
         if (ack->type == STI_QUEUE_REJECT) {
             record->fate = GRP_QUEUE_REJECTED;
-        } else if (record->fate == GRP_QUEUE_DELIVER && backoff_ms > 0) {
-            record->due_us = deadline(now_us, MIN(backoff_ms, (uint64_t)QUE_BACKOFF_MAX_MS));
+            record->due_us = 0;
         }
     }
 }
@@ -301,7 +338,7 @@ uint32_t que_records_expire(struct que_records *records, const struct group_conf
         if (now_us < record->due_us) {
             records->due_us = MIN(records->due_us, record->due_us);
         } else if (record->state == QUE_LOCKED) {
-            unlock(records, record, config);
+            unlock(records, record, false, config, now_us);
         } else {
             set_state(records, record,
                       record->fate == GRP_QUEUE_DELIVER ? QUE_AVAILABLE : QUE_DEAD);
@@ -311,12 +348,12 @@ uint32_t que_records_expire(struct que_records *records, const struct group_conf
 }
 
 uint32_t que_records_abandon(struct que_records *records, uint32_t holder,
-                             const struct group_config *config)
+                             const struct group_config *config, uint64_t now_us)
 {
     uint32_t before = records->in_state[QUE_LOCKED];
     QUE_FOR_EACH (record, records) {
         if (is_held_by(record, holder)) {
-            unlock(records, record, config);
+            unlock(records, record, false, config, now_us);
         }
     }
     return before - records->in_state[QUE_LOCKED];

@@ -20,7 +20,8 @@
 #include "streamit/broker_queues.h"
 
 enum {
-    QUE_ALONE_AFTER = 2, /* after this many deliveries, a record is alone in its response */
+    QUE_SUSPECT_AFTER = 3, /* deliveries: see que_record_is_suspect */
+    QUE_WINDOW_MS = 400,   /* a node of a cluster delivers suspects for this long at a time */
     QUE_BACKOFF_MAX_MS = 86400000 /* the doubling of a backoff ends here */
 };
 
@@ -35,6 +36,7 @@ struct que_record {
     unsigned fate : 2;       /* enum grp_queue_fate */
     bool unstored : 1;       /* the coordinator may lack its count */
     bool storing : 1;        /* the last snapshot has that count */
+    bool released : 1;       /* its last delivery is known to have ended with a release */
 };
 
 /* All offsets below `end` that have no entry are finished. All zero is a valid state. */
@@ -67,6 +69,12 @@ static inline uint32_t que_records_room(const struct que_records *records,
     return unfinished < config->unfinished_max ? config->unfinished_max - unfinished : 0;
 }
 
+/* True if the record may be crashing its workers: it has failed often or has one delivery left, and
+ * its last worker did not respond. */
+bool que_record_is_suspect(const struct que_record *record, const struct group_config *config);
+/* True if the record must be alone in its response: it is a suspect, or this is its last retry. */
+bool que_record_is_alone(const struct que_record *record, const struct group_config *config);
+
 /* ---- deliveries. All ranges include `last`, and all times are monotonic. */
 
 /* Return the first available record below `end`, or NULL. It is valid until the next change. */
@@ -77,6 +85,9 @@ const struct que_record *que_records_first_available(struct que_records *records
 uint32_t que_records_lock(struct que_records *records, int64_t first, int64_t last,
                           struct que_demand *demand, const struct group_config *config,
                           uint64_t now_us, struct buffer *locks);
+/* Make the available suspects wait for `delay_ms`. */
+void que_records_delay_suspects(struct que_records *records, const struct group_config *config,
+                                uint64_t now_us, uint64_t delay_ms);
 /* Undo a lock of `holder`. The delivery does not count. */
 void que_records_return(struct que_records *records, const struct sti_queue_lock *lock,
                         uint32_t holder);
@@ -96,7 +107,7 @@ uint32_t que_records_expire(struct que_records *records, const struct group_conf
                             uint64_t now_us);
 /* End all locks of `holder`. @return their number */
 uint32_t que_records_abandon(struct que_records *records, uint32_t holder,
-                             const struct group_config *config);
+                             const struct group_config *config, uint64_t now_us);
 /* True if `holder` has a lock. */
 bool que_records_held_by(const struct que_records *records, uint32_t holder);
 

@@ -120,7 +120,7 @@ static void acknowledge(struct que_pending_ack *pending)
 }
 
 /* Limit a worker that acknowledges too late to the records that it can finish in half a lock. Otherwise
- * all its locks would expire, and each record would be processed again until it is delivered alone.
+ * all its locks would expire, and each record would be processed again until its deliveries end.
  * Later acknowledgements adjust the limit. It at most doubles, because one quick record proves little. */
 static void adapt_to_worker(struct sti_queue_session *session, const struct sti_queue_call *call)
 {
@@ -161,7 +161,6 @@ static void begin_run(struct sti_task *task)
     session->call = call;
     session->due_us = MIN(group->now_us + wait_ms * 1000, brk_deadline_us(call->request));
     session->acks_due_us = MIN(group->now_us + ACK_TIMEOUT_US, brk_deadline_us(call->request));
-    session->paused_until_us = 0;
     session->skips = false;
     adapt_to_worker(session, call);
     call->status = call_prepare(session, call);

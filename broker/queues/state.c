@@ -9,7 +9,12 @@
 #include "broker/partition/remote/remote.h"
 #include "broker/queues/internal.h"
 
-enum { CAPACITY_MIN = 16 };
+enum {
+    CAPACITY_MIN = 16,
+    LOCK_HEADROOM_PART = 4, /* new locks leave this fraction of a client's share free */
+    LOAD_HEADROOM_PART = 8, /* a load may take more, because it cannot be made smaller */
+    WINDOW_GAP_MS = 600     /* between the windows of two nodes; clients wait 500 ms in a fetch */
+};
 
 void que_enter(struct que_group *group)
 {
@@ -40,6 +45,37 @@ static void records_uncharge(struct que_activity *activity)
     }
 }
 
+/* Check that `bytes` more for records leave room in the pool. Otherwise unfinished records would
+ * keep out the workers that can finish them. */
+static enum pool_verdict check_headroom(const struct que_queue *queue,
+                                        const struct pool_account *account, size_t bytes)
+{
+    const struct pool_limits *limits = &account->pool->limits;
+    uint64_t share = limits->per_client != 0 ? limits->per_client : limits->total;
+    if (pool_held(account) + bytes <= share / POOL_SMALL_PART) {
+        return POOL_OK;
+    }
+
+    uint64_t part = queue->phase == QUE_READY ? LOCK_HEADROOM_PART : LOAD_HEADROOM_PART;
+    return pool_fits(account, bytes + share / part);
+}
+
+static int records_charge(const struct que_queue *queue, struct pool_account *account,
+                          uint32_t capacity, struct sti_err *err)
+{
+    size_t bytes = capacity * sizeof(struct que_record);
+    if (capacity == CAPACITY_MIN) { /* so that each queue makes progress */
+        pool_force(account, bytes);
+        return STI_OK;
+    }
+
+    enum pool_verdict verdict = check_headroom(queue, account, bytes);
+    if (verdict != POOL_OK) {
+        return pool_refusal(account, pool_report(account, verdict), STI_E_RESOURCE_EXHAUSTED, err);
+    }
+    return que_charge(account, bytes, err);
+}
+
 int que_reserve(struct que_queue *queue, struct pool_account *account, uint64_t more,
                 struct sti_err *err)
 {
@@ -50,22 +86,42 @@ int que_reserve(struct que_queue *queue, struct pool_account *account, uint64_t 
     if (more > GRP_QUEUE_RANGES_MAX) {
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "too many records are unfinished");
     }
+
     uint32_t capacity = records->count + MAX((uint32_t)more, records->count / 2 + CAPACITY_MIN);
-    size_t bytes = capacity * sizeof *records->entries;
-    int rc = que_charge(account, bytes, err);
+    int rc = records_charge(queue, account, capacity, err);
     if (rc != STI_OK) {
         return rc;
     }
+
+    size_t bytes = capacity * sizeof *records->entries;
     struct que_record *entries = realloc(records->entries, bytes);
     if (entries == NULL) {
         pool_give(account, bytes);
         return que_no_memory(err);
     }
+
     records_uncharge(queue->activity);
     queue->activity->records_account = pool_ref(account);
     records->entries = entries;
     records->capacity = capacity;
     return STI_OK;
+}
+
+/* Shrink an array that is mostly unused, if memory is short. One slow job could keep it for hours. */
+static void records_shrink(struct que_activity *activity)
+{
+    struct que_records *records = &activity->records;
+    uint32_t capacity = records->count + CAPACITY_MIN;
+    if (records->capacity <= 2 * capacity || !pool_is_crowded(activity->records_account)) {
+        return;
+    }
+
+    struct que_record *entries = realloc(records->entries, capacity * sizeof *entries);
+    if (entries != NULL) {
+        pool_give(activity->records_account, (records->capacity - capacity) * sizeof *entries);
+        records->entries = entries;
+        records->capacity = capacity;
+    }
 }
 
 void que_forget_records(struct que_queue *queue)
@@ -273,6 +329,46 @@ static void expire(struct que_queue *queue, int64_t log_start)
     }
 }
 
+/* The time until the next window of a node; 0 within one. The nodes take turns by the wall clock. */
+static uint64_t window_delay_ms(uint64_t now_ms, uint32_t node_index, uint32_t node_count)
+{
+    if (node_count <= 1) {
+        return 0;
+    }
+
+    uint64_t step_ms = QUE_WINDOW_MS + WINDOW_GAP_MS;
+    uint64_t cycle_ms = node_count * step_ms;
+    uint64_t since_ms = (now_ms + cycle_ms - node_index * step_ms) % cycle_ms;
+    return since_ms < QUE_WINDOW_MS ? 0 : cycle_ms - since_ms;
+}
+
+/* Hold suspects back until the next window of this node. A client merges the responses of all its
+ * leaders. So a record that is alone in its response could still share each crash with a record of
+ * another node, and both would be dropped. */
+static void delay_suspects(struct que_queue *queue)
+{
+    const struct que_group *group = queue->group;
+    const struct sti_host *host = group->broker->host;
+    struct que_records *records = &queue->activity->records;
+    const struct que_record *first = que_records_first_available(records);
+    if (first == NULL || !que_record_is_suspect(first, &group->config)) {
+        return;
+    }
+
+    const struct cat_image *image = cat_get(group->broker->catalog);
+    uint32_t node_count = image->nodes == NULL ? 0 : image->nodes->count;
+    uint32_t node_index = 0;
+    for (uint32_t i = 0; i < node_count; i++) {
+        node_index += image->nodes->rows[i]->id < host->node->node_id ? 1 : 0;
+    }
+    uint64_t delay_ms = window_delay_ms((uint64_t)sti_now_ms(host), node_index, node_count);
+    cat_unref(image);
+
+    if (delay_ms > 0) {
+        que_records_delay_suspects(records, &group->config, group->now_us, delay_ms);
+    }
+}
+
 /* Find the records that a ready queue can deliver below the last stable offset. */
 static void describe(struct que_queue *queue, int64_t stable, struct que_view *view)
 {
@@ -280,7 +376,7 @@ static void describe(struct que_queue *queue, int64_t stable, struct que_view *v
     const struct que_record *first = que_records_first_available(records);
     int64_t room = que_records_room(records, &queue->group->config);
     view->offset = next_offset(records);
-    view->alone = first != NULL && first->delivery_count >= QUE_ALONE_AFTER;
+    view->alone = first != NULL && que_record_is_alone(first, &queue->group->config);
     if (view->offset < stable) {
         int64_t fresh = MAX(stable - records->end, 0);
         view->count = records->in_state[QUE_AVAILABLE] + (uint32_t)MIN(fresh, room);
@@ -306,6 +402,8 @@ int que_refresh(struct que_queue *queue, struct que_view *view)
     }
     if (queue->phase == QUE_READY) {
         expire(queue, rc == STI_OK ? range.start : 0);
+        delay_suspects(queue);
+        records_shrink(queue->activity);
     }
     if (view->opening) {
         brk_open_queue_prioritize(queue->part);

@@ -317,10 +317,12 @@ static uint64_t fetch_limit(const struct brk_fetch *f)
 /* Fail the rows whose partitions are still being opened, or whose load has taken too long. */
 static void fetch_fail_opening(struct brk_fetch *f)
 {
+    bool polls = (f->call->flags & BRK_FETCH_POLL) != 0;
     for (uint32_t i = 0; i < f->row_count; i++) {
         struct brk_fetch_row *row = f->rows[i];
         struct sti_err err;
-        bool is_late = row->reader.loading && sti_now_us(f->broker->host) >= f->open_due_us;
+        bool is_late =
+            !polls && row->reader.loading && sti_now_us(f->broker->host) >= f->open_due_us;
         if ((row->reader.opening || is_late) && row->row->status == STI_OK) {
             sti_err_set(&err, STI_E_UNAVAILABLE, "%s-%d is still being %s", row->part->topic,
                         row->part->index, is_late ? "read from the object store" : "opened");
@@ -905,6 +907,11 @@ static struct brk_fetch *fetch_new(struct broker *broker, struct sti_fetch *call
     f->open_due_us = now_us + (uint64_t)broker->partitions->conf->opening_wait_max_ms * 1000u;
     f->open_due_us = MIN(f->open_due_us, deadline);
     f->may_wait = wait_ms > 0;
+    if ((call->flags & BRK_FETCH_POLL) != 0) {
+        f->open_due_us = f->due_us;
+        f->may_wait = false;
+    }
+
     brk_fetch_set_rack(f);
     return f;
 }

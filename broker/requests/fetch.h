@@ -16,6 +16,9 @@ enum {
 /* A flag of struct sti_fetch. The fetch is a part of another request, which has passed the quotas, and
  * charges and counts the bytes that it returns. */
 #define BRK_FETCH_NESTED 0x80000000u
+/* Another such flag. The fetch waits only for partitions that are being opened or read from the object
+ * store, and at most for max_wait_ms. A read that takes longer continues, and is not an error. */
+#define BRK_FETCH_POLL 0x40000000u
 
 enum fetch_state { FETCH_RUNNING = 0, FETCH_PARKED = 1 };
 

@@ -223,9 +223,54 @@ static void a_late_worker_gets_what_it_can_finish(void **state)
     TAKE(&a, 15, "40-59");
 }
 
-static void a_third_delivery_is_alone(void **state)
+static void released_records_come_back_together(void **state)
+{
+    static const char *const deliveries[] = {"0-2", "0-2x2", "0-2x3", "0-2x4"};
+    (void)state;
+    put(1, 3);
+    for (int i = 0; i < 4; i++) {
+        TAKE(&a, 9, deliveries[i]);
+        ACK(&a, RELEASE, 0, 2);
+    }
+    TAKE(&a, 9, "0x5");
+}
+
+static void records_are_alone_after_three_crashes(void **state)
+{
+    static const char *const deliveries[] = {"0-2", "0-2x2", "0-2x3", "0x4"};
+    (void)state;
+    put(1, 3);
+    for (int i = 0; i < 4; i++) {
+        TAKE(&a, 9, deliveries[i]);
+        close_both();
+        open_both();
+    }
+    TAKE(&a, 9, "1x4");
+}
+
+static void the_backoff_follows_a_lost_lock(void **state)
 {
     (void)state;
+    queue_set(fix, "share.retry.backoff.ms", "1000");
+    queue_set(fix, "share.record.lock.duration.ms", "1000");
+    put(1, 1);
+    TAKE(&a, 1, "0");
+
+    close_both();
+    open_both();
+    park(&a, 1);
+    assert_string_equal(got_within(&a, 850), "no response");
+    assert_string_equal(got_within(&a, 150), "0x2");
+
+    park(&b, 1); /* for the lock, and twice the backoff */
+    assert_string_equal(got_within(&b, 2800), "no response");
+    assert_string_equal(got_within(&b, 300), "0x3");
+}
+
+static void the_last_retry_is_alone(void **state)
+{
+    (void)state;
+    queue_set(fix, "share.delivery.count.limit", "3");
     grow(2);
     put(1, 2);
     TAKE(&a, 9, "0-1");
@@ -749,7 +794,7 @@ static void a_client_without_memory_does_not_stop_others(void **state)
     uint64_t filled = account->pool->limits.per_client - 20000;
     pool_force(account, filled);
     (void)worker_take(&a, 5000);
-    assert_in_range(a.records, 100, 1000);
+    assert_in_range(a.records, 1, 16);
     pool_force(account, 20000);
     assert_int_equal(fix->vt->queue_open(fix->self, &eve, "g", &session, NULL),
                      STI_E_RESOURCE_EXHAUSTED);
@@ -760,6 +805,35 @@ static void a_client_without_memory_does_not_stop_others(void **state)
     assert_in_range(pool_held(account), 0, 500); /* the stored state */
     pool_close(account);
     open_both();
+}
+
+static void locks_leave_memory_for_workers_and_other_partitions(void **state)
+{
+    (void)state;
+    grow(2);
+    struct pool_account *account = pool_open(&node()->groups->state, eve.principal);
+    uint64_t share = account->pool->limits.per_client, filled = share / 4 * 3 - 60000;
+    pool_force(account, filled);
+    put(1, 9000);
+
+    int64_t locked = 0;
+    while (worker_take(&a, 5000)[0] != '\0') {
+        locked += a.records;
+    }
+    assert_in_range(locked, 500, 2500);
+
+    /* Even with a full share, the first partition does not block the second. */
+    pool_force(account, share / 2);
+    (void)fix_produce(fix, "t", 1, 3);
+    TAKE(&a, 5, "1:0-2");
+
+    /* One slow job does not keep the memory of the others. */
+    uint64_t held = pool_held(account);
+    ACK(&a, ACCEPT, 1, locked - 1);
+    assert_true(pool_held(account) + (uint64_t)locked * sizeof(struct que_record) / 2 < held);
+
+    pool_give(account, filled + share / 2);
+    pool_close(account);
 }
 
 static void the_series_of_groups_are_limited(void **state)
@@ -787,7 +861,11 @@ int main(void)
         QUEUE_TEST(workers_share_a_partition),
         QUEUE_TEST(a_lock_ends_by_time_or_with_its_session),
         QUEUE_TEST(a_late_worker_gets_what_it_can_finish),
-        QUEUE_TEST(a_third_delivery_is_alone),
+        QUEUE_TEST(released_records_come_back_together),
+        QUEUE_TEST(records_are_alone_after_three_crashes),
+        QUEUE_TEST(the_backoff_follows_a_lost_lock),
+        QUEUE_TEST(the_last_retry_is_alone),
+        QUEUE_TEST(locks_leave_memory_for_workers_and_other_partitions),
         QUEUE_TEST(a_backoff_doubles_and_outlives_the_sessions),
         QUEUE_TEST(the_limit_counts_records_and_not_their_distance),
         QUEUE_TEST(only_the_writes_of_large_states_are_paced),

@@ -331,7 +331,7 @@ static void a_new_coordinator_waits_for_workers_before_a_reset(void **state)
     expect_of_changes(fix, STI_OK);
 }
 
-static void a_group_does_not_expire_while_it_may_have_workers(void **state)
+static void a_group_expires_only_after_its_topics_are_deleted(void **state)
 {
     struct fixture *fix = *state;
     struct worker w;
@@ -344,7 +344,18 @@ static void a_group_does_not_expire_while_it_may_have_workers(void **state)
     virtual_host_run(vh, SESSION_US + 5000000);
     assert_int_equal(expired_groups, 0);
     assert_true(grp_has_offsets(group_g(fix)->topics[0]));
-    virtual_host_run(vh, 10000000);
+    virtual_host_run(vh, 20000000);
+    assert_int_equal(expired_groups, 0);
+
+    assert_int_equal(fix_create(fix, "u", 1, NULL, NULL), STI_OK);
+    assert_int_equal(worker_join(fix, &w, "u"), 1);
+    virtual_host_run(vh, 20000000);
+    assert_true(grp_has_offsets(grp_find_topic(group_g(fix), "t")));
+    worker_leave(fix, &w);
+
+    assert_int_equal(fix_delete(fix, "t"), STI_OK);
+    assert_int_equal(fix_delete(fix, "u"), STI_OK);
+    virtual_host_run(vh, 20000000);
     assert_int_equal(expired_groups, 1);
 }
 
@@ -365,7 +376,7 @@ int main(void)
         TEST(workers_cannot_use_a_consumer_group),
         TEST(a_reset_creates_a_queue_group_if_the_name_has_settings),
         TEST(a_new_coordinator_waits_for_workers_before_a_reset),
-        TEST(a_group_does_not_expire_while_it_may_have_workers),
+        TEST(a_group_expires_only_after_its_topics_are_deleted),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -12,6 +12,7 @@ static struct slot {
     uint32_t holder;
     uint64_t due_us;
     int unlocked_at; /* a step */
+    bool released;
 } model[OFFSETS + 2 * BATCH];
 static int end, step, snapshot_at, stored_at;
 static uint64_t now_us, seed;
@@ -49,10 +50,21 @@ static bool is_held(int offset, uint32_t holder)
     return offset < end && model[offset].state == QUE_LOCKED && model[offset].holder == holder;
 }
 
-static void unlock(struct slot *slot)
+static bool is_alone(const struct slot *slot)
 {
-    *slot = (struct slot){.state = QUE_WAITING, .count = slot->count + 1, .unlocked_at = step};
+    bool is_last = slot->count > 0 && slot->count + 1 >= (int)config.delivery_count_limit;
+    return is_last || (slot->count >= 3 && !slot->released);
+}
+
+static void unlock(struct slot *slot, bool released)
+{
+    bool crashes_again = is_alone(slot) && !slot->released && !released;
+    uint64_t wait_ms = crashes_again ? QUE_WINDOW_MS : config.retry_backoff_ms << slot->count;
+
+    *slot = (struct slot){
+        .state = QUE_WAITING, .count = slot->count + 1, .unlocked_at = step, .released = released};
     slot->fate = slot->count >= (int)config.delivery_count_limit ? GRP_QUEUE_EXHAUSTED : 0;
+    slot->due_us = slot->fate != 0 ? 0 : now_us + wait_ms * 1000;
 }
 
 static void lock(void)
@@ -71,14 +83,14 @@ static void lock(void)
         if (i >= end || model[i].state != QUE_AVAILABLE) {
             continue;
         }
-        if (model[i].count < 2 || taken + demand.taken == 0) {
+        if (!is_alone(&model[i]) || taken + demand.taken == 0) {
             model[i].state = QUE_LOCKED;
             model[i].holder = demand.holder;
             model[i].due_us = now_us + config.lock_ms * UINT64_C(1000);
             expected[i - first] = model[i].count + 1;
             taken++;
         }
-        if (model[i].count >= 2) {
+        if (is_alone(&model[i])) {
             break;
         }
     }
@@ -105,10 +117,9 @@ static void apply(struct slot *slot, int type)
     } else if (type == STI_QUEUE_RENEW) {
         slot->due_us = now_us + config.lock_ms * UINT64_C(1000);
     } else {
-        unlock(slot);
+        unlock(slot, type == STI_QUEUE_RELEASE);
         slot->fate = type == STI_QUEUE_REJECT ? GRP_QUEUE_REJECTED : slot->fate;
-        slot->due_us =
-            slot->fate != 0 ? 0 : now_us + (config.retry_backoff_ms * UINT64_C(500) << slot->count);
+        slot->due_us = slot->fate != 0 ? 0 : slot->due_us;
     }
 }
 
@@ -143,7 +154,7 @@ static void tick(void)
     now_us += BRK_TICK_US;
     for (struct slot *slot = model; slot < model + end; slot++) {
         if (slot->state == QUE_LOCKED && slot->due_us <= now_us) {
-            unlock(slot);
+            unlock(slot, false);
             expired++;
         } else if (slot->state == QUE_WAITING && slot->due_us <= now_us &&
                    slot->unlocked_at < stored_at) {
@@ -158,12 +169,12 @@ static void abandon(void)
     uint32_t holder = (uint32_t)pick(4 * HOLDERS), held = 0;
     for (int i = 0; i < end; i++) {
         if (is_held(i, holder)) {
-            unlock(&model[i]);
+            unlock(&model[i], false);
             held++;
         }
     }
     assert_int_equal(que_records_held_by(&records, holder), held > 0);
-    assert_int_equal(que_records_abandon(&records, holder, &config), held);
+    assert_int_equal(que_records_abandon(&records, holder, &config, now_us), held);
 }
 
 static void skip_or_bury(void)
@@ -193,6 +204,7 @@ static void snapshot(void)
         end -= pick(MIN(end, BATCH) + 1);
         que_records_cut(&records, end);
         for (struct slot *slot = model; slot < model + end; slot++) {
+            slot->released = false;
             if (slot->state != QUE_FINISHED) {
                 slot->state = slot->fate == 0 ? QUE_AVAILABLE : QUE_DEAD;
             }

@@ -474,6 +474,36 @@ static void test_workers_read_from_the_store(void **state)
     assert_true(store.gets > 0);
 }
 
+static void test_a_slow_store_does_not_delay_local_jobs(void **state)
+{
+    enum { REMOTE = 5 };
+    struct fixture *fix = *state;
+    struct worker w;
+    create_remote(fix, "t", REMOTE, 3, 100, past_ms(fix));
+    assert_int_equal(fix_alter(fix, "t", REMOTE + 1, NULL, NULL), STI_OK);
+    run_s(2);
+    queue_create(fix);
+    worker_open(fix, &w, NULL);
+    store.delay_us = UINT64_C(3) * SECOND_US;
+
+    uint64_t began_us = virtual_host_now_us(vh);
+    (void)fix_produce(fix, "t", REMOTE, 20);
+    for (int i = 0; i < 20; i++) {
+        assert_int_equal(worker_send(&w, 1, 500), STI_OK);
+        assert_int_equal(strtol(worker_wait(&w), NULL, 10), REMOTE);
+    }
+    assert_in_range(virtual_host_now_us(vh) - began_us, 0, SECOND_US / 4);
+
+    /* The other jobs come later, without an error. */
+    store.delay_us = SECOND_US / 2;
+    assert_int_equal(worker_send(&w, 1, 15000), STI_OK);
+    (void)worker_wait(&w);
+    assert_int_equal(w.records, 1);
+    worker_close(&w);
+    store.delay_us = DELAY_US;
+    run_s(5);
+}
+
 static void test_dead_letters_are_copied_from_the_store(void **state)
 {
     enum { LEN = 5000 };
@@ -567,6 +597,7 @@ int main(void)
         TEST(test_an_upload_needs_no_replicated_abort),
         TEST(test_an_upload_needs_no_replicated_commit),
         TEST(test_workers_read_from_the_store),
+        TEST(test_a_slow_store_does_not_delay_local_jobs),
         TEST(test_dead_letters_are_copied_from_the_store),
         TEST(test_a_fast_consumer_does_not_evict_what_a_slow_one_waits_for),
         TEST(test_a_slow_consumer_gets_the_error_of_its_load),

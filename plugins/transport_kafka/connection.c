@@ -151,6 +151,20 @@ static void recheck(struct kfk_conn *conn)
     }
 }
 
+uint64_t kfk_conn_check_idle(struct kfk_conn *conn)
+{
+    const struct kfk_session *session = &conn->session;
+    if (conn->active > 0 || conn->base.closed) {
+        return UINT64_MAX;
+    }
+    if (session->share != NULL && net_now_us(&conn->base) < session->share_locks_end_us) {
+        return session->share_locks_end_us;
+    }
+
+    net_conn_set_idle(&conn->base);
+    return UINT64_MAX;
+}
+
 static uint64_t on_check(struct net_conn *base)
 {
     struct kfk_conn *conn = conn_of(base);
@@ -166,7 +180,10 @@ static uint64_t on_check(struct net_conn *base)
     if (recheck_us(conn) != UINT64_MAX) {
         recheck(conn);
     }
+
+    uint64_t idle_us = kfk_conn_check_idle(conn);
     uint64_t due_us = MIN(stall_us(conn), recheck_us(conn));
+    due_us = MIN(due_us, idle_us);
     return conn->throttled_us != 0 ? MIN(conn->throttled_us, due_us) : due_us;
 }
 

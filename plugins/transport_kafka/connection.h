@@ -55,6 +55,9 @@ extern const struct net_protocol kfk_protocol;
 void kfk_conn_fail(struct kfk_conn *conn, enum kfk_close why, const char *reason);
 /* A request has made progress: continue reading, if that is possible now. */
 void kfk_conn_update(struct kfk_conn *conn);
+/* Mark a connection without requests as idle, unless it may hold locks of a queue, which a close would
+ * end. @return the time at which to call this again, or UINT64_MAX */
+uint64_t kfk_conn_check_idle(struct kfk_conn *conn);
 /* Drop one of conn->users. @thread any */
 void kfk_conn_leave(struct kfk_conn *conn);
 

@@ -111,9 +111,13 @@ void kfk_request_free(struct kfk_request *request)
 {
     struct kfk_conn *conn = request->conn;
     conn->unsent_bytes -= request->out_bytes;
-    if (--conn->active == 0) {
-        net_conn_set_idle(&conn->base);
+    conn->active--;
+
+    uint64_t idle_us = kfk_conn_check_idle(conn);
+    if (idle_us != UINT64_MAX) {
+        net_check_at(&conn->base, idle_us);
     }
+
     kfk_conn_update(conn);
     destroy(request);
 }

@@ -36,6 +36,7 @@ struct kfk_session {
     /* Likewise for ShareFetch and ShareAcknowledge: api/share_session.h. */
     void *share;
     void (*share_free)(void *share);
+    uint64_t share_locks_end_us; /* the share session has no locks after this time */
 
     /* Handlers may read the rest. */
     struct kfk_listener *listener;

@@ -121,6 +121,23 @@ class Sessions(QueueCase):
             self.assertEqual({key: row[field] for key, row in rows.items()}, unknown)
         self.assertEqual(self.ack(session, (0, 4, RELEASE)), 0)
 
+    def test_a_connection_is_idle_only_after_its_locks(self):
+        self.begin()
+        self.produce(1)
+        self.assertEqual(self.set({"share.record.lock.duration.ms": 100}, "brief"), 0)
+        self.host.stop()
+        self.host.sets = [*self.host.sets, "plugins.transport_kafka.connection_idle_ms=300"]
+        self.host.start()
+
+        # The first request of a connection is not subject to the timeout.
+        busy = self.session()
+        self.assertEqual(self.take(busy), {0: 1})
+        brief = self.session("brief")
+        self.assertEqual(brief.fetch()["error_code"], 0)
+
+        self.assertEqual(brief.wire.socket.recv(1), b"")
+        self.assertEqual(self.ack(busy, (0, 0, ACCEPT)), 0)
+
     def test_locks_end_with_their_session(self):
         self.begin()
         self.produce(1)

@@ -326,6 +326,12 @@ static void answer(struct kfk_request *request)
         fail(request, share->call.status);
         return;
     }
+
+    struct kfk_session *session = request->session;
+    uint64_t locks_end_us =
+        sti_now_us(request->listener->host) + share->call.lock_ms * UINT64_C(1000);
+    session->share_locks_end_us = MAX(session->share_locks_end_us, locks_end_us);
+
     if (share->cancelled || share->call.max_records == 0) {
         drop_results(request);
     }

@@ -72,7 +72,7 @@ public class Queues {
         worker.commits();
         worker.gets("147", 2).client.close();
         var next = new Worker(EXPLICIT);
-        for (String alone : List.of("1", "4", "7")) next.gets(alone, 3).answers(ACCEPT).commits();
+        next.gets("147", 3).answers(ACCEPT).commits();
     }
 
     static void recordLimit() {

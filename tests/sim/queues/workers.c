@@ -18,7 +18,6 @@ enum {
     PAUSE_US_MAX = 2500000,
     HEARTBEAT_US_MAX = 2000000,
     HANGUP_US_MAX = 100000,
-    ALONE_FROM = 3, /* from this delivery on, a record comes alone */
     POISON_ODDS = 24,
     PAUSE_ODDS = 30,
     CRASH_ODDS = 50,
@@ -151,7 +150,7 @@ static int64_t delivery_take(struct tx_call *call, uint32_t index)
                  call->request.client_id, (int)call->node->id, tx_partitions[log].topic,
                  (int)row->partition, (long long)lock->first, (long long)lock->last,
                  (int)lock->delivery_count, returns ? ", returned" : "");
-        if (lock->delivery_count >= ALONE_FROM &&
+        if (lock->delivery_count >= (int32_t)sim->queues->count_limit &&
             (delivery->lock_count > 1 || lock->last > lock->first)) {
             sim_fail(sim, "delivery %d of a record is not alone", (int)lock->delivery_count);
         }
