@@ -328,6 +328,41 @@ static void listener_apply(const struct environment *env, struct krn_config *con
     }
 }
 
+/* True if one of the listeners accepts connections on all addresses: "", 0.0.0.0 or ::. */
+static bool has_wildcard(const struct listeners *list)
+{
+    for (size_t i = 0; i < list->count; i++) {
+        if (matches(list->items[i].host, "*([0.:])")) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Give `host` to the gRPC, HTTP and other client ports that have none of their own. They give access
+ * to the same records, so their default of all addresses would bypass the restriction of `from`. */
+static int other_ports_restrict(struct krn_config *config, const char *host,
+                                const struct variable *from, struct sti_err *err)
+{
+    apr_pool_t *pool = krn_config_pool(config);
+
+    for (size_t i = 0; i < krn_config_instance_count(config); i++) {
+        const char *instance = krn_config_instance(config, i), *file, *where;
+        int status = krn_config_instance_file(config, pool, instance, &file, &where, err);
+        if (status != STI_OK) {
+            return status;
+        }
+
+        const char *section = apr_pstrcat(pool, "plugins.", instance, NULL);
+        bool serves_clients = matches(file, "?(*/)@(transport_@(grpc|kafka)|metrics_prom)*([!/])");
+        if (serves_clients && krn_config_where(config, pool, section, "host") == NULL) {
+            krn_config_override(config, apr_pstrcat(pool, section, ".host", NULL), host,
+                                from->name);
+        }
+    }
+    return STI_OK;
+}
+
 /* Replace the Kafka listeners of the file. As in Kafka's image, the advertised ports are also the
  * ones to listen on, unless others are given. The listener on port 9092, or else the first one,
  * takes the instance without a suffix. */
@@ -343,18 +378,24 @@ static int listeners_apply(const struct environment *env, struct krn_config *con
                                env->advertised.from->name, list->from->name, name);
         }
     }
+
     for (size_t i = krn_config_instance_count(config); list->count > 0 && i-- > 0;) {
         if (matches(krn_config_instance(config, i), INSTANCE "_*")) {
             krn_config_instance_remove(config, i);
         }
     }
+
     for (size_t i = 0; i < list->count; i++) {
         main_index = strcmp(list->items[i].port, "9092") == 0 ? i : main_index;
     }
     for (size_t i = 0; i < list->count; i++) {
         listener_apply(env, config, list, i, i == main_index);
     }
-    return STI_OK;
+
+    if (env->bound.count == 0 || has_wildcard(&env->bound)) {
+        return STI_OK;
+    }
+    return other_ports_restrict(config, list->items[main_index].host, list->from, err);
 }
 
 /* ---- the log ------------------------------------------------------------------------------- */

@@ -50,6 +50,15 @@ class Variables(harness.TestCase):
             self.assertEqual([advertised(port) for port in (a, b, c)], [("broker", 29092), ("localhost", 19092), ("::1", 7)])
             self.cli(node, "reload")
 
+    def test_no_port_has_an_address_that_the_listeners_lack(self):
+        for first, second, sets, grpc, http in (("127.0.0.1", "127.0.0.1", [], "127.0.0.1", "127.0.0.1"),
+                                                ("127.0.0.2", "127.0.0.1", ["plugins.metrics_prom.host=127.0.0.3"], "127.0.0.2", "127.0.0.3"),
+                                                ("127.0.0.1", "", [], "0.0.0.0", "0.0.0.0")):
+            node = self.start(*sets, LISTENERS=f"A://{first}:0,B://{second}:0", LISTENER_SECURITY_PROTOCOL_MAP="A:PLAINTEXT,B:PLAINTEXT")
+            self.assertEqual([node.listeners[name].rpartition(":")[0] for name in ("transport_grpc", "metrics_prom")], [grpc, http])
+            self.assertEqual(node.listeners["transport_kafka_b"].rpartition(":")[0], second or "0.0.0.0")
+            self.assertEqual(node.stop(), 0)
+
     def test_advertised_listeners_alone_give_the_ports(self):
         port = harness.reserve_port()
         self.start(ADVERTISED_LISTENERS=f"PLAINTEXT://kafka:{port}")
