@@ -35,13 +35,17 @@ static int condition_check(struct brk_batch *batch, struct sti_err *err)
                            part->topic, part->index);
     }
     batch->expected_offset = row->expected_offset;
+
     /* An older leader would ignore the condition. */
     const struct cat_image *image = cat_get(part->broker->catalog);
     int rc = cat_level_require(image, CAT_LEVEL_CONDITIONS, "conditional appends", err);
     cat_unref(image);
-    return rc == STI_OK && batch->mirrored
-               ? brk_authorize(part->broker, batch->request, STI_OP_ALTER, part->topic, err)
-               : rc;
+    if (rc != STI_OK || !batch->mirrored) {
+        return rc;
+    }
+
+    /* A copy is exempt from the rules of its topic, so it needs the right that sets that mode. */
+    return brk_authorize(part->broker, batch->request, STI_OP_ALTER, "", err);
 }
 
 static int size_check(const struct brk_batch *batch, uint64_t len, struct sti_err *err)

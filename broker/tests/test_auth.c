@@ -45,6 +45,7 @@ static int guard_authorize(void *self, const struct sti_request *request, int op
     }
     if (strcmp(request->principal, "User:root") == 0 ||
         (strcmp(request->principal, "User:operator") == 0 && resource == STI_RESOURCE_CLUSTER) ||
+        (strcmp(request->principal, "User:team") == 0 && resource == STI_RESOURCE_TOPIC) ||
         (operation == atomic_load(&g->allowed) && strncmp(name, "open", 4) == 0)) {
         return STI_OK;
     }
@@ -114,7 +115,7 @@ static void test_mirroring(void **state)
     assert_int_equal(set_mode(fix, "User:bob", NULL), STI_E_PERMISSION_DENIED);
     atomic_store(&guard.allowed, STI_OP_WRITE);
     for (int i = 0; i < 2; i++) {
-        struct sti_request request = who(i == 0 ? "User:bob" : "User:root");
+        struct sti_request request = who(i == 0 ? "User:team" : "User:operator");
         struct produce_call p;
         produce_init(&p, STI_ACKS_LEADER);
         produce_add(&p, "open", 0, 1, 10, 0);

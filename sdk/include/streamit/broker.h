@@ -146,7 +146,7 @@ struct sti_produce_row {
 /* Since 0.21, with STI_PRODUCE_CONDITIONAL. The batch is a copy from another log, for a topic with
  * append.mode=mirror. It has no producer id, and may have fewer records than offsets
  * (STI_CHECK_SPARSE). Its timestamps stay, and the topic's rules for sizes, keys and times do not
- * apply. The client needs ALTER of the topic too. */
+ * apply. The client needs ALTER of the cluster too. */
 #define STI_PRODUCE_KEEP_OFFSETS 0x10u
 /* With append.mode=conditional, each record of a row without STI_PRODUCE_CONDITIONAL needs this header,
  * with its offset in decimal. A conflict then has the status INVALID_ARGUMENT. */
