@@ -161,10 +161,32 @@ bool brk_is_authorized(struct broker *broker, const struct sti_request *request,
     return request == NULL || decide(broker, request, operation, resource, name, &cause);
 }
 
+/* True if the auth plugin admits a client without credentials, whatever its listener is. A plugin
+ * that admits them only on certain listeners refuses one that has no name. */
+static bool admits_anonymous_everywhere(const struct sti_binding *auth)
+{
+    const struct sti_credentials none = {.struct_size = sizeof none,
+                                         .mechanism = "none",
+                                         .identity = "",
+                                         .peer = "",
+                                         .listener = ""};
+    char principal[STI_PRINCIPAL_MAX + 1] = "";
+    struct sti_err ignored = {0};
+
+    int rc =
+        sti_auth_of(auth)->authenticate(auth->self, &none, principal, sizeof principal, &ignored);
+    return rc == STI_OK;
+}
+
 bool brk_is_secured(struct broker *broker)
 {
-    return broker->limits->has_auth &&
-           !brk_is_authorized(broker, NULL, STI_OP_ALTER, STI_RESOURCE_CLUSTER, "");
+    if (!broker->limits->has_auth) {
+        return false;
+    }
+
+    bool unrestricted = brk_is_authorized(broker, NULL, STI_OP_ALTER, STI_RESOURCE_CLUSTER, "") &&
+                        brk_is_authorized(broker, NULL, STI_OP_READ, STI_RESOURCE_TOPIC_PREFIX, "");
+    return !unrestricted || !admits_anonymous_everywhere(&broker->limits->auth);
 }
 
 int brk_audit_unrestricted(struct broker *broker, const struct sti_request *request,

@@ -108,7 +108,8 @@ int brk_authorize_row(struct broker *broker, const struct sti_request *request, 
 /* Authorize without an audit event, for example to filter a list or to repeat a check. */
 bool brk_is_authorized(struct broker *broker, const struct sti_request *request, int operation,
                        int resource, const char *name);
-/* True if this node has an auth plugin that forbids anonymous clients to alter the cluster. */
+/* True if this node has an auth plugin that refuses anonymous clients on some listener, or forbids
+ * them to alter the cluster or to read all topics. */
 bool brk_is_secured(struct broker *broker);
 /* Record the ID of another node that is secured, or -1 if there is none. While there is one, a node
  * without an auth plugin refuses all clients. */

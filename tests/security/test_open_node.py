@@ -35,8 +35,8 @@ class OpenNode(Case, cluster.ClusterCase):
             requests.put(pb.ProduceStreamRequest(id=number, partitions=[{**records("secret")[0], "partition": led}]))
             return outcome(lambda: next(stream))
 
-        def anonymous(policy):
-            self.config(f'anonymous = "{policy}";', base=plain)
+        def anonymous(policy, more=""):
+            self.config(f'anonymous = "{policy}"; {more}', base=plain)
             for node in nodes[1], nodes[2]:
                 node.process.send_signal(signal.SIGHUP)
 
@@ -64,6 +64,14 @@ class OpenNode(Case, cluster.ClusterCase):
         anonymous("allow")
         harness.until("node 3 serves", lambda: stranger.code("DescribeTopic", name="secret") == "OK")
         harness.until("node 3 is ready", lambda: self.get(nodes[3], "/ready")[0] == 200)
+
+        # A node is also secured if only some of its listeners, or only some requests, need a login.
+        admin.call("AddAcls", acls=[rule("User:anonymous", "alter", "cluster")])
+        for policy in ("allow", 'anonymous_listeners = [ "metrics_prom" ];'), ("rules",):
+            anonymous(*policy)
+            harness.until(f"node 3 refuses with {policy}", lambda: stranger.code("DescribeTopic", name="secret") == "UNAVAILABLE")
+            anonymous("allow")
+            harness.until("node 3 serves", lambda: stranger.code("DescribeTopic", name="secret") == "OK")
 
 
 if __name__ == "__main__":
