@@ -137,6 +137,49 @@ uint64_t brk_barriers_ping_interval(const struct brk_member *member, const struc
     return MIN(PING_INTERVAL_MIN_US + waited_us / 4, PING_INTERVAL_MAX_US);
 }
 
+/* True if a node has applied `index`, or will do so before it serves again. @locks c->mu held */
+static bool has_confirmed(struct broker *broker, const struct cat_node *node, uint64_t index)
+{
+    struct brk_controller *c = &broker->cluster->controller;
+    STI_ASSERT_LOCKED(&c->mu);
+
+    if (node == NULL || node->id == broker->host->node->node_id) {
+        return true;
+    }
+
+    const struct brk_member *member = brk_member_find(c, node->id);
+    return member != NULL && (member->applied >= index || member->dead == node->incarnation);
+}
+
+int32_t brk_unconfirmed_leader(struct broker *broker, const char *topic_name, uint64_t index)
+{
+    struct brk_controller *c = &broker->cluster->controller;
+    if (!broker->clustered || c->barrier_timeout_us == 0) {
+        return -1;
+    }
+
+    const struct cat_image *image = cat_get(broker->catalog);
+    const struct cat_topic *topic = cat_find(image, topic_name);
+    int32_t unconfirmed = -1;
+
+    pthread_mutex_lock(&c->mu);
+    for (int32_t p = 0; topic != NULL && p < topic->partition_count && unconfirmed < 0; p++) {
+        const struct cat_partition *partition = &topic->partitions[p];
+        for (uint32_t i = 0; i < partition->replica_count; i++) {
+            /* A fenced leader keeps serving a partition that no other node can take over. */
+            int32_t id = partition->replicas[i];
+            bool may_lead = partition->leader == id || partition->leader < 0;
+            if (may_lead && !has_confirmed(broker, cat_node(image, id), index)) {
+                unconfirmed = id;
+            }
+        }
+    }
+    pthread_mutex_unlock(&c->mu);
+
+    cat_unref(image);
+    return unconfirmed;
+}
+
 void brk_barriers_complete(struct list *ended)
 {
     LIST_FOR_EACH_SAFE (barrier, ended, struct barrier, node) {

@@ -305,6 +305,9 @@ enum { BRK_BARRIER_TIMEOUT_US = 3000000 };
  * once, inside this call or on another thread, and must not block. `confirmed` is false if a node
  * is late, this node stops, or memory has run out. @thread any @locks none */
 void brk_barrier(struct broker *broker, void (*done)(void *ctx, bool confirmed), void *ctx);
+/* After a barrier: find a node that may accept records for a topic, and is not known to have applied
+ * the command `index`. @return its ID, or -1  @thread any @locks takes c->mu */
+int32_t brk_unconfirmed_leader(struct broker *broker, const char *topic_name, uint64_t index);
 /* Move the barriers that have ended to `ended`.
  * @return the time of the next timeout, or BRK_NEVER  @locks c->mu held */
 uint64_t brk_barriers_check(struct broker *broker, const struct cat_image *image, uint64_t now,

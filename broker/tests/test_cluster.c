@@ -341,6 +341,44 @@ static void test_a_silent_node_delays_changes_once(void **state)
     fix_free(fix);
 }
 
+static int setting_reset(struct fixture *fix, const char *topic, const char *key)
+{
+    struct topic_call t;
+    topic_call_init(&t, topic, -1);
+    topic_call_set(&t, key, NULL);
+    return topic_call_run(fix, fix->vt->alter_topic, &t);
+}
+
+static void create_on(struct fixture *fix, const char *topic, int32_t node_id)
+{
+    struct topic_call t;
+    topic_call_init(&t, topic, 1);
+    t.call.replication = 1;
+    t.call.replica_count = 1;
+    t.call.replicas = &node_id;
+    assert_int_equal(topic_call_run(fix, fix->vt->create_topic, &t), STI_OK);
+}
+
+static void test_a_change_of_a_validator_needs_every_leader(void **state)
+{
+    struct fixture *fix = controller_new();
+    struct brk_controller *c = &((struct broker *)fix->self)->cluster->controller;
+    (void)state;
+    fp_state(fix->fp, OTHER, STI_PEER_UP, 7);
+    create_on(fix, "near", fix->node.node_id);
+    create_on(fix, "far", OTHER);
+
+    FAKE_SET(c, barrier_timeout_us, 1000);
+    assert_int_equal(setting_reset(fix, "far", "validator"), STI_E_TIMED_OUT);
+    assert_int_equal(setting_reset(fix, "far", "validator.config"), STI_E_TIMED_OUT);
+    assert_int_equal(setting_reset(fix, "far", "retention.ms"), STI_OK);
+    assert_int_equal(setting_reset(fix, "near", "validator"), STI_OK);
+
+    answer_ping(fix, OTHER, 7, 1000, false);
+    assert_int_equal(setting_reset(fix, "far", "validator"), STI_OK);
+    fix_free(fix);
+}
+
 static void test_a_response_that_overtakes_the_monitor_fences_no_node(void **state)
 {
     (void)state;
@@ -1056,6 +1094,7 @@ int main(void)
         cmocka_unit_test(test_refuses_without_contact),
         cmocka_unit_test(test_a_response_that_overtakes_the_monitor_fences_no_node),
         cmocka_unit_test(test_a_silent_node_delays_changes_once),
+        cmocka_unit_test(test_a_change_of_a_validator_needs_every_leader),
         cmocka_unit_test(test_fences_what_is_gone),
         cmocka_unit_test(test_dials_again_when_a_node_registers),
         cmocka_unit_test(test_fences_what_was_replaced_before_it_was_known),

@@ -52,7 +52,10 @@ struct brk_change {
 /* The broker's use of sti_topic_change.state. */
 struct call_state {
     struct broker *broker;
-    const struct brk_topic_call_kind *kind;
+    union {
+        const struct brk_topic_call_kind *kind; /* until the barrier */
+        uint64_t index; /* during the barrier for a validator: what the leaders must have applied */
+    };
 };
 _Static_assert(sizeof(struct call_state) <= sizeof((struct sti_topic_change *)0)->state,
                "the state must fit into the call");
@@ -101,6 +104,40 @@ static void on_applied_everywhere(void *ctx, bool confirmed)
     call->done(call);
 }
 
+static bool alters_validator(struct sti_topic_change *call)
+{
+    if (state_of(call)->kind->operation != STI_OP_ALTER) {
+        return false;
+    }
+
+    for (uint32_t i = 0; i < call->config_count; i++) {
+        if (topic_config_is_of_validator(call->config[i]->key)) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Success promises that no more records pass unchecked, so a late leader fails the call. */
+static void on_validator_applied(void *ctx, bool confirmed)
+{
+    struct sti_topic_change *call = ctx;
+    const struct call_state *state = state_of(call);
+    (void)confirmed; /* it includes followers, and leaves out fenced leaders */
+
+    int32_t node_id = brk_unconfirmed_leader(state->broker, call->name, state->index);
+    if (node_id >= 0) {
+        call->retry_after_ms = BRK_RETRY_AFTER_MS;
+        call->status =
+            sti_err_set(&call->err, STI_E_TIMED_OUT,
+                        "topic %.60s: the change is stored, but node %d has not confirmed "
+                        "it and may still accept records by the old rules: retry when "
+                        "that node is reachable",
+                        call->name, node_id);
+    }
+    call->done(call);
+}
+
 void brk_topic_call_answer(struct sti_topic_change *call, int status, const struct sti_err *err)
 {
     call->status = status;
@@ -115,11 +152,21 @@ void brk_topic_call_answer(struct sti_topic_change *call, int status, const stru
 
     /* A client that loses the race to create a topic also goes on to use it. */
     bool in_effect = status == STI_OK || status == STI_E_ALREADY_EXISTS;
-    if (in_effect && (call->flags & STI_TOPIC_VALIDATE_ONLY) == 0) {
-        brk_barrier(state_of(call)->broker, on_applied_everywhere, call);
-    } else {
+    if (!in_effect || (call->flags & STI_TOPIC_VALIDATE_ONLY) != 0) {
         call->done(call);
+        return;
     }
+
+    struct broker *broker = state_of(call)->broker;
+    if (!alters_validator(call)) {
+        brk_barrier(broker, on_applied_everywhere, call);
+        return;
+    }
+
+    const struct cat_image *image = cat_get(broker->catalog);
+    state_of(call)->index = image->index;
+    cat_unref(image);
+    brk_barrier(broker, on_validator_applied, call);
 }
 
 static void waiting_answer(struct brk_change *waiting, const struct sti_err *failure)

@@ -15,7 +15,7 @@ import grpc_client  # noqa: E402
 import harness  # noqa: E402
 import kafka_wire  # noqa: E402
 
-ROUNDS, IN_FLIGHT, INVALID_RECORD = 5, 30, 87
+ROUNDS, IN_FLIGHT, INVALID_RECORD, TOPIC_ALREADY_EXISTS = 5, 30, 87, 36
 
 
 class Reload(cluster.ClusterCase):
@@ -66,6 +66,56 @@ class Reload(cluster.ClusterCase):
             with grpc_client.Client(leader) as client:
                 self.assertEqual([record.value for record in client.read("t", p)], acknowledged[p])
             self.assertEqual(leader.events("plugin_not_stopped"), [])
+
+
+class Setting(cluster.ClusterCase):
+    def test_it_succeeds_only_when_every_leader_applies_it(self):
+        nodes = self.cluster(patient=False, proxied=True)
+        for node in self.nodes:
+            node.config = harness.with_plugins(self.folder, 'rules: { file = "validator_json.so"; };', node.config)
+        nodes.start().wait_voters()
+
+        def call(node, api, version, **request):
+            with kafka_wire.Connection(node.kafka) as wire:
+                return wire.call(api, version, **request)
+
+        def create():
+            topic = {"name": "t", "num_partitions": -1, "replication_factor": -1, "assignments": [{"partition_index": 0, "broker_ids": [3]}]}
+            return call(nodes[1], "CreateTopics", 4, topics=[topic], timeout_ms=60000)["topics"][0]["error_code"] in (0, TOPIC_ALREADY_EXISTS)
+
+        def alter():
+            resource = {"resource_type": 2, "resource_name": "t", "configs": [{"name": "validator", "config_operation": 0, "value": "rules"}]}
+            return call(nodes[1], "IncrementalAlterConfigs", 1, resources=[resource])["responses"][0]
+
+        def produce():
+            topic = {"name": "t", "partition_data": [{"index": 0, "records": kafka_wire.batch([b"bad"])}]}
+            return call(nodes[3], "Produce", 9, acks=-1, timeout_ms=60000, topic_data=[topic])["responses"][0]["partition_responses"][0]["error_code"]
+
+        def is_fenced():
+            state = nodes.ask("cluster", server=nodes[1].server, timeout_ms=2000)
+            return state and any(node["id"] == 3 and node["state"] != "up" for node in state["nodes"])
+
+        def names_the_leader():
+            response = alter()
+            self.assertNotEqual(response["error_code"], 0)
+            return "node 3 has not confirmed" in (response["error_message"] or "")
+
+        def is_refused():
+            code = produce()
+            self.assertNotEqual(code, 0)
+            return code == INVALID_RECORD
+
+        harness.until("the topic exists", create)
+        harness.until("node 3 leads", lambda: produce() == 0)
+
+        # The only replica of a partition serves it without the cluster.
+        nodes.cut(3)
+        harness.until("node 3 is fenced", is_fenced)
+        harness.until("the change fails", names_the_leader)
+
+        nodes.heal()
+        harness.until("the change succeeds", lambda: alter()["error_code"] == 0)
+        harness.until("the record is refused", is_refused)
 
 
 if __name__ == "__main__":
