@@ -33,7 +33,7 @@ enum {
 enum oidc_algorithm { OIDC_RS256 = 1, OIDC_PS256 = 2, OIDC_ES256 = 4 };
 
 struct oidc_conf {
-    const char *inner, *issuer, *audience, *principal_claim;
+    const char *inner, *issuer, *audience, *audience_claim, *principal_claim;
     const char *jwks_url, *jwks_file, *ca_file; /* each may be NULL */
     int64_t clock_skew_ms, refresh_ms;
 };

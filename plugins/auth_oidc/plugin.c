@@ -259,8 +259,12 @@ static const struct sti_option *const options[] = {
                   .flags = STI_OPT_REQUIRED),
     OPTION_STRING(
         CONF, "audience", audience, NULL, 1, OIDC_URL_MAX,
-        "Name of this cluster at the provider. The claim `aud` of a token must contain it.",
+        "Name of this cluster at the provider. The audience_claim of a token must contain it.",
         .flags = STI_OPT_REQUIRED),
+    OPTION_STRING(
+        CONF, "audience_claim", audience_claim, "aud", 1, 255,
+        "Claim that must contain the audience: a string or an array. In `scope` and `scp`, "
+        "spaces separate the words of a string."),
     OPTION_STRING(
         CONF, "principal_claim", principal_claim, "sub", 1, 255,
         "Claim with the NAME of the principal Oidc:NAME. Use one that users cannot choose."),

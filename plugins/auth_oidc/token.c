@@ -93,18 +93,53 @@ static bool is_name(const char *name)
     return name[len] == '\0' && len > 0 && len <= OIDC_NAME_MAX;
 }
 
+/* True if `word` is one of the words of `list`, which spaces separate. */
+static bool has_word(const char *list, const char *word)
+{
+    size_t word_len = strlen(word);
+
+    while (*list != '\0') {
+        size_t len = strcspn(list, " ");
+        if (len == word_len && memcmp(list, word, len) == 0) {
+            return true;
+        }
+        list += len + strspn(list + len, " ");
+    }
+    return false;
+}
+
+/* Only scopes are lists of words (RFC 6749). In another claim, a space is a part of one name. */
+static bool has_audience(const struct oidc_conf *conf, const json_t *claims)
+{
+    const char *name = conf->audience_claim;
+    const json_t *claim = json_object_get(claims, name);
+
+    bool is_scope = strcmp(name, "scope") == 0 || strcmp(name, "scp") == 0;
+    if (is_scope && json_is_string(claim)) {
+        return has_word(json_string_value(claim), conf->audience);
+    }
+    return oidc_json_has(claim, conf->audience);
+}
+
 static int claims_check(const struct oidc_conf *conf, const json_t *claims, int64_t now_ms,
                         struct oidc_grant *out, struct sti_err *err)
 {
     const json_t *expires = json_object_get(claims, "exp"),
                  *begins = json_object_get(claims, "nbf");
     const char *name = json_string_value(json_object_get(claims, conf->principal_claim));
+
     if (!oidc_json_is(json_object_get(claims, "iss"), conf->issuer)) {
         return REFUSE("the token is not from the configured issuer (iss)");
     }
-    if (!oidc_json_has(json_object_get(claims, "aud"), conf->audience)) {
-        return REFUSE("the token is not for the configured audience (aud)");
+    if (json_object_get(claims, conf->audience_claim) == NULL) {
+        return REFUSE(
+            "the token has no audience (%.60s): add it at the provider, or set audience_claim",
+            conf->audience_claim);
     }
+    if (!has_audience(conf, claims)) {
+        return REFUSE("the token is not for the configured audience (%.60s)", conf->audience_claim);
+    }
+
     if (!json_is_number(expires)) {
         return REFUSE("the token has no expiration time (exp)");
     }
@@ -112,11 +147,13 @@ static int claims_check(const struct oidc_conf *conf, const json_t *claims, int6
         (!json_is_number(begins) || milliseconds_of(begins) > now_ms + conf->clock_skew_ms)) {
         return REFUSE("the token is not valid yet (nbf): check the clocks");
     }
+
     if (name == NULL || !is_name(name)) {
         return REFUSE(
             "the token needs a name of 1 to %d printable ASCII characters without * (%.60s)",
             OIDC_NAME_MAX, conf->principal_claim);
     }
+
     out->expires_ms = milliseconds_of(expires);
     memcpy(out->name, name, strlen(name) + 1);
     return STI_OK;

@@ -8,7 +8,7 @@
 #include "fuzz.h"
 
 static const struct oidc_conf conf = {
-    .issuer = "i", .audience = "streamit", .principal_claim = "sub"};
+    .issuer = "i", .audience = "streamit", .audience_claim = "aud", .principal_claim = "sub"};
 
 static struct oidc_text line_take(const uint8_t **data, size_t *len)
 {

@@ -122,6 +122,33 @@ class Tokens(Case):
         self.assertIn("(aud)", logged)
         self.assertNotIn("eyJ", logged)
 
+    def test_the_tokens_of_common_providers(self):
+        """Each has its options, the principal, the claims of a service's token, and changes that make it invalid."""
+        uuid, kid = "0b1c7a52-6f0e-4d3a-9c55-2e8d41f7a9b3", "k+9/Zw="
+        other_scopes = [{"scope": scope, "aud": "streamit"} for scope in (None, "", " ", "mail", "streamit2 xstreamit", "stream it", 7)]
+        shapes = {
+            "Cognito": ('audience_claim = "scope";', "4hq1", {"sub": "4hq1", "aud": None, "scope": "streamit2 streamit mail/send"}, other_scopes),
+            "Okta": ('audience_claim = "scp";', "0oa1", {"sub": "0oa1", "aud": "api://default", "scp": ["mail", "streamit"]}, [{"scp": ["a streamit"]}]),
+            "Entra ID": ("", uuid, {"sub": uuid, "roles": ["use"], "nbf": int(time.time()) - 300, "ver": "2.0"}, [{"aud": "not streamit"}]),
+            "Auth0": ("", "Xy7@clients", {"sub": "Xy7@clients", "aud": ["streamit", "https://shop.example/userinfo"]}, [{"aud": []}]),
+            "Google": ("", "104729000000000000001", {"sub": "104729000000000000001", "email_verified": True}, [{"aud": "other"}]),
+            "Keycloak": ('principal_claim = "client_id";', "billing",
+                         {"sub": uuid, "aud": ["streamit", "account"], "azp": "billing", "client_id": "billing"}, [{"client_id": None}])}
+        issuer = self.provider.issuer = self.provider.documents[oidc.DISCOVERY]["issuer"] = self.provider.issuer + "/"
+        self.provider.publish(oidc.jwk("rsa", kid="other", use="enc", alg="RSA-OAEP"), oidc.jwk("rsa", kid=kid, use="sig", x5t="t", x5c=["MIIC"]))
+
+        def token(claims):
+            return oidc.token(issuer, "rsa", "RS256", {"kid": kid, "typ": "at+jwt", "x5t": "t"}, **claims)
+
+        for provider, (options, name, claims, changes) in shapes.items():
+            with self.subTest(provider):
+                node = self.started(superusers=f'"Oidc:{name}"', source=f'ca_file = "{self.ca.file}"; {options}')
+                self.assertEqual(self.results(node, token(claims)), ACCEPTED)
+                self.assertEqual(self.bearer(node, token(claims)).code("AddAcls", acls=[rule(f"Oidc:{name}", "read", "topic", "t")]), "OK")
+                for change in changes:
+                    self.assertEqual(self.results(node, token(claims | change)), REFUSED, change)
+                self.assertEqual(node.stop(), 0)
+
     def test_principals(self):
         node = self.started(superusers='"admin", "Oidc:root"')
         root, app, impostor = (self.bearer(node, self.token(sub=name)) for name in ("root", "app", "admin"))

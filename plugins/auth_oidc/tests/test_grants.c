@@ -94,6 +94,7 @@ static int set_up(void **state)
     peer = "10.0.0.1:1";
     conf = (struct oidc_conf){.issuer = "i",
                               .audience = "a",
+                              .audience_claim = "aud",
                               .principal_claim = "sub",
                               .jwks_file = file,
                               .clock_skew_ms = 30000,
