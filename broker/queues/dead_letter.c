@@ -7,7 +7,7 @@
  *
  * A fault that an operator can correct fails the call, and the records stay unfinished. A fault of
  * one record must not stop the others. So if a record is deleted, corrupted or too large, its dead
- * letter has only the headers, and __dlq.errors.message says why.
+ * letter has only our headers, and __dlq.errors.message says why.
  */
 #include "broker/queues/dead_letter.h"
 
@@ -20,15 +20,17 @@
 #include "broker/requests/requests.h"
 #include "lib/base/cursor.h"
 
-#define TOPIC_KEY "errors.deadletterqueue.topic.name"
-#define DELETED   "it is no longer in the log"
-#define CORRUPTED "it is corrupted"
-#define TOO_LARGE "it exceeds max.message.bytes of this topic"
+#define TOPIC_KEY     "errors.deadletterqueue.topic.name"
+#define HEADER_PREFIX "__dlq.errors."
+#define DELETED       "it is no longer in the log"
+#define CORRUPTED     "it is corrupted"
+#define TOO_LARGE     "it exceeds max.message.bytes of this topic, or has too many headers"
 
 enum {
     LETTERS_MAX = 1000,
-    BATCH_BYTES = 1 << 20, /* only a single dead letter makes a batch larger */
-    HEADER_COUNT = 6
+    BATCH_BYTES = 1 << 20,     /* only a single dead letter makes a batch larger */
+    HEADER_COUNT = 6,          /* that describe the failure */
+    COPIED_HEADERS_MAX = 65536 /* two bytes of a record become a struct of 24 */
 };
 
 struct job {
@@ -86,15 +88,74 @@ static struct sti_record_header header_of(const char *name, const char *value)
                                       .value_len = (uint32_t)strlen(value)};
 }
 
+/* List the headers of a record, except those with HEADER_PREFIX. Such a header is forged or describes
+ * an earlier failure, and a reader could take it for ours. @return their number */
+static size_t headers_copy(const struct sti_record *record, struct sti_record_header *out)
+{
+    const size_t prefix_len = sizeof HEADER_PREFIX - 1;
+    const uint8_t *pos = record->headers;
+    size_t count = 0;
+
+    for (uint32_t i = 0; i < record->header_count; i++) {
+        struct sti_record_header header = {0};
+        const uint8_t *value = NULL;
+        int64_t value_len = -1;
+        int rc = sti_record_header_next(&pos, record->headers + record->headers_len, &header.name,
+                                        &header.name_len, &value, &value_len);
+        STI_ASSERT(rc == STI_OK); /* the iterator has checked the record */
+
+        if (value_len >= 0) {
+            header.value = value;
+            header.value_len = (uint32_t)value_len;
+        }
+        bool is_reserved =
+            header.name_len >= prefix_len && memcmp(header.name, HEADER_PREFIX, prefix_len) == 0;
+        if (!is_reserved) {
+            out[count++] = header;
+        }
+    }
+    return count;
+}
+
+/* The second half of letter_add, with all headers of the dead letter. */
+static int letter_append(struct job *job, const struct sti_record *record,
+                         const struct sti_record_header *headers, size_t header_count)
+{
+    struct que_dead_letters *call = job->call;
+    size_t len =
+        sti_batch_record_len_max(record->key_len, record->value_len, headers, header_count);
+    bool has_copy = record->key_len + record->value_len > 0 || header_count > HEADER_COUNT;
+    if (has_copy && STI_BATCH_HEADER_LEN + len > job->bytes_max) {
+        return STI_E_MESSAGE_TOO_LARGE;
+    }
+
+    uint32_t letters = sti_batch_builder_count(job->builder);
+    uint64_t batch_max = MIN(job->bytes_max, (uint64_t)BATCH_BYTES);
+    if (letters > 0 && sti_batch_builder_len(job->builder) + len > batch_max) {
+        job->full = true;
+        return STI_OK;
+    }
+
+    job->end = ++job->next;
+    if (job->next > call->ranges[job->range].last && ++job->range < call->range_count) {
+        job->next = call->ranges[job->range].first;
+    }
+    job->full = job->range == call->range_count || letters + 1 == job->letters_max;
+
+    return sti_batch_builder_append(job->builder, job->now_ms, record->key, record->key_len,
+                                    record->value, record->value_len, headers, header_count,
+                                    &call->err);
+}
+
 /* Add the dead letter of job->next and advance, or set job->full.
- * @param record   its key and value are copied
+ * @param record   its key, value and headers are copied
  * @param missing  why `record` is empty although the group wants a copy; else NULL
  * @return also STI_E_MESSAGE_TOO_LARGE: the copy fits into no batch */
 static int letter_add(struct job *job, const struct sti_record *record, const char *missing)
 {
     struct que_dead_letters *call = job->call;
     const struct grp_queue_range *range = &call->ranges[job->range];
-    char partition[UNITS_TEXT_MAX], offset[UNITS_TEXT_MAX], count[UNITS_TEXT_MAX], message[160];
+    char partition[UNITS_TEXT_MAX], offset[UNITS_TEXT_MAX], count[UNITS_TEXT_MAX], message[200];
     units_text(NULL, call->partition, partition);
     units_text(NULL, job->next, offset);
     units_text(NULL, range->delivery_count, count);
@@ -110,25 +171,20 @@ static int letter_add(struct job *job, const struct sti_record *record, const ch
         header_of("__dlq.errors.group", call->group),
         header_of("__dlq.errors.delivery.count", count),
         header_of("__dlq.errors.message", message)};
-    size_t len =
-        sti_batch_record_len_max(record->key_len, record->value_len, headers, HEADER_COUNT);
-    uint32_t letters = sti_batch_builder_count(job->builder);
-    if (record->key_len + record->value_len > 0 && STI_BATCH_HEADER_LEN + len > job->bytes_max) {
+
+    if (record->header_count > COPIED_HEADERS_MAX) {
         return STI_E_MESSAGE_TOO_LARGE;
     }
-    if (letters > 0 &&
-        sti_batch_builder_len(job->builder) + len > MIN(job->bytes_max, (uint64_t)BATCH_BYTES)) {
-        job->full = true;
-        return STI_OK;
+    struct sti_record_header *all = calloc(record->header_count + HEADER_COUNT, sizeof *all);
+    if (all == NULL) {
+        return sti_err_set(&call->err, STI_E_NO_MEMORY, "out of memory");
     }
-    job->end = ++job->next;
-    if (job->next > range->last && ++job->range < call->range_count) {
-        job->next = call->ranges[job->range].first;
-    }
-    job->full = job->range == call->range_count || letters + 1 == job->letters_max;
-    return sti_batch_builder_append(job->builder, job->now_ms, record->key, record->key_len,
-                                    record->value, record->value_len, headers, HEADER_COUNT,
-                                    &call->err);
+
+    size_t copied = headers_copy(record, all);
+    memcpy(all + copied, headers, sizeof headers);
+    int rc = letter_append(job, record, all, copied + HEADER_COUNT);
+    free(all);
+    return rc;
 }
 
 /* Add dead letters with only headers for the offsets below `end`. */

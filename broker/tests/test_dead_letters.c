@@ -32,21 +32,13 @@ static struct fixture *start(void **state, const char *message_bytes_max)
     return fix;
 }
 
-/* Append a batch to "t". Its keys are a, b, c and so on, and its values are zeros. */
-static void produce(struct fixture *fix, int codec, int count, size_t value_len)
+/* Append the batch of a builder to "t", and free the builder. */
+static void produce_built(struct fixture *fix, struct sti_batch_builder *builder)
 {
-    struct sti_batch_builder *builder;
     struct produce_call p;
     const uint8_t *data;
     size_t len;
-    char *value = calloc(1, value_len);
-    assert_int_equal(sti_batch_builder_new(&builder, codec, 0, NULL), STI_OK);
-    for (int i = 0; i < count; i++) {
-        char key = (char)('a' + i);
-        assert_int_equal(sti_batch_builder_append(builder, sti_now_ms(&fix->host), &key, 1, value,
-                                                  value_len, NULL, 0, NULL),
-                         STI_OK);
-    }
+
     assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
     produce_init(&p, STI_ACKS_QUORUM);
     produce_add(&p, "t", 0, 1, 1, 0);
@@ -56,6 +48,21 @@ static void produce(struct fixture *fix, int codec, int count, size_t value_len)
     assert_int_equal(p.rows[0].status, STI_OK);
     produce_fini(&p);
     sti_batch_builder_free(builder);
+}
+
+/* Append a batch to "t". Its keys are a, b, c and so on, and its values are zeros. */
+static void produce(struct fixture *fix, int codec, int count, size_t value_len)
+{
+    struct sti_batch_builder *builder;
+    char *value = calloc(1, value_len);
+    assert_int_equal(sti_batch_builder_new(&builder, codec, 0, NULL), STI_OK);
+    for (int i = 0; i < count; i++) {
+        char key = (char)('a' + i);
+        assert_int_equal(sti_batch_builder_append(builder, sti_now_ms(&fix->host), &key, 1, value,
+                                                  value_len, NULL, 0, NULL),
+                         STI_OK);
+    }
+    produce_built(fix, builder);
     free(value);
 }
 
@@ -161,6 +168,29 @@ static void test_waits_for_the_replicas(void **state)
     fr_release(fix->fr);
     flag_wait(&done, 1);
     assert_int_equal(call.status, STI_OK);
+}
+
+static void test_headers_are_copied(void **state)
+{
+    static const char large[1000];
+    static const struct sti_record_header headers[] = {{"type", "refund", 4, 6},
+                                                       {"__dlq.errors.topic", "forged", 18, 6},
+                                                       {"type", "", 4, 0},
+                                                       {"large", large, 5, sizeof large}};
+    struct fixture *fix = start(state, "1k");
+    struct sti_batch_builder *builder;
+
+    assert_int_equal(sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL), STI_OK);
+    for (size_t count = 3; count <= 4; count++) {
+        assert_int_equal(sti_batch_builder_append(builder, sti_now_ms(&fix->host), NULL, 0, NULL, 0,
+                                                  headers, count, NULL),
+                         STI_OK);
+    }
+    produce_built(fix, builder);
+
+    reject_all(fix, 0, 1);
+    assert_string_equal(letter(fix, 0), "- 0 refund  t 0 0 g 1 " REJECTED);
+    assert_says(letter(fix, 1), "- 0 t 0 1 g 1 " NOT_COPIED "exceeds max.message.bytes");
 }
 
 static void test_sizes(void **state)
@@ -415,6 +445,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         NODE_TEST(test_ranges),
         NODE_TEST(test_waits_for_the_replicas),
+        NODE_TEST(test_headers_are_copied),
         NODE_TEST(test_sizes),
         NODE_TEST(test_unreadable_records),
         NODE_TEST(test_compacted_records),
