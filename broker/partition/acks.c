@@ -6,17 +6,21 @@
  *
  * While the ISR has one member, transactional batches and markers also wait for a sync, which this
  * file starts. Otherwise a power failure could keep a transaction in one partition and lose it in
- * another. Storage serves its syncs by topic, so the owners of topics first take turns here.
+ * another. Dead letters wait too, or their records could stay finished while they are lost.
+ * Storage serves its syncs by topic, so the owners of topics first take turns here.
  */
 #include <stdlib.h>
 
 #include "broker/partition/internal.h"
 
-/* True if a batch of a transaction waits for a sync. @locks part->mu held */
+/* True if a batch waits for a sync. @locks part->mu held */
 static bool awaits_sync(const struct brk_partition *part, const struct brk_batch *batch)
 {
-    return (batch->header.attributes & STI_BATCH_TRANSACTIONAL) != 0 && !batch->replicated &&
-           part->isr_count_min == 1 && (part->storage.vtable->caps & STI_STORAGE_DURABLE) != 0 &&
+    bool is_transactional = (batch->header.attributes & STI_BATCH_TRANSACTIONAL) != 0;
+    bool is_requested = batch->row != NULL && (batch->row->flags & BRK_PRODUCE_SYNC_IF_ALONE) != 0;
+
+    return (is_transactional || is_requested) && !batch->replicated && part->isr_count_min == 1 &&
+           (part->storage.vtable->caps & STI_STORAGE_DURABLE) != 0 &&
            atomic_load(&part->offsets.synced_end) <= batch->entry.last_offset;
 }
 

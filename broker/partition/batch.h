@@ -50,6 +50,10 @@ struct brk_batch {
     struct brk_stamps stamps; /* the end of each stage, for metrics */
 };
 
+/* A flag of struct sti_produce_row. A write to another partition will rely on this batch, so it waits
+ * for a sync while the ISR has one member: see acks.c. */
+#define BRK_PRODUCE_SYNC_IF_ALONE 0x80000000u
+
 struct brk_batch_queue {
     struct brk_batch *head, *tail;
 };

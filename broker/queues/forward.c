@@ -15,6 +15,7 @@
 
 #include "broker/cluster/cluster.h"
 #include "broker/coordinator/record_fields.h"
+#include "broker/partition/batch.h"
 #include "broker/queues/dead_letter.h"
 #include "broker/requests/requests.h"
 
@@ -50,7 +51,7 @@ static int append_here(struct que_forward *forward, struct sti_err *err)
 {
     forward->row.struct_size = sizeof forward->row;
     forward->row.topic = "";
-    forward->row.flags = STI_PRODUCE_NO_CREATE;
+    forward->row.flags = STI_PRODUCE_NO_CREATE | BRK_PRODUCE_SYNC_IF_ALONE;
     forward->row.slices = &forward->batch;
     forward->row.slice_count = 1;
     forward->rows[0] = &forward->row;

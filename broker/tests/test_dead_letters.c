@@ -193,6 +193,20 @@ static void test_headers_are_copied(void **state)
     assert_says(letter(fix, 1), "- 0 t 0 1 g 1 " NOT_COPIED "exceeds max.message.bytes");
 }
 
+static void test_a_single_replica_is_synced(void **state)
+{
+    struct fixture *fix = start(state, "1M");
+    struct brk_partition *part;
+    produce(fix, STI_CODEC_NONE, 1, 10);
+    FAKE_SET(fix->fs, auto_sync, false);
+
+    reject_all(fix, 0, 0);
+    assert_int_equal(brk_lookup(fix->self, "dead", (uint8_t[16]){0}, 0, &part, NULL), STI_OK);
+    int64_t synced_end = atomic_load(&part->offsets.synced_end);
+    brk_partition_unref(part);
+    assert_int_equal(synced_end, 1);
+}
+
 static void test_sizes(void **state)
 {
     struct fixture *fix = start(state, "1k");
@@ -446,6 +460,7 @@ int main(void)
         NODE_TEST(test_ranges),
         NODE_TEST(test_waits_for_the_replicas),
         NODE_TEST(test_headers_are_copied),
+        NODE_TEST(test_a_single_replica_is_synced),
         NODE_TEST(test_sizes),
         NODE_TEST(test_unreadable_records),
         NODE_TEST(test_compacted_records),
