@@ -111,6 +111,7 @@ struct que_activity {
     uint32_t dead_reported;                  /* its part of QUE_DEAD_LETTERS_WAITING */
     int load_status;                         /* of the last load */
     bool reloads; /* it had dead letters when it was unloaded, so it loads even without workers */
+    bool dormant; /* a load has failed, and no call has needed the state since then */
     bool failing; /* it counts in queues->failing */
 };
 

@@ -275,6 +275,19 @@ void que_runners_wake(struct que_group *group)
     }
 }
 
+/* Repeat a failed load only for calls, because no quota limits what an idle session causes. The
+ * attachments of idle sessions become ready, so that their next call activates the queue again. */
+static void dismiss_idle_waiters(struct que_queue *queue)
+{
+    LIST_FOR_EACH_SAFE (attachment, &queue->waiters, struct que_attachment, node) {
+        if (attachment->session->call == NULL) {
+            list_remove(&attachment->node);
+            list_push_back(&attachment->session->ready, &attachment->node);
+        }
+    }
+    queue->activity->dormant = list_is_empty(&queue->waiters);
+}
+
 static void job_end(struct sti_task *task)
 {
     struct que_job *job = STI_CONTAINER_OF(task, struct que_job, task);
@@ -286,7 +299,11 @@ static void job_end(struct sti_task *task)
         runner->failures = 0;
     } else {
         runner_pause(runner, group->now_us);
+        if (job->kind == QUE_LOADS) {
+            dismiss_idle_waiters(job->queue);
+        }
     }
+
     runner->running = runner->obsolete = false;
     group->runners[job->kind].running--;
     pool_give(job->payer->account, job->charged);
@@ -371,8 +388,9 @@ uint64_t que_jobs_start(struct que_queue *queue, bool serves)
 {
     const struct que_activity *activity = queue->activity;
     bool ready = queue->phase == QUE_READY;
-    bool is_used =
-        queue->attachment_count > 0 || !list_is_empty(&activity->pending_acks) || activity->reloads;
+    bool is_fetched = queue->attachment_count > 0 && !activity->dormant;
+    bool is_used = is_fetched || !list_is_empty(&activity->pending_acks) || activity->reloads;
+
     uint64_t load_us = runner_run(queue, QUE_LOADS, serves && !ready && is_used);
     uint64_t write_us = runner_run(queue, QUE_WRITES, activity->stored < activity->changes);
     uint64_t letters_us =

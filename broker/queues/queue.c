@@ -41,6 +41,10 @@ static int activate(struct que_queue *queue, struct que_view *view)
 
 int que_activate(struct que_queue *queue, struct que_view *view)
 {
+    if (queue->activity != NULL) {
+        queue->activity->dormant = false;
+    }
+
     que_wake(queue->group, &queue->task);
     return activate(queue, view);
 }

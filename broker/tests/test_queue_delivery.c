@@ -725,6 +725,25 @@ static void a_record_waits_for_its_dead_letter(void **state)
     TAKE(&a, 1, "PERMISSION_DENIED");
 }
 
+static void an_idle_session_repeats_no_load(void **state)
+{
+    (void)state;
+    static const int failures[] = {STI_E_NOT_FOUND, STI_E_UNAVAILABLE};
+    put(1, 1);
+
+    for (size_t i = 0; i < sizeof failures / sizeof *failures; i++) {
+        seen.status = failures[i];
+        TAKE(&a, 1, "");
+        run_ms(3000);
+        unsigned loads = seen.loads;
+        run_ms(10000);
+        assert_int_equal(seen.loads, loads);
+    }
+
+    seen.status = STI_OK;
+    TAKE(&a, 1, "0");
+}
+
 /* ---- limits ---------------------------------------------------------------------------------- */
 
 static int deny_eve(void *self, const struct sti_request *request, int operation, int resource,
@@ -887,6 +906,7 @@ int main(void)
         QUEUE_TEST(a_drain_ends_all_waits),
         QUEUE_TEST(the_log_has_the_sum_of_all_drops),
         QUEUE_TEST(a_record_waits_for_its_dead_letter),
+        QUEUE_TEST(an_idle_session_repeats_no_load),
         QUEUE_TEST(rights_are_checked_after_a_wait),
         QUEUE_TEST(the_quota_pays_for_what_is_sent),
         QUEUE_TEST(a_client_without_memory_does_not_stop_others),
