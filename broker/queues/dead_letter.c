@@ -28,7 +28,8 @@
 
 enum {
     LETTERS_MAX = 1000,
-    BATCH_BYTES = 1 << 20,     /* only a single dead letter makes a batch larger */
+    BATCH_BYTES = 1 << 20,
+    BATCH_BYTES_MIN = 4096,    /* for a worker with little quota left */
     HEADER_COUNT = 6,          /* that describe the failure */
     COPIED_HEADERS_MAX = 65536 /* two bytes of a record become a struct of 24 */
 };
@@ -38,8 +39,9 @@ struct job {
     struct que_forward forward;
     char topic[STI_TOPIC_NAME_MAX + 1]; /* the dead-letter topic */
     bool copies;
-    uint64_t bytes_max;   /* of a batch in that topic */
-    uint32_t letters_max; /* of the batch */
+    uint64_t bytes_max;    /* of a batch in that topic */
+    uint64_t bytes_wanted; /* only a single dead letter makes the batch larger */
+    uint32_t letters_max;  /* of the batch */
     struct sti_fetch fetch;
     struct sti_fetch_row source, *sources[1];
     struct fair_task turn;
@@ -130,7 +132,7 @@ static int letter_append(struct job *job, const struct sti_record *record,
     }
 
     uint32_t letters = sti_batch_builder_count(job->builder);
-    uint64_t batch_max = MIN(job->bytes_max, (uint64_t)BATCH_BYTES);
+    uint64_t batch_max = MIN(job->bytes_max, job->bytes_wanted);
     if (letters > 0 && sti_batch_builder_len(job->builder) + len > batch_max) {
         job->full = true;
         return STI_OK;
@@ -280,6 +282,12 @@ static void on_appended(struct que_forward *forward, int status, const struct st
 {
     struct job *job = STI_CONTAINER_OF(forward, struct job, forward);
     uint32_t letters = sti_batch_builder_count(job->builder);
+
+    if (status == STI_OK && job->call->worker != NULL) {
+        (void)quota_charge(&forward->broker->limits->quota, job->call->worker, QUOTA_PRODUCE_BYTES,
+                           forward->batch.len, sti_now_us(forward->broker->host));
+    }
+
     if (status == STI_E_MESSAGE_TOO_LARGE && job->bytes_max > 0) {
         job->letters_max = (letters + 1) / 2;
         job->bytes_max = letters > 1 ? job->bytes_max : 0;
@@ -302,9 +310,11 @@ static void on_turn(struct sti_task *task)
     struct job *job = STI_CONTAINER_OF(task, struct job, turn.task);
     struct broker *broker = job->forward.broker;
     struct sti_err *err = &job->call->err;
-    struct quota_timer timer;
+    struct quota_timer timer, worker_timer;
     const uint8_t *data = NULL;
     size_t len = 0;
+
+    quota_timer_start(&worker_timer, &broker->limits->quota, job->call->worker);
     quota_timer_start(&timer, &broker->limits->quota, &job->forward.request);
     int rc = brk_node_check_serving(broker, err);
     if (rc == STI_OK) {
@@ -317,6 +327,8 @@ static void on_turn(struct sti_task *task)
                          (long long)job->next);
     }
     quota_timer_stop(&timer);
+    quota_timer_stop(&worker_timer);
+
     fair_queue_leave(job->turns, job->turn.owner);
     if (rc == STI_E_MESSAGE_TOO_LARGE && job->turns != &broker->fair_queues.large) {
         turn_enter(job, &broker->fair_queues.large);
@@ -424,6 +436,18 @@ static int target_find(struct job *job, const struct cat_image *image, struct st
     return partition_choose(job, topic, err);
 }
 
+/* Keep a batch within the worker's quota. A large overdraft would block its acknowledgements. */
+static uint64_t bytes_wanted(struct broker *broker, const struct sti_request *worker)
+{
+    if (worker == NULL) {
+        return BATCH_BYTES;
+    }
+
+    uint64_t left =
+        quota_left(&broker->limits->quota, worker, QUOTA_PRODUCE_BYTES, sti_now_us(broker->host));
+    return MIN(MAX(left, (uint64_t)BATCH_BYTES_MIN), (uint64_t)BATCH_BYTES);
+}
+
 void que_dead_letters_write(struct broker *broker, struct que_dead_letters *call)
 {
     const struct cat_image *image = cat_get(broker->catalog);
@@ -448,6 +472,7 @@ void que_dead_letters_write(struct broker *broker, struct que_dead_letters *call
     *job = (struct job){.call = call,
                         .forward.done = on_appended,
                         .copies = config.dead_letter_copies,
+                        .bytes_wanted = bytes_wanted(broker, call->worker),
                         .letters_max = LETTERS_MAX,
                         .turn.task.run = on_turn};
     (void)snprintf(job->topic, sizeof job->topic, "%s", config.dead_letter_topic);

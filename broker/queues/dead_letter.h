@@ -14,6 +14,7 @@ struct que_dead_letters {
     int32_t partition;
     const struct grp_queue_range *ranges; /* ascending; none has GRP_QUEUE_DELIVER */
     uint32_t range_count;
+    const struct sti_request *worker; /* its quotas also pay for the bytes and the time; or NULL */
     /* Results. One call writes at most one batch. With STI_OK, the offsets of `ranges` below `end`
      * are finished, and there is at least one. With an error, repeat the call after a pause. */
     int64_t end;

@@ -47,6 +47,14 @@ struct que_client {
     char names[];
 };
 
+/* A client whose failed deliveries wait for their dead letters in one queue. */
+struct que_payer {
+    struct list_node node;
+    struct que_client *client; /* holds a reference */
+    uint32_t id;               /* the `holder` of these records */
+    uint32_t records;          /* their number */
+};
+
 /* Records that have ended without an accept or a dead letter, and are not logged yet. */
 struct que_loss {
     uint64_t records;
@@ -103,9 +111,10 @@ struct que_activity {
     struct pool_account *records_account; /* pays for their array; holds a reference, or is NULL */
     struct que_timer timer;
     struct que_runner runners[QUE_RUNNERS];
-    uint64_t changes, stored; /* counts the changes that need a write; those that have one */
-    struct list pending_acks; /* of struct que_pending_ack, the oldest first */
-    struct que_client *payer; /* of the next job; holds a reference */
+    uint64_t changes, stored;  /* counts the changes that need a write; those that have one */
+    struct list pending_acks;  /* of struct que_pending_ack, the oldest first */
+    struct que_client *payer;  /* of the next job; holds a reference */
+    struct list letter_payers; /* of struct que_payer, the next one first */
     const struct sti_queue_session *reading; /* it waits for a read of this partition; or NULL */
     uint64_t reading_until_us;               /* other sessions do not read before this time */
     uint32_t dead_reported;                  /* its part of QUE_DEAD_LETTERS_WAITING */
@@ -266,6 +275,17 @@ uint64_t que_log_losses(struct que_group *group);
 void que_warn(const struct que_queue *queue, const char *event, const char *message);
 /* Report why the dead letters of an active queue fail; NULL: they do not. */
 void que_report_letters(struct que_queue *queue, const struct sti_err *err);
+
+/* ---- payers.c */
+
+/* Give a payer to each record that needs a dead letter. Call it before a session leaves the queue. */
+void que_payers_assign(struct que_queue *queue);
+/* Choose the next payer that is within its quota, and list at most `max` of its dead records.
+ * @return NULL with STI_E_THROTTLED or STI_E_NO_MEMORY in `err` */
+struct que_payer *que_payers_next(struct que_queue *queue, uint32_t max, struct buffer *ranges,
+                                  struct sti_err *err);
+/* Note that records of a payer are finished or forgotten. It is freed with its last one. */
+void que_payer_release(struct que_payer *payer, uint32_t records);
 
 /* ---- state.c */
 

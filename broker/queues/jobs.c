@@ -30,8 +30,9 @@ struct que_job {
     enum que_runner_kind kind;
     /* Apply the result. Returns false after a failure. */
     bool (*apply)(struct que_job *job);
-    struct que_client *payer; /* holds a reference */
-    struct buffer ranges;     /* of struct grp_queue_range */
+    struct que_client *payer;       /* holds a reference */
+    struct buffer ranges;           /* of struct grp_queue_range */
+    struct que_payer *letter_payer; /* not valid once the job is obsolete */
     size_t charged;
     uint64_t change; /* activity->changes at its start */
     union {
@@ -225,6 +226,8 @@ static bool letters_apply(struct que_job *job)
         last = MIN(call->ranges[i].last, call->end - 1);
         que_records_finish_dead(&queue->activity->records, call->ranges[i].first, last);
     }
+    que_payer_release(job->letter_payer, call->written + call->dropped);
+
     queue->dead += call->written + call->dropped;
     que_count(queue->group, QUE_DEAD_LETTERS, call->written);
     if (call->dropped > 0) {
@@ -238,20 +241,25 @@ static bool letters_apply(struct que_job *job)
 static void letters_start(struct que_job *job)
 {
     struct que_queue *queue = job->queue;
-    que_records_list_dead(&queue->activity->records, LETTERS_MAX, &job->ranges);
     job->letters = (struct que_dead_letters){.group = queue->group->name,
                                              .topic = queue->part->topic,
                                              .partition = queue->part->index,
                                              .done = letters_done};
     memcpy(job->letters.topic_id, queue->part->topic_id, sizeof job->letters.topic_id);
+
+    job->letter_payer = que_payers_next(queue, LETTERS_MAX, &job->ranges, &job->letters.err);
+    if (job->letter_payer == NULL) {
+        job->letters.status = job->letters.err.code;
+        letters_done(&job->letters);
+        return;
+    }
+
+    que_client_unref(job->payer);
+    job->payer = que_client_ref(job->letter_payer->client);
+    job->letters.worker = &job->payer->request;
     job->letters.ranges = ranges_of(job, &job->letters.range_count);
     job_charge(job);
-    if (job->ranges.failed) {
-        job->letters.status = que_no_memory(&job->letters.err);
-        letters_done(&job->letters);
-    } else {
-        que_dead_letters_write(queue->group->broker, &job->letters);
-    }
+    que_dead_letters_write(queue->group->broker, &job->letters);
 }
 
 /* ---- runners --------------------------------------------------------------------------------- */

@@ -253,6 +253,8 @@ void que_detach(struct que_attachment *attachment)
         que_count(group, QUE_EXPIRED_LOCKS, ended);
         que_changed(queue);
     }
+    que_payers_assign(queue);
+
     attachment->queue = NULL;
     if (--queue->attachment_count == 0) {
         que_wake(group, &queue->task);

@@ -387,11 +387,14 @@ static void ranges_add(struct buffer *ranges, const struct que_record *record)
     buffer_put(ranges, &range, sizeof range);
 }
 
-void que_records_list_dead(const struct que_records *records, uint32_t max, struct buffer *ranges)
+void que_records_list_dead(const struct que_records *records, uint32_t payer, uint32_t max,
+                           struct buffer *ranges)
 {
-    for (uint32_t i = 0, left = MIN(max, records->in_state[QUE_DEAD]); left > 0; i++) {
-        if (records->entries[i].state == QUE_DEAD) {
-            ranges_add(ranges, &records->entries[i]);
+    for (uint32_t i = 0, left = MIN(max, records->in_state[QUE_DEAD]);
+         left > 0 && i < records->count; i++) {
+        const struct que_record *record = &records->entries[i];
+        if (record->state == QUE_DEAD && (!record->has_payer || record->holder == payer)) {
+            ranges_add(ranges, record);
             left--;
         }
     }

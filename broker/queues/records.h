@@ -30,13 +30,14 @@ enum que_state { QUE_AVAILABLE, QUE_LOCKED, QUE_WAITING, QUE_DEAD, QUE_FINISHED,
 struct que_record {
     int64_t offset;
     uint64_t due_us;         /* the end of its lock or of its backoff */
-    uint32_t holder;         /* with QUE_LOCKED: the session */
+    uint32_t holder;         /* the session of its last lock, or the id of its payer */
     uint16_t delivery_count; /* of the deliveries that have ended */
     uint8_t state;           /* enum que_state */
     unsigned fate : 2;       /* enum grp_queue_fate */
     bool unstored : 1;       /* the coordinator may lack its count */
     bool storing : 1;        /* the last snapshot has that count */
     bool released : 1;       /* its last delivery is known to have ended with a release */
+    bool has_payer : 1;      /* for its dead letter: see payers.c */
 };
 
 /* All offsets below `end` that have no entry are finished. All zero is a valid state. */
@@ -113,8 +114,10 @@ bool que_records_held_by(const struct que_records *records, uint32_t holder);
 
 /* ---- dead letters and the stored state. Each buffer gets an array of struct grp_queue_range. */
 
-/* List the first `max` records that need a dead letter now. */
-void que_records_list_dead(const struct que_records *records, uint32_t max, struct buffer *ranges);
+/* List the first `max` records that need a dead letter now.
+ * @param payer  those with another payer are left out */
+void que_records_list_dead(const struct que_records *records, uint32_t payer, uint32_t max,
+                           struct buffer *ranges);
 /* Finish those of a range. */
 void que_records_finish_dead(struct que_records *records, int64_t first, int64_t last);
 /* List the unfinished records for a write. */

@@ -127,6 +127,10 @@ static void records_shrink(struct que_activity *activity)
 void que_forget_records(struct que_queue *queue)
 {
     struct que_records *records = &queue->activity->records;
+    LIST_FOR_EACH_SAFE (payer, &queue->activity->letter_payers, struct que_payer, node) {
+        que_payer_release(payer, payer->records);
+    }
+
     records_uncharge(queue->activity);
     free(records->entries);
     *records = (struct que_records){.due_us = BRK_NEVER};

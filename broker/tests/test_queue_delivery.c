@@ -744,6 +744,33 @@ static void an_idle_session_repeats_no_load(void **state)
     TAKE(&a, 1, "0");
 }
 
+static void each_worker_pays_for_its_dead_letters(void **state)
+{
+    (void)state;
+    static const struct quota_rule rule = {.principal = "User:eve",
+                                           .rate[QUOTA_PRODUCE_BYTES] = 2000};
+    static const void *const rules[] = {&rule};
+    fix->conf.limits.quota.rules = (struct sti_option_rows){.rows = rules, .count = 1};
+    assert_int_equal(quota_set(&node()->limits->quota, &fix->conf.limits.quota, NULL), STI_OK);
+    assert_int_equal(fix_create(fix, "dead", 1, NULL, NULL), STI_OK);
+    queue_set(fix, "errors.deadletterqueue.topic.name", "dead");
+    queue_set(fix, "share.delivery.count.limit", "1");
+    put(30, 20);
+
+    /* Eve rejects some records, and leaves with the locks of the others. */
+    TAKE(&a, 300, "0-299");
+    TAKE(&b, 300, "300-599");
+    ACK(&a, REJECT, 0, 149);
+    worker_close(&a);
+    ACK(&b, REJECT, 300, 599);
+    run_ms(3000);
+    worker_open(fix, &a, &eve);
+    assert_in_range(fix_partition(fix, "dead", 0).high_watermark, 301, 400);
+
+    run_ms(60000);
+    assert_int_equal(fix_partition(fix, "dead", 0).high_watermark, 600);
+}
+
 /* ---- limits ---------------------------------------------------------------------------------- */
 
 static int deny_eve(void *self, const struct sti_request *request, int operation, int resource,
@@ -907,6 +934,7 @@ int main(void)
         QUEUE_TEST(the_log_has_the_sum_of_all_drops),
         QUEUE_TEST(a_record_waits_for_its_dead_letter),
         QUEUE_TEST(an_idle_session_repeats_no_load),
+        QUEUE_TEST(each_worker_pays_for_its_dead_letters),
         QUEUE_TEST(rights_are_checked_after_a_wait),
         QUEUE_TEST(the_quota_pays_for_what_is_sent),
         QUEUE_TEST(a_client_without_memory_does_not_stop_others),
