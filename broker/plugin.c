@@ -32,7 +32,7 @@
 #include "streamit/validator.h"
 
 enum {
-    PEER_METHODS_MAX = 4,                /* of one module */
+    PEER_METHODS_MAX = 5,                /* of one module */
     STOP_MS = 10000,                     /* the time to close the partitions after a failed start */
     COORDINATOR_LOG_BYTES_MIN = 64 << 20 /* four segments of an internal topic */
 };
@@ -208,6 +208,7 @@ static const struct brk_module modules[] = {
      .peer_methods = {{"positions", brk_groups_serve_log_offsets},
                       {"lags", brk_groups_serve_lags},
                       {"queue_store", brk_groups_serve_queue_store},
+                      {"queue_resume", brk_groups_serve_queue_resume},
                       {"queue_change", brk_groups_serve_broadcast}}},
     {STATE(transactions), CONF(transactions), .init = brk_transactions_init,
      .start = brk_transactions_start, .drain = brk_transactions_drain,
@@ -375,6 +376,7 @@ static int broker_create(const struct sti_host *host, const void *options, void 
     broker->topics->removals_changed = brk_tiering_on_removals;
     broker->transactions->offsets_topic = &broker->groups->coordinator.topic;
     broker->groups->drop_queue = brk_queues_drop;
+    broker->groups->resume_queue = brk_queues_resume;
     broker->topics->create_internal = create_internal_topic;
     bool ok = broker->pending != NULL;
     for (const struct brk_module *m = modules; m < modules + MODULES; m++) {

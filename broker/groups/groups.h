@@ -60,6 +60,10 @@ struct brk_groups {
     /* Make this node, as a leader, forget all its state for a queue group, after a reset or a
      * deletion. No delivery uses that state after the return. Any thread; it does not block. */
     void (*drop_queue)(struct broker *broker, const char *group);
+    /* Make this node, if it leads the partition, load the state of a queue group and write its dead
+     * letters. `payer` is the client that is charged. Any thread; it does not block. */
+    void (*resume_queue)(struct broker *broker, const char *group, const uint8_t topic_id[16],
+                         int32_t partition, const char *payer);
 };
 
 /* The lifecycle of this folder: see struct brk_module in plugin.c. */
@@ -85,6 +89,8 @@ void brk_groups_serve_log_offsets(struct broker *broker, struct sti_peer_incomin
 void brk_groups_serve_lags(struct broker *broker, struct sti_peer_incoming *incoming);
 /* Load or store the state of a queue for a leader on another node: the peer method "queue_store". */
 void brk_groups_serve_queue_store(struct broker *broker, struct sti_peer_incoming *incoming);
+/* Call `resume_queue` for a coordinator: the peer method "queue_resume". */
+void brk_groups_serve_queue_resume(struct broker *broker, struct sti_peer_incoming *incoming);
 /* Confirm a change of a queue group (broadcast.h): the peer method "queue_change". */
 void brk_groups_serve_broadcast(struct broker *broker, struct sti_peer_incoming *incoming);
 /* Register the metrics and, in a cluster, start the maintenance of the offsets topic. */

@@ -15,6 +15,11 @@ static inline bool grp_is_of_queue(const struct sti_group_call *call)
 /* Fail the calls of leaders that have waited too long at `now`. Their writes continue. */
 void grp_queue_stores_expire(struct grp_shard *shard, uint64_t now);
 
+/* ---- queue_resume.c ---- */
+
+/* Remind the leaders of unwritten dead letters, if that is due at `now`. The shard must be serving. */
+void grp_queues_resume(struct grp_shard *shard, const struct cat_image *image, uint64_t now);
+
 /* ---- queue_resets.c ---- */
 
 /* Check that a group is a queue group, or that it is not. NULL and a group that was never used pass

@@ -119,6 +119,7 @@ struct grp_shard {
     uint64_t steps;      /* the work of the running task */
     uint64_t cancels_us; /* no search for cancelled polls begins before this time */
     uint64_t expire_us;  /* time of the next search for expired groups and lost permissions */
+    uint64_t resume_us;  /* the time of the next search for unwritten dead letters */
     bool denied_left;    /* the last tick has not removed all members without rights */
     uint64_t evict_us;   /* when grp_evict_transactions next looks for old transactions */
     int64_t evict_end;   /* the high watermark when it last did */

@@ -150,6 +150,7 @@ uint64_t grp_tick(struct coordinator_shard *base, uint64_t *visited)
     grp_queue_stores_expire(shard, now);
     if (not_serving == NULL) {
         grp_evict_transactions(shard, now);
+        grp_queues_resume(shard, image, now);
     }
     GRP_FOR_EACH (group, &shard->groups) {
         *visited += 1u + group->member_count;

@@ -119,7 +119,7 @@ struct que_activity {
     uint64_t reading_until_us;               /* other sessions do not read before this time */
     uint32_t dead_reported;                  /* its part of QUE_DEAD_LETTERS_WAITING */
     int load_status;                         /* of the last load */
-    bool reloads; /* it had dead letters when it was unloaded, so it loads even without workers */
+    bool reloads; /* its stored state has dead letters, so it loads even without workers */
     bool dormant; /* a load has failed, and no call has needed the state since then */
     bool failing; /* it counts in queues->failing */
 };
@@ -332,6 +332,8 @@ struct que_queue *que_queue_get(struct sti_queue_session *session, const uint8_t
                                 int32_t partition, struct que_view *view);
 /* Give a queue its activity, until the task ends or longer, and call que_refresh. */
 int que_activate(struct que_queue *queue, struct que_view *view);
+/* Load the queue of a partition for its dead letters, unless it is loaded. The session pays. */
+void que_queue_resume(struct sti_queue_session *session, struct brk_partition *part);
 /* End the locks of an attachment, and give up its queue, if it has one. */
 void que_detach(struct que_attachment *attachment);
 

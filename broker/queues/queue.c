@@ -238,6 +238,16 @@ struct que_queue *que_queue_get(struct sti_queue_session *session, const uint8_t
     return queue;
 }
 
+void que_queue_resume(struct sti_queue_session *session, struct brk_partition *part)
+{
+    struct que_view view;
+    struct que_queue *queue = queue_of(session, part, &view.err);
+    if (queue == NULL || que_activate(queue, &view) != STI_OK) {
+        return;
+    }
+    queue->activity->reloads = queue->phase != QUE_READY;
+}
+
 void que_detach(struct que_attachment *attachment)
 {
     struct que_queue *queue = attachment->queue;

@@ -29,6 +29,9 @@ bool brk_queues_stopped(struct broker *broker, uint32_t deadline_ms);
 void brk_queues_fini(struct broker *broker);
 /* Implements `drop_queue` of struct brk_groups. */
 void brk_queues_drop(struct broker *broker, const char *name);
+/* Implements `resume_queue` of struct brk_groups. */
+void brk_queues_resume(struct broker *broker, const char *name, const uint8_t topic_id[16],
+                       int32_t partition, const char *payer);
 /* Implements `news` of struct brk_partitions_callbacks, for a reader without a row. */
 void brk_queues_on_news(struct brk_reader *reader);
 

@@ -353,14 +353,11 @@ static int open_check(struct broker *broker, const struct sti_request *request, 
     return rc;
 }
 
-int brk_queue_open(void *self, const struct sti_request *request, const char *name,
-                   struct sti_queue_session **out, struct sti_err *err)
+/* Create a session, without a check of rights. @return STI_OK, or as que_alloc */
+static int session_new(struct broker *broker, const struct sti_request *request, const char *name,
+                       struct sti_queue_session **out, struct sti_err *err)
 {
-    struct sti_err own;
-    err = err != NULL ? err : &own;
-    *out = NULL;
-    struct que_client *client =
-        open_check(self, request, name, err) == STI_OK ? que_client_new(self, request, err) : NULL;
+    struct que_client *client = que_client_new(broker, request, err);
     if (client == NULL) {
         return err->code;
     }
@@ -374,10 +371,91 @@ int brk_queue_open(void *self, const struct sti_request *request, const char *na
     session->task.task.run = session_run;
     session->timer.timer.task.run = timer_run;
     session->close_task.run = close_run;
-    if (!que_group_join(self, name, session, err)) {
+    if (!que_group_join(broker, name, session, err)) {
         session_free(session);
         return err->code;
     }
     *out = session;
     return STI_OK;
+}
+
+int brk_queue_open(void *self, const struct sti_request *request, const char *name,
+                   struct sti_queue_session **out, struct sti_err *err)
+{
+    struct sti_err own;
+    err = err != NULL ? err : &own;
+    *out = NULL;
+
+    int rc = open_check(self, request, name, err);
+    return rc == STI_OK ? session_new(self, request, name, out, err) : rc;
+}
+
+/* ---- dead letters without a worker ----------------------------------------------------------- */
+
+/* A reminder of the coordinator. Its session makes no call, and only keeps the group alive. */
+struct reminder {
+    struct sti_task task;
+    struct sti_queue_session *session;
+    struct brk_partition *part; /* holds a reference */
+};
+
+static void reminder_run(struct sti_task *task)
+{
+    struct reminder *reminder = STI_CONTAINER_OF(task, struct reminder, task);
+    struct que_group *group = reminder->session->group;
+
+    que_enter(group);
+    que_queue_resume(reminder->session, reminder->part);
+
+    brk_partition_unref(reminder->part);
+    brk_queue_close(group->broker, reminder->session);
+    free(reminder);
+}
+
+static void reminder_post(struct broker *broker, const char *name, struct brk_partition *part,
+                          const char *payer)
+{
+    struct reminder *reminder = calloc(1, sizeof *reminder);
+    if (reminder == NULL) {
+        return;
+    }
+
+    struct sti_request request = brk_internal_request;
+    struct sti_err err = {0};
+    request.principal = payer;
+    (void)session_new(broker, &request, name, &reminder->session, &err);
+    if (reminder->session == NULL) {
+        sti_log(broker->host, STI_LOG_WARN, "queue_dead_letters_failed", err.msg,
+                STI_F_STR("group", name), STI_F_STR("topic", part->topic),
+                STI_F_INT("partition", part->index));
+        free(reminder);
+        return;
+    }
+
+    brk_partition_ref(part);
+    reminder->part = part;
+    reminder->task.run = reminder_run;
+    que_post(reminder->session->group, &reminder->task);
+}
+
+void brk_queues_resume(struct broker *broker, const char *name, const uint8_t topic_id[16],
+                       int32_t partition, const char *payer)
+{
+    struct brk_partition *part = NULL;
+    struct sti_err err;
+    sti_work_begin(broker->queues->work); /* before the check, so that a stop waits for the group */
+
+    const struct cat_image *image = cat_get(broker->catalog);
+    const struct cat_topic *topic = cat_find_id(image, topic_id);
+    bool is_valid = topic != NULL && brk_group_name_check(name, &err) == STI_OK;
+    if (is_valid && brk_node_check_serving(broker, &err) == STI_OK) {
+        (void)brk_lookup(broker, topic->name, topic_id, partition, &part, &err);
+    }
+    cat_unref(image);
+
+    if (part != NULL) {
+        reminder_post(broker, name, part, payer);
+        brk_partition_unref(part);
+    }
+    sti_work_end(broker->queues->work);
 }

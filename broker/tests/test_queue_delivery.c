@@ -771,6 +771,34 @@ static void each_worker_pays_for_its_dead_letters(void **state)
     assert_int_equal(fix_partition(fix, "dead", 0).high_watermark, 600);
 }
 
+static void a_new_leader_needs_no_worker_for_dead_letters(void **state)
+{
+    (void)state;
+    assert_int_equal(fix_create(fix, "dead", 1, "cleanup.policy", "compact"), STI_OK);
+    queue_set(fix, "errors.deadletterqueue.topic.name", "dead");
+    put(1, 2);
+    TAKE(&a, 2, "0-1");
+    ACK(&a, REJECT, 0, 1);
+    close_both();
+
+    fix_role(fix, "t", 0, 2, 2);
+    fix_role(fix, BRK_OFFSETS_TOPIC, 'g' % 2, 2, 2);
+    run_ms(3000);
+    assert_true(list_is_empty(&node()->queues->groups));
+    open_both(); /* they make no call */
+
+    fix_role(fix, "t", 0, 1, 1);
+    fix_role(fix, BRK_OFFSETS_TOPIC, 'g' % 2, 1, 1);
+    run_ms(10000);
+    METRIC("dead_letters_waiting", 2);
+    assert_non_null(strstr(seen.condition, "compact"));
+
+    assert_int_equal(fix_alter(fix, "dead", -1, "cleanup.policy", "delete"), STI_OK);
+    run_ms(10000);
+    assert_int_equal(fix_partition(fix, "dead", 0).high_watermark, 2);
+    assert_int_equal(seen.loads, 2);
+}
+
 /* ---- limits ---------------------------------------------------------------------------------- */
 
 static int deny_eve(void *self, const struct sti_request *request, int operation, int resource,
@@ -935,6 +963,7 @@ int main(void)
         QUEUE_TEST(a_record_waits_for_its_dead_letter),
         QUEUE_TEST(an_idle_session_repeats_no_load),
         QUEUE_TEST(each_worker_pays_for_its_dead_letters),
+        QUEUE_TEST(a_new_leader_needs_no_worker_for_dead_letters),
         QUEUE_TEST(rights_are_checked_after_a_wait),
         QUEUE_TEST(the_quota_pays_for_what_is_sent),
         QUEUE_TEST(a_client_without_memory_does_not_stop_others),

@@ -19,6 +19,18 @@ static void count_drop(struct broker *broker, const char *group)
     drops++;
 }
 
+/* The tests act as the leader, so the real one must not load their states. */
+/* NOLINTBEGIN(bugprone-reserved-identifier,cert-dcl37-c,cert-dcl51-cpp) */
+void __wrap_brk_queues_resume(struct broker *broker, const char *group, const uint8_t topic_id[16],
+                              int32_t partition, const char *payer);
+
+void __wrap_brk_queues_resume(struct broker *broker, const char *group, const uint8_t topic_id[16],
+                              int32_t partition, const char *payer)
+{
+    (void)broker, (void)group, (void)topic_id, (void)partition, (void)payer;
+}
+/* NOLINTEND(bugprone-reserved-identifier,cert-dcl37-c,cert-dcl51-cpp) */
+
 static void stored(struct grp_queue_store *call)
 {
     if (call->status == STI_OK && call->operation == GRP_QUEUE_LOAD) {
