@@ -5,7 +5,8 @@
 # Kafka clients on the host connect to localhost:9092, those in other containers to port 29092. The console is at http://localhost:9090/.
 # It reads Kafka's KAFKA_* variables. Arguments go to streamitd: --set PATH=VALUE. See docs/guides/deploy.md.
 
-FROM debian:bookworm-slim AS build
+# Debian 13, because streamit-mirror needs librdkafka 2.6.1 for a SCRAM login to Kafka 4.
+FROM debian:trixie-slim AS build
 WORKDIR /src
 # The packages first: they change less often than the source.
 COPY tools/install-deps.sh tools/packages.txt tools/
@@ -14,7 +15,7 @@ COPY . .
 RUN cmake -S . -B build -G Ninja && ninja -C build programs \
  && DESTDIR=/image cmake --install build --prefix /usr --strip
 
-FROM debian:bookworm-slim
+FROM debian:trixie-slim
 COPY tools/install-deps.sh tools/packages.txt /tmp/
 RUN /tmp/install-deps.sh image \
  && rm -rf /tmp/* /var/lib/apt/lists/* /var/cache/apt/* /var/log/* \

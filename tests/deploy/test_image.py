@@ -14,8 +14,8 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 import containers  # noqa: E402
 import harness  # noqa: E402
 
-SIZE_MAX_MB = 48
-BASE = "docker.io/library/debian:bookworm-slim"
+SIZE_MAX_MB = 54
+BASE = "docker.io/library/debian:trixie-slim"
 
 
 @unittest.skipIf(containers.missing(), f"this needs {containers.missing()}")
@@ -30,7 +30,7 @@ class Image(harness.TestCase):
     def make_base(self):
         """What Debian's slim image is: a bare Debian without documents."""
         debian = self.path("debian")
-        containers.bare_debian(debian)
+        containers.bare_debian(debian, "trixie")
         with open(f"{debian}/etc/dpkg/dpkg.cfg.d/docker", "w", encoding="ascii") as file:
             for name in ("doc", "info", "locale", "man"):
                 file.write(f"path-exclude /usr/share/{name}/*\n")
@@ -59,6 +59,11 @@ class Image(harness.TestCase):
         print(f"image without its base: {size:.1f} MB", file=sys.stderr)
         self.assertLessEqual(size, SIZE_MAX_MB)
         root = self.buildah("mount", self.buildah("from", "--pull=never", "streamit"))
+
+        # An older librdkafka cannot log in to Kafka 4 with SCRAM.
+        version = subprocess.check_output(["dpkg-query", f"--admindir={root}/var/lib/dpkg", "-Wf", "${Version}", "librdkafka1"], text=True)
+        subprocess.run(["dpkg", "--compare-versions", version, "ge", "2.6.1"], check=True)
+
         compose = os.path.join(os.path.dirname(os.path.abspath(__file__)), "test_compose.py")
         subprocess.run([sys.executable, compose], env={**os.environ, "STREAMIT_IMAGE": root}, check=True)
 
