@@ -1,7 +1,8 @@
 #!/usr/bin/python3
-"""MirrorMaker 2 copies a running Kafka into three nodes."""
+"""MirrorMaker 2 copies a running Kafka into three nodes, and StreamIt back into Kafka."""
 
 import json
+import os
 import re
 import shlex
 import signal
@@ -11,6 +12,7 @@ import java_case  # first: it sets the path
 import harness
 import kafka
 import kafka_java
+import mirrors
 
 VERSION = "4.3.2"  # Maven has no connect-mirror 4.4.0
 CLASSES = {"kafka-topics.sh": "TopicCommand", "kafka-consumer-groups.sh": "consumer.group.ConsumerGroupCommand",
@@ -124,6 +126,26 @@ class MirrorMaker(java_case.Case):
         for records in consume(new, "shop").values():
             self.assertEqual([record[0] for record in records], [b"k%d" % i for i in range(200, 210)])
         self.assertEqual(self.step(f"kafka-topics.sh --bootstrap-server {old} --list").split(), ["__consumer_offsets", *TOPICS])
+
+    def test_the_way_back_of_the_guide(self):
+        libs = kafka_java.fetched(f"org.apache.kafka:connect-mirror:{VERSION}")
+        old = self.enterContext(kafka_java.Kafka(self.folder, {"auto.create.topics.enable": "false"})).kafka
+        new = self.node().start().kafka
+        mirrors.create(new, "orders", 1, {"append.mode": "any", "retention.ms": 864000000})  # as after --finish
+        mirrors.fill(new, "orders")
+        mirrors.produce(new, "orders", [b"last"])
+        *records, end = mirrors.read(new, "orders")
+        mirrors.commit(new, "shop", "orders", end)
+
+        guide = harness.read(os.path.join(harness.ROOT, "docs", "guides", "moving-from-kafka.md")).decode()
+        text = re.search(r"```properties\n(clusters[^`]*)", guide)[1].replace("old:9092", old).replace("alpha:9092,beta:9092,gamma:9092", new)
+        for prefix in "", "checkpoints.topic.", "heartbeats.topic.", "offset-syncs.topic.", "offset.storage.", "status.storage.", "config.storage.":
+            text += f"{prefix}replication.factor = 1\n"  # each side has one node
+        mirror = self.java("mirror", "org.apache.kafka.connect.mirror.MirrorMaker", self.write("mm2.properties", text), libs=libs)
+        mirror.until("the group is at the end", lambda: mirrors.committed(old, "shop", "orders")[0] == len(records))
+
+        renumbered = [(offset, *record[1:]) for offset, record in enumerate(records)]
+        self.assertEqual(mirrors.read(old, "orders"), [*renumbered, len(records)])
 
 
 if __name__ == "__main__":

@@ -1,22 +1,31 @@
 #!/usr/bin/python3
 """streamit-mirror from Kafka itself: the steps of docs/guides/moving-from-kafka.md, and a Flink job that moves with its savepoint."""
 
+import glob
+import hashlib
 import os
 import re
 import shlex
+import sys
 import time
+from unittest import mock
 
 import java_case  # first: it sets the path
 
+import certificates
+import confluent_kafka
 import harness
 import kafka_java
+import kafka_queue
 import kafka_transactions
 import kafka_wire
 import mirrors
 from mirrors import create, produce, read
+from packages import install
 from record_batch import Record
 
 FLINK = "2.2.0"
+LIBRDKAFKA = "2.8.0"  # as in the image
 SETTINGS = {"log.retention.hours": 9600, "log.cleaner.backoff.ms": 200, "transaction.state.log.num.partitions": 1,
             "broker.session.timeout.ms": 6000, "broker.heartbeat.interval.ms": 500}
 
@@ -96,6 +105,72 @@ class Moving(mirrors.Case, java_case.Case):
             produce(self.new, "orders", [b"%d" % number], number % 2)
         run(self.new, 29)
         self.assertEqual(numbers(), list(range(30)))
+
+
+class CurrentKafka(mirrors.Case, java_case.Case):
+    """What only Kafka itself shows, with the librdkafka of this system and with that of the image."""
+
+    def new_librdkafka(self):
+        """Programs that start in this context load the library from Confluent's package for Python."""
+        folder = install("librdkafka", [sys.executable, "-m", "pip", "install", "--only-binary=:all:", "--target", ".", f"confluent-kafka=={LIBRDKAFKA}"])
+        library, = glob.glob(os.path.join(folder, "confluent_kafka.libs", "librdkafka*"))
+        os.symlink(library, self.path("librdkafka.so.1"))
+        return mock.patch.dict(os.environ, LD_LIBRARY_PATH=f"{self.folder}:{os.path.dirname(library)}")
+
+    def test_login_with_scram_and_tls(self):
+        ca, secure = certificates.Authority(self.path("ca")), f"localhost:{harness.reserve_port()}"
+        pair = ca.node()
+        source = kafka_java.Kafka(self.folder, {
+            "ssl.keystore.type": "PEM", "ssl.keystore.location": self.write("kafka.pem", (harness.read(pair.key) + harness.read(pair.certificate)).decode()),
+            "sasl.enabled.mechanisms": "SCRAM-SHA-512", "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SASL_SSL:SASL_SSL",
+            "listener.name.sasl_ssl.scram-sha-512.sasl.jaas.config": "org.apache.kafka.common.security.scram.ScramLoginModule required;"})
+        self.write("kafka.properties", harness.read(source.config).decode().replace("\nlisteners=", f"\nlisteners=SASL_SSL://{secure},"))
+        old, target = self.enterContext(source).kafka, self.node().start()
+
+        user = {"name": "mirror", "mechanism": 2, "iterations": 4096, "salt": b"salt", "salted_password": hashlib.pbkdf2_hmac("sha512", b"secret", b"salt", 4096)}
+        mirrors.call(old, "AlterUserScramCredentials", 0, upsertions=[user])
+        create(old, "orders")
+        produce(old, "orders", [b"a", b"b"])
+        mirrors.commit(old, "shop", "orders", 1)
+
+        guide = harness.read(os.path.join(harness.ROOT, "docs", "guides", "moving-from-kafka.md")).decode()
+        login = self.write("login", re.search(r"```properties\n(security[^`]*)", guide)[1] + f"ssl.ca.location={ca.file}\n")
+        args = "--from", secure, "--from-config", login, "--server", target.server, "--topics", "orders", "--groups", "shop", "--finish", "--idle-ms", 1
+        if confluent_kafka.libversion()[1] < 0x02060100:
+            refused = self.mirror_with(*args)
+            harness.until("the advice", lambda: "needs librdkafka 2.6.1" in refused.result().err)
+            refused.kill()
+
+        with self.new_librdkafka():
+            self.mirror_with(*args).end()
+        self.assert_same(old, target.kafka, "orders")
+        self.assertEqual(mirrors.committed(target.kafka, "shop", "orders")[0], 1)
+
+    def test_a_streams_group_is_copied_and_a_share_group_is_named(self):
+        old = self.enterContext(kafka_java.Kafka(self.folder)).kafka
+        for topic in "java", "python", "counts":
+            create(old, topic)
+        produce(old, "java", [b"a b", b"c"])
+        properties = self.properties("streams.properties", {"bootstrap.servers": old, "group.protocol": "streams"})
+        streams = self.java("streams", "WordCount", properties, self.path("state"))
+        streams.until("a commit", lambda: mirrors.committed(old, "word-count", "java")[0] == 2)
+
+        def kinds():
+            worker.poll()
+            return {group["group_id"]: group["group_type"] for group in mirrors.call(old, "ListGroups", 5)["groups"]}
+        with kafka_queue.Worker(old, "workers", ["java"]) as worker:
+            harness.until("both groups exist", lambda: kinds() == {"word-count": "streams", "workers": "share"})
+
+        def move(name):
+            target = self.node(name).start()
+            args = "--from", old, "--server", target.server, "--topics", "java", "--groups", ".*", "--finish", "--idle-ms", 1
+            self.assertIn("group workers is not copied: it is a queue group", self.mirror_with(*args).end(1).err)
+            self.mirror_with(*args, "--exclude-groups", "workers").end()
+            self.assertEqual(mirrors.committed(target.kafka, "word-count", "java")[0], 2)
+
+        move("first")
+        with self.new_librdkafka():
+            move("second")
 
 
 if __name__ == "__main__":
