@@ -131,6 +131,23 @@ struct schema_entry *schema_lookup_begin(struct schema_cache *cache)
     return LIST_OBJECT(node, struct schema_entry, node);
 }
 
+/* Return what a lookup proves. After SCHEMA_UNSURE, the registry has loading_ms to list the id.
+ * That time is counted for each id, because a registry can restart unnoticed between two lookups. */
+static enum schema_result entry_confirm(const struct schema_cache *cache,
+                                        struct schema_entry *entry, uint64_t began_us,
+                                        enum schema_result result)
+{
+    if (result == SCHEMA_ACCEPTED || result == SCHEMA_FAILED) {
+        entry->unsure_until_us = 0;
+        return result;
+    }
+
+    if (result == SCHEMA_UNSURE && entry->unsure_until_us == 0) {
+        entry->unsure_until_us = began_us + (uint64_t)cache->limits.loading_ms * 1000u;
+    }
+    return began_us < entry->unsure_until_us ? SCHEMA_UNSURE : SCHEMA_UNKNOWN;
+}
+
 void schema_lookup_end(struct schema_cache *cache, struct schema_entry *entry, uint64_t began_us,
                        enum schema_result result)
 {
@@ -141,11 +158,14 @@ void schema_lookup_end(struct schema_cache *cache, struct schema_entry *entry, u
         client->paid_us =
             MAX(client->paid_us, began_us) + (uint64_t)(US_PER_S / cache->limits.unknown_per_s);
     }
-    if (result != SCHEMA_FAILED || entry->result != SCHEMA_ACCEPTED) {
+
+    result = entry_confirm(cache, entry, began_us, result);
+    if (result == SCHEMA_UNKNOWN || entry->result != SCHEMA_ACCEPTED) {
         entry->result = result;
     }
     entry->client = NULL;
     entry->began_us = began_us;
+
     struct schema_lru *lru = lru_of(cache, entry);
     list_push_back(&lru->entries, &entry->node);
     if (lru->count < lru->max) {

@@ -28,19 +28,36 @@ int schema_rules_parse(const char *config, struct schema_rules *rules, struct st
     return STI_OK;
 }
 
+static enum schema_result result_of(const json_t *response, const char *subject)
+{
+    /* A proxy may answer 404 while the registry restarts, so the HTTP status is not enough. */
+    if (!json_is_array(response)) {
+        json_int_t code = json_integer_value(json_object_get(response, "error_code"));
+        return code == SCHEMA_NOT_FOUND ? SCHEMA_UNKNOWN : SCHEMA_FAILED;
+    }
+
+    /* Karapace sends this for an unknown id, but also for every id while it starts. */
+    if (json_array_size(response) == 0) {
+        return SCHEMA_UNSURE;
+    }
+
+    for (size_t i = 0; i < json_array_size(response); i++) {
+        const json_t *version = json_array_get(response, i);
+        const char *listed = json_string_value(json_object_get(version, "subject"));
+        if (listed == NULL) {
+            return SCHEMA_FAILED;
+        }
+        if (strcmp(listed, subject) == 0) {
+            return SCHEMA_ACCEPTED;
+        }
+    }
+    return SCHEMA_UNKNOWN;
+}
+
 enum schema_result schema_response_parse(const void *body, size_t len, const char *subject)
 {
-    json_t *root = json_loadb(body, len, 0, NULL);
-    /* A proxy may answer 404 while the registry restarts, so the HTTP status is not enough. */
-    bool answered = json_is_array(root) ||
-                    json_integer_value(json_object_get(root, "error_code")) == SCHEMA_NOT_FOUND;
-    enum schema_result result = answered ? SCHEMA_UNKNOWN : SCHEMA_FAILED;
-    for (size_t i = 0; result == SCHEMA_UNKNOWN && i < json_array_size(root); i++) {
-        const char *listed = json_string_value(json_object_get(json_array_get(root, i), "subject"));
-        result = listed == NULL                 ? SCHEMA_FAILED
-                 : strcmp(listed, subject) == 0 ? SCHEMA_ACCEPTED
-                                                : SCHEMA_UNKNOWN;
-    }
-    json_decref(root);
+    json_t *response = json_loadb(body, len, 0, NULL);
+    enum schema_result result = result_of(response, subject);
+    json_decref(response);
     return result;
 }

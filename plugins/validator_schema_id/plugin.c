@@ -27,8 +27,9 @@ struct validator {
     const struct schema_conf *conf;
     struct sti_metric *requests, *failures;
     struct https_worker worker;
-    bool failing;      /* the last request has failed. @thread worker */
-    uint64_t probe_us; /* the earliest time to test the registry then. @thread worker */
+    bool failing;       /* the last request has failed. @thread worker */
+    uint64_t probe_us;  /* the earliest time to test the registry then. @thread worker */
+    uint64_t loaded_us; /* loading_ms after the last failed request. @thread worker */
     struct schema_cache cache;
 };
 
@@ -59,6 +60,10 @@ static int id_check(struct validator *v, struct sti_validation *batch, struct fi
     case SCHEMA_UNKNOWN:
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "schema id %u is not registered under the subject %s", id, subject);
+    case SCHEMA_UNSURE:
+        return sti_err_set(
+            err, STI_E_UNAVAILABLE,
+            "the registry does not list schema id %u, but may still be starting (loading_ms)", id);
     case SCHEMA_FAILED:
         return sti_err_set(err, STI_E_UNAVAILABLE,
                            "the lookup of schema id %u in the registry has failed", id);
@@ -149,9 +154,12 @@ static enum schema_result lookup(struct validator *v, uint32_t id, const char *s
                                           .bytes_max = RESPONSE_BYTES_MAX,
                                           .timeout_ms = (uint32_t)conf->timeout_ms,
                                           .accepts_404 = true};
+
+    bool may_be_loading = sti_now_us(v->host) < v->loaded_us;
     int rc = https_get(&v->worker, &request, &body, &err);
     enum schema_result result = schema_response_parse(body.data, body.len, subject);
     free(body.data);
+
     if (rc == STI_OK && result == SCHEMA_FAILED) {
         rc = sti_err_set(&err, STI_E_UNAVAILABLE,
                          "the response has another format: check the option url");
@@ -159,7 +167,12 @@ static enum schema_result lookup(struct validator *v, uint32_t id, const char *s
     if (rc != STI_E_CANCELLED) {
         report(v, rc == STI_OK ? NULL : &err);
     }
-    return result;
+
+    /* A failure may be a restart, after which the registry lists only a part of its schemas. */
+    if (result == SCHEMA_FAILED) {
+        v->loaded_us = sti_now_us(v->host) + (uint64_t)conf->limits.loading_ms * 1000u;
+    }
+    return result == SCHEMA_UNKNOWN && may_be_loading ? SCHEMA_UNSURE : result;
 }
 
 static uint32_t work(void *self)
@@ -248,6 +261,9 @@ static const struct sti_option *const options[] = {
         .flags = STI_OPT_SECRET),
     OPTION_INT(struct schema_conf, "timeout_ms", timeout_ms, "5000", 1, 600000, "ms",
                "Timeout of a request to the registry."),
+    OPTION_INT(struct schema_conf, "loading_ms", limits.loading_ms, "30000", 0, 86400000, "ms",
+               "Time that a starting registry may need to load its schemas. After an empty "
+               "response or a failed request, an unknown id gets a retriable error for this long."),
     OPTION_INT(struct schema_conf, "cache_entries_max", limits.entries_max, "10000", 100, 10000000,
                NULL, "Limit on the accepted pairs of a subject and a schema id that are cached."),
     OPTION_INT(

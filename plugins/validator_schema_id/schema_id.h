@@ -19,6 +19,7 @@ enum schema_result {
     SCHEMA_LIMITED,  /* the client has used up unknown_ids_per_s */
     SCHEMA_ACCEPTED, /* the subject has the id */
     SCHEMA_UNKNOWN,  /* it does not */
+    SCHEMA_UNSURE,   /* the registry does not list it, but may still be loading its schemas */
     SCHEMA_FAILED    /* the registry has not answered, or memory has run out */
 };
 
@@ -32,13 +33,14 @@ struct schema_rules {
 /* Parse validator.config. @return STI_OK, STI_E_INVALID_ARGUMENT */
 int schema_rules_parse(const char *config, struct schema_rules *rules, struct sti_err *err);
 /* Parse a response to GET /schemas/ids/ID/versions.
- * @return SCHEMA_ACCEPTED, SCHEMA_UNKNOWN; SCHEMA_FAILED if it is not that of a registry */
+ * @return SCHEMA_ACCEPTED, SCHEMA_UNKNOWN; SCHEMA_UNSURE for an empty list;
+ * SCHEMA_FAILED if it is not that of a registry */
 enum schema_result schema_response_parse(const void *body, size_t len, const char *subject);
 
 /* ---- cache.c: any thread may call these */
 
 struct schema_limits {
-    int64_t entries_max, refresh_ms, unknown_per_s;
+    int64_t entries_max, refresh_ms, unknown_per_s, loading_ms;
 };
 
 /* The options of an instance. */
@@ -59,8 +61,9 @@ struct schema_entry {
     struct list_node node;        /* in an LRU list or the queue; in none during its lookup */
     struct schema_client *client; /* who has asked for the pending lookup; NULL: there is none */
     enum schema_result result;
-    uint64_t began_us; /* of the last lookup that has ended */
-    uint32_t id;       /* constant, like the subject */
+    uint64_t began_us;        /* of the last lookup that has ended */
+    uint64_t unsure_until_us; /* no lookup before this time refuses the id; 0: not set */
+    uint32_t id;              /* constant, like the subject */
     char subject[];
 };
 

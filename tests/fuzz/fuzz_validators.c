@@ -32,7 +32,7 @@ static uint64_t clock_us(void *ctx, int clock_id)
 static void schema_check(const char *config, struct sti_batch_iter records)
 {
     static const struct sti_host host = {.struct_size = sizeof host, .clock_us = clock_us};
-    static const struct schema_conf conf = {.url = "http://registry", .limits = {1, 1, 1}};
+    static const struct schema_conf conf = {.url = "http://registry", .limits = {1, 1, 1, 1}};
     const struct sti_plugin *plugin = &sti_plugin_validator_schema_id;
     void *self = NULL;
     FUZZ_EXPECT(plugin->life->create(&host, &conf, &self, NULL) == STI_OK);

@@ -261,8 +261,22 @@ class SchemaIds(Case):
         self.registry.outage = 503
         harness.until("the limit is reached", lambda: "registry have failed or found nothing" in self.produce(value, timeout_ms=100)["error_message"])
 
+    def test_a_registry_that_is_loading_refuses_nothing(self):
+        known = self.with_registry("refresh_ms = 1; loading_ms = 3600000; unknown_ids_per_s = 1000;")
+        self.accepted(known)
+
+        # The first restart is not noticed. The second begins with a failure.
+        for self.registry.loading in (200, []), (503, ""), (404, {"error_code": 40403}), (200, [{"subject": "another"}]):
+            new = framed(self.registry.register("t-value"))
+            self.assertEqual(self.grpc(new).error.code, pb.UNAVAILABLE)
+            refreshes = self.registry.lookups.count(1)
+            harness.until("a refresh has ended", lambda: self.accepted(known) and self.registry.lookups.count(1) > refreshes + 1)
+
+        self.registry.loading = None
+        self.accepted(known, new)
+
     def test_an_outage_and_a_deleted_schema(self):
-        known = self.with_registry("refresh_ms = 1;")
+        known = self.with_registry("refresh_ms = 1; loading_ms = 1;")
         self.accepted(known)
         for self.registry.outage in 503, 404:
             for _ in range(3):

@@ -32,6 +32,8 @@ class _Handler(http.server.BaseHTTPRequestHandler):
             self.answer(401, {"error_code": 401})
         elif self.server.outage:
             self.answer(self.server.outage, "this is a proxy")
+        elif self.server.loading:
+            self.answer(*self.server.loading)
         elif subject is None:
             self.answer(404, {"error_code": 40403})
         else:
@@ -53,6 +55,7 @@ class Registry(http.server.ThreadingHTTPServer):
             self.socket = context.wrap_socket(self.socket, server_side=True)
         self.url = f"{'https' if pair else 'http'}://127.0.0.1:{self.server_port}"
         self.subjects, self.lookups, self.outage, self.authorization = {}, [], None, authorization
+        self.loading = None  # the HTTP status and the document for every id
         self.answering = threading.Event()
         self.answering.set()
         threading.Thread(target=self.serve_forever, args=(0.02,), daemon=True).start()

@@ -8,7 +8,7 @@
 
 #include "schema_id.h"
 
-enum { SECOND = 1000000, REFRESH_S = 100000 };
+enum { SECOND = 1000000, REFRESH_S = 100000, LOADING_S = 5 };
 
 static struct schema_cache cache;
 static uint64_t now;
@@ -83,6 +83,21 @@ static void test_a_flood_is_limited_for_its_client(void **state)
     assert_int_equal(check("a", 1, now), SCHEMA_ACCEPTED);
 }
 
+static void test_a_registry_has_time_to_load(void **state)
+{
+    (void)state;
+    for (int restart = 0; restart < 2; restart++) {
+        for (int second = 0; second < LOADING_S; second++) {
+            learn(1, second % 2 == 0 ? SCHEMA_UNSURE : SCHEMA_UNKNOWN);
+            assert_int_equal(check("a", 1, now - 1), SCHEMA_UNSURE);
+        }
+
+        learn(1, SCHEMA_UNSURE);
+        assert_int_equal(check("a", 1, now - 1), SCHEMA_UNKNOWN);
+        learn(1, SCHEMA_FAILED);
+    }
+}
+
 static void test_eviction(void **state)
 {
     (void)state;
@@ -105,6 +120,7 @@ static int setup(void **state)
     memset(&cache, 0, sizeof cache);
     schema_cache_init(&cache, (struct schema_limits){.entries_max = 2,
                                                      .refresh_ms = REFRESH_S * INT64_C(1000),
+                                                     .loading_ms = LOADING_S * INT64_C(1000),
                                                      .unknown_per_s = 10});
     return 0;
 }
@@ -124,6 +140,7 @@ int main(void)
         TEST(a_lookup_refuses_only_earlier_batches),
         TEST(only_an_answer_ends_an_accepted_id),
         TEST(a_flood_is_limited_for_its_client),
+        TEST(a_registry_has_time_to_load),
         TEST(eviction),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
