@@ -515,6 +515,38 @@ static int broker_start(void *self, struct sti_err *err)
 
 /* ---- descriptor ---------------------------------------------------------------------------- */
 
+/* The arguments of a call of describe_cluster. */
+struct cluster_visit {
+    struct broker *broker;
+    const struct sti_request *request;
+    void (*visit)(void *arg, const struct sti_cluster_info *info);
+    void *arg;
+};
+
+static void add_missing_topics(void *arg, const struct sti_cluster_info *info)
+{
+    const struct cluster_visit *call = arg;
+    struct broker *broker = call->broker;
+
+    struct brk_missing_topics missing;
+    const struct cat_image *image = cat_get(broker->catalog);
+    brk_missing_topics_list(broker, call->request, image, sti_now_us(broker->host), &missing);
+    cat_unref(image);
+
+    struct sti_cluster_info complete = *info;
+    complete.missing_topics = missing.names;
+    call->visit(call->arg, &complete);
+}
+
+/* The two parts of the description are joined here, because cluster/ may not use topics/. */
+static int describe_cluster(void *self, const struct sti_request *request,
+                            void (*visit)(void *arg, const struct sti_cluster_info *info),
+                            void *arg, struct sti_err *err)
+{
+    struct cluster_visit call = {.broker = self, .request = request, .visit = visit, .arg = arg};
+    return brk_describe_cluster(self, request, add_missing_topics, &call, err);
+}
+
 static const struct sti_broker vtable = {
     .iface = {.struct_size = sizeof(struct sti_broker),
               .major = STI_BROKER_MAJOR,
@@ -541,7 +573,7 @@ static const struct sti_broker vtable = {
     .init_producer = brk_init_producer,
     .listener = brk_listener,
     .find_node = brk_find_node,
-    .describe_cluster = brk_describe_cluster,
+    .describe_cluster = describe_cluster,
     .change_cluster = brk_change_cluster,
     .group_poll = brk_group_poll,
     .group_poll_cancel = brk_group_poll_cancel,

@@ -144,6 +144,11 @@ const struct advice advice[] = {
      "Consumers of committed records wait until the transaction ends. More members do not help.",
      "Make its producer commit more often. If the producer will not return, use `streamit "
      "abort-transaction`. See StreamItTransactionOpenTooLong in docs/reference/OPERATIONS.md."},
+    {"topic_missing", false,
+     "Kafka clients wait for a missing topic, often without an error. The log event topic_missing "
+     "names the client.",
+     "Correct the name in the client, set broker.auto_create_topics = true, or run `streamit "
+     "create-topic T --partitions 1`."},
     {"records_dropped", false,
      "A record is dropped when a worker rejects it, or after share.delivery.count.limit "
      "deliveries.",

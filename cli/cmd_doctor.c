@@ -47,6 +47,7 @@ struct doctor {
     json_t *clocks;
     json_t *kafka;   /* the results of cli_probe_kafka for all nodes */
     json_t *holders; /* the client that holds most of each resource, for each node */
+    json_t *missing; /* the names of the missing topics that clients wait for, on any node */
     json_t *oldest;  /* the oldest open transaction; NULL: none */
     json_t *losses;  /* from losses_json; NULL if the topics were not checked */
     int32_t node;    /* the node that new findings concern; -1: the cluster */
@@ -107,6 +108,17 @@ static void on_condition(void *arg, const char *instance, const char *name, int 
                   detail);
 }
 
+/* Remember a missing topic once, although several nodes may report it. */
+static void note_missing(struct doctor *d, const char *topic)
+{
+    for (size_t i = 0; i < json_array_size(d->missing); i++) {
+        if (strcmp(json_string_value(json_array_get(d->missing, i)), topic) == 0) {
+            return;
+        }
+    }
+    json_array_append_new(d->missing, json_string(topic));
+}
+
 /* ---- clocks ---- */
 
 struct clock {
@@ -159,10 +171,12 @@ static void check_clocks(struct doctor *d, const struct clock *clocks, size_t co
 
 static void add_conditions(struct doctor *d, const struct sti_admin_cluster *answer)
 {
-    static const char holder[] = "largest_holder:";
+    static const char holder[] = "largest_holder:", missing[] = "topic_missing:";
     for (size_t i = 0; i < answer->condition_count; i++) {
         const struct sti_admin_condition *c = &answer->conditions[i];
-        if (c->level != 0) {
+        if (strncmp(c->name, missing, strlen(missing)) == 0) {
+            note_missing(d, c->name + strlen(missing));
+        } else if (c->level != 0) {
             on_condition(d, "", c->name, c->level, c->detail);
         } else if (strncmp(c->name, holder, strlen(holder)) == 0) {
             json_array_append_new(d->holders,
@@ -470,7 +484,7 @@ static void name_topic(json_t *finding, const json_t *topics)
 }
 
 /* Add one finding for all topics with a risk: "topics a, b and 7 more: ...". */
-static void add_topics(struct doctor *d, size_t risk, json_t *topics)
+static void add_topics(struct doctor *d, const char *name, const char *what, json_t *topics)
 {
     char names[400] = "";
     size_t count = json_array_size(topics), shown = 0;
@@ -482,8 +496,7 @@ static void add_topics(struct doctor *d, size_t risk, json_t *topics)
     if (shown < count) {
         snprintf(more, sizeof more, " and %zu more", count - shown);
     }
-    json_t *finding = add(d, topic_risks[risk].name, "topic%s %s%s: %s", count == 1 ? "" : "s",
-                          names, more, topic_risks[risk].what);
+    json_t *finding = add(d, name, "topic%s %s%s: %s", count == 1 ? "" : "s", names, more, what);
     json_object_set(finding, "topics", topics);
     name_topic(finding, topics);
 }
@@ -515,7 +528,7 @@ static int check_topics(struct doctor *d, struct losses *losses)
 
     for (size_t i = 0; i < TOPIC_RISKS; i++) {
         if (json_array_size(check.lists[i]) > 0) {
-            add_topics(d, i, check.lists[i]);
+            add_topics(d, topic_risks[i].name, topic_risks[i].what, check.lists[i]);
         }
         json_decref(check.lists[i]);
     }
@@ -709,6 +722,10 @@ static int check_cluster(struct doctor *d)
     check_voters(d, &losses);
     check_members(d, cluster);
     check_nodes(d, cluster);
+    if (json_array_size(d->missing) > 0) {
+        add_topics(d, "topic_missing", "clients keep asking for a topic that does not exist",
+                   d->missing);
+    }
 
     /* Skip the topics if nodes are unreachable: each topic would wait for its leaders. */
     bool answers = cluster->controller >= 0 && d->found[row_of("node_unreachable")] == NULL;
@@ -870,6 +887,7 @@ static int run_doctor(struct cli *cli, int argc, char **argv)
     }
     d.clocks = json_array();
     d.holders = json_array();
+    d.missing = json_array();
     d.kafka = json_array();
     status = config != NULL ? check_machine(&d, config) : check_cluster(&d);
     if (status == CLI_OK) {
@@ -881,6 +899,7 @@ static int run_doctor(struct cli *cli, int argc, char **argv)
     }
     json_decref(d.clocks);
     json_decref(d.holders);
+    json_decref(d.missing);
     json_decref(d.kafka);
     json_decref(d.oldest);
     json_decref(d.losses);

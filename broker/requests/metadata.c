@@ -272,10 +272,13 @@ static int missing_status(struct metadata_call *m, const char *name)
     if (m->creations == CREATIONS_MAX) {
         return STI_E_UNAVAILABLE; /* the client asks again */
     }
+
     if (!m->broker->topics->conf->auto_create_topics && m->call->request != NULL &&
         m->logged++ < CREATIONS_MAX) {
         brk_topic_log_missing(m->broker, m->call->request, name);
+        brk_missing_topics_note(m->broker, name, sti_now_us(m->broker->host));
     }
+
     rc = brk_auto_create_asked(m->broker, m->call->request, name, &err);
     m->creations += rc != STI_E_UNKNOWN_TOPIC && rc != STI_E_PERMISSION_DENIED;
     return rc;

@@ -2,6 +2,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "broker/topics/topics.h"
 #include "cluster_fixture.h"
 
 struct look {
@@ -156,9 +157,49 @@ static void test_a_refused_row_does_not_fail_the_others(void **state)
     assert_int_equal(second.status, STI_E_STALE_EPOCH);
 }
 
+static size_t missing_count(struct broker *broker, uint64_t now_us)
+{
+    struct brk_missing_topics missing;
+    const struct cat_image *image = cat_get(broker->catalog);
+    brk_missing_topics_list(broker, NULL, image, now_us, &missing);
+    cat_unref(image);
+
+    size_t count = 0;
+    while (missing.names[count] != NULL) {
+        count++;
+    }
+    return count;
+}
+
+static void test_missing_topics_are_bounded_and_expire(void **state)
+{
+    struct broker *broker = ((struct fixture *)*state)->self;
+    const uint64_t second = 1000000;
+    uint64_t now = 0;
+
+    for (int i = 0; i < 25; i++) {
+        now += i % 5 == 0 ? 15 * second : 1;
+        brk_missing_topics_note(broker, "checked-in-bursts", now);
+        assert_int_equal(missing_count(broker, now), 0);
+    }
+
+    now += 15 * second;
+    for (int retry = 0; retry < 3; retry++, now += second) {
+        for (int i = 0; i < 3 * BRK_WANTED_MAX; i++) {
+            char name[32];
+            (void)snprintf(name, sizeof name, "missing-%d", i);
+            brk_missing_topics_note(broker, name, now);
+        }
+    }
+    assert_int_equal(missing_count(broker, now + 50 * second), BRK_WANTED_MAX);
+    assert_int_equal(missing_count(broker, now + 60 * second), 0);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test_setup_teardown(test_missing_topics_are_bounded_and_expire, fix_setup,
+                                        fix_teardown),
         cmocka_unit_test_setup_teardown(test_a_small_call_tells_its_size_first, fix_setup,
                                         fix_teardown),
         cmocka_unit_test_setup_teardown(test_a_large_call_leaves_the_thread_of_its_caller,

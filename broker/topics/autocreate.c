@@ -8,6 +8,8 @@
  * created at a time, and half as many for a limited client (limits.c). The usual limits on topics
  * and partitions apply. An internal topic is created only if a client asks for that, and then with
  * its own settings.
+ *
+ * Without the option, the log and `streamit doctor` name the topics that it would have created.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -15,7 +17,14 @@
 #include "broker/topics/admin.h"
 #include "lib/base/siphash.h"
 
-enum { MISSING_PROBES = 16 };
+enum {
+    MISSING_PROBES = 16,
+    /* A client waits for a topic if it sends this many requests, over at least this time. */
+    WAITING_REQUESTS = 3,
+    WAITING_US = 2000000,
+    RETRY_GAP_US = 10000000, /* requests that are further apart are separate existence checks */
+    REPORTED_US = 60000000   /* how long a topic is reported after the last request */
+};
 
 /* A topic that is being created. Freed by whichever ends last: the creation, or the request that
  * started it. */
@@ -200,4 +209,75 @@ void brk_topic_log_missing(struct broker *broker, const struct sti_request *requ
             "broker.auto_create_topics = true",
             STI_F_STR("topic", name), STI_F_STR("principal", request->principal),
             STI_F_STR("client_id", request->client_id), STI_F_STR("peer", request->peer));
+}
+
+static bool is_waited_for(const struct brk_wanted_topic *topic)
+{
+    return topic->requests >= WAITING_REQUESTS && topic->last_us >= topic->first_us + WAITING_US;
+}
+
+static bool is_current(const struct brk_wanted_topic *topic, uint64_t now_us)
+{
+    uint64_t keep_us = is_waited_for(topic) ? REPORTED_US : RETRY_GAP_US;
+    return topic->requests > 0 && now_us < topic->last_us + keep_us;
+}
+
+/* Find or add a name. Returns NULL if the table is full. Nothing current is evicted: with more names
+ * than slots, none would stay long enough to be reported. */
+static struct brk_wanted_topic *wanted_slot(struct brk_topics *topics, const char *name,
+                                            uint64_t now_us)
+{
+    STI_ASSERT_LOCKED(&topics->wanted_mu);
+    struct brk_wanted_topic *unused = NULL;
+    for (size_t i = 0; i < BRK_WANTED_MAX; i++) {
+        struct brk_wanted_topic *topic = &topics->wanted[i];
+        if (!is_current(topic, now_us)) {
+            unused = topic;
+        } else if (strcmp(topic->name, name) == 0) {
+            return topic;
+        }
+    }
+
+    if (unused != NULL) {
+        STI_ASSERT(strlen(name) < sizeof unused->name);
+        *unused = (struct brk_wanted_topic){.first_us = now_us};
+        memcpy(unused->name, name, strlen(name) + 1);
+    }
+    return unused;
+}
+
+void brk_missing_topics_note(struct broker *broker, const char *name, uint64_t now_us)
+{
+    if (sti_topic_is_internal(name)) {
+        return; /* the node creates it when it is needed */
+    }
+
+    pthread_mutex_lock(&broker->topics->wanted_mu);
+    struct brk_wanted_topic *topic = wanted_slot(broker->topics, name, now_us);
+    if (topic != NULL) {
+        topic->last_us = now_us;
+        topic->requests++;
+    }
+    pthread_mutex_unlock(&broker->topics->wanted_mu);
+}
+
+void brk_missing_topics_list(struct broker *broker, const struct sti_request *request,
+                             const struct cat_image *image, uint64_t now_us,
+                             struct brk_missing_topics *out)
+{
+    pthread_mutex_lock(&broker->topics->wanted_mu);
+    memcpy(out->copy, broker->topics->wanted, sizeof out->copy);
+    pthread_mutex_unlock(&broker->topics->wanted_mu);
+
+    size_t count = 0;
+    for (size_t i = 0; i < BRK_WANTED_MAX; i++) {
+        const struct brk_wanted_topic *topic = &out->copy[i];
+        bool is_missing = is_current(topic, now_us) && is_waited_for(topic) &&
+                          cat_find(image, topic->name) == NULL;
+        if (is_missing &&
+            brk_is_authorized(broker, request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, topic->name)) {
+            out->names[count++] = topic->name;
+        }
+    }
+    out->names[count] = NULL;
 }

@@ -6,6 +6,7 @@ bool brk_topics_init(struct broker *broker, const void *conf)
 {
     struct brk_topics *topics = broker->topics;
     topics->conf = conf;
+    pthread_mutex_init(&topics->wanted_mu, NULL);
     brk_topic_metrics_init(&topics->series);
     brk_ticker_init(&topics->orphans.ticker, broker->host, brk_orphans_run, broker);
     brk_ticker_init(&topics->declared_ticker, broker->host, brk_declared_run, broker);
@@ -25,4 +26,5 @@ void brk_topics_fini(struct broker *broker)
     brk_ticker_fini(&broker->topics->validators_ticker);
     brk_topic_metrics_fini(&broker->topics->series);
     brk_owners_fini(broker);
+    pthread_mutex_destroy(&broker->topics->wanted_mu);
 }

@@ -53,7 +53,20 @@ struct brk_topic_series {
     size_t own_count;
 };
 
-enum { BRK_MISSING_SLOTS = 1024 };
+enum { BRK_MISSING_SLOTS = 1024, BRK_WANTED_MAX = 64 };
+
+/* A series of requests for a topic that does not exist (autocreate.c). */
+struct brk_wanted_topic {
+    uint64_t first_us, last_us;
+    uint64_t requests; /* 0: the slot is free */
+    char name[STI_TOPIC_NAME_MAX + 1];
+};
+
+/* The result of brk_missing_topics_list. */
+struct brk_missing_topics {
+    const char *names[BRK_WANTED_MAX + 1]; /* NULL-terminated; they point into `copy` */
+    struct brk_wanted_topic copy[BRK_WANTED_MAX];
+};
 
 struct brk_topics {
     _Atomic uint64_t progress_us; /* when the last open or close of a partition ended */
@@ -64,7 +77,9 @@ struct brk_topics {
     bool (*create_internal)(struct broker *broker, const char *name);
     /* Hashes of the names that were logged as missing (autocreate.c); 0: free. */
     _Atomic uint64_t missing[BRK_MISSING_SLOTS];
-    _Atomic uint64_t joined_us; /* when this process joined its cluster */
+    pthread_mutex_t wanted_mu;                      /* a leaf */
+    struct brk_wanted_topic wanted[BRK_WANTED_MAX]; /* @locks wanted_mu */
+    _Atomic uint64_t joined_us;                     /* when this process joined its cluster */
     /* The fields from here to auto_count are protected by admin_mu. */
     bool booted;    /* commands take effect: from brk_topics_open_all to brk_topics_close_all */
     uint64_t index; /* the last command that has taken effect */
@@ -173,6 +188,13 @@ int brk_auto_create(struct broker *broker, const struct sti_request *request, co
  * broker.auto_create_kafka_only, and also creates internal topics. */
 int brk_auto_create_asked(struct broker *broker, const struct sti_request *request,
                           const char *name, struct sti_err *err);
+/* Count a request for a missing topic with a valid name. Any thread. */
+void brk_missing_topics_note(struct broker *broker, const char *name, uint64_t now_us);
+/* List the topics that clients wait for, that `image` lacks, and that the caller may describe.
+ * Any thread, without locks. */
+void brk_missing_topics_list(struct broker *broker, const struct sti_request *request,
+                             const struct cat_image *image, uint64_t now_us,
+                             struct brk_missing_topics *out);
 /* Log that broker.auto_create_topics would have created a topic, unless that was logged before. */
 void brk_topic_log_missing(struct broker *broker, const struct sti_request *request,
                            const char *name);

@@ -276,7 +276,7 @@ LAYOUT_FIELD(sti_cluster_node, leads, 60, 4);
 LAYOUT_FIELD(sti_cluster_node, replicas, 64, 4);
 LAYOUT_FIELD(sti_cluster_node, voter, 68, 1);
 
-LAYOUT_SIZE(sti_cluster_info, 72);
+LAYOUT_SIZE(sti_cluster_info, 80);
 LAYOUT_FIELD(sti_cluster_info, struct_size, 0, 4);
 LAYOUT_FIELD(sti_cluster_info, controller, 4, 4);
 LAYOUT_FIELD(sti_cluster_info, cluster_id, 8, 8);
@@ -290,6 +290,7 @@ LAYOUT_FIELD(sti_cluster_info, moving, 44, 4);
 LAYOUT_FIELD(sti_cluster_info, feature_level, 48, 4);
 LAYOUT_FIELD(sti_cluster_info, term, 56, 8);
 LAYOUT_FIELD(sti_cluster_info, applied_index, 64, 8);
+LAYOUT_FIELD(sti_cluster_info, missing_topics, 72, 8);
 
 LAYOUT_SIZE(sti_cluster_row, 288);
 LAYOUT_FIELD(sti_cluster_row, struct_size, 0, 4);

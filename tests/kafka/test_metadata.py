@@ -160,6 +160,33 @@ class OneNode(harness.TestCase):
         self.assertIn("broker.auto_create_topics", self.host.wait_log("topic_missing", topic="typo")["message"])
         self.assertEqual([line["topic"] for line in self.host.events("topic_missing")], [*names, "typo"])
 
+    def test_doctor_shows_the_topics_that_clients_wait_for(self):
+        ca = certificates.Authority(self.path("ca"))
+        self.start(NO_CREATION, "broker.auth=auth_acl", *ca.sets("transport_kafka", "transport_grpc", client_certificate="accept"),
+                   config=harness.with_plugins(self.folder, 'auth_acl: { superusers = [ "Cert:root" ]; };'))
+        pairs = {user: ca.client(user) for user in ("root", "app")}
+        wire = self.connect(tls=ca.context(pairs["root"]))
+
+        def run(user, *words, **more):
+            options = ["--json", "--tls-ca", ca.file, "--tls-certificate", pairs[user].certificate, "--tls-key", pairs[user].key]
+            return self.cli(self.host, *words, options=options, **more).out
+
+        def finding(user):
+            topics(wire, "described", allow_auto_topic_creation=False)
+            topics(wire, "__consumer_offsets", "open", "secret")
+            findings = json.loads(run(user, "doctor", status=None))["findings"]
+            return next((found for found in findings if found["name"] == "topic_missing"), {"topics": []})
+
+        for resource in ["--cluster"], ["--topic", "open"]:
+            run("root", "acl", "add", "--principal", "Cert:app", "--allow", "describe", *resource)
+        topics(wire, "once")
+        harness.until("doctor shows both topics", lambda: sorted(finding("root")["topics"]) == ["open", "secret"])
+
+        found = finding("app")
+        self.assertEqual(found["topics"], ["open"])
+        run("root", *found["remedy"].split("`")[1].split()[1:])
+        self.assertEqual(finding("root")["topics"], ["secret"])
+
     def test_creation_on_first_use(self):
         self.start()
         wire = self.connect()

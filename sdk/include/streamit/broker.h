@@ -559,6 +559,9 @@ struct sti_cluster_info {
     int32_t feature_level; /* the finalized one */
     /* Of the metadata on this node: the controller's term, and the last applied command. */
     uint64_t term, applied_index;
+    /* Topics that do not exist, and that clients keep asking this node for. It has only names that
+     * the caller may describe. NULL, or NULL-terminated. Since ABI 1.2: test with STI_HAS. */
+    const char *const *missing_topics;
 };
 
 enum sti_cluster_operation {

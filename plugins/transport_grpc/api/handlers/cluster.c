@@ -60,11 +60,22 @@ static void on_condition(void *arg, const char *instance, const char *name, int 
 }
 
 /* Add what only this node knows: its health conditions and its clock. */
-static void self_fill(struct gsv_rpc *rpc, Streamit__V1__DescribeClusterResponse *response)
+static void self_fill(struct gsv_rpc *rpc, const struct sti_cluster_info *info,
+                      Streamit__V1__DescribeClusterResponse *response)
 {
     const struct sti_host *host = rpc->gsv->host;
     struct gsv_list list = {.arena = &rpc->arena};
     host->health_visit(host->ctx, on_condition, &list);
+
+    /* These depend on the caller's rights, so they are not among the conditions of the host. */
+    for (size_t i = 0; STI_HAS(info, missing_topics) && info->missing_topics[i] != NULL; i++) {
+        char name[sizeof "topic_missing:" + STI_TOPIC_NAME_MAX], detail[STI_TOPIC_NAME_MAX + 64];
+        (void)snprintf(name, sizeof name, "topic_missing:%s", info->missing_topics[i]);
+        (void)snprintf(detail, sizeof detail, "clients wait for the missing topic %s",
+                       info->missing_topics[i]);
+        on_condition(&list, "broker", name, STI_HEALTH_ADVICE, detail);
+    }
+
     response->conditions = (Streamit__V1__NodeCondition **)list.rows;
     response->n_conditions = list.no_memory ? 0 : list.count;
     response->node_id = host->node->node_id;
@@ -98,7 +109,7 @@ static void on_described(void *arg, const struct sti_cluster_info *info)
     counts.below_min_insync = info->below_min_insync;
     counts.moving = info->moving;
     response.partitions = &counts;
-    self_fill(rpc, &response);
+    self_fill(rpc, info, &response);
     gsv_rpc_reply(rpc, &response.base);
 }
 
