@@ -237,14 +237,20 @@ static void join(struct broker *broker)
 {
     struct brk_membership *m = &broker->cluster->membership;
     struct sti_err err;
+
     m->joined = true;
-    sti_log(broker->host, STI_LOG_INFO, "node_joined", "registered this node with the cluster",
+    sti_log(broker->host, STI_LOG_INFO, "node_registered", "registered this node with the cluster",
             STI_F_INT("node_id", broker->host->node->node_id));
     if (note_write(broker, &broker->host->node->incarnation, 1, false, &err) != STI_OK) {
         sti_log(broker->host, STI_LOG_WARN, "registration_note_failed", err.msg);
     }
+
     brk_record_contact(broker, sti_now_us(broker->host));
     broker->cluster->callbacks->joined(broker);
+
+    /* Whoever waits for this line must not be refused because the node is starting. */
+    sti_log(broker->host, STI_LOG_INFO, "node_joined", "this node has joined the cluster",
+            STI_F_INT("node_id", broker->host->node->node_id));
 }
 
 /* ---- listeners ------------------------------------------------------------------------------ */

@@ -92,6 +92,8 @@ static void test_serves_after_registration(void **state)
         pthread_mutex_unlock(&fix->fm->mu);
     }
     assert_int_equal(fm_release(fix->fm), 1);
+    assert_int_equal(test_host_wait_logged(fix->th, "node_joined", 1), 1);
+    assert_int_equal(atomic_load(&((struct broker *)fix->self)->state), BRK_SERVING);
     fix_wait_serving(fix);
     size_t len;
     char *note = blobs_get(&fix->fm->notes, "registration", &len);

@@ -105,7 +105,7 @@ function showProblems(failure) {
 
 const NEAR_MS = 30000 /* between an incident and its lines */, REPEAT_MS = 300000;
 const OF_FAILOVER = /^(metadata_leader|metadata_leadership|metadata_leader_lost|groups_loaded)$/;
-const OF_START = /^(node_joined|node_unfenced|cluster_joined|recovery_done|metadata_leader|metadata_leadership|metadata_caught_up)$/;
+const OF_START = /^(node_registered|node_joined|node_unfenced|cluster_joined|recovery_done|metadata_leader|metadata_leadership|metadata_caught_up)$/;
 
 // Merge log lines into events {lines, first: the line that names it}, newest first. The death or the start of a node takes
 // the lines that it causes. Other lines merge with their repeats.

@@ -289,7 +289,7 @@ static void on_logged(void *arg, int32_t node_id, const char *event)
 {
     struct sim *sim = arg;
     struct sim_faults *faults = sim->faults;
-    bool delicate = strcmp(event, "node_joined") == 0 || strcmp(event, "node_fenced") == 0 ||
+    bool delicate = strcmp(event, "node_registered") == 0 || strcmp(event, "node_fenced") == 0 ||
                     strcmp(event, "metadata_leader") == 0 ||
                     (sim->tiered && strcmp(event, "log_renewed") == 0);
     sim_moves_logged(sim, node_id, event);
