@@ -61,14 +61,17 @@ static int other_registers(struct fixture *fix, int32_t id, uint64_t incarnation
     return registers_at(fix, id, incarnation, disk, "localhost:8181");
 }
 
+/* Wait until the broker lists a node as a member. The peer plugin sees the dial before that. */
 static void wait_dialed(struct fixture *fix, int32_t id)
 {
+    struct brk_controller *c = &((struct broker *)fix->self)->cluster->controller;
     const struct timespec moment = {.tv_nsec = 1000000};
     bool dialed = false;
     for (int i = 0; !dialed && i < FIX_PATIENCE_S * 1000; i++) {
-        pthread_mutex_lock(&fix->fp->mu);
-        dialed = fix->fp->nodes[id].dialed;
-        pthread_mutex_unlock(&fix->fp->mu);
+        pthread_mutex_lock(&c->mu);
+        const struct brk_member *member = brk_member_find(c, id);
+        dialed = member != NULL && member->connection != NULL;
+        pthread_mutex_unlock(&c->mu);
         nanosleep(&moment, NULL);
     }
     assert_true(dialed);
@@ -758,8 +761,11 @@ static void test_partitions_that_cannot_be_decided_block_no_others(void **state)
     (void)state;
     fix->conf.topics.partitions_per_topic_max = 2002;
     assert_int_equal(fix_create(fix, "t", 2002, "unclean.leader.election.enable", "true"), STI_OK);
-    assert_int_equal(other_registers(fix, OTHER, 8, 9), STI_OK);
+
+    /* A registration severs a connection that is not up, and the fake peer does not dial again. */
     fp_state(fix->fp, OTHER, STI_PEER_UP, 8);
+    assert_int_equal(other_registers(fix, OTHER, 8, 9), STI_OK);
+
     lead(fix, true, 5);
     other_reports(fix, (struct brk_replica_end){.failed = true});
     other_reports(fix, (struct brk_replica_end){.known = true});

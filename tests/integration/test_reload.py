@@ -90,7 +90,12 @@ class Listeners(Case):
     def usage(self):
         self.settle()
         folder = f"/proc/{self.it.process.pid}"
-        names = [harness.read(f"{folder}/task/{task}/comm") for task in os.listdir(f"{folder}/task")]
+
+        names = []
+        for task in os.listdir(f"{folder}/task"):
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # the thread has ended since the listing
+                names.append(harness.read(f"{folder}/task/{task}/comm"))
+
         return {"descriptors": len(os.listdir(f"{folder}/fd")), "threads": sum(name.startswith((b"grpc", b"kafka", b"MHD", b"http")) for name in names)}
 
     def memory(self):

@@ -337,6 +337,7 @@ class Cluster(ClusterCase):
         names = [f"t{i}" for i in range(12)]
 
         with Admin(cluster.running[0].kafka) as wire:
+            harness.until("this node knows all brokers", lambda: len(wire.call("Metadata", 12, topics=[])["brokers"]) == 3)
             created = wire.call("CreateTopics", 7, topics=[topic(name, replication=1) for name in names])["topics"]
             self.assertEqual({each["error_code"] for each in created}, {0})
             topics = wire.call("Metadata", 12, topics=[{"name": name} for name in names])["topics"]
