@@ -16,6 +16,7 @@
 
 #include "broker/cluster/cluster.h"
 #include "broker/groups/commits.h"
+#include "broker/groups/queue_groups.h"
 #include "broker/groups/requests.h"
 #include "broker/users/users.h"
 
@@ -248,10 +249,19 @@ static void describe_resolved(struct grp_offset_query *query)
                             : "";
         info.members = member_ptrs;
         info.rows = row_ptrs;
+
+        bool is_queue = group->kind == GRP_QUEUE;
+        void *assignments =
+            is_queue ? grp_queue_describe_assignments(shard, group, &info, infos) : NULL;
         const struct sti_group_info *const groups[] = {&info};
-        call->groups = groups;
-        call->group_count = 1;
-        grp_call_end(call, STI_OK, -1, NULL);
+        if (is_queue && assignments == NULL) {
+            grp_call_end(call, sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory"), -1, &err);
+        } else {
+            call->groups = groups;
+            call->group_count = 1;
+            grp_call_end(call, STI_OK, -1, NULL);
+        }
+        free(assignments);
     } else {
         grp_call_end(call, rc, leader, &err);
     }

@@ -1,7 +1,8 @@
 /* kind_queue.c -- runs a queue group: the heartbeats of its workers, and its start offsets.
  *
- * A worker has each partition of its topics whose start offset is stored. So nothing is assigned:
- * each heartbeat lists these partitions, and the epoch of the worker grows when the list differs. A
+ * The workers of one subscription divide its leaders (state/queue_assign.h). A worker has each
+ * partition of its leaders whose start offset is stored. Partitions are shared, so nothing is revoked:
+ * each heartbeat computes the list, and the epoch of the worker grows when the list differs. A
  * heartbeat that names topics waits for their start offsets, except in partitions without a leader.
  *
  * Workers are not stored. The group is written only for a new subscription, for its first worker
@@ -20,23 +21,93 @@
 #include "lib/base/siphash.h"
 
 enum {
-    WAIT_US = 3000000,         /* the longest wait of a heartbeat */
-    INTERVAL_STARTING_MS = 500 /* between heartbeats, while a partition lacks its start offset */
+    WAIT_US = 3000000,       /* the longest wait of a heartbeat */
+    JOIN_DELAY_US = 400000,  /* see delay_join */
+    INTERVAL_SHORT_MS = 500, /* see interval_ms_of */
+    INTERVAL_PER_WORKER_MS = 10,
+    SILENT_INTERVALS =
+        2 /* after so many heartbeat intervals, others take over a worker's leaders */
 };
 
-/* ---- answers ------------------------------------------------------------------------------- */
+/* ---- assignment ---------------------------------------------------------------------------- */
+
+/* An offline partition counts for its preferred leader, so that it has workers when it returns. */
+static int32_t leader_of(const struct cat_partition *partition)
+{
+    return partition->leader >= 0 ? partition->leader : partition->replicas[0];
+}
+
+static void count_leaders(const struct grp_subscription *s, const struct cat_image *image,
+                          const struct group_config *config, struct grp_leaders *leaders)
+{
+    for (uint32_t t = 0; t < s->topic_count; t++) {
+        const struct cat_topic *cat = cat_find(image, s->topics[t]);
+        if (cat == NULL || strcmp(s->topics[t], config->dead_letter_topic) == 0) {
+            continue;
+        }
+        for (int32_t i = 0; i < cat->partition_count; i++) {
+            grp_leaders_add(leaders, leader_of(&cat->partitions[i]));
+        }
+    }
+}
+
+/* True if a worker has probably crashed. Its leaders must not wait for the end of its session. */
+static bool is_silent(const struct grp_member *member, const struct group_config *config,
+                      uint64_t now_us)
+{
+    uint64_t heard_us = member->session_due_us - member->session_ms * UINT64_C(1000);
+    uint64_t silence_us = config->heartbeat_interval_ms * UINT64_C(1000) * SILENT_INTERVALS;
+    return member->poll == NULL && now_us > heard_us + silence_us;
+}
+
+/* The rank of a worker among those with its subscription that are not silent. It is the worker's
+ * position, but the last workers fill the positions of silent ones, so that no other rank changes.
+ * @param count  gets the number of ranks */
+static uint32_t rank_of(const struct grp_group *group, const struct grp_member *member,
+                        const struct group_config *config, uint64_t now_us, uint32_t *count)
+{
+    uint32_t position = 0, active = 0, active_behind = 0;
+    for (uint32_t i = 0; i < group->member_count; i++) {
+        if (group->members[i]->subscription == member->subscription) {
+            bool is_active = !is_silent(group->members[i], config, now_us);
+            position += i < member->index;
+            active += is_active;
+            active_behind += is_active && i > member->index;
+        }
+    }
+    *count = active;
+    if (position < active) {
+        return position;
+    }
+
+    uint32_t rank = 0, silent = 0;
+    for (uint32_t i = 0; i < member->index; i++) {
+        if (group->members[i]->subscription == member->subscription) {
+            silent += is_silent(group->members[i], config, now_us);
+            if (silent > active_behind) {
+                break;
+            }
+            rank++;
+        }
+    }
+    STI_ASSERT(rank < active);
+    return rank;
+}
 
 /* The partitions that a worker can have now. */
 struct assignment {
     uint32_t count;
     uint64_t hash;
+    struct grp_node_range leaders;
+    uint32_t leader_count; /* in that range */
+    bool divided;          /* the topics have several leaders, so it depends on the other workers */
     bool incomplete;       /* another partition lacks its start offset */
     bool starting;         /* such a partition has a leader */
     bool unmatched;        /* the group needs a refresh to find that partition */
     bool has_dead_letters; /* the dead-letter topic is subscribed to, and was left out */
 };
 
-/* @param topic  NULL if the group does not have it yet @param rows  as with assignment_of */
+/* @param topic  NULL if the group does not have it yet @param rows  as with list_partitions */
 static void add_topic(struct assignment *a, const struct cat_topic *cat,
                       const struct grp_topic *topic, struct sti_group_row *rows)
 {
@@ -49,6 +120,10 @@ static void add_topic(struct assignment *a, const struct cat_topic *cat,
             a->starting = a->starting || cat->partitions[i].leader >= 0;
             continue;
         }
+        if (!grp_range_has(a->leaders, leader_of(&cat->partitions[i]))) {
+            continue;
+        }
+
         if (rows != NULL) {
             rows[a->count] = (struct sti_group_row){.struct_size = sizeof *rows,
                                                     .partition = i,
@@ -60,21 +135,22 @@ static void add_topic(struct assignment *a, const struct cat_topic *cat,
             memcpy(rows[a->count].topic_id, topic->id, sizeof topic->id);
         }
         a->count++;
+        a->hash = (a->hash + (uint64_t)i + 1) * UINT64_C(0x9e3779b97f4a7c15);
     }
-    /* A topic with workers only gains offsets, so their number is enough. */
+
     if (a->count > before) {
         a->hash = siphash_slot(a->hash + a->count, cat->id, sizeof cat->id);
     }
 }
 
 /* @param rows  NULL, or room for all partitions of the result */
-static struct assignment assignment_of(const struct grp_group *group,
-                                       const struct grp_subscription *s,
-                                       const struct cat_image *image,
-                                       const struct group_config *config,
-                                       struct sti_group_row *rows)
+static struct assignment list_partitions(const struct grp_group *group,
+                                         const struct grp_subscription *s,
+                                         const struct cat_image *image,
+                                         const struct group_config *config,
+                                         struct grp_node_range leaders, struct sti_group_row *rows)
 {
-    struct assignment a = {.count = 0};
+    struct assignment a = {.leaders = leaders};
     for (uint32_t t = 0; t < s->topic_count; t++) {
         const struct cat_topic *cat = cat_find(image, s->topics[t]);
         const struct grp_topic *topic = grp_find_topic(group, s->topics[t]);
@@ -89,6 +165,119 @@ static struct assignment assignment_of(const struct grp_group *group,
     return a;
 }
 
+/* @param member  has a waiting heartbeat */
+static struct assignment assignment_of(struct grp_shard *shard, const struct grp_group *group,
+                                       const struct grp_member *member,
+                                       const struct cat_image *image,
+                                       const struct group_config *config)
+{
+    struct grp_leaders leaders = {.count = 0};
+    count_leaders(member->subscription, image, config, &leaders);
+
+    bool divided = leaders.count > 1;
+    uint32_t rank = 0, worker_count = 1;
+    if (divided) {
+        rank = rank_of(group, member, config, sti_now_us(shard->broker->host), &worker_count);
+        shard->steps += group->member_count + (uint64_t)leaders.partition_count * leaders.count;
+    }
+    const struct grp_node_range range = grp_leaders_assign(&leaders, rank, worker_count);
+
+    struct assignment a = list_partitions(group, member->subscription, image, config, range, NULL);
+    a.divided = divided;
+    for (uint32_t i = 0; i < leaders.count; i++) {
+        a.leader_count += grp_range_has(range, leaders.nodes[i].id);
+    }
+    return a;
+}
+
+/* Set the bit of each partition of a description whose leader is in the range. */
+static void mark_partitions(const struct cat_image *image, const struct sti_group_info *info,
+                            struct grp_node_range leaders, uint8_t *bits)
+{
+    const struct cat_topic *cat = NULL;
+    for (uint32_t i = 0; i < info->row_count; i++) {
+        const struct sti_group_row *row = info->rows[i];
+        if (i == 0 || row->topic != info->rows[i - 1]->topic) {
+            cat = cat_find(image, row->topic);
+        }
+
+        bool exists = cat != NULL && row->partition < cat->partition_count;
+        if (exists && grp_range_has(leaders, leader_of(&cat->partitions[row->partition]))) {
+            bits[i / 8] |= (uint8_t)(1u << i % 8);
+        }
+    }
+}
+
+void *grp_queue_describe_assignments(struct grp_shard *shard, const struct grp_group *group,
+                                     const struct sti_group_info *info,
+                                     struct sti_group_member *workers)
+{
+    /* Workers with the same leaders share one bitmap. */
+    uint32_t capacity = MIN(group->member_count, 2u * GRP_LEADERS_MAX), count = 0;
+    uint32_t len = (info->row_count + 7) / 8;
+    struct grp_node_range *ranges = calloc(capacity + 1u, sizeof *ranges + len);
+    if (ranges == NULL) {
+        return NULL;
+    }
+    uint8_t *bitmaps = (uint8_t *)(ranges + capacity);
+
+    const struct cat_image *image = cat_get(shard->broker->catalog);
+    for (uint32_t i = 0; i < group->member_count; i++) {
+        const struct grp_node_range range = group->members[i]->leaders;
+        uint32_t k = 0;
+        while (k < count && (ranges[k].first != range.first || ranges[k].last != range.last)) {
+            k++;
+        }
+        bool has_all = range.first == 0 && range.last == INT32_MAX;
+        if (has_all || k == capacity) {
+            continue;
+        }
+
+        uint8_t *bits = bitmaps + (size_t)k * len;
+        if (k == count) {
+            ranges[count++] = range;
+            mark_partitions(image, info, range, bits);
+        }
+        workers[i].assignment = bits;
+        workers[i].assignment_len = len;
+    }
+    cat_unref(image);
+    return ranges;
+}
+
+/* ---- responses ----------------------------------------------------------------------------- */
+
+/* Only a heartbeat can change an assignment, so they are frequent where a change can be urgent. In a
+ * large group, each leader has other workers meanwhile. */
+static uint32_t interval_ms_of(const struct grp_group *group, const struct group_config *config,
+                               const struct assignment *a)
+{
+    uint32_t interval_ms = UINT32_MAX;
+    if (a->incomplete) {
+        interval_ms = INTERVAL_SHORT_MS;
+    } else if (a->divided) {
+        interval_ms =
+            MAX((uint32_t)INTERVAL_SHORT_MS, group->member_count * INTERVAL_PER_WORKER_MS);
+    }
+    return MIN(interval_ms, config->heartbeat_interval_ms);
+}
+
+/* Workers often start together, and the first would lock records at all leaders. So a new worker with
+ * several leaders waits briefly for others, except after a failover. @return true while it waits */
+static bool delay_join(struct grp_shard *shard, const struct grp_group *group,
+                       struct grp_member *member, const struct assignment *a)
+{
+    uint64_t now = sti_now_us(shard->broker->host);
+    bool is_new = member->epoch == 0 && group->rejoin_us == 0;
+    if (!is_new || a->leader_count <= 1 || now >= member->poll_due_us) {
+        return false;
+    }
+
+    member->poll_due_us = MIN(member->poll_due_us, now + JOIN_DELAY_US);
+    coordinator_schedule(&shard->base, member->poll_due_us);
+    return true;
+}
+
 /* Answer the waiting heartbeat of a worker. */
 static void send_assignment(struct grp_shard *shard, const struct grp_group *group,
                             struct grp_member *member, const struct cat_image *image,
@@ -96,6 +285,8 @@ static void send_assignment(struct grp_shard *shard, const struct grp_group *gro
 {
     struct sti_group_poll *call = member->poll;
     struct sti_err err;
+
+    member->leaders = a->leaders;
     if (member->epoch == 0 || member->assignment_hash != a->hash) {
         member->epoch = member->epoch % GRP_EPOCH_MAX + 1;
         member->assignment_hash = a->hash;
@@ -105,6 +296,7 @@ static void send_assignment(struct grp_shard *shard, const struct grp_group *gro
                     STI_F_STR("group", group->name), STI_F_STR("topic", config->dead_letter_topic));
         }
     }
+
     /* After an error a worker sends its topics again, and expects its whole assignment. */
     call->unchanged = member->epoch == call->member_epoch && call->topics == NULL;
     uint32_t count = call->unchanged ? 0 : a->count;
@@ -113,18 +305,19 @@ static void send_assignment(struct grp_shard *shard, const struct grp_group *gro
         grp_poll_end(shard, member, sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory"), &err);
         return;
     }
+
     const struct sti_group_row **pointers = (void *)(rows + count + 1);
     if (count > 0) {
-        (void)assignment_of(group, member->subscription, image, config, rows);
+        (void)list_partitions(group, member->subscription, image, config, a->leaders, rows);
     }
     for (uint32_t i = 0; i < count; i++) {
         pointers[i] = &rows[i];
     }
     shard->steps += (uint64_t)count * GRP_FIND_STEPS;
+
     member->poll = NULL;
     member->session_due_us = sti_now_us(shard->broker->host) + member->session_ms * UINT64_C(1000);
-    call->heartbeat->interval_ms =
-        MIN(config->heartbeat_interval_ms, a->incomplete ? INTERVAL_STARTING_MS : UINT32_MAX);
+    call->heartbeat->interval_ms = interval_ms_of(group, config, a);
     call->epoch = member->epoch;
     call->member = member->id;
     call->assigned = pointers;
@@ -140,10 +333,12 @@ static struct assignment try_answer(struct grp_shard *shard, const struct grp_gr
     const struct cat_image *image = cat_get(shard->broker->catalog);
     struct group_config config;
     group_config_get(image, group->name, &config);
-    const struct assignment a = assignment_of(group, member->subscription, image, &config, NULL);
+    const struct assignment a = assignment_of(shard, group, member, image, &config);
+
     bool awaits_start = a.starting && member->poll->topics != NULL &&
                         sti_now_us(shard->broker->host) < member->poll_due_us;
-    if (member->awaited_epoch <= group->stored_epoch && !awaits_start) {
+    bool is_ready = member->awaited_epoch <= group->stored_epoch && !awaits_start;
+    if (is_ready && !delay_join(shard, group, member, &a)) {
         send_assignment(shard, group, member, image, &config, &a);
     }
     cat_unref(image);

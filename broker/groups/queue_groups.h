@@ -52,5 +52,11 @@ void grp_queue_drop(struct grp_shard *shard, struct sti_group_call *call);
 int grp_queue_heartbeat(struct grp_shard *shard, struct grp_group *group,
                         struct sti_group_poll *call, const char *new_id, struct pool_account *payer,
                         struct sti_err *err);
+/* Set `assignment` in the description of each worker that lacks some leaders.
+ * @param info  with its rows @param workers  in the order of the group's members
+ * @return the memory of the assignments, which the caller frees; NULL if memory has run out */
+void *grp_queue_describe_assignments(struct grp_shard *shard, const struct grp_group *group,
+                                     const struct sti_group_info *info,
+                                     struct sti_group_member *workers);
 
 #endif /* STREAMIT_BROKER_GROUPS_QUEUE_GROUPS_H */

@@ -27,9 +27,80 @@ static void configure(struct fixture *fix, const char *key, const char *value)
     assert_int_equal(call.status, STI_OK);
 }
 
+/* ---- leaders ---- */
+
+enum { NODES = 4, NODE_ID_STEP = 100 };
+
+static struct grp_leaders leaders_of(const uint32_t partitions[NODES])
+{
+    struct grp_leaders leaders = {.count = 0};
+    for (int32_t node = NODES - 1; node >= 0; node--) {
+        for (uint32_t i = 0; i < partitions[node]; i++) {
+            grp_leaders_add(&leaders, node * NODE_ID_STEP);
+        }
+    }
+    return leaders;
+}
+
+static void check_division(const struct grp_leaders *leaders, uint32_t worker_count)
+{
+    uint32_t share = (leaders->partition_count + worker_count - 1) / worker_count;
+    uint32_t workers[NODES] = {0}, further_leaders = 0;
+
+    for (uint32_t rank = 0; rank < worker_count; rank++) {
+        const struct grp_node_range range = grp_leaders_assign(leaders, rank, worker_count);
+        uint32_t own = 0;
+        for (uint32_t i = 0; i < leaders->count; i++) {
+            own += grp_range_has(range, leaders->nodes[i].id);
+            workers[i] += grp_range_has(range, leaders->nodes[i].id);
+        }
+        assert_in_range(own, 1, share);
+        further_leaders += own - 1;
+
+        if (share == 1) {
+            const struct grp_node_range after_join =
+                grp_leaders_assign(leaders, rank, worker_count + 1);
+            assert_memory_equal(&range, &after_join, sizeof range);
+        }
+    }
+
+    assert_true(further_leaders < leaders->count);
+    for (uint32_t i = 0; i < leaders->count; i++) {
+        uint32_t partitions = leaders->nodes[i].partition_count;
+        assert_true(workers[i] * share >= partitions);
+        assert_true(workers[i] >= worker_count / leaders->partition_count * partitions);
+    }
+}
+
+static void each_leader_gets_its_share_of_workers_with_few_other_leaders(void **state)
+{
+    (void)state;
+    for (uint32_t n = 1; n < 5 * 5 * 5 * 5; n++) {
+        const uint32_t partitions[NODES] = {n % 5, n / 5 % 5, n / 25 % 5, n / 125 * 3};
+        const struct grp_leaders leaders = leaders_of(partitions);
+        for (uint32_t worker_count = 1; worker_count <= 20; worker_count++) {
+            check_division(&leaders, worker_count);
+        }
+    }
+}
+
+static void leaders_beyond_the_limit_have_workers_too(void **state)
+{
+    (void)state;
+    struct grp_leaders leaders = {.count = 0};
+    for (int32_t node = 2 * GRP_LEADERS_MAX; node >= 0; node--) {
+        grp_leaders_add(&leaders, node);
+    }
+
+    for (int32_t node = 0; node <= 2 * GRP_LEADERS_MAX; node++) {
+        assert_true(grp_range_has(grp_leaders_assign(&leaders, 0, 2), node) !=
+                    grp_range_has(grp_leaders_assign(&leaders, 1, 2), node));
+    }
+}
+
 /* ---- workers ---- */
 
-static void each_worker_gets_all_partitions_in_its_first_answer(void **state)
+static void each_worker_gets_all_partitions_of_a_single_leader_at_once(void **state)
 {
     struct fixture *fix = *state;
     static const char *const names[] = {"u", "t", "*", "t", "missing"};
@@ -362,7 +433,9 @@ static void a_group_expires_only_after_its_topics_are_deleted(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        TEST(each_worker_gets_all_partitions_in_its_first_answer),
+        cmocka_unit_test(each_leader_gets_its_share_of_workers_with_few_other_leaders),
+        cmocka_unit_test(leaders_beyond_the_limit_have_workers_too),
+        TEST(each_worker_gets_all_partitions_of_a_single_leader_at_once),
         TEST(the_first_answer_waits_until_the_start_is_stored),
         TEST(the_settings_choose_the_start),
         TEST(new_topics_and_partitions_start_at_their_beginning),

@@ -108,6 +108,57 @@ class Failover(cluster.ClusterCase):
         for (asked_at, _), (_, next_at) in zip(ordered, ordered[1:]):
             self.assertGreater(next_at - asked_at, 0.5)
 
+    def wait_divided(self, brokers, workers, leader_counts):
+        """Until the workers have all partitions of so many leaders each, none is left out, and the description agrees."""
+        def divided():
+            for worker in workers:
+                worker.heartbeat_at, worker.stale = 0, True
+                worker.poll(wait_ms=0)
+
+            leaders = workers[0].leaders
+            own = [{leaders.get(key) for key in worker.assigned} for worker in workers]
+            if sorted(map(len, own)) != leader_counts or set().union(*own) != {node.kafka for node in brokers.running}:
+                return False
+
+            described = {}
+            for node in brokers.running:
+                with kafka_wire.Connection(node.kafka) as wire:
+                    (group,) = wire.call("ShareGroupDescribe", 1, group_ids=["g"])["groups"]
+                described.update({member["member_id"]: kafka_queue.keys_of(member["assignment"]) for member in group["members"]})
+            return all(worker.assigned == described.get(worker.member) == {key for key in leaders if leaders[key] in nodes}
+                       for worker, nodes in zip(workers, own))
+        harness.until(f"the workers have {leader_counts} leaders", divided)
+
+    def test_workers_divide_the_leaders(self):
+        brokers = self.cluster(sets=["broker.offsets_partitions=1", "broker.leader_rebalance_interval_ms=1000"])
+        brokers.start()
+        brokers.wait_voters()
+        for topic in "t", "u":
+            self.cli(brokers.servers, "create-topic", topic, "--partitions", 3, "--replication", 3)
+            brokers.wait_in_sync(topic)
+        self.assertEqual(kafka_queue.set_settings(brokers.kafka, "g", {"share.heartbeat.interval.ms": 500, "share.session.timeout.ms": 1800000}), 0)
+
+        def join(*topics):
+            worker = Worker(brokers.kafka, "g", topics)
+            self.addCleanup(worker.crash)
+            return worker
+
+        workers = []
+        for leader_counts in [3], [2, 2], [1, 1, 1], [1, 1, 1, 1]:
+            workers.append(join("t", "u"))
+            self.wait_divided(brokers, workers, leader_counts)
+        self.wait_divided(brokers, [join("u")], [3])  # each subscription is divided by itself
+
+        workers.pop(1).crash()  # its session outlasts the test
+        self.wait_divided(brokers, workers, [1, 1, 1])
+        workers.pop(0).close()
+        self.wait_divided(brokers, workers, [2, 2])
+
+        workers += [join("t", "u") for _ in range(4)]
+        self.wait_divided(brokers, workers, 6 * [1])
+        brokers[brokers.leader("__consumer_offsets", 0).id % 3 + 1].stop()
+        self.wait_divided(brokers, workers, 6 * [1])
+
     def test_every_record_is_accepted_or_a_dead_letter(self):
         brokers = self.cluster(sets=["broker.offsets_partitions=1", "broker.leader_rebalance_interval_ms=0"])  # a deposed leader may deliver again
         brokers.start()

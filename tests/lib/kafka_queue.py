@@ -46,6 +46,11 @@ def rows_of(answer):
     return dict(rows)
 
 
+def keys_of(assignment):
+    """{(topic id, partition), ...}"""
+    return {(topic["topic_id"], partition) for topic in assignment["topic_partitions"] for partition in topic["partitions"]}
+
+
 def locks_of(row):
     """{offset: delivery count}"""
     return {offset: lock["delivery_count"] for lock in row["acquired_records"] for offset in range(lock["first_offset"], lock["last_offset"] + 1)}
@@ -90,6 +95,7 @@ class Worker:
         self.member, self.epoch, self.coordinator, self.heartbeat_at = str(uuid.uuid4()), 0, None, 0
         self.ids, self.leaders, self.stale = {}, {}, True  # by topic; addresses by (topic id, partition)
         self.sessions, self.sources, self.turn = {}, {}, 0  # by address; the address that has delivered a partition last
+        self.assigned = set()  # (topic id, partition); it also fetches the others, which leaders allow
         harness.until(f"a worker has joined {group}", self._heartbeat)
 
     def __enter__(self):
@@ -118,7 +124,9 @@ class Worker:
         else:
             assert answer["error_code"] == 0, answer
             self.epoch, self.heartbeat_at = answer["member_epoch"], time.monotonic() + answer["heartbeat_interval_ms"] / 1000
-            self.stale |= answer["assignment"] is not None
+            if answer["assignment"] is not None:
+                self.assigned = keys_of(answer["assignment"])
+                self.stale = True
         return answer["error_code"] == 0
 
     def _drop_coordinator(self):

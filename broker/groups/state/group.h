@@ -25,6 +25,7 @@
 #include "broker/groups/state/churn.h"
 #include "broker/groups/state/memory.h"
 #include "broker/groups/state/pattern.h"
+#include "broker/groups/state/queue_assign.h"
 #include "lib/base/hash_table.h"
 #include "lib/base/list.h"
 #include "streamit/assignment.h"
@@ -136,7 +137,8 @@ struct grp_member {
      * grp_name_bit for each such topic. */
     uint64_t dropped;
     int32_t dropped_epoch;
-    uint64_t assignment_hash; /* in a queue group: of the partitions that it has in `epoch` */
+    uint64_t assignment_hash;      /* in a queue group: of the partitions that it has in `epoch` */
+    struct grp_node_range leaders; /* in a queue group: of those partitions */
     /* The shard sets these fields: the waiting poll, and when it times out. */
     struct sti_group_poll *poll;
     uint64_t poll_due_us;

@@ -85,35 +85,67 @@ static bool assignment_add(struct kfk_request *request, const struct sti_group_r
     return topic->partitions != NULL;
 }
 
-static int by_topic_name(const void *a, const void *b)
+/* The index of the first partition of a topic in a description, or of the topic after it. */
+static uint32_t topic_begin(const struct sti_group_info *group, const char *topic)
 {
-    const struct kfk_consumer_group_describe_response_topic_partitions *left = a, *right = b;
-    return strcmp(left->topic_name, right->topic_name);
+    uint32_t low = 0, high = group->row_count;
+    while (low < high) {
+        uint32_t middle = low + (high - low) / 2;
+        if (strcmp(group->rows[middle]->topic, topic) < 0) {
+            low = middle + 1;
+        } else {
+            high = middle;
+        }
+    }
+    return low;
 }
 
-/* Give each worker of a queue group its topics from `all`, which is not empty.
- * @return false if memory has run out */
-static bool workers_assign(struct kfk_request *request,
-                           const struct kfk_consumer_group_describe_response_assignment *all,
-                           const struct kfk_consumer_group_describe_response_groups *group)
+/* List the partitions of a worker of a queue group. @return false if memory has run out */
+static bool worker_assign(struct kfk_request *request, const struct sti_group_info *group,
+                          const struct sti_group_member *worker,
+                          struct kfk_consumer_group_describe_response_members *out)
 {
-    struct kfk_consumer_group_describe_response_topic_partitions key, *found;
-    qsort(all->topic_partitions, all->topic_partitions_count, sizeof key, by_topic_name);
-    for (uint32_t i = 0; i < group->members_count; i++) {
-        struct kfk_consumer_group_describe_response_members *worker = &group->members[i];
-        struct kfk_consumer_group_describe_response_assignment *out = &worker->assignment;
-        out->topic_partitions =
-            kfk_alloc(request, worker->subscribed_topic_names_count, sizeof key);
-        if (out->topic_partitions == NULL) {
-            return false;
-        }
-        for (uint32_t t = 0; t < worker->subscribed_topic_names_count; t++) {
-            key.topic_name = worker->subscribed_topic_names[t];
-            found = bsearch(&key, all->topic_partitions, all->topic_partitions_count, sizeof key,
-                            by_topic_name);
-            if (found != NULL) {
-                out->topic_partitions[out->topic_partitions_count++] = *found;
+    for (uint32_t t = 0; t < worker->topic_count; t++) {
+        const char *name = out->subscribed_topic_names[t];
+        for (uint32_t i = topic_begin(group, name);
+             i < group->row_count && strcmp(group->rows[i]->topic, name) == 0; i++) {
+            bool assigned =
+                worker->assignment == NULL || (worker->assignment[i / 8] >> i % 8 & 1) != 0;
+            if (assigned && !assignment_add(request, group->rows[i], name, &out->assignment)) {
+                return false;
             }
+        }
+    }
+    return true;
+}
+
+/* The index of a worker shortly before this one that has the same partitions, or else `index`. They
+ * share one list, because thousands of workers can each have thousands of partitions. */
+static uint32_t equal_worker(const struct sti_group_info *group, uint32_t index)
+{
+    enum { DISTANCE_MAX = 64 };
+    const struct sti_group_member *worker = group->members[index];
+    for (uint32_t distance = 1; distance <= index && distance <= DISTANCE_MAX; distance++) {
+        const struct sti_group_member *other = group->members[index - distance];
+        bool same_topics =
+            other->topics == worker->topics && other->topic_count == worker->topic_count;
+        if (same_topics && other->assignment == worker->assignment) {
+            return index - distance;
+        }
+    }
+    return index;
+}
+
+/* @return false if memory has run out */
+static bool workers_assign(struct kfk_request *request, const struct sti_group_info *group,
+                           struct kfk_consumer_group_describe_response_members *out)
+{
+    for (uint32_t i = 0; i < group->member_count; i++) {
+        uint32_t equal = equal_worker(group, i);
+        if (equal != i) {
+            out[i].assignment = out[equal].assignment;
+        } else if (!worker_assign(request, group, group->members[i], &out[i])) {
+            return false;
         }
     }
     return true;
@@ -123,7 +155,6 @@ static bool workers_assign(struct kfk_request *request,
 static bool group_fill(struct kfk_request *request, const struct sti_group_info *group,
                        struct kfk_consumer_group_describe_response_groups *out)
 {
-    struct kfk_consumer_group_describe_response_assignment all = {0}; /* of a queue group */
     const char *name = NULL;
     out->members =
         KFK_NEW(request, kfk_consumer_group_describe_response_members, group->member_count);
@@ -138,14 +169,16 @@ static bool group_fill(struct kfk_request *request, const struct sti_group_info 
     for (uint32_t i = 0; ok && i < group->member_count; i++) {
         ok = member_fill(request, group->members[i], &out->members[i]);
     }
+    if (ok && group->kind == STI_GROUP_QUEUE) {
+        return workers_assign(request, group, out->members);
+    }
+
     for (uint32_t i = 0; ok && i < group->row_count; i++) {
         const struct sti_group_row *row = group->rows[i];
         if (i == 0 || row->topic != group->rows[i - 1]->topic) {
             name = copy(request, row->topic, &ok);
         }
-        if (ok && group->kind == STI_GROUP_QUEUE) {
-            ok = assignment_add(request, row, name, &all);
-        } else if (ok && row->member_index >= 0) {
+        if (ok && row->member_index >= 0) {
             ok = assignment_add(request, row, name, &out->members[row->member_index].assignment);
         }
         if (ok && row->target_index >= 0) {
@@ -153,7 +186,7 @@ static bool group_fill(struct kfk_request *request, const struct sti_group_info 
                                 &out->members[row->target_index].target_assignment);
         }
     }
-    return ok && (all.topic_partitions_count == 0 || workers_assign(request, &all, out));
+    return ok;
 }
 
 /* About the memory for the description of a group, and for its encoding. */
@@ -167,6 +200,10 @@ static uint64_t group_cost(const struct sti_group_info *group)
         const struct sti_group_member *member = group->members[i];
         bytes += member->regex == NULL ? 0 : 2 * strlen(member->regex);
         bytes += group->kind == STI_GROUP_QUEUE ? (uint64_t)member->topic_count * ROW_BYTES : 0;
+        if (group->kind == STI_GROUP_QUEUE && equal_worker(group, i) == i) {
+            bytes +=
+                (uint64_t)group->row_count * 4 * sizeof(int32_t); /* a list grows by doubling */
+        }
         for (uint32_t t = 0; t < member->topic_count; t++) {
             bytes += 2 * (sizeof(char *) + strlen(member->topics[t]));
         }
