@@ -2,8 +2,8 @@
  *
  * A queue group hands single records to workers, which use Kafka's protocol for share groups. The
  * functions of client.h list, describe, reset and delete it. In its description, `committed` is the
- * first unfinished record, and `lag` counts the unfinished and the undelivered records. Each worker
- * reads all partitions, so `member_id` is "".
+ * first unfinished record, and `lag` counts the unfinished and the undelivered records. Workers
+ * share partitions, so `member_id` is "".
  *
  * Caveats. Workers are not stored. So a new coordinator refuses resets and deletions with
  * STI_E_UNAVAILABLE for one session timeout (45 s), which is longer than the default timeout_ms.

@@ -76,7 +76,7 @@ struct sti_group_heartbeat {
     uint64_t flags;       /* since 0.21: STI_HEARTBEAT_* */
 };
 
-/* The member belongs to a queue group (broker_queues.h). It gets all partitions of its topics, and
+/* The member belongs to a queue group (broker_queues.h). It shares partitions of its topics, and
  * needs READ of them. `owned`, `regex`, `assignor`, the instance id and the timeouts are ignored.
  * Members are not stored, so a new coordinator answers UNKNOWN_MEMBER. PRECONDITION also means that
  * the name is that of a consumer group, and UNSUPPORTED that the feature level is too low. */
@@ -166,7 +166,9 @@ enum sti_group_kind {
     STI_GROUP_SERVER_DRIVEN = 0, /* the broker; the members poll */
     /* A member: see broker_classic.h. As in Kafka, also a group that only ever had offsets. */
     STI_GROUP_CLASSIC = 1,
-    STI_GROUP_QUEUE = 2 /* since 0.21. Nobody: each member has all partitions */
+    /* Since 0.21. The broker; members share partitions. A member has partition rows[i] of its topics
+     * if its `assignment` is NULL, or has bit i % 8 of byte i / 8 set. */
+    STI_GROUP_QUEUE = 2
 };
 
 /* How an open transaction delays a group. */
