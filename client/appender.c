@@ -9,6 +9,7 @@
 #include <string.h>
 
 #include "internal.h"
+#include "lib/base/timespec.h"
 
 struct sti_appender {
     struct sti_client *client;
@@ -207,6 +208,24 @@ int sti_appender_wait(struct sti_appender *appender, int64_t *log_end, struct st
         *err = appender->result;
     }
     return appender->result.code;
+}
+
+int sti_appender_poll(struct sti_appender *appender, uint32_t timeout_ms)
+{
+    if (!appender->started) {
+        return STI_OK;
+    }
+
+    const struct timespec due = timespec_in_ms(CLOCK_MONOTONIC, timeout_ms);
+    bool timed_out = timeout_ms == 0;
+
+    pthread_mutex_lock(&appender->mu);
+    while (!appender->has_result && !timed_out) {
+        timed_out = pthread_cond_timedwait(&appender->ended, &appender->mu, &due) != 0;
+    }
+    int rc = appender->has_result ? STI_OK : STI_E_WOULD_BLOCK;
+    pthread_mutex_unlock(&appender->mu);
+    return rc;
 }
 
 void sti_appender_free(struct sti_appender *appender)

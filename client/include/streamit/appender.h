@@ -51,6 +51,11 @@ STI_CLIENT_API int sti_appender_start(struct sti_appender *appender, int64_t exp
 STI_CLIENT_API int sti_appender_wait(struct sti_appender *appender, int64_t *log_end,
                                      struct sti_err *err);
 
+/* Wait at most `timeout_ms` for the append to end, without taking its result. In a callback, the
+ * timeout must be 0.
+ * @return STI_OK (sti_appender_wait returns at once); STI_E_WOULD_BLOCK (it is still in flight) */
+STI_CLIENT_API int sti_appender_poll(struct sti_appender *appender, uint32_t timeout_ms);
+
 /* Cancel an append in flight, and free the appender. A callback must not call this function. NULL is
  * allowed. */
 STI_CLIENT_API void sti_appender_free(struct sti_appender *appender);
