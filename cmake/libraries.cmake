@@ -110,6 +110,7 @@ if(NOT GRPC_HAS_LOG_FUNCTION)
 endif()
 streamit_optional(transport_grpc_core "transport_grpc serves the same API, and all shipped configurations use it.")
 
+streamit_find(MICROHTTPD libmicrohttpd>=0.9.75)
 streamit_find(RDKAFKA rdkafka>=2.0.2)
 streamit_optional(streamit-mirror "Topics cannot be copied from another cluster with their offsets.")
 

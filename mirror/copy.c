@@ -7,7 +7,8 @@
  * source that was created again, or has lost its tail, is noticed before another record is appended.
  *
  * A topic can also be created again and outgrow its copy between two fetches, without any error. The copy
- * then has old records before new ones. So the first start also compares the oldest record.
+ * then has old records before new ones. So the first start also compares the oldest record, and
+ * verify.c checks the partitions that run.
  */
 #include "mirror.h"
 
@@ -23,10 +24,13 @@ static int length_check(struct mirror *m, struct partition *part, struct sti_err
     int64_t start, end = part->source_end;
     int rc = STI_OK;
     if (end < part->end) { /* another mirror may have copied more since the start of the round */
+        state_unlock();
         rc = source_error(rd_kafka_query_watermark_offsets(m->source.admin, name, part->index,
                                                            &start, &end, source_timeout_ms(m)),
                           name, err);
+        state_lock();
     }
+
     if (rc == STI_OK && end < part->end) {
         return sti_err_set(err, STI_E_DATA_LOSS,
                            "%.50s-%d: the source ends at offset %lld, but the target at %lld. The "
@@ -36,29 +40,38 @@ static int length_check(struct mirror *m, struct partition *part, struct sti_err
     return rc;
 }
 
-/* Let a new log begin where that of the source does. */
-static int log_start_copy(struct mirror *m, struct partition *part, struct sti_err *err)
+int copy_log_start(struct mirror *m, struct partition *part, struct sti_err *err)
 {
     const struct sti_assigned before = {.topic = part->topic->name,
                                         .partition = part->index,
-                                        .offset = part->source_start,
+                                        .offset = MIN(part->source_start, part->acked),
                                         .timestamp_ms = -1};
-    int64_t start;
-    int rc = target_skip(m, part, part->source_start, err);
-    if (rc == STI_OK) {
-        rc = sti_admin_delete_records(m->target, &before, &start, err);
+    if (before.offset <= part->start) {
+        return STI_OK;
     }
-    return rc == STI_E_PRECONDITION ? STI_OK : rc; /* a compacted log begins with the gap */
+
+    int64_t start;
+    state_unlock();
+    int rc = sti_admin_delete_records(m->target, &before, &start, err);
+    state_lock();
+    if (rc != STI_OK && rc != STI_E_PRECONDITION) { /* a compacted log keeps its start */
+        return sti_err_wrap(err, rc, "delete records of %.80s-%d", before.topic, part->index);
+    }
+
+    part->start = before.offset;
+    return STI_OK;
 }
 
 static int deleted_records_skip(struct mirror *m, struct partition *part, struct sti_err *err)
 {
+    /* Without retention, an application has deleted them on purpose, as Kafka Streams does. */
+    bool is_allowed = m->options.allow_gaps || part->topic->keeps_forever;
     int rc = sti_err_set(
         err, STI_E_DATA_LOSS,
         "%.80s-%d: the source has deleted the offsets %lld to %lld before they were copied%s",
         part->topic->name, part->index, (long long)part->end, (long long)part->source_start - 1,
-        m->options.allow_gaps ? "" : ": use --allow-gaps to continue without them");
-    if (!m->options.allow_gaps) {
+        is_allowed ? "" : ": use --allow-gaps to continue without them");
+    if (!is_allowed) {
         return rc;
     }
     report_line("warning: %s", err->msg);
@@ -73,27 +86,47 @@ static int fetch_start(struct mirror *m, struct partition *part, int64_t from, s
     return part->running ? STI_OK : source_error(rd_kafka_last_error(), part->topic->name, err);
 }
 
+bool copy_is_using(const struct mirror *m, const struct partition *part)
+{
+    bool has_records = m->run.count > 0 && m->run.part == part;
+    return has_records || m->current == part || list_is_linked(&part->sent);
+}
+
 int copy_start(struct mirror *m, struct partition *part, struct sti_err *err)
 {
-    int64_t start = 0;
-    int rc = target_read_end(m, part, &start, err);
+    if (copy_is_using(m, part)) { /* a later round starts it */
+        return STI_OK;
+    }
+
+    int rc = target_read_end(m, part, err);
     if (rc != STI_OK || (rc = length_check(m, part, err)) != STI_OK) {
         return rc;
     }
-    bool is_new = !part->has_run && start == 0 && part->last.offset < 0;
+
+    verify_stop(part);
+    part->newest = part->last;
+    if (!part->has_run || part->check.offset < 0 || part->check.offset >= part->end) {
+        part->check = part->last;
+    }
+
+    bool is_new = !part->has_run && part->start == 0 && part->last.offset < 0;
     if (is_new && part->source_start > 0) {
-        rc = log_start_copy(m, part, err);
+        rc = target_skip(m, part, part->source_start, err);
+        rc = rc == STI_OK ? copy_log_start(m, part, err) : rc;
     } else if (part->source_start > part->end) {
         rc = deleted_records_skip(m, part, err);
     }
-    start = MAX(start, part->source_start);
+
+    int64_t start = MAX(part->start, part->source_start);
     part->first.offset = -1;
     if (rc == STI_OK && !part->first_matches) {
         rc = target_read_first(m, part, start, err);
     }
-    if (rc != STI_OK) {
+    if (rc != STI_OK ||
+        now_ms() < part->topic->retry_ms) { /* the topic may have stopped meanwhile */
         return rc;
     }
+
     /* The source must also have no record where the target has its last gap. */
     int64_t from = MAX(part->last.offset, start);
     part->last.offset = part->last.offset == from ? from : -1;
@@ -114,7 +147,7 @@ static void stop_on_error(struct mirror *m, struct partition *part, int rc,
                           const struct sti_err *err)
 {
     if (rc != STI_OK) {
-        report_error(m, rc, err);
+        topic_error(m, part->topic, rc, err);
         copy_stop(part);
         part->topic->synced_ms = 0;
     }
@@ -141,15 +174,15 @@ static void connections_check(struct mirror *m)
 static int difference_error(const struct partition *part, const char *difference, int64_t offset,
                             struct sti_err *err)
 {
+    part->topic->diverged = true;
     return sti_err_set(err, STI_E_DATA_LOSS,
                        "%.50s-%d: %s at offset %lld. The source was created "
                        "again or has lost records: " START_OVER,
                        part->topic->name, part->index, difference, (long long)offset);
 }
 
-/* Compare a sample with the first record that a fetch from its offset has returned, or with NULL. */
-static int sample_compare(const struct partition *part, struct sample *sample,
-                          const struct sti_record *record, struct sti_err *err)
+int sample_compare(const struct partition *part, struct sample *sample,
+                   const struct sti_record *record, struct sti_err *err)
 {
     int64_t offset = sample->offset;
     sample->offset = -1;
@@ -196,6 +229,34 @@ static void oldest_append_wait(struct mirror *m)
     stop_on_error(m, part, target_wait(m, part, &err), &err);
 }
 
+/* Take the results of the appends in a list that have ended. */
+static void appends_collect(struct mirror *m, struct list *list)
+{
+    LIST_FOR_EACH_SAFE (part, list, struct partition, sent) {
+        if (sti_appender_poll(part->appender, 0) == STI_OK) {
+            struct sti_err err;
+            stop_on_error(m, part, target_wait(m, part, &err), &err);
+        }
+    }
+}
+
+static int run_send(struct mirror *m, const struct run *run, struct sti_err *err)
+{
+    struct partition *part = run->part;
+    int64_t last = run->messages[run->count - 1]->offset;
+
+    if (last - part->end >= INT32_MAX) { /* the gap does not fit into the batch */
+        int rc = target_wait(m, part, err);
+        if (rc == STI_OK && part->running) {
+            rc = target_skip(m, part, run->messages[0]->offset, err);
+        }
+        if (rc != STI_OK || !part->running) {
+            return rc;
+        }
+    }
+    return target_send(m, part, run, last + 1, err);
+}
+
 /* Send the collected records, unless their partition has stopped. */
 static void run_flush(struct mirror *m)
 {
@@ -204,12 +265,9 @@ static void run_flush(struct mirror *m)
     struct sti_err err;
     connections_check(m);
     if (run->count > 0 && part->running) {
-        int64_t last = run->messages[run->count - 1]->offset;
-        int rc = last - part->end < INT32_MAX
-                     ? STI_OK
-                     : target_skip(m, part, run->messages[0]->offset, &err);
-        stop_on_error(m, part, rc == STI_OK ? target_send(m, part, run, last + 1, &err) : rc, &err);
+        stop_on_error(m, part, run_send(m, run, &err), &err);
     }
+
     for (size_t i = 0; i < run->count; i++) {
         rd_kafka_message_destroy(run->messages[i]);
     }
@@ -246,6 +304,10 @@ static bool on_record(struct mirror *m, struct partition *part, rd_kafka_message
         record.offset - run->messages[0]->offset >= INT32_MAX) {
         run_flush(m);
     }
+    if (!partition_is_copying(part)) { /* it has stopped during the flush */
+        return false;
+    }
+
     part->eof = -1;
     run->part = part;
     run->messages[run->count++] = message;
@@ -274,7 +336,9 @@ static void on_message(struct mirror *m, rd_kafka_message_t *message)
         message->rkt == NULL
             ? NULL
             : partition_find(m, rd_kafka_topic_name(message->rkt), message->partition);
+    m->current = part;
     source_consumed(m, message);
+
     if (part == NULL) { /* an error that names no partition */
         m->source.has_failed = true;
     } else if (part->running && message->err != RD_KAFKA_RESP_ERR_NO_ERROR) {
@@ -291,9 +355,9 @@ static void end_gaps_fill(struct mirror *m)
 {
     struct sti_err err;
     HASH_FOR_EACH (topic, &m->topics, struct topic, node) {
-        for (int32_t i = 0; i < topic->partition_count && m->failure.code == STI_OK; i++) {
+        for (int32_t i = 0; i < topic->partition_count; i++) {
             struct partition *part = topic->partitions[i];
-            if (part->running && part->eof > part->end) {
+            if (part->running && part->eof > part->end && !list_is_linked(&part->sent)) {
                 stop_on_error(
                     m, part,
                     target_send(m, part, NULL, MIN(part->eof, part->end + INT32_MAX), &err), &err);
@@ -302,22 +366,45 @@ static void end_gaps_fill(struct mirror *m)
     }
 }
 
-void copy_records(struct mirror *m, int64_t idle_ms, int64_t busy_ms)
+/* Messages are only taken with the lock, so that none is from before a restart of its partition. */
+static void records_await(struct mirror *m)
 {
-    for (int64_t due_ms = busy_ms; m->failure.code == STI_OK && now_ms() < due_ms;) {
-        bool waits = m->run.count == 0;
-        rd_kafka_message_t *message =
-            rd_kafka_consume_queue(m->source.records, waits ? POLL_MS : 0);
-        due_ms = message == NULL && waits ? idle_ms : busy_ms;
+    const struct timespec due = timespec_in_ms(CLOCK_MONOTONIC, POLL_MS);
+
+    state_unlock();
+    (void)sem_clockwait(&m->source.has_records, CLOCK_MONOTONIC, &due);
+    while (sem_trywait(&m->source.has_records) == 0) {
+        /* One look at the queue serves all earlier posts. */
+    }
+    state_lock();
+}
+
+void *copy_thread(void *arg)
+{
+    struct mirror *m = arg;
+    int64_t collect_ms = 0;
+
+    state_lock();
+    while (!m->ending) {
+        rd_kafka_message_t *message = rd_kafka_consume_queue(m->source.records, 0);
         if (message != NULL) {
             on_message(m, message);
+            m->current = NULL;
         } else {
             run_flush(m);
+            records_await(m);
+        }
+
+        if (now_ms() >= collect_ms) {
+            run_flush(m);
+            appends_collect(m, &m->sent);
+            appends_collect(m, &m->slow);
+            end_gaps_fill(m);
+            collect_ms = now_ms() + POLL_MS;
         }
     }
+
     run_flush(m);
-    end_gaps_fill(m);
-    while (m->failure.code == STI_OK && !list_is_empty(&m->sent)) {
-        oldest_append_wait(m);
-    }
+    state_unlock();
+    return NULL;
 }

@@ -214,11 +214,15 @@ static int target_group_read(struct mirror *m, const char *name,
 /* The offset that the target should get for one of the source. Negative if there is none. */
 static int64_t offset_in_copy(struct mirror *m, const rd_kafka_topic_partition_t *source)
 {
+    int64_t offset = -1;
+
+    state_lock();
     const struct partition *part = partition_find(m, source->topic, source->partition);
-    if (part == NULL || !part->running || part->comparing) {
-        return -1;
+    if (part != NULL && partition_is_copying(part)) {
+        offset = MIN(source->offset, part->acked);
     }
-    return MIN(source->offset, part->end);
+    state_unlock();
+    return offset;
 }
 
 /* @param is_last  also store the offsets that have not changed, because their metadata may have */
@@ -390,7 +394,7 @@ void groups_copy(struct mirror *m, bool is_last)
     if (m->options.groups == NULL && finishes) {
         report_line("warning: no group is copied, because --groups is not given");
     }
-    if (m->options.groups == NULL || m->failure.code != STI_OK) {
+    if (m->options.groups == NULL || m->ending) {
         return;
     }
 

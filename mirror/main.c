@@ -1,20 +1,26 @@
 /* main.c -- streamit-mirror: copies topics into StreamIt, and keeps the offset of every record.
  *
- * The program alternates between copying records and a round. A round reads the topics and offsets of
- * the source, starts the partitions that do not run, copies group offsets, and decides whether the work
- * is done. It comes every second. With a backlog, rounds take at most a fifth of the time.
+ * One thread copies records, and one copies group offsets. The main thread runs a round every second: it
+ * reads the topics and offsets of the source, starts the partitions that do not run, and decides whether
+ * the work is done.
  */
 #include <unistd.h>
 
 #include "mirror.h"
 
-enum { ROUND_MS = 1000, LAST_ROUND_MS = 100, BUSY_MAX_MS = 30000, GROUPS_MS = 2000 };
+enum {
+    ROUND_MS = 1000,
+    LAST_ROUND_MS = 100,
+    GROUPS_MS = 2000,
+    SLEEP_MS = 50,
+    FIRST_REASON_MS = 2000,
+    REASON_MS = 10000,
+    REASONS_MAX = 10
+};
 
 struct rounds {
     bool connected;     /* both clusters have answered */
-    int64_t groups_ms;  /* when the groups were copied */
-    uint64_t ends;      /* the sum of the source's log ends */
-    int64_t written_ms; /* when that sum has changed */
+    int64_t reasons_ms; /* when to say next what the program waits for */
 };
 
 static void on_signal(int number)
@@ -59,86 +65,198 @@ static int first_contact(struct mirror *m, struct sti_err *err)
     return STI_OK;
 }
 
-/* True if all records are copied that --until-end or --finish waits for.
+/* Why --until-end or --finish must wait for a partition, or NULL.
  * @param asked_ms  a time before the offsets of the source were read */
-static bool is_copied(const struct mirror *m, struct rounds *rounds, int64_t asked_ms)
+static const char *wait_reason(const struct options *options, const struct partition *part,
+                               int64_t asked_ms)
 {
-    const struct options *options = &m->options;
-    bool copied = options->until_end || options->finish;
-    uint64_t ends = 0;
-    HASH_FOR_EACH (topic, &m->topics, struct topic, node) {
-        for (int32_t i = 0; topic_is_active(topic) && i < topic->partition_count; i++) {
-            const struct partition *part = topic->partitions[i];
-            ends += (uint64_t)part->source_end + 1;
-            copied =
-                copied && part->running && !part->comparing &&
-                (options->finish ? part->end == part->source_end : part->end >= part->first_end);
-        }
+    if (part->leader < 0) {
+        return "it has no leader in the source";
     }
-    if (ends != rounds->ends) {
-        rounds->ends = ends;
-        rounds->written_ms = now_ms();
+    if (!part->running) {
+        return "its copy has not started";
     }
-    return copied && (!options->finish || asked_ms - rounds->written_ms >= options->idle_ms);
+    if (options->finish && asked_ms - part->written_ms < options->idle_ms) {
+        return part->source_end == part->first_end ? "the source must have no write for --idle-ms"
+                                                   : "a producer has written to the source within "
+                                                     "--idle-ms; stop it, or use --exclude-topics";
+    }
+
+    bool at_end =
+        options->finish ? part->acked == part->source_end : part->acked >= part->first_end;
+    if (!at_end && part->eof == part->acked && part->eof < part->source_end) {
+        return "the source has an open transaction";
+    }
+    if (part->comparing) {
+        return "it is being compared with the source";
+    }
+    return at_end ? NULL : "records are being copied";
 }
 
-/* @return true if the work is done. Only a round without any error can say so. */
-static bool round_run(struct mirror *m, struct rounds *rounds)
+/* True if all records are copied that --until-end or --finish waits for, except in stopped topics. */
+static bool is_copied(const struct mirror *m, struct rounds *rounds, int64_t asked_ms)
+{
+    if (!m->options.until_end && !m->options.finish) {
+        return false;
+    }
+
+    bool explains = m->options.finish && asked_ms >= rounds->reasons_ms;
+    size_t waiting = 0;
+    HASH_FOR_EACH (topic, &m->topics, struct topic, node) {
+        if (!topic_is_active(topic) || topic_is_stopped(topic)) {
+            continue;
+        }
+
+        for (int32_t i = 0; i < topic->partition_count; i++) {
+            const char *reason = wait_reason(&m->options, topic->partitions[i], asked_ms);
+            if (reason == NULL) {
+                continue;
+            }
+            if (explains && waiting < REASONS_MAX) {
+                report_line("waiting for %s-%d: %s", topic->name, i, reason);
+            }
+            waiting++;
+            break;
+        }
+    }
+
+    if (explains) {
+        rounds->reasons_ms = asked_ms + REASON_MS;
+    }
+    if (explains && waiting > REASONS_MAX) {
+        report_line("waiting for %zu more topics", waiting - REASONS_MAX);
+    }
+    return waiting == 0;
+}
+
+/* Copy the groups a last time, open the topics, and end the program. That needs a round without errors.
+ * @param warnings  their number at the start of the round */
+static void work_end(struct mirror *m, struct rounds *rounds, int64_t began_ms, uint64_t warnings)
+{
+    state_unlock();
+    pthread_mutex_lock(&m->groups_mu);
+    groups_copy(m, true);
+    state_lock();
+
+    HASH_FOR_EACH (topic, &m->topics, struct topic, node) {
+        if (topic_is_stopped(topic)) {
+            report_error(m, topic->error.code, &topic->error);
+        }
+    }
+
+    bool is_done = m->warnings == warnings && is_copied(m, rounds, began_ms);
+    if (is_done && m->options.finish) {
+        topics_finish(m);
+    }
+    if (is_done && m->warnings == warnings) {
+        m->ending = true;
+    }
+    pthread_mutex_unlock(&m->groups_mu);
+}
+
+static void round_run(struct mirror *m, struct rounds *rounds)
 {
     int64_t began_ms = now_ms();
     uint64_t warnings = m->warnings;
     struct sti_err err;
+
     int rc = topics_discover(m, &err);
     if (rc == STI_OK && !rounds->connected) {
         rc = first_contact(m, &err);
         rounds->connected = rc == STI_OK;
     }
     if (rc != STI_OK) {
-        bool gives_up = !rounds->connected && now_ms() - m->started_ms >= m->options.timeout_ms;
-        err.traits = gives_up ? 0 : err.traits;
+        if (rounds->connected) { /* for example, one topic has just lost its rights */
+            err.traits |= STI_TRAIT_RETRIABLE;
+        } else if (now_ms() - m->started_ms >= m->options.timeout_ms) {
+            err.traits = 0;
+        }
         report_error(m, rc, &err);
-        return false;
+        return;
     }
-    bool done = is_copied(m, rounds, began_ms);
-    topics_start(m, done);
-    done = done && is_copied(m, rounds, began_ms); /* the target may have lost a topic */
-    if (done || began_ms - rounds->groups_ms >= GROUPS_MS) {
-        groups_copy(m, done);
-        rounds->groups_ms = now_ms();
+
+    bool copied = is_copied(m, rounds, began_ms);
+    topics_start(m, copied);
+    if (copied && is_copied(m, rounds, began_ms)) { /* the target may have lost a topic */
+        work_end(m, rounds, began_ms, warnings);
     }
-    if (done && m->options.finish && m->warnings == warnings) {
-        topics_finish(m);
+}
+
+static void *groups_thread(void *arg)
+{
+    struct mirror *m = arg;
+    int64_t due_ms = now_ms() + GROUPS_MS;
+
+    while (!m->ending) {
+        if (now_ms() < due_ms) {
+            (void)usleep(SLEEP_MS * 1000);
+            continue;
+        }
+
+        pthread_mutex_lock(&m->groups_mu);
+        groups_copy(m, false);
+        pthread_mutex_unlock(&m->groups_mu);
+        due_ms = now_ms() + GROUPS_MS;
     }
-    return done && m->warnings == warnings;
+    return NULL;
+}
+
+static pthread_t thread_start(void *(*run)(void *), struct mirror *m)
+{
+    pthread_t thread;
+    int code = pthread_create(&thread, NULL, run, m);
+    if (code != 0) {
+        report_line("error: RESOURCE_EXHAUSTED: cannot start a thread: %s", strerror(code));
+        _exit(CLI_FAILED);
+    }
+    return thread;
 }
 
 static void mirror_run(struct mirror *m)
 {
-    struct rounds rounds = {.groups_ms = m->started_ms};
+    struct rounds rounds = {.reasons_ms = m->started_ms + FIRST_REASON_MS};
     bool ends = m->options.until_end || m->options.finish;
-    for (int64_t began_ms = now_ms(); m->failure.code == STI_OK && !round_run(m, &rounds);
-         began_ms = now_ms()) {
-        int64_t now = now_ms(), busy_ms = MIN(4 * (now - began_ms), BUSY_MAX_MS);
+    pthread_t records = thread_start(copy_thread, m);
+    pthread_t groups = thread_start(groups_thread, m);
+
+    state_lock();
+    round_run(m, &rounds);
+    while (!m->ending) {
         report_progress(m, false);
-        copy_records(m, now + (ends ? LAST_ROUND_MS : ROUND_MS), now + MAX(busy_ms, ROUND_MS));
+        verify_records(m, now_ms() + (ends ? LAST_ROUND_MS : ROUND_MS));
+        round_run(m, &rounds);
     }
+    state_unlock();
+
+    pthread_join(records, NULL);
+    pthread_join(groups, NULL);
 }
 
 int main(int argc, char **argv)
 {
-    static struct mirror mirror;
+    static struct mirror mirror = {.groups_mu = PTHREAD_MUTEX_INITIALIZER};
     struct mirror *m = &mirror;
     struct sti_err err;
     options_parse(&m->options, argc, argv);
     (void)signal(SIGINT, on_signal);
     (void)signal(SIGTERM, on_signal);
     (void)signal(SIGPIPE, SIG_IGN);
-    if (target_open(m, &err) == STI_OK && source_open(m, &err) == STI_OK) {
+
+    int rc = target_open(m, &err);
+    if (rc == STI_OK) {
+        rc = source_open(m, &err);
+    }
+    if (rc == STI_OK) {
+        rc = metrics_open(m, &err);
+    }
+    if (rc == STI_OK) {
         m->started_ms = now_ms();
         mirror_run(m);
     } else {
         m->failure = err;
     }
+    metrics_close(m);
+
     if (m->failure.code == STI_OK) {
         report_progress(m, true);
     } else {

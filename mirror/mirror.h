@@ -1,14 +1,19 @@
 /* mirror.h -- the state of streamit-mirror, and the functions of its files. See README.md.
  *
- * Everything runs on the main thread. A function that returns a status fills `err`, and its caller
- * passes that to report_error: a temporary error is retried in the next round, and any other ends the
- * program.
+ * A function that returns a status fills `err`. Its caller passes that to topic_error, or to report_error
+ * if it concerns no topic. A temporary error is retried in the next round.
+ *
+ * state_lock protects the topics, the partitions and the totals. Functions that use them are called with
+ * it, and release it while they wait for a cluster. Only the main thread adds topics and starts partitions.
  */
 #ifndef STREAMIT_MIRROR_H
 #define STREAMIT_MIRROR_H
 
 #include <librdkafka/rdkafka.h>
+#include <pthread.h>
 #include <regex.h>
+#include <semaphore.h>
+#include <stdatomic.h>
 #include <stdlib.h>
 #include <sys/param.h>
 
@@ -28,6 +33,10 @@ struct options {
     regex_t topics_regex, groups_regex;
     const char *exclude_groups; /* a pattern, or NULL */
     regex_t exclude_groups_regex;
+    const char *exclude_topics; /* a pattern, or NULL */
+    regex_t exclude_topics_regex;
+    char metrics_host[256];
+    uint16_t metrics_port; /* 0: no metrics */
     struct cli_credentials credentials;
     int64_t replication; /* 0: as in the source */
     int64_t timeout_ms, idle_ms;
@@ -48,41 +57,63 @@ struct partition {
     int32_t leader;
     int64_t source_start, source_end; /* log start and high watermark; -1: not known yet */
     int64_t first_end;                /* the first known source_end, for --until-end */
+    int64_t written_ms;               /* when source_end has changed */
     /* The copy. */
     bool running;       /* librdkafka fetches the partition */
     bool has_run;       /* it has been running before */
     bool comparing;     /* the source has not yet been read up to `end` */
     bool first_matches; /* `first` has been compared; later starts compare only `last` */
     struct sample first,
-        last;    /* the oldest record that the source should still have, and the newest */
-    int64_t eof; /* the source has no more records below this offset; -1 after a record */
-    int64_t end; /* the log end of the target, with the append in flight */
+        last;             /* the oldest record that the source should still have, and the newest */
+    int64_t eof;          /* the source has no more records below this offset; -1 after a record */
+    int64_t end;          /* the log end of the target, with the append in flight */
+    int64_t start, acked; /* its log start, and its acknowledged end */
+    int64_t failed_at;    /* `acked` when the topic was stopped */
+    bool target_offline;  /* it had no leader at the latest sync */
+    /* The copy has all that the source had at `complete_ms`. At `goal_ms`, the source ended at `goal`. */
+    int64_t complete_ms, goal_ms, goal;
+    /* For verify.c: the record to compare, the one for the check after that, and the last one sent. */
+    struct sample check, next_check, newest;
+    bool verifying;
     struct sti_appender *appender;
-    struct list_node sent; /* in mirror.sent during an append */
+    int64_t sent_ms;
+    bool is_slow;          /* it is in mirror.slow */
+    struct list_node sent; /* in mirror.sent or mirror.slow during an append */
     size_t sent_records, sent_bytes;
 };
 
 struct topic {
     struct hash_node node;
-    rd_kafka_topic_t *handle;
+    rd_kafka_topic_t *handle, *verifier_handle;
+    uint8_t target_id[16];
+    struct sti_err error; /* why the topic is stopped, unless its code is STI_OK */
+    int64_t retry_ms;     /* no partition starts before this time */
+    bool diverged;        /* the copy has other records than the source, until it is deleted */
+    bool keeps_forever;   /* the source has no retention, so only clients delete records */
     struct partition **partitions;
     int32_t partition_count, replication;
-    bool present;      /* the source has listed it in the latest round */
-    bool finished;     /* the target has left append.mode=mirror */
-    bool compacts;     /* in the source */
-    bool conditional;  /* the source has append.mode=conditional */
-    bool reported;     /* the settings that are left out have been listed */
-    int64_t synced_ms; /* when partitions and settings were copied; 0: do it before any record */
+    int32_t
+        allocated_count; /* the highest partition_count; other threads may still use those partitions */
+    int64_t listed_ms;  /* when it was last present */
+    int64_t checked_ms; /* its latest periodic sync and check */
+    bool present;       /* the source has listed it in the latest round */
+    bool finished;      /* the target has left append.mode=mirror */
+    bool compacts;      /* in the source */
+    bool conditional;   /* the source has append.mode=conditional */
+    bool reported;      /* the settings that are left out have been listed */
+    int64_t synced_ms;  /* when partitions and settings were copied; 0: do it before any record */
     char name[];
 };
 
 struct source {
     rd_kafka_conf_t *conf;
     rd_kafka_t *consumer;
-    rd_kafka_t *admin;  /* has its own connections, so that no request waits behind a fetch */
-    rd_kafka_t *lister; /* lists the groups; NULL until it is needed */
-    rd_kafka_queue_t *records;
-    bool needs_wake; /* see source_consumed */
+    rd_kafka_t *admin;    /* has its own connections, so that no request waits behind a fetch */
+    rd_kafka_t *lister;   /* lists the groups; NULL until it is needed */
+    rd_kafka_t *verifier; /* fetches single records into `samples` */
+    rd_kafka_queue_t *records, *samples;
+    sem_t has_records; /* posted when `records` stops being empty */
+    bool needs_wake;   /* see source_consumed */
     size_t consumed_records, consumed_bytes;
     bool has_failed; /* a connection of the consumer has failed; copy.c clears it */
 };
@@ -101,14 +132,20 @@ struct mirror {
     struct hash_table topics;
     struct hash_table groups; /* private to groups.c */
     struct run run;
+    const struct partition *current; /* of the message that is being copied, or NULL */
     struct sti_batch_builder *builder;
     struct buffer headers; /* of one record, encoded */
     struct list sent;      /* the partitions with an append in flight, the oldest first */
     size_t sent_bytes;
-    uint64_t records, bytes; /* that the target has acknowledged */
-    uint64_t warnings;       /* the number of temporary errors */
-    struct sti_err warning;  /* the last of them */
-    struct sti_err failure;  /* ends the program, unless its code is STI_OK */
+    struct list slow;          /* those whose append takes too long to wait for */
+    uint64_t records, bytes;   /* that the target has acknowledged */
+    _Atomic uint64_t warnings; /* the number of temporary errors */
+    struct sti_err warning;    /* the last of them */
+    struct sti_err failure; /* why the program has failed; read it after the threads have ended */
+    atomic_bool ending;     /* the work is done, or has failed */
+    pthread_mutex_t groups_mu; /* held around groups_copy; taken before state_lock */
+    struct MHD_Daemon *metrics;
+    int64_t sync_ms; /* the topics that were checked before this time are due */
     int64_t started_ms;
 };
 
@@ -129,6 +166,23 @@ static inline bool topic_is_active(const struct topic *topic)
     return topic->present && !topic->finished;
 }
 
+static inline bool topic_is_stopped(const struct topic *topic)
+{
+    return topic_is_active(topic) && topic->error.code != STI_OK;
+}
+
+static inline bool partition_is_copying(const struct partition *part)
+{
+    return part->running && !part->comparing;
+}
+
+/* The number of offsets that the source had in the latest round, and that the target lacks. */
+static inline int64_t partition_lag(const struct partition *part)
+{
+    int64_t copied = MAX(part->acked, part->source_start);
+    return MAX(part->source_end - copied, 0);
+}
+
 static inline struct topic *topic_find(const struct mirror *m, const char *name)
 {
     HASH_FOR_BUCKET (topic, &m->topics, hash64_text(HASH64_INIT, name), struct topic, node) {
@@ -147,6 +201,26 @@ static inline struct partition *partition_find(const struct mirror *m, const cha
                                                                          : NULL;
 }
 
+/* ---- lock.c ---- */
+
+/* Threads get the lock in the order of their calls. It is not recursive. */
+void state_lock(void);
+void state_unlock(void);
+
+/* ---- metrics.c ---- */
+
+/* Serve /metrics on a thread of its own, if --metrics is given. Call both without state_lock. */
+int metrics_open(struct mirror *m, struct sti_err *err);
+void metrics_close(struct mirror *m);
+
+/* ---- verify.c ---- */
+
+/* Begin to fetch a record again that was copied before the previous check. */
+void verify_start(struct mirror *m, struct partition *part);
+void verify_stop(struct partition *part);
+/* Compare the records that arrive until `due_ms`, a time of now_ms. */
+void verify_records(struct mirror *m, int64_t due_ms);
+
 /* ---- options.c ---- */
 
 /* Parse the command line. Exits after --help, --version and a usage error. */
@@ -161,7 +235,7 @@ bool options_match(const regex_t *regex, const char *name);
 void *must(void *memory);
 /* Print a line to standard error. */
 STI_PRINTF(1, 2) void report_line(const char *format, ...);
-/* Warn of a temporary error, or store any other in m->failure. STI_OK is ignored. */
+/* Warn of a temporary error, or end the program with any other. STI_OK is ignored. Needs no lock. */
 void report_error(struct mirror *m, int rc, const struct sti_err *err);
 /* Show the totals and the lag, unless that was done a moment ago. */
 void report_progress(const struct mirror *m, bool is_last);
@@ -176,7 +250,7 @@ int source_error(rd_kafka_resp_err_t code, const char *what, struct sti_err *err
 /* How long a request to the source may take. */
 int source_timeout_ms(const struct mirror *m);
 /* Wait for the result of an admin request, and destroy its queue. The caller destroys *out, also after
- * an error. */
+ * an error. Call it without state_lock. */
 int source_await(const struct mirror *m, rd_kafka_queue_t *queue, const char *what,
                  rd_kafka_event_t **out, struct sti_err *err);
 /* Ask all brokers for their consumer groups. The caller destroys *out, also after an error. */
@@ -196,33 +270,44 @@ int source_record(struct mirror *m, const rd_kafka_message_t *message, struct st
 
 /* A checksum of the timestamp, key, value and headers. */
 uint32_t record_digest(const struct sti_record *record);
-/* Read `end` and `last` of a partition from the target. @param start  out: its log start */
-int target_read_end(struct mirror *m, struct partition *part, int64_t *start, struct sti_err *err);
+/* Read `start`, `end` and `last` of a stopped partition from the target. */
+int target_read_end(struct mirror *m, struct partition *part, struct sti_err *err);
 /* Read `first`: the first record from the offset `from` on, if that is before `last`. */
 int target_read_first(struct mirror *m, struct partition *part, int64_t from, struct sti_err *err);
 /* Start the append of the offsets from part->end to `end`, after waiting for the previous one. `run` has
- * their records, or is NULL. There are at most 2^31 such offsets. */
+ * their records, or is NULL. There are at most 2^31 such offsets. Sends nothing if the partition
+ * stops during the wait. */
 int target_send(struct mirror *m, struct partition *part, const struct run *run, int64_t end,
                 struct sti_err *err);
-/* Wait for the append in flight, if there is one. After an error, part->end must be read again. */
+/* Wait for the append in flight, if there is one. If it is slow, stop the partition instead. After an
+ * error, part->end must be read again. Only the thread that copies records calls this and target_send. */
 int target_wait(struct mirror *m, struct partition *part, struct sti_err *err);
-/* Append batches without records until the log ends at `end` or later, and wait for them. */
+/* Append batches without records until the log ends at `end` or later, and wait for them. No append
+ * may be in flight. */
 int target_skip(struct mirror *m, struct partition *part, int64_t end, struct sti_err *err);
 
 /* ---- copy.c ---- */
 
 /* Compare the offsets of a partition in both clusters, and begin to fetch it. */
 int copy_start(struct mirror *m, struct partition *part, struct sti_err *err);
+/* True if the thread that copies still uses a partition, so that it cannot be started or freed. */
+bool copy_is_using(const struct mirror *m, const struct partition *part);
 /* Stop fetching a partition, if it is running. The next round starts it again. */
 void copy_stop(struct partition *part);
-/* Copy records until `idle_ms` if the source has no more, and at most until `busy_ms`. Both are times
- * of now_ms. Afterwards no append is in flight, unless the program has failed. */
-void copy_records(struct mirror *m, int64_t idle_ms, int64_t busy_ms);
+/* Delete the records of the target that the source has deleted. */
+int copy_log_start(struct mirror *m, struct partition *part, struct sti_err *err);
+/* Compare a sample with the first record that a fetch from its offset has returned, or with NULL. */
+int sample_compare(const struct partition *part, struct sample *sample,
+                   const struct sti_record *record, struct sti_err *err);
+/* The thread that copies records, until the program ends. @param arg  the mirror */
+void *copy_thread(void *arg);
 
 /* ---- settings.c, topics.c, groups.c ---- */
 
 /* Create the topic in the target, or bring its partitions and settings up to date. */
 int settings_sync(struct mirror *m, struct topic *topic, struct sti_err *err);
+/* Warn of a temporary error, or stop the topic for any other. STI_OK is ignored. */
+void topic_error(struct mirror *m, struct topic *topic, int rc, const struct sti_err *err);
 /* Read the topics, partitions and offsets of the source. */
 int topics_discover(struct mirror *m, struct sti_err *err);
 /* Sync the topics that are due, or all of them, and start the partitions that do not run. */
@@ -230,7 +315,7 @@ void topics_start(struct mirror *m, bool sync_all);
 /* End append.mode=mirror. */
 void topics_finish(struct mirror *m);
 void topics_free(struct mirror *m);
-/* Copy the offsets of the selected groups, and name those that are left out. No append may be in flight.
+/* Copy the offsets of the selected groups, and name those that are left out. Call it without state_lock.
  * @param is_last  store all offsets, and make --finish fail if a group is left out */
 void groups_copy(struct mirror *m, bool is_last);
 void groups_free(struct mirror *m);

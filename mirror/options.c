@@ -16,6 +16,8 @@ static const char help[] =
     "  --from-config F     librdkafka's properties for the source, as lines KEY=VALUE\n"
     "  --server LIST       gRPC addresses of the target ($STREAMIT_SERVER, localhost:8080)\n"
     "  --topics REGEX      copy the topics whose whole name matches (POSIX extended)\n"
+    "  --exclude-topics REGEX\n"
+    "                      leave these topics out\n"
     "  --groups REGEX      copy the offsets of these groups (default: none)\n"
     "  --exclude-groups REGEX\n"
     "                      leave these groups out; --finish fails if another is not copied\n"
@@ -27,6 +29,7 @@ static const char help[] =
     "  --compression C     none, gzip, snappy, lz4 or zstd (default: lz4)\n"
     "  --timeout-ms N      of a request, and of the first contact (default: 30s)\n"
     "  --json              print the progress as JSON lines on standard output\n"
+    "  --metrics HOST:PORT serve /metrics for Prometheus at this address (default: none)\n"
     "  --help, --version\n"
     "\n"
     "For the target, these options and their variables work as in streamit(1):\n"
@@ -43,6 +46,8 @@ static const struct option known[] = {
     {"from-config", required_argument, NULL, 'F'},
     {"server", required_argument, NULL, 's'},
     {"topics", required_argument, NULL, 't'},
+    {"exclude-topics", required_argument, NULL, 'x'},
+    {"metrics", required_argument, NULL, 'm'},
     {"groups", required_argument, NULL, 'g'},
     {"exclude-groups", required_argument, NULL, 'G'},
     {"until-end", no_argument, NULL, 'e'},
@@ -102,6 +107,27 @@ static void regex_compile(const char *option, const char *pattern, regex_t *out)
     }
 }
 
+static void metrics_address_set(struct options *options, const char *address)
+{
+    const char *colon = strrchr(address, ':');
+    size_t len = colon == NULL ? 0 : (size_t)(colon - address);
+    int64_t port = 0;
+    bool is_valid =
+        len > 0 && len < sizeof options->metrics_host && units_parse(NULL, colon + 1, &port);
+    if (!is_valid || port < 1 || port > UINT16_MAX) {
+        (void)cli_usage(NULL, "--metrics: expected HOST:PORT, such as 0.0.0.0:9091");
+        return;
+    }
+
+    if (address[0] == '[' && address[len - 1] == ']') {
+        address++;
+        len -= 2;
+    }
+    memcpy(options->metrics_host, address, len);
+    options->metrics_host[len] = '\0';
+    options->metrics_port = (uint16_t)port;
+}
+
 /* @return false if the option is unknown */
 static bool option_set(struct options *options, int option, const char *value)
 {
@@ -118,6 +144,12 @@ static bool option_set(struct options *options, int option, const char *value)
         break;
     case 't':
         options->topics = value;
+        break;
+    case 'x':
+        options->exclude_topics = value;
+        break;
+    case 'm':
+        metrics_address_set(options, value);
         break;
     case 'g':
         options->groups = value;
@@ -178,6 +210,7 @@ void options_parse(struct options *options, int argc, char **argv)
     }
     options->server = cli_or_env(options->server, "STREAMIT_SERVER");
     regex_compile("--topics", options->topics, &options->topics_regex);
+    regex_compile("--exclude-topics", options->exclude_topics, &options->exclude_topics_regex);
     regex_compile("--groups", options->groups, &options->groups_regex);
     regex_compile("--exclude-groups", options->exclude_groups, &options->exclude_groups_regex);
 }
@@ -185,6 +218,9 @@ void options_parse(struct options *options, int argc, char **argv)
 void options_fini(struct options *options)
 {
     regfree(&options->topics_regex);
+    if (options->exclude_topics != NULL) {
+        regfree(&options->exclude_topics_regex);
+    }
     if (options->groups != NULL) {
         regfree(&options->groups_regex);
     }

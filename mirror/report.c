@@ -31,17 +31,10 @@ void report_line(const char *format, ...)
     fprintf(stderr, "%s%s\n", line_start(), safe);
 }
 
-void report_error(struct mirror *m, int rc, const struct sti_err *err)
+static void warning_print(struct mirror *m, const struct sti_err *err)
 {
     static int64_t period_ms;
     static unsigned printed;
-    if (rc == STI_OK || m->failure.code != STI_OK) {
-        return;
-    }
-    if (!error_is_temporary(err)) {
-        m->failure = *err;
-        return;
-    }
     if (now_ms() - period_ms >= WARNING_MS) {
         period_ms = now_ms();
         printed = 0;
@@ -54,6 +47,22 @@ void report_error(struct mirror *m, int rc, const struct sti_err *err)
     m->warnings++;
 }
 
+void report_error(struct mirror *m, int rc, const struct sti_err *err)
+{
+    static pthread_mutex_t mu = PTHREAD_MUTEX_INITIALIZER;
+    if (rc == STI_OK || m->ending) {
+        return;
+    }
+
+    if (error_is_temporary(err)) {
+        pthread_mutex_lock(&mu);
+        warning_print(m, err);
+        pthread_mutex_unlock(&mu);
+    } else if (!atomic_exchange(&m->ending, true)) {
+        m->failure = *err;
+    }
+}
+
 void report_progress(const struct mirror *m, bool is_last)
 {
     static int64_t shown_ms;
@@ -64,30 +73,33 @@ void report_progress(const struct mirror *m, bool is_last)
     if (!is_last && span_ms < (live || m->options.json ? PROGRESS_MS : LOG_PROGRESS_MS)) {
         return;
     }
-    unsigned long long partitions = 0, waiting = 0, lag = 0, records = m->records;
+
+    unsigned long long stopped = 0, partitions = 0, waiting = 0, lag = 0, records = m->records;
     HASH_FOR_EACH (topic, &m->topics, struct topic, node) {
+        stopped += topic_is_stopped(topic);
         for (int32_t i = 0; topic_is_active(topic) && i < topic->partition_count; i++) {
             const struct partition *part = topic->partitions[i];
-            int64_t copied = MAX(part->end, part->source_start);
             partitions++;
-            waiting += !part->running || part->comparing;
-            lag += (uint64_t)MAX(part->source_end - copied, 0);
+            waiting += !partition_is_copying(part);
+            lag += (uint64_t)partition_lag(part);
         }
     }
+
     double mb_per_s =
         (double)(m->bytes - (is_last ? 0 : shown_bytes)) / 1e3 / (double)MAX(span_ms, 1);
     shown_ms = now;
     shown_bytes = m->bytes;
     if (m->options.json) {
         printf("{\"records\":%llu,\"bytes\":%llu,\"seconds\":%.3f,\"mb_per_s\":%.1f,\"lag\":%llu,"
-               "\"partitions\":%llu,\"waiting\":%llu,\"errors\":%llu}\n",
+               "\"partitions\":%llu,\"waiting\":%llu,\"errors\":%llu,\"stopped\":%llu}\n",
                records, (unsigned long long)m->bytes, (double)(now - m->started_ms) / 1e3, mb_per_s,
-               lag, partitions, waiting, (unsigned long long)m->warnings);
+               lag, partitions, waiting, (unsigned long long)m->warnings, stopped);
         (void)fflush(stdout);
     } else {
         fprintf(stderr,
-                "%s%llu records copied, %.1f MB/s, lag %llu, %llu of %llu partitions waiting%s",
-                line_start(), records, mb_per_s, lag, waiting, partitions,
+                "%s%llu records copied, %.1f MB/s, lag %llu, %llu of %llu partitions waiting, %llu "
+                "topics stopped%s",
+                line_start(), records, mb_per_s, lag, waiting, partitions, stopped,
                 live && !is_last ? "" : "\n");
     }
 }

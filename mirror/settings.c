@@ -2,14 +2,16 @@
  *
  * The settings that decide which records exist are copied even where they are defaults of the source,
  * and the target must accept them. Others are copied if the topic overrides them, and may be left out.
+ * max.message.bytes is also copied if the default of the source is higher than that of the target.
  */
+#include "lib/base/units.h"
 #include "mirror.h"
 
 static const char *const essential[] = {"cleanup.policy",        "retention.ms",
                                         "retention.bytes",       "delete.retention.ms",
                                         "min.compaction.lag.ms", "message.timestamp.type"};
 
-enum { ESSENTIAL = sizeof essential / sizeof *essential };
+enum { ESSENTIAL = sizeof essential / sizeof *essential, MESSAGE_BYTES_MAX = 1 << 30 };
 
 struct entries {
     const rd_kafka_ConfigEntry_t **rows;
@@ -93,15 +95,11 @@ static int topic_create(struct mirror *m, const struct topic *topic, const struc
         return sti_err_wrap(err, rc, "create %.60s with --replication %d", topic->name,
                             replication);
     }
-    for (int32_t i = 0; i < topic->partition_count; i++) {
-        copy_stop(topic->partitions[i]);
-        topic->partitions[i]->has_run = false;
-    }
     return STI_OK;
 }
 
 /* Accept a topic that --finish has opened, unless it is shorter than its source. */
-static int finished_check(struct topic *topic, const struct sti_admin_description *target,
+static int finished_check(const struct topic *topic, const struct sti_admin_description *target,
                           struct sti_err *err)
 {
     bool complete = own_value(target, "append.mode")[0] != '\0' &&
@@ -113,16 +111,59 @@ static int finished_check(struct topic *topic, const struct sti_admin_descriptio
         complete = target->partitions[i].log_end >= topic->partitions[i]->source_end;
     }
     if (!complete) {
-        return sti_err_set(err, STI_E_ALREADY_EXISTS,
-                           "the target has a topic %.60s that is not a complete copy, and does not "
-                           "have append.mode=mirror: delete it, set that mode, or change --topics",
-                           topic->name);
+        return sti_err_set(
+            err, STI_E_ALREADY_EXISTS,
+            "the target has a topic %.60s that is not a complete copy, and does not "
+            "have append.mode=mirror: delete it, set that mode, or use --exclude-topics",
+            topic->name);
     }
     report_line("%s: skipped, because it is open for producers in the target; its records were not "
                 "compared",
                 topic->name);
-    topic->finished = true;
     return STI_OK;
+}
+
+static int size_limit_set(struct mirror *m, const struct topic *topic, long long bytes,
+                          struct sti_err *err)
+{
+    char value[24];
+    (void)snprintf(value, sizeof value, "%lld", bytes);
+    const struct sti_admin_setting setting = {"max.message.bytes", value};
+    return sti_admin_alter_topic(m->target, topic->name, 0, &setting, 1, err);
+}
+
+/* Let producers write batches as large as in the source, or as large as the target can replicate. */
+static int size_limit_copy(struct mirror *m, const struct topic *topic,
+                           const rd_kafka_ConfigEntry_t *entry,
+                           const struct sti_admin_description *target, struct sti_err *err)
+{
+    const struct sti_admin_setting setting = setting_of(entry);
+    long long wanted = MIN(strtoll(setting.value, NULL, 10), MESSAGE_BYTES_MAX);
+    int64_t current = 0;
+    for (size_t i = 0; i < target->config_count; i++) {
+        if (strcmp(target->config[i].key, setting.key) == 0) {
+            (void)units_parse("bytes", target->config[i].value, &current);
+        }
+    }
+
+    bool is_default =
+        rd_kafka_ConfigEntry_source(entry) != RD_KAFKA_CONFIG_SOURCE_DYNAMIC_TOPIC_CONFIG;
+    if (wanted == current || (is_default && wanted < current)) {
+        return STI_OK;
+    }
+    int rc = size_limit_set(m, topic, wanted, err);
+    if (rc != STI_E_INVALID_ARGUMENT) {
+        return rc;
+    }
+
+    /* Only the refusal has the limit of a cluster. */
+    static const char prefix[] = "batches of up to ";
+    const char *limit = strstr(err->msg, prefix);
+    long long possible = limit == NULL ? current : strtoll(limit + strlen(prefix), NULL, 10);
+    if (!topic->reported || possible != current) {
+        report_line("warning: %s gets max.message.bytes=%lld: %s", topic->name, possible, err->msg);
+    }
+    return possible == current ? STI_OK : size_limit_set(m, topic, possible, err);
 }
 
 static int setting_copy(struct mirror *m, struct topic *topic, const rd_kafka_ConfigEntry_t *entry,
@@ -134,9 +175,10 @@ static int setting_copy(struct mirror *m, struct topic *topic, const rd_kafka_Co
         topic->conditional = strcmp(setting.value, "conditional") == 0;
         return STI_OK;
     }
-    if (strcmp(setting.key, "cleanup.policy") == 0) {
-        topic->compacts = strstr(setting.value, "compact") != NULL;
+    if (strcmp(setting.key, "max.message.bytes") == 0) {
+        return size_limit_copy(m, topic, entry, target, err);
     }
+
     if ((!required &&
          rd_kafka_ConfigEntry_source(entry) != RD_KAFKA_CONFIG_SOURCE_DYNAMIC_TOPIC_CONFIG) ||
         strcmp(own_value(target, setting.key), setting.value) == 0) {
@@ -178,11 +220,50 @@ static int topic_update(struct mirror *m, struct topic *topic, const struct entr
     return rc;
 }
 
+/* Store what a sync has found. Unlike the functions above, this one runs with state_lock. */
+static void state_update(struct topic *topic, const struct entries *entries,
+                         const struct sti_admin_description *target)
+{
+    topic->finished = strcmp(own_value(target, "append.mode"), "mirror") != 0;
+    topic->keeps_forever = true;
+    for (size_t i = 0; i < entries->count; i++) {
+        const struct sti_admin_setting setting = setting_of(entries->rows[i]);
+        if (strcmp(setting.key, "cleanup.policy") == 0) {
+            topic->compacts = strstr(setting.value, "compact") != NULL;
+        }
+        bool is_retention =
+            strcmp(setting.key, "retention.ms") == 0 || strcmp(setting.key, "retention.bytes") == 0;
+        if (is_retention && strcmp(setting.value, "-1") != 0) {
+            topic->keeps_forever = false;
+        }
+    }
+
+    for (size_t i = 0; i < (size_t)topic->partition_count; i++) {
+        topic->partitions[i]->target_offline =
+            i < target->partition_count && target->partitions[i].leader < 0;
+    }
+
+    bool is_new_copy = memcmp(topic->target_id, target->topic_id, sizeof topic->target_id) != 0;
+    if (is_new_copy) {
+        memcpy(topic->target_id, target->topic_id, sizeof topic->target_id);
+        topic->diverged = false;
+        for (int32_t i = 0; i < topic->partition_count; i++) {
+            struct partition *part = topic->partitions[i];
+            copy_stop(part);
+            verify_stop(part);
+            part->has_run = false;
+            part->failed_at = part->goal = 0;
+        }
+    }
+}
+
 int settings_sync(struct mirror *m, struct topic *topic, struct sti_err *err)
 {
     struct sti_admin_description *target = NULL;
     rd_kafka_event_t *event = NULL;
     struct entries entries = {0};
+
+    state_unlock();
     int rc = entries_read(m, topic, &event, &entries, err);
     if (rc == STI_OK) {
         rc = sti_admin_describe_topic(m->target, topic->name, &target, err);
@@ -192,6 +273,11 @@ int settings_sync(struct mirror *m, struct topic *topic, struct sti_err *err)
     }
     if (rc == STI_OK) {
         rc = topic_update(m, topic, &entries, target, err);
+    }
+    state_lock();
+
+    if (rc == STI_OK) {
+        state_update(topic, &entries, target);
     }
     if (rc == STI_E_PRECONDITION) { /* a concurrent change, for example by another mirror */
         err->traits |= STI_TRAIT_RETRIABLE;

@@ -11,7 +11,7 @@
 enum {
     QUEUE_BYTES = 4000000, /* as in `fixed` */
     QUEUE_RECORDS = 20000,
-    TIMEOUT_MAX_MS = 10000, /* no records are copied during a request */
+    TIMEOUT_MAX_MS = 10000, /* no partition is started during a request */
     WAKE_MS = 1000,
     SCRAM_VERSION_MIN = 0x02060100 /* of librdkafka; older ones send their nonce twice */
 };
@@ -93,7 +93,9 @@ static void on_error(rd_kafka_t *client, int code, const char *reason, void *arg
 {
     struct mirror *m = arg;
     struct sti_err err;
-    m->source.has_failed = m->source.has_failed || client == m->source.consumer;
+    if (client == m->source.consumer) {
+        m->source.has_failed = true;
+    }
 
     if (code == RD_KAFKA_RESP_ERR__AUTHENTICATION) {
         login_failure_explain(client);
@@ -161,6 +163,14 @@ static int client_new(const rd_kafka_conf_t *conf, rd_kafka_t **out, struct sti_
     return STI_OK;
 }
 
+/* @thread one of librdkafka */
+static void on_records(rd_kafka_t *client, void *arg)
+{
+    struct source *source = arg;
+    (void)client;
+    (void)sem_post(&source->has_records);
+}
+
 int source_open(struct mirror *m, struct sti_err *err)
 {
     struct source *source = &m->source;
@@ -178,9 +188,21 @@ int source_open(struct mirror *m, struct sti_err *err)
         /* The end of a partition includes its open transactions. */
         (rc = conf_set(conf, "isolation.level", "read_uncommitted", err)) == STI_OK) {
         source->records = rd_kafka_queue_new(source->consumer);
+        (void)sem_init(&source->has_records, 0, 0);
+        rd_kafka_queue_cb_event_enable(source->records, on_records, source);
         rc = client_new(conf, &source->admin, err);
     }
     source->conf = conf;
+
+    if (rc == STI_OK) { /* a broker sends at least one batch, which is all that a check needs */
+        rc = conf_set(conf, "max.partition.fetch.bytes", "16384", err);
+    }
+    if (rc == STI_OK) {
+        rc = client_new(conf, &source->verifier, err);
+    }
+    if (rc == STI_OK) {
+        source->samples = rd_kafka_queue_new(source->verifier);
+    }
     return rc;
 }
 
@@ -203,6 +225,10 @@ void source_close(struct source *source)
     }
     if (source->consumer != NULL) {
         rd_kafka_destroy(source->consumer);
+    }
+    if (source->verifier != NULL) {
+        rd_kafka_queue_destroy(source->samples);
+        rd_kafka_destroy(source->verifier);
     }
     if (source->admin != NULL) {
         rd_kafka_destroy(source->admin);
@@ -245,6 +271,18 @@ int source_groups_list(struct mirror *m, rd_kafka_event_t **out, struct sti_err 
     return source_await(m, queue, "list groups", out, err);
 }
 
+/* A busy partition always lacks its newest records, so the copy is compared with an earlier end. */
+static void lag_time_update(struct partition *part)
+{
+    if (!partition_is_copying(part) || part->acked < part->goal) {
+        return;
+    }
+
+    part->complete_ms = partition_lag(part) == 0 ? now_ms() : part->goal_ms;
+    part->goal = part->source_end;
+    part->goal_ms = now_ms();
+}
+
 /* @param which  RD_KAFKA_OFFSET_BEGINNING or RD_KAFKA_OFFSET_END */
 static int offsets_update(struct mirror *m, int64_t which, struct sti_err *err)
 {
@@ -256,11 +294,15 @@ static int offsets_update(struct mirror *m, int64_t which, struct sti_err *err)
             }
         }
     }
+
+    state_unlock();
     int rc =
         list->cnt == 0
             ? STI_OK
             : source_error(rd_kafka_offsets_for_times(m->source.admin, list, source_timeout_ms(m)),
                            "list offsets", err);
+    state_lock();
+
     for (int i = 0; rc == STI_OK && i < list->cnt; i++) {
         const rd_kafka_topic_partition_t *row = &list->elems[i];
         struct partition *part = partition_find(m, row->topic, row->partition);
@@ -270,8 +312,10 @@ static int offsets_update(struct mirror *m, int64_t which, struct sti_err *err)
         } else if (which == RD_KAFKA_OFFSET_BEGINNING) {
             part->source_start = row->offset;
         } else {
+            part->written_ms = part->source_end == row->offset ? part->written_ms : now_ms();
             part->source_end = row->offset;
             part->first_end = part->first_end < 0 ? row->offset : part->first_end;
+            lag_time_update(part);
         }
     }
     rd_kafka_topic_partition_list_destroy(list);

@@ -5,7 +5,7 @@
  */
 #include "mirror.h"
 
-enum { POLL_MS = 2 };
+enum { POLL_MS = 2, SLOW_APPEND_MS = 2000 };
 
 static uint32_t digest_add(uint32_t digest, const void *data, int64_t len)
 {
@@ -34,6 +34,8 @@ static int sample_read(struct mirror *m, struct partition *part, int64_t from, i
     struct sti_consumer *consumer = NULL;
     int64_t due_ms = now_ms() + m->options.timeout_ms;
     sti_consumer_config_init(&config);
+
+    state_unlock();
     int rc = sti_consumer_new(&consumer, m->target, &config, &at, 1, err);
     while (rc == STI_OK && from < end) {
         struct sti_records got = {.struct_size = sizeof got};
@@ -53,29 +55,38 @@ static int sample_read(struct mirror *m, struct partition *part, int64_t from, i
         }
     }
     sti_consumer_close(consumer);
+    state_lock();
     return rc;
 }
 
-int target_read_end(struct mirror *m, struct partition *part, int64_t *start, struct sti_err *err)
+int target_read_end(struct mirror *m, struct partition *part, struct sti_err *err)
 {
     const char *name = part->topic->name;
-    int64_t end = 0;
-    int rc;
-    STI_ASSERT(!list_is_linked(&part->sent));
+    int64_t start = 0, end = 0;
+    STI_ASSERT(!part->running && !list_is_linked(&part->sent));
+
+    state_unlock();
     sti_appender_free(part->appender); /* the topic may have been created again */
-    if ((rc = sti_appender_new(&part->appender, m->target, name, part->index,
-                               STI_APPENDER_KEEP_OFFSETS, err)) != STI_OK ||
-        (rc = sti_admin_list_offset(m->target, name, part->index, STI_START_BEGINNING, start,
-                                    err)) != STI_OK ||
-        (rc = sti_admin_list_offset(m->target, name, part->index, STI_START_END, &end, err)) !=
-            STI_OK) {
+    int rc = sti_appender_new(&part->appender, m->target, name, part->index,
+                              STI_APPENDER_KEEP_OFFSETS, err);
+    if (rc == STI_OK) {
+        rc = sti_admin_list_offset(m->target, name, part->index, STI_START_BEGINNING, &start, err);
+    }
+    if (rc == STI_OK) {
+        rc = sti_admin_list_offset(m->target, name, part->index, STI_START_END, &end, err);
+    }
+    state_lock();
+    if (rc != STI_OK) {
         return rc;
     }
-    part->end = end;
+
+    part->start = start;
+    part->end = part->acked = end;
     part->last.offset = -1;
+
     /* The log can end with a gap, so go back in steps that double. */
-    while (rc == STI_OK && part->last.offset < 0 && end > *start) {
-        int64_t from = MAX(end - (part->end - end) - 2, *start);
+    while (rc == STI_OK && part->last.offset < 0 && end > start) {
+        int64_t from = MAX(end - (part->end - end) - 2, start);
         rc = sample_read(m, part, from, end, false, err);
         end = from;
     }
@@ -88,58 +99,121 @@ int target_read_first(struct mirror *m, struct partition *part, int64_t from, st
                                     : STI_OK;
 }
 
-int target_wait(struct mirror *m, struct partition *part, struct sti_err *err)
+/* Wait for the result of an append, and count its records. */
+static int result_take(struct mirror *m, struct partition *part, struct sti_err *err)
 {
     int64_t end;
-    if (!list_is_linked(&part->sent)) {
-        return STI_OK;
-    }
+    state_unlock();
     int rc = sti_appender_wait(part->appender, &end, err);
-    list_remove(&part->sent);
-    m->sent_bytes -= part->sent_bytes;
+    state_lock();
+
     if (end == part->end) { /* also if an earlier attempt or another mirror has stored the batch */
+        part->acked = end;
         m->records += part->sent_records;
         m->bytes += part->sent_bytes;
         return STI_OK;
     }
+
     if (rc == STI_E_PRECONDITION) {
         return sti_err_set(err, STI_E_UNAVAILABLE,
                            "%.80s-%d: the end of the target has moved, probably by another mirror",
                            part->topic->name, part->index);
     }
+    /* A refusal by the broker names its option. One by gRPC does not. */
+    if (rc == STI_E_MESSAGE_TOO_LARGE && strstr(err->msg, "_bytes_max") == NULL) {
+        return sti_err_wrap(err, rc,
+                            "%.50s-%d: for a batch of %zu bytes, raise "
+                            "plugins.transport_grpc.max_message_bytes in the target",
+                            part->topic->name, part->index, part->sent_bytes);
+    }
     return sti_err_wrap(err, rc, "append to %.80s-%d", part->topic->name, part->index);
+}
+
+int target_wait(struct mirror *m, struct partition *part, struct sti_err *err)
+{
+    if (!list_is_linked(&part->sent)) {
+        return STI_OK;
+    }
+
+    int64_t left_ms = part->sent_ms + SLOW_APPEND_MS - now_ms();
+    state_unlock();
+    bool is_slow = sti_appender_poll(part->appender, (uint32_t)MAX(left_ms, 0)) != STI_OK;
+    state_lock();
+
+    int rc = is_slow ? STI_OK : result_take(m, part, err);
+    list_remove(&part->sent);
+    if (!part->is_slow) {
+        m->sent_bytes -= part->sent_bytes;
+    }
+
+    /* All partitions share one queue, so the next records of this one would block the others. */
+    part->is_slow = is_slow;
+    if (is_slow) {
+        copy_stop(part);
+        list_push_back(&m->slow, &part->sent);
+    }
+    return rc;
+}
+
+/* Begin a batch for the offsets from part->end to `end`. */
+static void batch_begin(const struct mirror *m, struct sti_batch_builder *builder,
+                        const struct partition *part, int64_t end, int64_t timestamp)
+{
+    STI_ASSERT(end > part->end && end - 1 - part->end <= INT32_MAX);
+    const struct sti_batch_header header = {.leader_epoch = -1,
+                                            .attributes = (uint32_t)m->options.codec,
+                                            .last_offset_delta = (int32_t)(end - 1 - part->end),
+                                            .base_timestamp = timestamp,
+                                            .max_timestamp = -1,
+                                            .producer_id = -1,
+                                            .producer_epoch = -1,
+                                            .base_sequence = -1,
+                                            .total_len = STI_BATCH_HEADER_LEN};
+    sti_batch_builder_rewrite(builder, &header);
 }
 
 int target_send(struct mirror *m, struct partition *part, const struct run *run, int64_t end,
                 struct sti_err *err)
 {
-    STI_ASSERT(end > part->end && end - 1 - part->end <= INT32_MAX);
-    const struct sti_batch_header header = {
-        .leader_epoch = -1,
-        .attributes = (uint32_t)m->options.codec,
-        .last_offset_delta = (int32_t)(end - 1 - part->end),
-        .base_timestamp = run == NULL ? -1 : rd_kafka_message_timestamp(run->messages[0], NULL),
-        .max_timestamp = -1,
-        .producer_id = -1,
-        .producer_epoch = -1,
-        .base_sequence = -1,
-        .total_len = STI_BATCH_HEADER_LEN};
-    const uint8_t *batch;
-    size_t len, count = run == NULL ? 0 : run->count;
+    size_t count = run == NULL ? 0 : run->count;
+    struct sample newest = part->newest;
     int rc = STI_OK;
-    sti_batch_builder_rewrite(m->builder, &header);
+
+    batch_begin(m, m->builder, part, end,
+                run == NULL ? -1 : rd_kafka_message_timestamp(run->messages[0], NULL));
     for (size_t i = 0; rc == STI_OK && i < count; i++) {
         struct sti_record record;
         rc = source_record(m, run->messages[i], &record, err);
+        if (i == count - 1) {
+            newest = (struct sample){record.offset, record_digest(&record)};
+        }
         record.offset -= part->end;
         rc = rc == STI_OK ? sti_batch_builder_keep(m->builder, &record, err) : rc;
     }
-    if (rc != STI_OK || (rc = sti_batch_builder_finish(m->builder, &batch, &len, err)) != STI_OK ||
-        (rc = target_wait(m, part, err)) != STI_OK ||
-        (rc = sti_appender_start(part->appender, part->end, batch, len, err)) != STI_OK) {
+
+    const uint8_t *batch = NULL;
+    size_t len = 0;
+    if (rc == STI_OK) {
+        rc = sti_batch_builder_finish(m->builder, &batch, &len, err);
+    }
+    if (rc == STI_OK) {
+        rc = target_wait(m, part, err);
+    }
+    if (rc != STI_OK || !part->running) {
         return rc;
     }
+
+    rc = sti_appender_start(part->appender, part->end, batch, len, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
     part->end = end;
+    part->newest = newest;
+    if (part->check.offset < 0) {
+        part->check = newest;
+    }
+    part->sent_ms = now_ms();
     part->sent_records = count;
     part->sent_bytes = run == NULL ? 0 : run->bytes;
     m->sent_bytes += part->sent_bytes;
@@ -149,9 +223,27 @@ int target_send(struct mirror *m, struct partition *part, const struct run *run,
 
 int target_skip(struct mirror *m, struct partition *part, int64_t end, struct sti_err *err)
 {
-    int rc = STI_OK;
+    STI_ASSERT(!list_is_linked(&part->sent));
+    part->sent_records = part->sent_bytes = 0;
+
+    struct sti_batch_builder *builder = NULL; /* another thread may have a batch in m->builder */
+    int rc = sti_batch_builder_new(&builder, m->options.codec, 0, err);
     while (rc == STI_OK && part->end < end) {
-        rc = target_send(m, part, NULL, MIN(end, part->end + INT32_MAX), err);
+        int64_t batch_end = MIN(end, part->end + INT32_MAX);
+        const uint8_t *batch;
+        size_t len;
+
+        batch_begin(m, builder, part, batch_end, -1);
+        rc = sti_batch_builder_finish(builder, &batch, &len, err);
+        if (rc == STI_OK) {
+            rc = sti_appender_start(part->appender, part->end, batch, len, err);
+        }
+        if (rc == STI_OK) {
+            part->end = batch_end;
+            rc = result_take(m, part, err);
+        }
     }
-    return rc == STI_OK ? target_wait(m, part, err) : rc;
+
+    sti_batch_builder_free(builder);
+    return rc;
 }

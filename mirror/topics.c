@@ -1,14 +1,64 @@
 /* topics.c -- follows the topics and partitions of the source. A topic that disappears there keeps its
- * copy. If it comes back, its partitions are compared as at any start. */
+ * copy. If it comes back, its partitions are compared as at any start.
+ *
+ * An error that is not temporary stops its topic. The topic is tried again from time to time, because
+ * somebody may have raised a limit, granted a right or deleted the copy.
+ */
 #include "mirror.h"
 #include "streamit/auth.h"
 
-enum { SYNC_MS = 30000 };
+enum {
+    SYNC_MS = 30000,
+    SYNC_PER_ROUND_MS = 500, /* so that partitions never wait long for their restart */
+    RETRY_MS = 5000
+};
+
+void topic_error(struct mirror *m, struct topic *topic, int rc, const struct sti_err *err)
+{
+    if (rc == STI_OK || error_is_temporary(err)) {
+        report_error(m, rc, err);
+        return;
+    }
+
+    if (topic->error.code != err->code) {
+        report_line("warning: topic %s is stopped: %s", topic->name, err->msg);
+    }
+    topic->error = *err;
+    topic->synced_ms = 0;
+    topic->retry_ms = now_ms() + RETRY_MS;
+
+    for (int32_t i = 0; i < topic->partition_count; i++) {
+        copy_stop(topic->partitions[i]);
+        topic->partitions[i]->failed_at = topic->partitions[i]->acked;
+    }
+}
+
+/* A topic counts as stopped until each partition has made progress, or has nothing to copy. */
+static void recovery_check(struct topic *topic)
+{
+    for (int32_t i = 0; i < topic->partition_count; i++) {
+        const struct partition *part = topic->partitions[i];
+        bool is_stuck = part->acked <= part->failed_at && partition_lag(part) > 0;
+        if (!partition_is_copying(part) || is_stuck) {
+            return;
+        }
+    }
+
+    sti_err_clear(&topic->error);
+    report_line("%s: the copy continues", topic->name);
+}
 
 static bool is_internal(const char *name)
 {
     return sti_topic_is_internal(name) || strcmp(name, "__share_group_state") == 0 ||
            strcmp(name, "__remote_log_metadata") == 0;
+}
+
+static bool is_selected(const struct options *options, const char *name)
+{
+    bool is_excluded =
+        options->exclude_topics != NULL && options_match(&options->exclude_topics_regex, name);
+    return !is_excluded && !is_internal(name) && options_match(&options->topics_regex, name);
 }
 
 static struct topic *topic_add(struct mirror *m, const char *name)
@@ -26,37 +76,59 @@ static void topic_note(struct mirror *m, const rd_kafka_metadata_topic_t *found)
     struct topic *topic = topic_find(m, found->topic);
     topic = topic != NULL ? topic : topic_add(m, found->topic);
     topic->present = true;
-    if (found->partition_cnt > topic->partition_count) {
-        topic->partitions = must(reallocarray(topic->partitions, (size_t)found->partition_cnt,
-                                              sizeof(struct partition *)));
-        topic->replication = found->partitions[0].replica_cnt;
+    topic->listed_ms = now_ms();
+
+    /* A topic that was created again can have fewer partitions. */
+    while (found->partition_cnt > 0 && found->partition_cnt < topic->partition_count) {
+        struct partition *part = topic->partitions[--topic->partition_count];
+        copy_stop(part);
+        verify_stop(part);
         topic->synced_ms = 0;
     }
-    while (topic->partition_count < found->partition_cnt) {
+
+    if (found->partition_cnt > topic->partition_count) {
+        topic->replication = found->partitions[0].replica_cnt;
+        topic->partition_count = found->partition_cnt;
+        topic->synced_ms = 0;
+    }
+    if (topic->allocated_count < topic->partition_count) {
+        topic->partitions = must(reallocarray(topic->partitions, (size_t)topic->partition_count,
+                                              sizeof(struct partition *)));
+    }
+    while (topic->allocated_count < topic->partition_count) {
         struct partition *part = must(malloc(sizeof *part));
         *part = (struct partition){.topic = topic,
-                                   .index = topic->partition_count,
+                                   .index = topic->allocated_count,
+                                   .complete_ms = now_ms(),
+                                   .goal_ms = now_ms(),
                                    .leader = -1,
                                    .source_start = -1,
                                    .source_end = -1,
                                    .first_end = -1};
-        topic->partitions[topic->partition_count++] = part;
+        topic->partitions[topic->allocated_count++] = part;
     }
+
     for (int i = 0; i < found->partition_cnt; i++) {
         struct partition *part = partition_find(m, topic->name, found->partitions[i].id);
         if (part != NULL) {
             part->leader = found->partitions[i].leader;
         }
     }
+
+    struct sti_err err;
+    topic_error(m, topic, source_error(found->err, topic->name, &err), &err);
 }
 
 /* The consumer has its own metadata, and would learn of new partitions only after minutes. */
 static int consumer_refresh(struct mirror *m, const struct topic *topic, struct sti_err *err)
 {
     const rd_kafka_metadata_t *metadata = NULL;
+    state_unlock();
     int rc = source_error(
         rd_kafka_metadata(m->source.consumer, 0, topic->handle, &metadata, source_timeout_ms(m)),
         topic->name, err);
+    state_lock();
+
     if (rc == STI_OK) {
         rd_kafka_metadata_destroy(metadata);
     }
@@ -66,9 +138,11 @@ static int consumer_refresh(struct mirror *m, const struct topic *topic, struct 
 int topics_discover(struct mirror *m, struct sti_err *err)
 {
     const rd_kafka_metadata_t *metadata = NULL;
+    state_unlock();
     rd_kafka_resp_err_t code =
         rd_kafka_metadata(m->source.admin, 1, NULL, &metadata, source_timeout_ms(m));
     (void)rd_kafka_poll(m->source.admin, 0);
+    state_lock();
     if (code != RD_KAFKA_RESP_ERR_NO_ERROR) {
         return source_error(code, m->options.from, err);
     }
@@ -80,11 +154,7 @@ int topics_discover(struct mirror *m, struct sti_err *err)
     }
     for (int i = 0; i < metadata->topic_cnt; i++) {
         const rd_kafka_metadata_topic_t *found = &metadata->topics[i];
-        if (is_internal(found->topic) || !options_match(&m->options.topics_regex, found->topic)) {
-            continue;
-        }
-        report_error(m, source_error(found->err, found->topic, err), err);
-        if (found->partition_cnt > 0) {
+        if (is_selected(&m->options, found->topic)) {
             topic_note(m, found);
         }
     }
@@ -92,46 +162,137 @@ int topics_discover(struct mirror *m, struct sti_err *err)
     return source_offsets_update(m, err);
 }
 
+static int topic_sync(struct mirror *m, struct topic *topic, struct sti_err *err)
+{
+    int rc = STI_OK;
+    if (topic->synced_ms == 0 && topic->partitions[0]->has_run) {
+        rc = consumer_refresh(m, topic, err);
+    }
+    if (rc == STI_OK) {
+        rc = settings_sync(m, topic, err);
+    }
+    topic->synced_ms = rc == STI_OK ? now_ms() : 0;
+    return rc;
+}
+
+/* Start a partition, or let one that runs follow the log start of the source. */
+static int partition_update(struct mirror *m, struct partition *part, struct sti_err *err)
+{
+    const char *name = part->topic->name;
+    if (part->leader < 0) {
+        return sti_err_set(err, STI_E_UNAVAILABLE, "source: %.80s-%d has no leader", name,
+                           part->index);
+    }
+    if (part->target_offline) { /* a request would hold up the round until its timeout */
+        return sti_err_set(err, STI_E_UNAVAILABLE, "target: %.80s-%d has no leader", name,
+                           part->index);
+    }
+
+    if (!part->running) {
+        return copy_start(m, part, err);
+    }
+    return part->comparing ? STI_OK : copy_log_start(m, part, err);
+}
+
 static void topic_start(struct mirror *m, struct topic *topic, bool sync)
 {
     struct sti_err err;
-    int rc = STI_OK;
+    if (sync || topic->synced_ms == 0) {
+        int rc = topic_sync(m, topic, &err);
+        topic_error(m, topic, rc, &err);
+        if (rc != STI_OK || topic->finished) {
+            return;
+        }
+    }
+
+    if (topic->diverged) { /* a later sync notices when the copy has been deleted */
+        topic->synced_ms = 0;
+        topic->retry_ms = now_ms() + RETRY_MS;
+        return;
+    }
+
+    for (int32_t i = 0; i < topic->partition_count && now_ms() >= topic->retry_ms; i++) {
+        int rc = partition_update(m, topic->partitions[i], &err);
+        topic_error(m, topic, rc, &err);
+        if (rc != STI_OK) {
+            topic->synced_ms = 0;
+        }
+    }
+
+    if (topic_is_stopped(topic)) {
+        recovery_check(topic);
+    }
+}
+
+static void topic_free(struct mirror *m, struct topic *topic)
+{
+    for (int32_t i = 0; i < topic->allocated_count; i++) {
+        copy_stop(topic->partitions[i]);
+        verify_stop(topic->partitions[i]);
+        sti_appender_free(topic->partitions[i]->appender);
+        free(topic->partitions[i]);
+    }
+
+    rd_kafka_topic_destroy(topic->handle);
+    if (topic->verifier_handle != NULL) {
+        rd_kafka_topic_destroy(topic->verifier_handle);
+    }
+    hash_table_remove(&m->topics, &topic->node);
+    free(topic->partitions);
+    free(topic);
+}
+
+/* Stop a topic that is finished or deleted, and free one that has stayed deleted. */
+static void topic_leave(struct mirror *m, struct topic *topic)
+{
     if (!topic->present && topic->reported) {
         report_line("%s: the source no longer has this topic; its copy stays", topic->name);
         topic->reported = false;
         topic->synced_ms = 0;
     }
-    if (topic_is_active(topic) &&
-        (sync || topic->synced_ms == 0 || now_ms() - topic->synced_ms > SYNC_MS)) {
-        rc = topic->synced_ms == 0 && topic->partitions[0]->has_run
-                 ? consumer_refresh(m, topic, &err)
-                 : STI_OK;
-        rc = rc == STI_OK ? settings_sync(m, topic, &err) : rc;
-        topic->synced_ms = rc == STI_OK ? now_ms() : 0;
-        report_error(m, rc, &err);
-    }
-    for (int32_t i = 0; rc == STI_OK && i < topic->partition_count && m->failure.code == STI_OK;
-         i++) {
+
+    bool is_needed = topic->present || now_ms() - topic->listed_ms < SYNC_MS;
+    for (int32_t i = 0; i < topic->allocated_count; i++) {
         struct partition *part = topic->partitions[i];
-        if (!topic_is_active(topic)) {
-            copy_stop(part);
-        } else if (part->leader < 0) {
-            report_error(m,
-                         sti_err_set(&err, STI_E_UNAVAILABLE, "source: %.80s-%d has no leader",
-                                     topic->name, i),
-                         &err);
-        } else if (!part->running) {
-            report_error(m, copy_start(m, part, &err), &err);
-        }
+        copy_stop(part);
+        verify_stop(part);
+        part->first_matches = false;
+        is_needed = is_needed || copy_is_using(m, part);
+    }
+
+    if (!is_needed) {
+        topic_free(m, topic);
     }
 }
 
 void topics_start(struct mirror *m, bool sync_all)
 {
+    int64_t left_ms = SYNC_PER_ROUND_MS;
+
     HASH_FOR_EACH (topic, &m->topics, struct topic, node) {
-        if (m->failure.code == STI_OK) {
-            topic_start(m, topic, sync_all);
+        int64_t began_ms = now_ms();
+        if (!topic_is_active(topic)) {
+            topic_leave(m, topic);
+            continue;
         }
+        if (m->ending || topic->partition_count == 0 || began_ms < topic->retry_ms) {
+            continue;
+        }
+
+        bool is_due = topic->checked_ms < m->sync_ms && left_ms > 0;
+        topic_start(m, topic, sync_all || is_due);
+        if (is_due) {
+            for (int32_t i = 0; i < topic->partition_count; i++) {
+                verify_start(m, topic->partitions[i]);
+            }
+            topic->checked_ms = now_ms();
+            left_ms -= topic->checked_ms - began_ms;
+        }
+    }
+
+    bool all_checked = left_ms > 0;
+    if (all_checked && now_ms() - MAX(m->sync_ms, m->started_ms) >= SYNC_MS) {
+        m->sync_ms = now_ms();
     }
 }
 
@@ -141,7 +302,7 @@ void topics_finish(struct mirror *m)
     HASH_FOR_EACH (topic, &m->topics, struct topic, node) {
         const struct sti_admin_setting mode = {"append.mode",
                                                topic->conditional ? "conditional" : "any"};
-        if (topic_is_active(topic) && m->failure.code == STI_OK) {
+        if (topic_is_active(topic) && !m->ending) {
             int rc = sti_admin_alter_topic(m->target, topic->name, 0, &mode, 1, &err);
             report_error(m, rc, &err);
             if (rc == STI_OK) {
@@ -154,14 +315,7 @@ void topics_finish(struct mirror *m)
 void topics_free(struct mirror *m)
 {
     HASH_FOR_EACH (topic, &m->topics, struct topic, node) {
-        for (int32_t i = 0; i < topic->partition_count; i++) {
-            copy_stop(topic->partitions[i]);
-            sti_appender_free(topic->partitions[i]->appender);
-            free(topic->partitions[i]);
-        }
-        rd_kafka_topic_destroy(topic->handle);
-        free(topic->partitions);
-        free(topic);
+        topic_free(m, topic);
     }
     hash_table_fini(&m->topics);
 }

@@ -89,7 +89,8 @@ LIBRARIES = [
     (re.compile(r"^libconfig\.h"), ("kernel", "tools", "tests")),
     (re.compile(r"^apr[_a-z]*\.h|^apr-1"), ("lib/base", "lib/limits", "lib", "kernel", "plugins/*", "client", "cli", "daemon", "tests")),
     (re.compile(r"^grpc/"), ("plugins/*", "client", "bench", "tests")),  # bench: a bare server, as a limit
-    (re.compile(r"^microhttpd\.h|^cjose/"), ("plugins/*",)),
+    (re.compile(r"^microhttpd\.h"), ("plugins/*", "mirror")),
+    (re.compile(r"^cjose/"), ("plugins/*",)),
     (re.compile(r"^curl/"), ("lib", "plugins/*", "bench")),
     (re.compile(r"^librdkafka/"), ("mirror", "bench", "tests")),
     (re.compile(r"^expat\.h"), ("plugins/*", "bench")),

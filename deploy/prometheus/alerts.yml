@@ -154,3 +154,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot write {{ $value }} dead letters of the queue group {{ $labels.group }}"
           runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamitdeadlettersfailing"
+
+      # The lag of a stopped topic grows too, even if it gets no records.
+      - alert: StreamItMirrorBehind
+        expr: max without (topic) (streamit_mirror_lag_seconds) > 60 or up{job="streamit-mirror"} == 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The mirror on {{ $labels.instance }} is down, is behind its source, or has stopped a topic"
+          runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamitmirrorbehind"

@@ -9,6 +9,7 @@ tests:
   - name: a rolling restart
     interval: 15s
     input_series:
+      - { series: 'streamit_mirror_lag_seconds{topic="t",instance="m"}', values: "0x39 0+15x11 0x140" }
       - { series: 'streamit_queue_dead_letters_waiting{group="q",instance="a"}', values: "0x39 stale _x7 0x7 3x8 0x130" }
       - { series: 'streamit_queue_dead_letters_total{group="q",instance="a"}', values: "0x39 stale _x7 0x16 3x130" }
       - { series: 'streamit_remote_partitions_failing{instance="a"}', values: "0x39 stale _x7 0x150" }
@@ -57,6 +58,7 @@ tests:
           - { labels: '{alertname="StreamItPartitionsUnderReplicated"}', value: 1 }
           - { labels: '{alertname="StreamItDeadLettersFailing"}', value: 1 }
           - { labels: '{alertname="StreamItLagGrowing"}', value: 1 }
+          - { labels: '{alertname="StreamItMirrorBehind"}', value: 1 }
 
   # In each of the others, the failure begins after an hour (sample 60).
   - name: StreamItNodeDown
@@ -333,3 +335,25 @@ tests:
               summary: a cannot write 3 dead letters of the queue group stuck
               runbook_url: /user/OPERATIONS.md#streamitdeadlettersfailing
       - { alertname: StreamItDeadLettersFailing, eval_time: 35m, exp_alerts: [] }
+
+  # From minute 11 to minute 31, mirror m does not copy one topic, and mirror n is down.
+  - name: StreamItMirrorBehind
+    interval: 1m
+    input_series:
+      - { series: 'streamit_mirror_lag_seconds{topic="stopped",instance="m"}', values: "0x10 60+60x20 0x10" }
+      - { series: 'streamit_mirror_lag_seconds{topic="busy",instance="m"}', values: "2x42" }
+      - { series: 'up{job="streamit-mirror",instance="n"}', values: "1x10 0x20 1x10" }
+    alert_rule_test:
+      - { alertname: StreamItMirrorBehind, eval_time: 20m, exp_alerts: [] }
+      - alertname: StreamItMirrorBehind
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: { instance: m, severity: warning }
+            exp_annotations:
+              summary: The mirror on m is down, is behind its source, or has stopped a topic
+              runbook_url: /user/OPERATIONS.md#streamitmirrorbehind
+          - exp_labels: { job: streamit-mirror, instance: n, severity: warning }
+            exp_annotations:
+              summary: The mirror on n is down, is behind its source, or has stopped a topic
+              runbook_url: /user/OPERATIONS.md#streamitmirrorbehind
+      - { alertname: StreamItMirrorBehind, eval_time: 35m, exp_alerts: [] }

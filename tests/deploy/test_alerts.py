@@ -119,6 +119,8 @@ class Live(cluster.ClusterCase):
             for label in re.findall(r"{{(\w+)}}", legend):
                 self.assertIn(label, series[0]["metric"], title)
         for alert in alerts():
+            if alert["alert"] == "StreamItMirrorBehind":  # no node has its metric; tests/kafka/test_mirror.py reads it
+                continue
             for selector in re.findall(r"\b(?:up|streamit_\w+)\b(?:{.*?})?", alert["expr"]):
                 harness.until(f"{alert['alert']}: {selector}", lambda text=selector: self.server.query(text))
         harness.until("the missing dead-letter topic is reported", lambda: "StreamItDeadLettersFailing" in self.firing())

@@ -2,9 +2,11 @@
 """streamit-mirror from StreamIt to StreamIt (decision 0112)."""
 
 import os
+import signal
 import sys
 import threading
 import time
+import urllib.request
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
@@ -172,6 +174,7 @@ class Follow(Case):
             producer.write("t", 0, b"open")
             mirror = self.mirror("--finish", "--idle-ms", 1)
             mirror.shows(records=0, lag=1, waiting=0)
+            mirror.says("waiting for t-0: the source has an open transaction")
             producer.end(True)
         mirror.end()
         self.assert_same(self.old, self.new, "t")
@@ -232,7 +235,7 @@ class Stops(Case):
         self.source.kill()
         other.kafka_options = self.source.kafka_options
         other.start()
-        self.assertIn("the records differ at offset 2", self.error(mirror.end(1), "DATA_LOSS"))
+        mirror.says("topic t is stopped: t-0: the records differ at offset 2")
         self.assertEqual(offset(self.new, "t"), 3)
 
     def test_topics_that_are_deleted_while_it_runs(self):
@@ -246,7 +249,7 @@ class Stops(Case):
         mirror.shows(partitions=0)
         create(self.old, "t")
         produce(self.old, "t", [b"x"] * 5)
-        self.assertIn("The source was created again", self.error(mirror.end(1), "DATA_LOSS"))
+        mirror.says("The source was created again")
         self.assertEqual(offset(self.new, "t"), 4)
 
     def test_deleted_records(self):
@@ -255,7 +258,7 @@ class Stops(Case):
         mirrors.delete_records(self.old, "t", 5)
         self.stops("DATA_LOSS", "deleted the offsets 3 to 4 before they were copied: use --allow-gaps")
         self.assertIn("deleted the offsets 3 to 4", self.mirror("--until-end", "--allow-gaps").end().err)
-        self.assertEqual([row[0] for row in read(self.new, "t")[:-1]], [0, 1, 2, 5])
+        self.assertEqual([row[0] for row in read(self.new, "t")[:-1]], [5])
 
     def test_wrong_arguments(self):
         nobody = f"127.0.0.1:{harness.reserve_port()}"
@@ -265,8 +268,122 @@ class Stops(Case):
         self.stops("UNSUPPORTED", "--replication 3", "--replication", 3)
         create(self.new, "t")
         self.stops("ALREADY_EXISTS", "does not have append.mode=mirror")
-        for args in ["--topics", "("], ["--compression", "zip"], ["--idle-ms", "soon"], ["--password", "x"], ["--nothing"], ["extra"]:
+        for args in ["--topics", "("], ["--compression", "zip"], ["--idle-ms", "soon"], ["--password", "x"], ["--metrics", "9091"], ["--nothing"], ["extra"]:
             self.assertIn("try: streamit-mirror --help", self.mirror(*args).end(2).err)
+
+
+class Unattended(Case):
+    def test_an_error_stops_only_its_topic_until_the_cause_is_gone(self):
+        self.start()
+        for topic in "t", "t-taken", "t-excluded":
+            create(self.old, topic)
+            produce(self.old, topic, [b"a"])
+        create(self.new, "t-taken")
+        address, exclude = f"127.0.0.1:{harness.reserve_port()}", ["--exclude-topics", ".*-excluded"]
+
+        def metric(name, topic):
+            with urllib.request.urlopen(f"http://{address}/metrics", timeout=harness.WAIT_S) as response:
+                values = dict(line.rsplit(" ", 1) for line in response.read().decode().splitlines())
+            return int(values[f'streamit_mirror_{name}{{topic="{topic}"}}'])
+
+        self.assertIn("t-taken", self.error(self.mirror("--finish", "--idle-ms", 1, *exclude).end(1), "ALREADY_EXISTS"))
+        self.assertEqual((offset(self.new, "t"), self.settings("t")["append.mode"]), (1, "mirror"))
+
+        mirror = self.mirror("--metrics", address, *exclude)
+        mirror.says("topic t-taken is stopped")
+        produce(self.old, "t", [b"b"])
+        mirror.shows(records=1, stopped=1, partitions=2)
+        self.assertEqual([metric(name, topic) for topic in ("t", "t-taken") for name in ("topic_stopped", "lag_records")], [0, 0, 1, 1])
+        mirror.until("only the stopped topic ages", lambda: metric("lag_seconds", "t-taken") > metric("lag_seconds", "t") + 1)
+
+        self.cli(self.target, "delete-topic", "t-taken")
+        mirror.shows(records=2, stopped=0, lag=0)
+
+    def test_a_topic_that_its_application_purges(self):
+        self.start()
+        create(self.old, "t", 1, {"retention.ms": -1})
+        produce(self.old, "t", [b"a", b"b"])
+        mirror = self.mirror()
+        mirror.shows(records=2)
+        mirrors.delete_records(self.old, "t", 2)
+        mirror.until("the log start follows", lambda: offset(self.new, "t", 0, -2) == 2)
+        mirror.kill()
+
+        produce(self.old, "t", [b"c", b"d"])
+        mirrors.delete_records(self.old, "t", 3)
+        self.assertIn("deleted the offsets 2 to 2", self.mirror("--until-end").end().err)
+        self.assert_same(self.old, self.new, "t")
+
+    def test_large_records(self):
+        self.source = self.one_node("source", "broker.max_message_bytes=50000000")
+        self.target = self.one_node("target", "plugins.transport_grpc.max_message_bytes=1M")
+        self.old, self.new = self.source.kafka, self.target.kafka
+        create(self.old, "t")
+        produce(self.old, "t", [bytes(3 << 20)], codec=4)
+        result = self.mirror("--until-end", "--compression", "none").end(1)
+        self.assertEqual(self.settings("t")["max.message.bytes"], "50000000")
+        self.assertIn("raise plugins.transport_grpc.max_message_bytes", self.error(result, "MESSAGE_TOO_LARGE"))
+
+    def test_a_lost_partition_of_the_target_delays_no_other_record(self):
+        target = self.cluster(["broker.offsets_partitions=1"])
+        self.nodes = list(self.nodes)
+        target.start().wait_formed()
+        old, self.new = self.one_node("source").kafka, target.kafka
+        create(old, "t", 3, {"max.message.bytes": 50000000})
+        for partition in range(3):
+            produce(old, "t", [b"a"], partition)
+        mirror = self.mirror_with("--from", old, "--server", target.servers, "--topics", "t", "--timeout-ms", "1h")
+        mirror.shows(records=3, waiting=0)
+        mirror.until("the highest limit that fits", lambda: 16 << 20 < int(self.settings("t")["max.message.bytes"]) <= 32 << 20)
+        mirror.says("raise message_bytes_max")
+
+        partitions = mirrors.call(self.new, "Metadata", 4, topics=[{"name": "t"}])["topics"][0]["partitions"]
+        leaders = {partition["partition_index"]: partition["leader_id"] for partition in partitions}
+        self.assertNotEqual(leaders[0], leaders[1])
+        target[leaders[0]].kill()
+        for end in range(2, 6):
+            produce(old, "t", [b"waits"], 0)
+            produce(old, "t", [b"arrives"], 1)
+            mirror.until("the next record", lambda: offset(target[leaders[1]].kafka, "t", 1) == end)
+
+
+class Checks(Case):
+    def test_topics_that_are_created_again_between_two_fetches(self):
+        self.start()
+        for topic in "t", "t-equal", "t-longer":
+            create(self.old, topic, 2)
+            produce(self.old, topic, [b"old"] * 2)
+        mirror = self.mirror()
+        mirror.shows(records=6)
+
+        mirror.process.send_signal(signal.SIGSTOP)
+        time.sleep(0.3)  # a fetch that still waits would reveal the deletion; the test passes either way
+        for topic, count in ("t-equal", 2), ("t-longer", 3):
+            self.cli(self.source, "delete-topic", topic)
+            create(self.old, topic, 2)
+            produce(self.old, topic, [b"new"] * count)
+        mirror.process.send_signal(signal.SIGCONT)
+        mirror.shows(stopped=2)
+
+        for topic in "t-equal", "t-longer":
+            self.cli(self.target, "delete-topic", topic)
+        mirror.shows(stopped=0, lag=0, waiting=0, partitions=6)
+        for topic in "t", "t-equal", "t-longer":
+            self.assert_same(self.old, self.new, topic)
+
+    def test_a_topic_that_is_created_again_with_fewer_partitions(self):
+        self.start()
+        create(self.old, "t", 2)
+        mirror = self.mirror()
+        mirror.shows(partitions=2, waiting=0)
+        self.cli(self.source, "delete-topic", "t")
+        create(self.old, "t")
+        produce(self.old, "t", [b"new"])
+        mirror.says("2 partitions in the target, but only 1 in the source")
+
+        self.cli(self.target, "delete-topic", "t")
+        mirror.shows(stopped=0, lag=0, waiting=0, partitions=1)
+        mirror.until("the new copy", lambda: offset(self.new, "t") == 1)
 
 
 class Crashes(Case):

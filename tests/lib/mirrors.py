@@ -121,6 +121,9 @@ class Mirror:
         """Wait until the latest progress has these fields."""
         self.until(fields, lambda: any(fields.items() <= json.loads(line).items() for line in self.result().out.split("\n")[-2:-1]))
 
+    def says(self, text):
+        self.until(text, lambda: text in self.result().err)
+
     def end(self, status=0):
         harness.until(lambda: f"the end of {self.result()}", lambda: self.process.poll() is not None)
         result = self.result()
