@@ -365,8 +365,9 @@ static void batch_copy(struct mirror *m, struct group *const *groups, size_t cou
     }
 }
 
-/* Fail if a group is left out. The topics then stay closed, so --finish can run again. */
-static void finish_check(struct mirror *m)
+/* Count the groups that are left out. They make --finish fail before it opens a topic, so that it can
+ * run again. */
+static void left_out_check(struct mirror *m, bool finishes)
 {
     const char *example = NULL;
     size_t count = 0;
@@ -376,7 +377,9 @@ static void finish_check(struct mirror *m)
             count++;
         }
     }
-    if (example == NULL) {
+
+    m->groups_left_out = count;
+    if (example == NULL || !finishes) {
         return;
     }
 
@@ -411,7 +414,5 @@ void groups_copy(struct mirror *m, bool is_last)
     }
     batch_copy(m, batch, count, is_last);
 
-    if (finishes) {
-        finish_check(m);
-    }
+    left_out_check(m, finishes);
 }

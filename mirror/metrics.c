@@ -57,6 +57,10 @@ static void metrics_print(FILE *out, const struct mirror *m)
     counter_print(out, "streamit_mirror_records_total", m->records, "Copied records.");
     counter_print(out, "streamit_mirror_errors_total", m->warnings, "Temporary errors.");
     state_unlock();
+
+    static const char groups[] = "streamit_mirror_groups_not_copied";
+    fprintf(out, "# HELP %s Selected groups that cannot be copied.\n# TYPE %s gauge\n%s %zu\n",
+            groups, groups, groups, atomic_load(&m->groups_left_out));
 }
 
 static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, const char *url,

@@ -130,7 +130,8 @@ struct mirror {
     struct source source;
     struct sti_client *target;
     struct hash_table topics;
-    struct hash_table groups; /* private to groups.c */
+    struct hash_table groups;       /* private to groups.c */
+    _Atomic size_t groups_left_out; /* those with a permanent error, after the last groups_copy */
     struct run run;
     const struct partition *current; /* of the message that is being copied, or NULL */
     struct sti_batch_builder *builder;

@@ -117,9 +117,12 @@ static int finished_check(const struct topic *topic, const struct sti_admin_desc
             "have append.mode=mirror: delete it, set that mode, or use --exclude-topics",
             topic->name);
     }
-    report_line("%s: skipped, because it is open for producers in the target; its records were not "
-                "compared",
-                topic->name);
+
+    if (!topic->finished) {
+        report_line("%s: skipped, because it is open for producers in the target; its records were "
+                    "not compared",
+                    topic->name);
+    }
     return STI_OK;
 }
 

@@ -200,6 +200,12 @@ static void topic_start(struct mirror *m, struct topic *topic, bool sync)
     if (sync || topic->synced_ms == 0) {
         int rc = topic_sync(m, topic, &err);
         topic_error(m, topic, rc, &err);
+        if (rc == STI_OK && topic->finished) {
+            sti_err_clear(&topic->error);
+        } else if (rc != STI_OK && !error_is_temporary(&err)) {
+            topic->finished = false; /* so that it counts as stopped */
+        }
+
         if (rc != STI_OK || topic->finished) {
             return;
         }
@@ -271,7 +277,10 @@ void topics_start(struct mirror *m, bool sync_all)
 
     HASH_FOR_EACH (topic, &m->topics, struct topic, node) {
         int64_t began_ms = now_ms();
-        if (!topic_is_active(topic)) {
+        bool is_due = topic->checked_ms < m->sync_ms && left_ms > 0;
+
+        /* A finished topic is checked too: its source may grow, or its copy may be deleted. */
+        if (!topic->present || (topic->finished && !is_due)) {
             topic_leave(m, topic);
             continue;
         }
@@ -279,7 +288,6 @@ void topics_start(struct mirror *m, bool sync_all)
             continue;
         }
 
-        bool is_due = topic->checked_ms < m->sync_ms && left_ms > 0;
         topic_start(m, topic, sync_all || is_due);
         if (is_due) {
             for (int32_t i = 0; i < topic->partition_count; i++) {

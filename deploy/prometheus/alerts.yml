@@ -157,9 +157,9 @@ groups:
 
       # The lag of a stopped topic grows too, even if it gets no records.
       - alert: StreamItMirrorBehind
-        expr: max without (topic) (streamit_mirror_lag_seconds) > 60 or up{job="streamit-mirror"} == 0
+        expr: max without (topic) (streamit_mirror_lag_seconds) > 60 or streamit_mirror_groups_not_copied > 0 or up{job="streamit-mirror"} == 0
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "The mirror on {{ $labels.instance }} is down, is behind its source, or has stopped a topic"
+          summary: "The mirror on {{ $labels.instance }} is down, is behind its source, or cannot copy a topic or a group"
           runbook_url: "{{ $externalURL }}/user/OPERATIONS.md#streamitmirrorbehind"

@@ -336,12 +336,13 @@ tests:
               runbook_url: /user/OPERATIONS.md#streamitdeadlettersfailing
       - { alertname: StreamItDeadLettersFailing, eval_time: 35m, exp_alerts: [] }
 
-  # From minute 11 to minute 31, mirror m does not copy one topic, and mirror n is down.
+  # From minute 11 to minute 31, mirror m does not copy one topic, mirror n is down, and mirror o does not copy a group.
   - name: StreamItMirrorBehind
     interval: 1m
     input_series:
       - { series: 'streamit_mirror_lag_seconds{topic="stopped",instance="m"}', values: "0x10 60+60x20 0x10" }
       - { series: 'streamit_mirror_lag_seconds{topic="busy",instance="m"}', values: "2x42" }
+      - { series: 'streamit_mirror_groups_not_copied{instance="o"}', values: "0x10 1x20 0x10" }
       - { series: 'up{job="streamit-mirror",instance="n"}', values: "1x10 0x20 1x10" }
     alert_rule_test:
       - { alertname: StreamItMirrorBehind, eval_time: 20m, exp_alerts: [] }
@@ -350,10 +351,14 @@ tests:
         exp_alerts:
           - exp_labels: { instance: m, severity: warning }
             exp_annotations:
-              summary: The mirror on m is down, is behind its source, or has stopped a topic
+              summary: The mirror on m is down, is behind its source, or cannot copy a topic or a group
               runbook_url: /user/OPERATIONS.md#streamitmirrorbehind
           - exp_labels: { job: streamit-mirror, instance: n, severity: warning }
             exp_annotations:
-              summary: The mirror on n is down, is behind its source, or has stopped a topic
+              summary: The mirror on n is down, is behind its source, or cannot copy a topic or a group
+              runbook_url: /user/OPERATIONS.md#streamitmirrorbehind
+          - exp_labels: { instance: o, severity: warning }
+            exp_annotations:
+              summary: The mirror on o is down, is behind its source, or cannot copy a topic or a group
               runbook_url: /user/OPERATIONS.md#streamitmirrorbehind
       - { alertname: StreamItMirrorBehind, eval_time: 35m, exp_alerts: [] }

@@ -14,6 +14,7 @@ import certificates
 import confluent_kafka
 import grpc_client
 import harness
+import kafka_queue
 import kafka_transactions
 import kafka_wire
 import mirrors
@@ -299,6 +300,24 @@ class Unattended(Case):
         self.cli(self.target, "delete-topic", "t-taken")
         mirror.shows(records=2, stopped=0, lag=0)
 
+    def test_a_group_that_is_not_copied_shows_in_the_metrics(self):
+        self.start()
+        create(self.old, "t")
+        produce(self.old, "t", [b"a"])
+        with kafka_queue.Worker(self.old, "g", ["t"]) as worker:
+            harness.until("the worker has joined", lambda: worker.poll() or worker.assigned)
+        address = f"127.0.0.1:{harness.reserve_port()}"
+
+        def has_count(count):
+            with urllib.request.urlopen(f"http://{address}/metrics", timeout=harness.WAIT_S) as response:
+                return f"streamit_mirror_groups_not_copied {count}" in response.read().decode().splitlines()
+
+        mirror = self.mirror("--metrics", address)
+        mirror.says("group g is not copied")
+        mirror.until("the group is counted", lambda: has_count(1))
+        self.cli(self.source, "delete-group", "g")
+        mirror.until("no group is counted", lambda: has_count(0))
+
     def test_a_topic_that_its_application_purges(self):
         self.start()
         create(self.old, "t", 1, {"retention.ms": -1})
@@ -348,6 +367,22 @@ class Unattended(Case):
 
 
 class Checks(Case):
+    def test_opened_topics_stay_under_watch(self):
+        self.start()
+        for topic in "t", "t-late", "t-drill":
+            create(self.old, topic)
+            produce(self.old, topic, [b"a"])
+        self.mirror("--finish", "--idle-ms", 1).end()
+        mirror = self.mirror()
+        mirror.until("all topics are skipped", lambda: mirror.result().err.count(": skipped") == 3)
+
+        produce(self.old, "t-late", [b"only in the source"])
+        self.cli(self.target, "delete-topic", "t-drill")
+        mirror.shows(records=1, stopped=1, partitions=2)
+        mirror.says("topic t-late is stopped")
+        self.assert_same(self.old, self.new, "t-drill")
+        self.assertEqual(mirror.result().err.count(": skipped"), 3)
+
     def test_topics_that_are_created_again_between_two_fetches(self):
         self.start()
         for topic in "t", "t-equal", "t-longer":
