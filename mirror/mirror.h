@@ -96,6 +96,7 @@ struct topic {
         allocated_count; /* the highest partition_count; other threads may still use those partitions */
     int64_t listed_ms;  /* when it was last present */
     int64_t checked_ms; /* its latest periodic sync and check */
+    int64_t opened_ms;  /* when the copy was first seen open for producers; 0: it is not open */
     bool present;       /* the source has listed it in the latest round */
     bool finished;      /* the target has left append.mode=mirror */
     bool compacts;      /* in the source */

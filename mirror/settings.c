@@ -98,7 +98,8 @@ static int topic_create(struct mirror *m, const struct topic *topic, const struc
     return STI_OK;
 }
 
-/* Accept a topic that --finish has opened, unless it is shorter than its source. */
+/* Accept a topic that --finish has opened, unless it is shorter than its source, or the source has
+ * got records since. */
 static int finished_check(const struct topic *topic, const struct sti_admin_description *target,
                           struct sti_err *err)
 {
@@ -108,8 +109,12 @@ static int finished_check(const struct topic *topic, const struct sti_admin_desc
         if (target->partitions[i].log_end < 0 || topic->partitions[i]->leader < 0) {
             return sti_err_set(err, STI_E_UNAVAILABLE, "%.80s-%d has no leader", topic->name, i);
         }
-        complete = target->partitions[i].log_end >= topic->partitions[i]->source_end;
+
+        const struct partition *part = topic->partitions[i];
+        bool has_late_records = topic->opened_ms != 0 && part->written_ms > topic->opened_ms;
+        complete = !has_late_records && target->partitions[i].log_end >= part->source_end;
     }
+
     if (!complete) {
         return sti_err_set(
             err, STI_E_ALREADY_EXISTS,
@@ -228,6 +233,12 @@ static void state_update(struct topic *topic, const struct entries *entries,
                          const struct sti_admin_description *target)
 {
     topic->finished = strcmp(own_value(target, "append.mode"), "mirror") != 0;
+    if (!topic->finished) {
+        topic->opened_ms = 0;
+    } else if (topic->opened_ms == 0) {
+        topic->opened_ms = now_ms();
+    }
+
     topic->keeps_forever = true;
     for (size_t i = 0; i < entries->count; i++) {
         const struct sti_admin_setting setting = setting_of(entries->rows[i]);

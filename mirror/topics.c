@@ -271,6 +271,16 @@ static void topic_leave(struct mirror *m, struct topic *topic)
     }
 }
 
+static bool is_written_since_sync(const struct topic *topic)
+{
+    for (int32_t i = 0; i < topic->partition_count; i++) {
+        if (topic->partitions[i]->written_ms > topic->synced_ms) {
+            return true;
+        }
+    }
+    return false;
+}
+
 void topics_start(struct mirror *m, bool sync_all)
 {
     int64_t left_ms = SYNC_PER_ROUND_MS;
@@ -280,6 +290,9 @@ void topics_start(struct mirror *m, bool sync_all)
         bool is_due = topic->checked_ms < m->sync_ms && left_ms > 0;
 
         /* A finished topic is checked too: its source may grow, or its copy may be deleted. */
+        if (topic->finished && is_written_since_sync(topic)) {
+            is_due = left_ms > 0;
+        }
         if (!topic->present || (topic->finished && !is_due)) {
             topic_leave(m, topic);
             continue;

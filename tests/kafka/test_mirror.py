@@ -318,6 +318,27 @@ class Unattended(Case):
         self.cli(self.source, "delete-group", "g")
         mirror.until("no group is counted", lambda: has_count(0))
 
+    def test_an_opened_topic_is_reported_when_its_source_gets_records(self):
+        self.start()
+        for topic in "t", "t-longer":
+            create(self.old, topic)
+            produce(self.old, topic, [b"a"])
+        self.mirror("--finish", "--idle-ms", 1).end()
+        produce(self.new, "t-longer", [b"own", b"records"])
+
+        mirror = self.mirror()
+        for topic in "t", "t-longer":
+            mirror.says(f"{topic}: skipped")
+            produce(self.old, topic, [b"late"])
+            mirror.says(f"topic {topic} is stopped")
+        mirror.shows(stopped=2)
+
+        self.cli(self.target, "alter-topic", "t", "--config", "append.mode=mirror")
+        self.cli(self.target, "delete-topic", "t-longer")
+        mirror.shows(records=3, stopped=0, lag=0)
+        for topic in "t", "t-longer":
+            self.assert_same(self.old, self.new, topic)
+
     def test_a_topic_that_its_application_purges(self):
         self.start()
         create(self.old, "t", 1, {"retention.ms": -1})
