@@ -99,7 +99,7 @@ struct assignment {
     uint32_t count;
     uint64_t hash;
     struct grp_node_range leaders;
-    uint32_t leader_count; /* in that range */
+    uint32_t leader_count; /* the nodes in that range that are up */
     bool divided;          /* the topics have several leaders, so it depends on the other workers */
     bool incomplete;       /* another partition lacks its start offset */
     bool starting;         /* such a partition has a leader */
@@ -185,7 +185,8 @@ static struct assignment assignment_of(struct grp_shard *shard, const struct grp
     struct assignment a = list_partitions(group, member->subscription, image, config, range, NULL);
     a.divided = divided;
     for (uint32_t i = 0; i < leaders.count; i++) {
-        a.leader_count += grp_range_has(range, leaders.nodes[i].id);
+        int32_t id = leaders.nodes[i].id;
+        a.leader_count += grp_range_has(range, id) && cat_node_is_up(image, id);
     }
     return a;
 }
