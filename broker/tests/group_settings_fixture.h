@@ -35,6 +35,17 @@ static inline int authorize(void *self, const struct sti_request *request, int o
                : STI_OK;
 }
 
+/* The tests name their principals themselves, so only the node's own probe comes here. */
+static inline int authenticate(void *self, const struct sti_credentials *credentials,
+                               char *principal, size_t principal_max, struct sti_err *err)
+{
+    (void)self;
+    (void)credentials;
+    (void)err;
+    (void)snprintf(principal, principal_max, "User:anonymous");
+    return STI_OK;
+}
+
 /* cmocka setup: *state is a node that is not started. */
 static inline int node_setup(void **state)
 {
@@ -43,6 +54,7 @@ static inline int node_setup(void **state)
                                                     .minor = STI_AUTH_MINOR,
                                                     .id = STI_AUTH_ID,
                                                     .caps = STI_AUTH_CONFIGS},
+                                          .authenticate = authenticate,
                                           .authorize = authorize};
     struct fixture *fix = *state = fix_new();
     test_host_provide(fix->th, "guard", &guard.iface, NULL);
