@@ -9,8 +9,6 @@
  *
  * The disk can be slower than the network, and each partition may have an append in memory. So the
  * next fetch waits while too many received bytes are not appended yet. State calls continue.
- * One owner's appends can also wait behind its other work on this node. That must not stop the
- * fetches for all owners, so the leader is told to hold back an owner with half of these bytes.
  *
  * On a slow link one response can take longer than replica_lag_max_ms. Heartbeats then tell the leader
  * that this node is still receiving it. If nothing arrives, the fetch times out, and they end.
@@ -21,14 +19,12 @@
 #include <string.h>
 
 #include "isr.h"
-#include "lib/limits/client_key.h"
 
 enum {
     STREAMING_BYTES = 16 << 10, /* a response of this size is likely to be followed by another */
-    /* Parts of node->backlog_max. A live lane has more room than the catch-up lane, because its
-     * wait delays the acknowledgements of all owners. */
-    CATCH_UP_PART = 4,
-    OWNER_PART = 2,
+    /* A part of node->backlog_max. A live lane has more room than the catch-up lane, because its
+     * wait delays acknowledgements. */
+    CATCH_UP_PART = 2,
     HEARTBEAT_TICKS = 3, /* by default longer than fetch_wait_ms, so an idle link has none */
     RETRY_MIN_US = 5000,
     RETRY_MAX_US = 500000,
@@ -42,9 +38,8 @@ struct isr_job {
         struct sti_replica_truncate truncate;
     };
     struct isr_fetcher *fetcher;
-    struct isr_partition *part;      /* holds a reference */
-    uint32_t generation;             /* the partition's generation at the start */
-    _Atomic uint64_t *owner_backlog; /* in fetcher->owner_backlogs */
+    struct isr_partition *part; /* holds a reference */
+    uint32_t generation;        /* the partition's generation at the start */
     struct isr_row row;
     uint8_t *joined; /* the batch, if it has arrived in pieces; the only slice borrows it */
     uint32_t slice_count;
@@ -281,7 +276,7 @@ void isr_fetcher_on_state(void *ctx, struct sti_peer_connection *connection,
     fetcher->ready = false;
     if (fetcher->connected) {
         fetcher->connection = connection; /* `dial` may not have returned yet */
-        atomic_store(&fetcher->version, ISR_WIRE_HOLD);
+        atomic_store(&fetcher->version, ISR_WIRE_STARTS);
         session_begin(fetcher);
     }
     pthread_mutex_unlock(&fetcher->mu);
@@ -439,19 +434,7 @@ static bool position_fill(struct isr_partition *part, const struct isr_fetcher *
     return true;
 }
 
-static _Atomic uint64_t *backlog_of(struct isr_fetcher *fetcher, uint64_t owner)
-{
-    return &fetcher->owner_backlogs[client_key_slot(fetcher->owners, ISR_QUEUES, owner)];
-}
-
-/* True if an owner has filled its share of the backlog. */
-static bool is_owner_full(struct isr_fetcher *fetcher, uint64_t owner)
-{
-    return owner != 0 && atomic_load(backlog_of(fetcher, owner)) >=
-                             atomic_load(&fetcher->node->backlog_max) / OWNER_PART;
-}
-
-/* Fill a request with the queued positions, and with the owner that must wait. */
+/* Fill a request with the queued positions. */
 static void call_fill(struct isr_fetcher *fetcher, struct isr_call *call)
 {
     call->head = (struct isr_head){.version = atomic_load(&fetcher->version),
@@ -476,8 +459,6 @@ static void call_fill(struct isr_fetcher *fetcher, struct isr_call *call)
         pthread_mutex_unlock(&part->mu);
         isr_unref(part);
     }
-    uint64_t owner = atomic_load(&fetcher->full_owner);
-    call->held_owner = is_owner_full(fetcher, owner) ? owner : 0;
 }
 
 static void call_done(struct sti_peer_call *op, int status, const struct sti_err *err);
@@ -487,15 +468,13 @@ static bool call_send(struct isr_fetcher *fetcher, struct isr_call *call, bool i
 {
     struct isr *isr = fetcher->node->isr;
     size_t count = call->head.count;
-    struct sti_slice request[3] = {
+    struct sti_slice request[2] = {
         sti_slice_borrow(&call->head, sizeof call->head + count * sizeof *call->rows)};
     uint32_t slices = 1;
     if (call->head.version >= ISR_WIRE_STARTS && count > 0) {
         request[slices++] = sti_slice_borrow(call->log_starts, count * sizeof *call->log_starts);
     }
-    if (call->head.version >= ISR_WIRE_HOLD) {
-        request[slices++] = sti_slice_borrow(&call->held_owner, sizeof call->held_owner);
-    }
+
     uint32_t timeout_ms =
         (uint32_t)(isr->conf->replica_lag_max_ms + (is_fetch ? isr->conf->fetch_wait_ms : 0));
     call->fetcher = fetcher;
@@ -632,8 +611,6 @@ static void job_end(struct isr_job *job, bool failed)
 {
     struct isr_partition *part = job->part;
     struct isr_fetcher *fetcher = job->fetcher;
-    /* This comes first, because the call with the new position also ends the hold of its owner. */
-    (void)atomic_fetch_sub(job->owner_backlog, job->row.bytes);
     pthread_mutex_lock(&part->mu);
     STI_ASSERT(part->busy); /* only one job at a time changes a log */
     part->busy = false;
@@ -738,11 +715,7 @@ static void job_begin(struct isr_job *job)
     int rc = STI_E_UNAVAILABLE;
     bool append = job->row.bytes > 0;
     (void)atomic_fetch_add(&job->fetcher->backlog, job->row.bytes);
-    job->owner_backlog = backlog_of(job->fetcher, part->owner);
-    (void)atomic_fetch_add(job->owner_backlog, job->row.bytes);
-    if (is_owner_full(job->fetcher, part->owner)) {
-        atomic_store(&job->fetcher->full_owner, part->owner);
-    }
+
     if (append) {
         job->append = (struct sti_replica_append){.struct_size = sizeof job->append,
                                                   .leader_epoch = job->row.leader_epoch,

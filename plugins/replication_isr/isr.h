@@ -25,8 +25,7 @@ enum {
     ISR_LAG_TICKS = 8, /* lag checks in replica_lag_max_ms */
     /* The lag that a replica may have while it makes progress: Kafka's replica.lag.time.max.ms. */
     ISR_SLOW_LAG_US = 30000000,
-    ISR_SHARDS = 32,  /* parts of the table of partitions */
-    ISR_QUEUES = 512, /* queues of a responder; the owner of a topic selects one */
+    ISR_SHARDS = 32, /* parts of the table of partitions */
     /* The bytes of a response that are not available for records. */
     ISR_HEADROOM = 4096 + ISR_ROWS_MAX * sizeof(struct isr_row)
 };
@@ -83,8 +82,8 @@ struct isr_replica {
     int64_t log_start;       /* INT64_MAX: an older version, which does not report it */
     uint64_t piece_position; /* the bytes of the batch at written_end that were sent in pieces */
     int64_t lag_target;      /* a past end of this log that it has not reached; -1: none */
-    struct list_node link;   /* responder->mu: in one of `queues`, or in `watermarks` */
-    bool urgent;             /* responder->mu: it is in one of `queues` */
+    struct list_node link;   /* responder->mu: in `updates`, or in `watermarks` */
+    bool urgent;             /* responder->mu: it is in `updates` */
 };
 
 /* A proposed change of the ISR. */
@@ -100,7 +99,6 @@ struct isr_partition {
     struct hash_node in_table; /* shard->mu */
     struct list_node watch;    /* isr->mu: in isr->watched */
     uint8_t topic_id[16];
-    uint64_t owner;
     int32_t index;
 
     pthread_mutex_t mu;
@@ -169,7 +167,6 @@ struct isr_call {
     struct isr_head head; /* the request; `rows` follows without padding */
     struct isr_position rows[ISR_ROWS_MAX];
     int64_t log_starts[ISR_ROWS_MAX];
-    uint64_t held_owner;
 };
 
 /* This node as a follower of another node, on one lane. */
@@ -198,15 +195,6 @@ struct isr_fetcher {
     bool throttle_armed, retry_armed, heartbeat_armed;
     uint64_t fetch_us; /* a live lane: when the last fetch was sent */
     uint64_t retry_us, retried_us;
-    _Atomic uint64_t owners[ISR_QUEUES];         /* of owner_backlogs: see client_key_slot */
-    _Atomic uint64_t owner_backlogs[ISR_QUEUES]; /* the parts of `backlog` */
-    _Atomic uint64_t full_owner;                 /* the last owner that has filled its share */
-};
-
-/* The replicas of one owner, or of a few, that have urgent updates for a follower. */
-struct isr_queue {
-    struct list replicas;
-    struct list_node turn; /* in `updates` or `paused`, unless `replicas` is empty */
 };
 
 /* This node as a leader of another node, on one lane. */
@@ -216,9 +204,7 @@ struct isr_responder {
     _Atomic uint64_t session;          /* increases with each new session */
     uint64_t number;                   /* the follower's number for the session */
     uint64_t incarnation;              /* the follower's process */
-    struct list updates;               /* the queues that are not empty; they take turns */
-    struct list paused;                /* `held`, once its turn has come */
-    struct isr_queue *held;            /* the follower has no room for its records; NULL: none */
+    struct list updates;               /* replicas whose updates cause a response */
     struct list watermarks;            /* replicas whose updates are not urgent */
     struct sti_peer_incoming *waiting; /* the parked fetch, answered by deadline_us */
     uint64_t deadline_us;
@@ -236,8 +222,6 @@ struct isr_responder {
     uint32_t abandoned; /* responses of old sessions that still wait for a read */
     struct sti_task task;
     struct sti_timer timer;
-    _Atomic uint64_t owners[ISR_QUEUES]; /* of the queues: see client_key_slot */
-    struct isr_queue queues[ISR_QUEUES];
 };
 
 /* Another node of the cluster. It lives as long as the instance. */

@@ -718,7 +718,7 @@ int isr_lead_position(struct isr_partition *part, struct isr_responder *responde
     }
     if (validate) {
         /* A replica that has just caught up must not wait until it is behind again. On the other
-         * lane, validations must not starve the reads of their owner. */
+         * lane, validations must not starve the reads. */
         isr_queue_update(r, isr_is_live(responder) ? ISR_FIRST : ISR_RECORDS, deferred);
         reevaluate(part, deferred); /* the replica lags until it is validated */
         return STI_OK;

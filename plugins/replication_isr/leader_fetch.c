@@ -4,11 +4,6 @@
  * with pending updates are queued, so an idle partition costs nothing. An entry in `updates` causes
  * a response; an entry in `watermarks` is only added to the next one.
  *
- * The owners of topics take turns in `updates`. A new record must still wait until the follower has
- * appended the previous response. So while owners compete, a response has only as many rows as can
- * be handled in one round trip. Fewer would leave both nodes waiting for the network. While
- * the follower has no room for an owner, its queue takes no turns.
- *
  * A responder builds one response at a time. It takes replicas from the queues, reads the log for
  * those that want records, and adds their rows until the response is full. A read may complete
  * during its call or later on any thread. Both sides set `handoff`, and the second one continues.
@@ -21,7 +16,6 @@
 #include <string.h>
 
 #include "isr.h"
-#include "lib/limits/client_key.h"
 
 enum {
     INLINE_ROWS_MAX = 16,
@@ -30,18 +24,13 @@ enum {
     USUAL_PARTITION_BYTES = 1 << 20,
     MEASURED_BYTES_MIN = 256 << 10, /* a smaller response says little about the rate of a link */
     TRANSFER_ROUND_TRIPS = 8,
-    TRANSFER_US_MAX = 2000000,
-    ROW_US = 10,              /* about the time to read and append a small batch */
-    COMPETITION_US = 10000000 /* owners compete for this long after two of them had records */
+    TRANSFER_US_MAX = 2000000
 };
 
 struct isr_response {
     struct isr_responder *responder;
     bool is_inline; /* the current thread must not block */
     uint64_t begun_us;
-    uint64_t turn_rows; /* the limit for rows while owners compete */
-    /* These two outlive a response: the owner of the last records, and the end of competition. */
-    uint64_t owner, compete_until_us;
     struct sti_peer_incoming *incoming;
     struct isr_replica *replica; /* the replica that is being read; holds its partition */
     struct sti_replica_read read;
@@ -74,50 +63,28 @@ static void response_send(struct isr_response *resp);
 
 /* ---- pending updates ------------------------------------------------------------------------- */
 
-static struct isr_queue *queue_of(struct isr_responder *responder, const struct isr_replica *r)
-{
-    return &responder->queues[client_key_slot(responder->owners, ISR_QUEUES, r->part->owner)];
-}
-
-/* Remove a replica from its list, if it is in one. @locks responder->mu held */
-static void dequeue(struct isr_responder *responder, struct isr_replica *r)
-{
-    STI_ASSERT_LOCKED(&responder->mu);
-    struct isr_queue *queue = queue_of(responder, r);
-    list_remove(&r->link);
-    if (r->urgent && list_is_empty(&queue->replicas)) {
-        list_remove(&queue->turn);
-    }
-    r->urgent = false;
-}
-
 void isr_queue_update(struct isr_replica *r, enum isr_update what, struct isr_deferred *deferred)
 {
     STI_ASSERT_LOCKED(&r->part->mu);
     struct isr_responder *responder = r->responder;
-    struct isr_queue *queue = queue_of(responder, r);
     if (atomic_load(&r->part->closed)) {
         return;
     }
+
     pthread_mutex_lock(&responder->mu);
-    if (what == ISR_FIRST) {
+    bool becomes_urgent = what == ISR_RECORDS && !r->urgent;
+    /* The follower keeps the pieces of each unfinished batch, so finish one before the next. */
+    bool continues_batch = becomes_urgent && r->piece_position > 0;
+    if (what == ISR_FIRST || continues_batch) {
         list_remove(&r->link);
-        list_push_front(&queue->replicas, &r->link);
-        list_remove(&queue->turn);
-        list_push_front(&responder->updates, &queue->turn);
-    } else if (what == ISR_RECORDS && !r->urgent) {
-        isr_move_to(&queue->replicas, &r->link);
-        if (r->piece_position > 0) { /* the follower keeps the pieces of each unfinished batch */
-            list_remove(&r->link);
-            list_push_front(&queue->replicas, &r->link);
-        }
-        if (!list_is_linked(&queue->turn)) {
-            list_push_back(&responder->updates, &queue->turn);
-        }
+        list_push_front(&responder->updates, &r->link);
+    } else if (becomes_urgent) {
+        isr_move_to(&responder->updates, &r->link);
     } else if (!list_is_linked(&r->link)) {
         isr_move_to(&responder->watermarks, &r->link);
     }
     r->urgent = r->urgent || what != ISR_WATERMARK;
+
     if (r->urgent && deferred != NULL && responder->waiting != NULL && !responder->responding &&
         !responder->posted) {
         responder->posted = true;
@@ -132,7 +99,8 @@ void isr_cancel_update(struct isr_replica *r)
     STI_ASSERT_LOCKED(&r->part->mu);
     struct isr_responder *responder = r->responder;
     pthread_mutex_lock(&responder->mu);
-    dequeue(responder, r);
+    list_remove(&r->link);
+    r->urgent = false;
     pthread_mutex_unlock(&responder->mu);
 }
 
@@ -147,37 +115,19 @@ static void schedule_response(struct isr_responder *responder)
     }
 }
 
-/* Hold back the queue of `owner` (0: none), and release the previous one.
- * @locks responder->mu held */
-static void hold_owner(struct isr_responder *responder, uint64_t owner)
-{
-    STI_ASSERT_LOCKED(&responder->mu);
-    struct isr_queue *previous = responder->held;
-    responder->held =
-        owner != 0 ? &responder->queues[client_key_slot(responder->owners, ISR_QUEUES, owner)]
-                   : NULL;
-    if (previous != NULL && previous != responder->held && list_is_linked(&previous->turn)) {
-        isr_move_to(&responder->updates, &previous->turn);
-        schedule_response(responder);
-    }
-}
-
 /* Dequeue the next replica with a pending update, and take a reference to its partition. */
 static struct isr_replica *pop_update(struct isr_responder *responder)
 {
     pthread_mutex_lock(&responder->mu);
-    if (responder->held != NULL && list_first(&responder->updates) == &responder->held->turn) {
-        isr_move_to(&responder->paused, &responder->held->turn);
+    struct list *list = &responder->updates;
+    if (list_is_empty(list)) {
+        list = &responder->watermarks;
     }
-    struct isr_queue *queue = LIST_OBJECT(list_first(&responder->updates), struct isr_queue, turn);
-    struct list *list = &responder->watermarks;
-    if (queue != NULL) {
-        isr_move_to(&responder->updates, &queue->turn);
-        list = &queue->replicas;
-    }
+
     struct isr_replica *r = LIST_OBJECT(list_first(list), struct isr_replica, link);
     if (r != NULL) {
-        dequeue(responder, r);
+        list_remove(&r->link);
+        r->urgent = false;
         (void)atomic_fetch_add(&r->part->refs, 1);
     }
     pthread_mutex_unlock(&responder->mu);
@@ -254,29 +204,16 @@ static struct isr_row *row_add(struct isr_response *resp, const struct isr_parti
     return row;
 }
 
-/* True for a validation before the first high watermark of a leader epoch. A failover waits for these,
- * so they skip turns. Other validations must not: each change of the ISR or of the lane
- * needs one, so a client causes thousands when its replicas lag. */
+/* True for a validation before the first high watermark of a leader epoch. A failover waits for it. */
 static bool is_takeover(const struct isr_replica *r)
 {
     return r->validate && !r->part->watermark_reported;
 }
 
-/* True if the read for `r` must wait for the next response. */
-static bool is_full(const struct isr_response *resp, const struct isr_replica *r)
+/* True if further reads must wait for the next response. */
+static bool is_full(const struct isr_response *resp)
 {
-    return resp->bytes >= resp->fetch_bytes || resp->slice_count + 1 >= STI_PEER_SLICE_MAX ||
-           (resp->begun_us < resp->compete_until_us && resp->head.count >= resp->turn_rows &&
-            !is_takeover(r));
-}
-
-/* Note that the response has records of `owner`. */
-static void note_owner(struct isr_response *resp, uint64_t owner)
-{
-    if (resp->owner != 0 && resp->owner != owner) {
-        resp->compete_until_us = resp->begun_us + COMPETITION_US;
-    }
-    resp->owner = owner;
+    return resp->bytes >= resp->fetch_bytes || resp->slice_count + 1 >= STI_PEER_SLICE_MAX;
 }
 
 static void read_done(struct sti_replica_read *op, int status, const struct sti_err *err)
@@ -342,7 +279,7 @@ static bool response_next_read(struct isr_response *resp)
             part->leads && r->responder == resp->responder && r->session == resp->session;
         bool wants =
             current && r->wants_records && (r->validate || r->written_end < part->written_end);
-        bool full = wants && is_full(resp, r);
+        bool full = wants && is_full(resp);
         if (full) {
             isr_queue_update(r, ISR_FIRST, NULL);
         } else if (wants) {
@@ -430,7 +367,6 @@ static bool response_add_read(struct isr_response *resp, struct isr_replica *r,
     row->bytes = (uint32_t)bytes;
     if (bytes > 0) {
         resp->slice_count += read->slice_count;
-        note_owner(resp, r->part->owner);
     }
     resp->bytes += bytes;
     return true;
@@ -562,7 +498,6 @@ static void response_begin(struct isr_responder *responder, bool due, bool is_in
         resp->slice_count = 0;
         resp->bytes = 0;
         resp->is_inline = is_inline;
-        resp->turn_rows = MAX(responder->round_trip_us / ROW_US, INLINE_ROWS_MAX);
         resp->begun_us = sti_now_us(responder->node->isr->host);
         response_set_limits(resp);
         responder->waiting = NULL;
@@ -651,11 +586,11 @@ static void response_abandon(struct isr_responder *responder)
     responder->abandoned++;
 }
 
-/* Find or start the session of a request, and apply its hold.
+/* Find or start the session of a request.
  * @param left  out: the parked fetch of a replaced session, which the caller refuses
  * @return STI_OK, STI_E_UNAVAILABLE (unknown incarnation), STI_E_CANCELLED (old session) */
 static int session_find(struct isr_responder *responder, const struct isr_head *head,
-                        uint64_t held_owner, uint64_t *session, struct sti_peer_incoming **left)
+                        uint64_t *session, struct sti_peer_incoming **left)
 {
     int rc = STI_OK;
     *left = NULL;
@@ -676,11 +611,6 @@ static int session_find(struct isr_responder *responder, const struct isr_head *
         response_abandon(responder);
     }
 
-    /* A heartbeat has the oldest version, which cannot name a hold. */
-    bool keeps_hold = same && head->version < ISR_WIRE_HOLD;
-    if (rc == STI_OK && !keeps_hold) {
-        hold_owner(responder, held_owner);
-    }
     *session = atomic_load(&responder->session);
     pthread_mutex_unlock(&responder->mu);
     return rc;
@@ -749,25 +679,27 @@ static void on_heartbeat(struct isr_responder *responder)
 }
 
 /* Read the head of a request, and check its length.
- * @param starts  out: the log starts after the positions; empty if the request has none
- * @param held_owner  out: 0 if the request has none */
-static bool request_parse(struct cursor *cursor, struct isr_head *head, struct cursor *starts,
-                          uint64_t *held_owner)
+ * @param starts  out: the log starts after the positions; empty if the request has none */
+static bool request_parse(struct cursor *cursor, struct isr_head *head, struct cursor *starts)
 {
-    *held_owner = 0;
     if (!cursor_copy(cursor, head, sizeof *head) || head->count > ISR_ROWS_MAX ||
         head->version < ISR_WIRE_VERSION || head->version > ISR_WIRE_HOLD) {
         return false;
     }
+
     *starts = *cursor;
     if (!cursor_copy(starts, NULL, head->count * sizeof(struct isr_position))) {
         return false;
     }
-    struct cursor rest = *starts;
-    return (head->version < ISR_WIRE_STARTS ||
-            cursor_copy(&rest, NULL, head->count * sizeof(int64_t))) &&
-           (head->version < ISR_WIRE_HOLD || cursor_copy(&rest, held_owner, sizeof *held_owner)) &&
-           rest.left == 0;
+
+    size_t trailer_len = 0;
+    if (head->version >= ISR_WIRE_STARTS) {
+        trailer_len += head->count * sizeof(int64_t);
+    }
+    if (head->version >= ISR_WIRE_HOLD) {
+        trailer_len += sizeof(uint64_t);
+    }
+    return starts->left == trailer_len;
 }
 
 /* Return the next log start of a request, or INT64_MAX if it has none. */
@@ -792,19 +724,19 @@ void isr_handle_request(void *ctx, struct sti_peer_incoming *incoming)
     struct isr_responder *responder;
     struct isr_position position;
     struct isr_head head;
-    uint64_t session = 0, held_owner;
+    uint64_t session = 0;
     if (strcmp(incoming->method, ISR_RANGE) == 0) {
         isr_range_handle(isr, incoming);
         return;
     }
     int rc = node == NULL ? STI_E_NO_MEMORY : STI_OK;
     struct cursor cursor = cursor_of_slices(incoming->request, incoming->request_count), starts;
-    bool parsed = request_parse(&cursor, &head, &starts, &held_owner);
+    bool parsed = request_parse(&cursor, &head, &starts);
     if (!parsed || (node != NULL && head.lane >= node->lane_count)) {
         rc = STI_E_INVALID_ARGUMENT;
     }
-    if (rc != STI_OK || (rc = session_find(responder = &node->responder[head.lane], &head,
-                                           held_owner, &session, &left)) != STI_OK) {
+    if (rc != STI_OK || (rc = session_find(responder = &node->responder[head.lane], &head, &session,
+                                           &left)) != STI_OK) {
         refuse(isr, incoming, rc);
         return;
     }

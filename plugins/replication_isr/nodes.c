@@ -11,13 +11,12 @@
 enum {
     LANES_PER_THREAD = 2, /* live lanes to all nodes together, so that the load is about even */
     LANE_MEMORY_BYTES = 64 << 20, /* the node's memory that justifies a live lane to each node */
-    MEMORY_PART = 4, /* the backlogs of all lanes share this part of the node's memory */
+    MEMORY_PART = 8, /* the backlogs of all lanes share this part of the node's memory */
     FETCH_BYTES_MIN = 1 << 20,
-    BACKLOG_BYTES = 64 << 20, /* enough to keep a disk busy */
-    /* A backlog in full responses. One owner may exceed half of it by a response, and must still
-     * leave room for the others. */
-    BACKLOG_RESPONSES_MIN = 4,
-    BACKLOG_RESPONSES_MAX = 16
+    BACKLOG_BYTES = 32 << 20, /* enough to keep a disk busy */
+    /* A backlog in full responses. */
+    BACKLOG_RESPONSES_MIN = 2,
+    BACKLOG_RESPONSES_MAX = 8
 };
 
 /* ---- sizes ----------------------------------------------------------------------------------- */

@@ -124,7 +124,6 @@ int isr_open(void *self, const struct sti_replication_open *args,
         part->leader_epoch = part->partition_epoch = -1;
         part->generation = part->early_generation = args->role->generation - 1;
         memcpy(part->topic_id, args->topic_id, sizeof part->topic_id);
-        part->owner = args->owner;
         memcpy(part->topic, args->topic, topic_len);
         atomic_init(&part->refs, 1);
         pthread_mutex_init(&part->mu, NULL);

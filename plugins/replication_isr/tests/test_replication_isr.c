@@ -106,54 +106,22 @@ static void test_small_answers(void **state)
     finish(w);
 }
 
-/* Two followers whose disks do not keep up stop fetching, however many partitions have records.
- * Two owners are needed to fill the backlog. */
+/* Two followers whose disks do not keep up stop fetching, however many partitions have records. */
 static void test_a_slow_disk_limits_fetches(void **state)
 {
     enum { PARTITIONS = 180, RESPONSE = 65536 };
     (void)state;
     const char *const options[] = {"fetch_bytes", "65536", NULL};
-    struct world *w = start_with((struct world_conf){
-        .options = options, .partitions = PARTITIONS, .second_topic = PARTITIONS / 2});
+    struct world *w = start_with((struct world_conf){.options = options, .partitions = PARTITIONS});
     world_run(w, SECOND);
     w->holds_appends = PARTITIONS;
     for (int i = 0; i < PARTITIONS; i += 3) {
         assert_true(world_produce(w, 0, i, RESPONSE / ENTRY) > 0);
     }
     world_run(w, SECOND);
-    assert_in_range(w->held_bytes, 2 * 16 * RESPONSE, 2 * 17 * RESPONSE + 2 * ENTRY);
-    world_release_appends(w);
-    world_run(w, 500 * MS);
-    assert_int_equal(committed(w, PARTITIONS - 3), RESPONSE / ENTRY);
-    assert_int_equal(w->isr_changes, 0);
-    finish(w);
-}
-
-/* An owner whose appends wait on the followers gets half of their backlog. The fetches for another
- * owner continue. The first one resumes when it has room, and does not wait for a parked fetch. */
-static void test_a_slow_owner_does_not_stop_fetches(void **state)
-{
-    enum { PARTITIONS = 120, RESPONSE = 65536 };
-    (void)state;
-    const char *const options[] = {"fetch_bytes", "65536", NULL};
-    struct world *w = start_with((struct world_conf){
-        .options = options, .partitions = PARTITIONS + 1, .second_topic = PARTITIONS});
-    world_run(w, SECOND);
-    w->holds_appends = PARTITIONS;
-    for (int i = 0; i < PARTITIONS; i += 3) {
-        assert_true(world_produce(w, 0, i, RESPONSE / ENTRY) > 0);
-    }
-    uint64_t messages = world_messages(w);
-    world_run(w, SECOND);
-    assert_in_range(world_messages(w) - messages, 0, 200); /* no loop of empty responses */
-    for (int round = 1; round <= 3; round++) {
-        assert_int_equal(world_produce(w, 0, PARTITIONS, 1), round);
-        world_run(w, 20 * MS);
-        assert_int_equal(committed(w, PARTITIONS), round);
-    }
     assert_in_range(w->held_bytes, 2 * 8 * RESPONSE, 2 * 9 * RESPONSE + 2 * ENTRY);
     world_release_appends(w);
-    world_run(w, 200 * MS);
+    world_run(w, 500 * MS);
     assert_int_equal(committed(w, PARTITIONS - 3), RESPONSE / ENTRY);
     assert_int_equal(w->isr_changes, 0);
     finish(w);
@@ -189,60 +157,6 @@ static void produce_wide(struct world *w, int count)
     for (int i = 0; i < count; i += 3) {
         assert_true(world_produce(w, 0, i, 1) > 0);
     }
-}
-
-/* Reading or appending the records of one owner takes 100 ms. Another owner waits for few of them,
- * both if its record is in the same response and if it comes later. */
-static void check_turns(long read_us, long append_us)
-{
-    enum { WIDE = 3000 };
-    struct world *w = start_with((struct world_conf){
-        .partitions = WIDE + 1, .second_topic = WIDE, .read_us = read_us, .append_us = append_us});
-    world_run(w, SECOND);
-    assert_int_equal(world_produce(w, 0, WIDE, 1), 1); /* a competitor is remembered */
-    world_run(w, SECOND);
-    produce_wide(w, WIDE);
-    for (int round = 2; round <= 4; round++) {
-        assert_int_equal(world_produce(w, 0, WIDE, 1), round);
-        world_run(w, 20 * MS);
-        assert_int_equal(committed(w, WIDE), round);
-    }
-    assert_int_equal(committed(w, WIDE - 3), 0);
-    world_run(w, 400 * MS); /* no position waits for the end of a parked fetch */
-    assert_int_equal(committed(w, WIDE - 3), 1);
-    finish(w);
-}
-
-static void test_owners_take_turns(void **state)
-{
-    (void)state;
-    check_turns(100, 0);
-    check_turns(0, 100);
-}
-
-/* The followers of a wide owner leave the ISR, and each replica is validated again. */
-static void test_validations_take_turns(void **state)
-{
-    enum { WIDE = 3000 };
-    (void)state;
-    struct world *w = start_with(
-        (struct world_conf){.partitions = WIDE + 1, .second_topic = WIDE, .read_us = 100});
-    world_run(w, SECOND);
-    assert_int_equal(world_produce(w, 0, WIDE, 1), 1);
-    world_run(w, SECOND);
-    unsigned changes = w->isr_changes;
-    w->holds_appends = WIDE;
-    produce_wide(w, WIDE);
-    for (int round = 2; round < 6 * LAG_MAX / (20 * MS); round++) {
-        if (w->isr_changes > changes) {
-            world_release_appends(w);
-        }
-        assert_int_equal(world_produce(w, 0, WIDE, 1), round);
-        world_run(w, 20 * MS);
-        assert_int_equal(committed(w, WIDE), round);
-    }
-    assert_true(w->isr_changes > changes);
-    finish(w);
 }
 
 /* If a validation on the live lane waited for the records of all other partitions, its replica would
@@ -290,8 +204,8 @@ static void test_an_overtaken_position_is_refused(void **state)
     finish(w);
 }
 
-/* Without a competitor, a follower appends a whole response before it sends the next message. */
-static void test_one_owner_takes_no_turns(void **state)
+/* A follower appends a whole response before it sends the next message. */
+static void test_a_response_is_appended_as_a_whole(void **state)
 {
     (void)state;
     enum { WIDE = 3000 };
@@ -988,7 +902,7 @@ static void test_responses_grow_on_a_long_link(void **state)
     finish(w);
 }
 
-/* Each of the two followers stops at half of the smallest backlog, plus one response. */
+/* Each of the two followers stops at the smallest backlog, plus one response. */
 static void test_little_memory_limits_the_backlog(void **state)
 {
     enum { PARTITIONS = 30 };
@@ -1018,13 +932,10 @@ int main(void)
         cmocka_unit_test(test_little_memory_limits_the_backlog),
         cmocka_unit_test(test_small_answers),
         cmocka_unit_test(test_a_slow_disk_limits_fetches),
-        cmocka_unit_test(test_a_slow_owner_does_not_stop_fetches),
         cmocka_unit_test(test_one_batch_in_pieces_at_a_time),
-        cmocka_unit_test(test_owners_take_turns),
-        cmocka_unit_test(test_validations_take_turns),
         cmocka_unit_test(test_busy_partitions_rejoin_the_isr),
         cmocka_unit_test(test_an_overtaken_position_is_refused),
-        cmocka_unit_test(test_one_owner_takes_no_turns),
+        cmocka_unit_test(test_a_response_is_appended_as_a_whole),
         cmocka_unit_test(test_a_hung_read_does_not_stop_other_partitions),
         cmocka_unit_test(test_idle_costs_nothing),
         cmocka_unit_test(test_a_follower_lags),

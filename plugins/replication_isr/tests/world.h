@@ -25,7 +25,7 @@ enum {
 struct world_conf {
     uint64_t seed;
     int nodes, partitions, min_insync;
-    int second_topic; /* the partitions from this one on have another topic and owner; 0: none */
+    int second_topic; /* the partitions from this one on have another topic; 0: none */
     long read_us;     /* a leader's read blocks its caller for this long */
     long append_us;   /* a follower's append blocks its caller for this long */
     bool durable;     /* flush.policy=commit */

@@ -504,8 +504,7 @@ static void role_run(struct sti_task *task)
                                         .topic_id = {1, 2, second ? 4 : 3},
                                         .ops = &ops,
                                         .ctx = r,
-                                        .role = role,
-                                        .owner = second ? 2 : 1};
+                                        .role = role};
     fill_role(r);
     r->repl = (void *)r; /* operations may be called within open */
     assert_int_equal(REPLICATION->open(r->process->isr, &open, &r->repl, NULL), STI_OK);
