@@ -33,7 +33,8 @@ uint64_t smm_space_step(const struct smm_store *store, uint64_t step)
     return MIN(step, limit);
 }
 
-void smm_space_unreserve(struct sti_storage_partition *part)
+/* Free the reserved space of the active segment. @locks part->write_mu held */
+static void unreserve_active(struct sti_storage_partition *part)
 {
     STI_ASSERT_LOCKED(&part->write_mu);
     struct smm_segment *seg = smm_segment_active(part); /* write_mu keeps it alive */
@@ -60,8 +61,7 @@ static void unreserve_if_idle(struct sti_storage_partition *part, uint64_t now_u
         seg != NULL && seg->file != NULL && atomic_load(&seg->file->used_us) + IDLE_US > now_us;
     pthread_mutex_unlock(&part->mu);
     if (seg != NULL && !busy) {
-        smm_space_unreserve(part);
-        smm_spare_drop(part);
+        unreserve_active(part);
     }
     pthread_mutex_unlock(&part->write_mu);
 }
