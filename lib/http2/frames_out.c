@@ -12,7 +12,6 @@
 enum {
     FRAME_OUT_SHARED = 256 << 10,
     FRAME_OUT_ALONE = 1 << 20,
-    SEND_NOW_MAX = 1024,
     NGHTTP2_CHUNK_MAX = 17 << 10 /* the most that nghttp2_session_mem_send returns at once */
 };
 
@@ -221,27 +220,6 @@ enum net_fill h2_conn_fill(struct net_conn *base)
         }
     }
     return nghttp2_session_want_read(conn->session) != 0 ? NET_FILL_DONE : NET_FILL_LAST;
-}
-
-bool h2_call_send_now(struct h2_call *call, const uint8_t *data, size_t len)
-{
-    struct conn *conn = call->conn;
-    if (len > SEND_NOW_MAX || !net_borrow(&conn->base)) {
-        return false;
-    }
-    bool possible = call->has_stream && call->headers_sent && call->out == NULL &&
-                    !atomic_load(&call->finish_requested) &&
-                    MIN(conn->window_out, call->window_out) >= (int64_t)(PREFIX + len);
-    if (possible) {
-        uint8_t *frame = net_out_reserve(&conn->base, FRAME_HEADER + PREFIX + len);
-        frame_header(frame, PREFIX + len, NGHTTP2_DATA, 0, call->stream);
-        frame[FRAME_HEADER] = 0; /* not compressed */
-        store_be32(frame + FRAME_HEADER + 1, (uint32_t)len);
-        memcpy(frame + FRAME_HEADER + PREFIX, data, len);
-        count_data(conn, call, PREFIX + len);
-    }
-    net_give_back(&conn->base);
-    return possible;
 }
 
 void h2_window_update_received(struct conn *conn, int32_t stream, uint32_t increment)

@@ -200,11 +200,6 @@ void h2_call_open(struct h2_call *call);
  * @return STI_OK; STI_E_NO_MEMORY: the slices still belong to the caller
  * @thread any */
 int h2_call_send(struct h2_call *call, struct sti_slice *slices, size_t count);
-/* Send a short message from this thread, which saves the wake-up of a sleeping loop. The bytes are
- * copied, and `sent` does not run.
- * @return false if that is not possible now; use h2_call_send then
- * @thread any */
-bool h2_call_send_now(struct h2_call *call, const uint8_t *data, size_t len);
 /* End the call after all queued messages, with a last message if count > 0; `sent` does not run for
  * that message. If the call was already finished, the slices are only released. For a dialed call
  * this ends only the request, and `status` is ignored.

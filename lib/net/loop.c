@@ -336,14 +336,6 @@ static void wait_for_gathering(struct net_loop *loop, int ms)
     }
 }
 
-/* Allow or forbid net_borrow. This waits for a thread that has borrowed the loop. */
-static void set_lendable(struct net_loop *loop, bool lendable)
-{
-    pthread_mutex_lock(&loop->mu);
-    loop->lendable = lendable;
-    pthread_mutex_unlock(&loop->mu);
-}
-
 /* @return the number of events, or -1 after a signal */
 static int wait_for_events(struct net_loop *loop, struct epoll_event *events)
 {
@@ -357,9 +349,7 @@ static int wait_for_events(struct net_loop *loop, struct epoll_event *events)
         wait_for_gathering(loop, ms);
         ms = 0;
     }
-    set_lendable(loop, ms != 0);
     int count = epoll_wait(loop->epoll_fd, events, EVENTS_MAX, ms);
-    set_lendable(loop, false);
     atomic_store(&loop->sleeping, false);
     loop->now_us = sti_now_us(loop->net->host);
     return count;

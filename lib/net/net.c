@@ -31,7 +31,6 @@ static bool loop_init(struct net *net, unsigned index)
     loop->index = index;
     loop->check_us = UINT64_MAX;
     loop->deferred_end = &loop->deferred;
-    pthread_mutex_init(&loop->mu, NULL);
     loop->epoll_fd = epoll_create1(EPOLL_CLOEXEC);
     loop->wake_fd = eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC);
     return loop->epoll_fd >= 0 && loop->wake_fd >= 0 &&
@@ -65,7 +64,6 @@ void net_unref(struct net *net)
 {
     if (atomic_fetch_sub(&net->refs, 1) == 1) {
         for (unsigned i = 0; i < net->conf.loops; i++) {
-            pthread_mutex_destroy(&net->loops[i].mu);
             if (net->loops[i].wake_fd >= 0) {
                 (void)close(net->loops[i].wake_fd);
             }

@@ -9,7 +9,7 @@
  * Threads. A connection stays on one loop, except for net_conn_move. All its callbacks and tasks run on
  * that loop's thread and must not block. A function that takes a connection may be called only on
  * that thread, unless it is tagged `@thread any`. No such function runs a callback before it
- * returns. Other threads reach a connection with net_post, or with net_borrow of output.h.
+ * returns. Other threads reach a connection with net_post.
  *
  * References. The loop holds a reference to a connection until after `closed`. Work that can
  * outlast the connection holds its own. A reference also keeps the memory of the struct net, so the

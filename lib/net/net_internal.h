@@ -122,10 +122,7 @@ struct net_loop {
     atomic_uint conn_count;    /* the length of `conns` */
     atomic_uint assigned;      /* conn_count, plus the connections that are on their way here */
     atomic_int stop_requested; /* enum net_stop */
-    pthread_mutex_t mu;        /* guards `lendable`; held from net_borrow to net_give_back */
-    bool lendable;             /* the loop's thread waits for events */
-    /* Only the loop's thread, or one that has borrowed the loop, uses the fields below. */
-    uint64_t lend_us;   /* the earliest time for the next net_borrow */
+    /* Only the loop's thread uses the fields below. */
     int stop_phase;     /* the last value of stop_requested that the loop has acted on */
     bool accept_paused; /* epoll ignores the listener until the next check */
     uint64_t now_us;

@@ -11,10 +11,6 @@
  *
  * A connection has a struct net_output only during a flush and while it cannot send. Each loop
  * keeps one spare, so a flush normally allocates nothing.
- *
- * Waking a loop takes longer than sending a short response. So another thread may borrow a loop
- * that sleeps, and send such a response itself. No callback runs on that thread. If the loop wakes
- * up meanwhile, it waits for one send that does not block.
  */
 #include <errno.h>
 #include <fcntl.h>
@@ -37,8 +33,7 @@ enum {
     COPY_MAX = 1024,         /* a slice of up to this many bytes is copied */
     FILE_COPIES_PART = 16,   /* of memory_bytes_max; beyond it, small pieces use sendfile too */
     IOVECS_MAX = 64,
-    FILLS_MAX = 4,     /* in one flush, before other connections get their turn */
-    LEND_PAUSE_US = 50 /* of several responses in a row, all but the first go to the loop */
+    FILLS_MAX = 4, /* in one flush, before other connections get their turn */
 };
 
 static const char file_unreadable[] = "a part of a response could not be read from its file";
@@ -471,39 +466,4 @@ void net_out_discard(struct net_conn *conn)
         output_release(conn);
     }
     complete_marks(conn);
-}
-
-/* ---- send from another thread ---------------------------------------------------------------- */
-
-bool net_borrow(struct net_conn *conn)
-{
-    struct net_loop *loop = conn->loop;
-    if (net_on_loop(conn) || pthread_mutex_trylock(&loop->mu) != 0) {
-        return false;
-    }
-    if (loop->lendable && atomic_load(&loop->posted) == NULL && conn->open && !conn->closing &&
-        !conn->closed && conn->out == NULL) {
-        loop->now_us = sti_now_us(conn->net->host);
-        if (loop->now_us >= loop->lend_us && output_acquire(conn)) {
-            return true;
-        }
-    }
-    pthread_mutex_unlock(&loop->mu);
-    return false;
-}
-
-void net_give_back(struct net_conn *conn)
-{
-    struct net_loop *loop = conn->loop;
-    conn->closing = !send_queued(conn);
-    if (conn->closing || conn->out->first < conn->out->end) {
-        conn->out->pages = PAGES_UNKNOWN; /* only the loop starts a load */
-        list_remove(&conn->flush_node);
-        list_push_back(&loop->flushes, &conn->flush_node);
-        net_loop_wake(loop);
-    } else {
-        output_release(conn);
-    }
-    loop->lend_us = sti_now_us(conn->net->host) + LEND_PAUSE_US;
-    pthread_mutex_unlock(&loop->mu);
 }

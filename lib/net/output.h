@@ -8,7 +8,7 @@
  * Large pieces are not copied. The protocol must keep their memory and their files until a mark
  * behind them completes.
  *
- * Bytes may be queued only from `fill`, or after net_borrow. The process must ignore SIGPIPE.
+ * Bytes may be queued only from `fill`. The process must ignore SIGPIPE.
  */
 #ifndef STREAMIT_LIB_NET_OUTPUT_H
 #define STREAMIT_LIB_NET_OUTPUT_H
@@ -51,17 +51,5 @@ bool net_out_slice(struct net_conn *conn, const struct sti_slice *slice, uint64_
  * order. Do not call this after the callback `closed` has returned. */
 void net_out_mark(struct net_conn *conn, struct net_mark *mark,
                   void (*done)(struct net_mark *mark, bool sent));
-
-/* Take the place of the connection's loop while it sleeps, to send a short response without waking
- * it. The caller may then use the protocol's state of this connection, and queue bytes in the empty
- * output. It must not block, take a lock or set a mark. Of net.h, it may call only net_now_us.
- * @return false if the loop is awake, has tasks, or was just borrowed, or if the connection is
- * closing or has unsent or held output; use net_post then
- * @thread any */
-bool net_borrow(struct net_conn *conn);
-
-/* Send what was queued since net_borrow. The loop sends what the socket does not take, and closes
- * the connection after an error. @thread that of net_borrow */
-void net_give_back(struct net_conn *conn);
 
 #endif /* STREAMIT_LIB_NET_OUTPUT_H */

@@ -110,7 +110,6 @@ static void on_begin(void *ctx, struct h2_call *call, const struct h2_request *r
     rpc->call = call;
     (void)snprintf(rpc->path, sizeof rpc->path, "%.31s", request->path);
     h2_call_set_user(call, rpc);
-    rpc->service->last_call = call;
     struct pool_account *account = atomic_load(&rpc->service->account);
     if (account != NULL) {
         h2_call_set_account(call, account, 0);

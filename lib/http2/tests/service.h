@@ -28,7 +28,6 @@ struct service {
     atomic_uint open_most;                /* the most calls at one time, if there is one loop */
     atomic_uint owners;                   /* slices that lib/http2 has not released */
     struct pool_account *_Atomic account; /* is charged for new calls, or NULL */
-    struct h2_call *_Atomic last_call;    /* the latest call; valid until it closes */
     atomic_int last_code;                 /* the status code of the latest `closed` */
 };
 

@@ -1,5 +1,4 @@
 /* test_limits.c -- malicious and slow clients are limited, and other clients are still served. */
-#include <sched.h>
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -233,34 +232,6 @@ static void test_backlogs_have_a_bound(void **state)
     assert_int_equal(stats(&s).net.stalled_total, 1);
     (void)close(small);
     (void)close(large);
-    end(&s);
-}
-
-static void test_send_now_keeps_to_the_window(void **state)
-{
-    enum { WINDOW = 65535, MESSAGE = 1000 };
-    static const uint8_t message[MESSAGE] = "hello";
-    struct service s;
-    struct h2_conf conf;
-    struct raw_frame frame;
-    (void)state;
-    service_defaults(&conf);
-    service_start(&s, &conf);
-    int fd = raw_open(s.port);
-    assert_true(raw_call(fd, 1, "/t/bidi", false) &&
-                raw_until(fd, &frame, RAW_HEADERS, 1, WAIT_MS));
-    for (int i = 0; i < WINDOW / (5 + MESSAGE); i++) {
-        while (!h2_call_send_now(s.last_call, message, MESSAGE)) {
-            (void)sched_yield(); /* until the loop sleeps */
-        }
-        assert_true(raw_until(fd, &frame, RAW_DATA, 1, WAIT_MS));
-        assert_int_equal(frame.len, 5 + MESSAGE);
-        assert_memory_equal(frame.payload, "\0\0\0\3\350hello", 10);
-    }
-    do {
-        assert_false(h2_call_send_now(s.last_call, message, MESSAGE));
-    } while (!h2_call_send_now(s.last_call, message, 1));
-    (void)close(fd);
     end(&s);
 }
 
@@ -930,7 +901,6 @@ int main(void)
         cmocka_unit_test(test_refusals_do_not_pile_up),
         cmocka_unit_test(test_window_update_of_zero),
         cmocka_unit_test(test_backlogs_have_a_bound),
-        cmocka_unit_test(test_send_now_keeps_to_the_window),
         cmocka_unit_test(test_header_too_long),
         cmocka_unit_test(test_headers_too_large),
         cmocka_unit_test(test_pings),

@@ -33,12 +33,12 @@ enum frames_event {
 /* The `ctx` of the protocol. */
 struct frames {
     const uint8_t *pattern;
-    int file;                    /* has the same bytes as `pattern` */
-    struct resource_pool *pool;  /* charges requests to the address of their client, or NULL */
-    sem_t events[FRAMES_EVENTS]; /* posted once for each event */
-    struct request *held;        /* the request of the latest FRAMES_HELD */
-    struct net_conn *opened;     /* the connection of the latest FRAMES_OPENED */
-    bool ignores_refusal;        /* read a refused connection like any other */
+    int file;                        /* has the same bytes as `pattern` */
+    struct resource_pool *pool;      /* charges requests to the address of their client, or NULL */
+    sem_t events[FRAMES_EVENTS];     /* posted once for each event */
+    struct request *held;            /* the request of the latest FRAMES_HELD */
+    struct net_conn *_Atomic opened; /* the connection of the latest FRAMES_OPENED */
+    bool ignores_refusal;            /* read a refused connection like any other */
 };
 
 extern const struct net_protocol frames_protocol;

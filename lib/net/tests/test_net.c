@@ -178,51 +178,6 @@ static void test_responses_keep_their_order(void **state)
     expect_text(a, "second");
 }
 
-static void borrow(struct net_conn *conn)
-{
-    while (!net_borrow(conn)) {
-        (void)sched_yield(); /* until the loop sleeps, and has sent everything */
-    }
-}
-
-/* Send to the client of the latest connection from this thread. That ends the connection. */
-static void check_borrowed_sends(const struct client *client)
-{
-    struct net_conn *conn = frames.opened;
-    borrow(conn);
-    net_out_copy(conn, "\0\0\0\5first", 9);
-    send_request(client, "second", 6); /* the loop wakes up, and must wait */
-    net_give_back(conn);
-    expect_text(client, "first");
-    expect_text(client, "second");
-
-    /* The loop sends what a full socket does not take, and only then a later response. */
-    const struct sti_slice large = sti_slice_borrow(pattern, sizeof pattern);
-    borrow(conn);
-    assert_int_equal(setsockopt(conn->fd, SOL_SOCKET, SO_SNDBUF, &(int){1 << 16}, sizeof(int)), 0);
-    assert_true(net_out_slice(conn, &large, 0, large.len));
-    net_give_back(conn);
-    assert_false(net_borrow(conn));
-    send_request(client, "third", 5);
-    receive(client, sizeof pattern);
-    assert_int_equal(memcmp(response, pattern, sizeof pattern), 0);
-    expect_text(client, "third");
-
-    /* It also closes the connection after an error. */
-    borrow(conn);
-    assert_int_equal(shutdown(conn->fd, SHUT_WR), 0);
-    net_out_copy(conn, "lost", 4);
-    net_give_back(conn);
-    await_event(FRAMES_CLOSED);
-}
-
-static void test_another_thread_sends_while_the_loop_sleeps(void **state)
-{
-    (void)state;
-    serve((struct net_conf){0});
-    check_borrowed_sends(connect_from(1));
-}
-
 static void test_invalid_input_closes_the_connection(void **state)
 {
     (void)state;
@@ -352,6 +307,14 @@ static void check_user_stays(const struct client *user)
     assert_int_equal(stats().evicted_total, 1);
 }
 
+/* Authenticate the latest connection, as a handshake with a client certificate does. */
+static void authenticate_latest(struct net_task *task)
+{
+    (void)task;
+    net_unauthenticated_leave(frames.opened, 0);
+    frames.opened = NULL;
+}
+
 static void test_many_unused_connections_are_not_spared(void **state)
 {
     (void)state;
@@ -359,10 +322,12 @@ static void test_many_unused_connections_are_not_spared(void **state)
     struct client *user = connect_idle_user();
     for (size_t i = 0; i < 3; i++) {
         (void)connect_from(1);
-        struct net_conn *conn = frames.opened;
-        borrow(conn);
-        net_unauthenticated_leave(conn, 0); /* as after a handshake with a client certificate */
-        net_give_back(conn);
+
+        static struct net_task task = {.run = authenticate_latest};
+        assert_true(net_post(frames.opened, &task));
+        while (atomic_load(&frames.opened) != NULL) {
+            (void)sched_yield();
+        }
     }
     check_user_stays(user);
 }
@@ -554,17 +519,6 @@ static void test_tls(void **state)
     send_request(plain, "x", 1);
     expect_text(plain, "TLS is required");
     expect_closed(plain);
-    (void)stop(state);
-    gnutls_certificate_free_credentials(credentials);
-    tls_free(tls);
-}
-
-static void test_another_thread_sends_with_tls(void **state)
-{
-    gnutls_certificate_credentials_t credentials;
-    struct tls *tls = tls_with_certificate();
-    serve((struct net_conf){.tls = tls});
-    check_borrowed_sends(connect_tls(&credentials));
     (void)stop(state);
     gnutls_certificate_free_credentials(credentials);
     tls_free(tls);
@@ -1032,7 +986,6 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_teardown(test_responses_keep_their_order, stop),
-        cmocka_unit_test_teardown(test_another_thread_sends_while_the_loop_sleeps, stop),
         cmocka_unit_test_teardown(test_invalid_input_closes_the_connection, stop),
         cmocka_unit_test_teardown(test_pieces_of_memory_and_files, stop),
         cmocka_unit_test_teardown(test_idle_connection_is_evicted, stop),
@@ -1051,7 +1004,6 @@ int main(void)
         cmocka_unit_test_teardown(test_tls, stop),
         cmocka_unit_test_teardown(test_the_executor_reads_evicted_pages, stop),
         cmocka_unit_test_teardown(test_the_executor_reads_evicted_pages_for_tls, stop),
-        cmocka_unit_test_teardown(test_another_thread_sends_with_tls, stop),
         cmocka_unit_test_teardown(test_refused_connections_get_few_bytes_and_little_time, stop),
         cmocka_unit_test(test_tls_refuses_expensive_certificates),
         cmocka_unit_test(test_tls_refuses_repeated_key_exchanges),

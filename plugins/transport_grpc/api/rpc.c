@@ -318,17 +318,6 @@ int gsv_rpc_send(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count)
     return STI_OK;
 }
 
-bool gsv_rpc_send_now(struct gsv_rpc *rpc, const struct sti_slice *message)
-{
-    const struct gsv_wire *wire = rpc->wire;
-    bool sent = wire->send_now != NULL && wire->send_now(rpc, message->data, (size_t)message->len);
-    if (sent) {
-        net_claim_touch(&rpc->claim); /* as in gsv_sent */
-        count_sent(rpc, message->len);
-    }
-    return sent;
-}
-
 bool gsv_pack(struct net_arena *arena, const ProtobufCMessage *message, struct sti_slice *out)
 {
     size_t len = protobuf_c_message_get_packed_size(message);

@@ -179,9 +179,6 @@ void gsv_rpc_cut(struct gsv_rpc *rpc, int code, const struct sti_err *err);
 void gsv_stream_end(struct gsv_rpc *rpc, int code, const struct sti_err *err);
 /* Send a message of a stream. Takes over the references of the slices. @return as wire->send */
 int gsv_rpc_send(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count);
-/* Send a result of gsv_pack at once. gsv_sent does not follow.
- * @return false if that is not possible; use gsv_rpc_send then */
-bool gsv_rpc_send_now(struct gsv_rpc *rpc, const struct sti_slice *message);
 /* Encode a message as one slice in the arena. @return false if memory has run out */
 bool gsv_pack(struct net_arena *arena, const ProtobufCMessage *message, struct sti_slice *out);
 /* Check, decode and release the payload of a call. The result is in `arena`.

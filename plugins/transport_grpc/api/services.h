@@ -48,9 +48,6 @@ struct gsv_wire {
      * Only one send may be outstanding.
      * @return STI_OK; STI_E_NO_MEMORY: nothing was taken over */
     int (*send)(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count);
-    /* Send a message at once if that is possible, as h2_call_send_now. gsv_sent does not follow.
-     * NULL if the transport cannot. */
-    bool (*send_now)(struct gsv_rpc *rpc, const uint8_t *data, size_t len);
     /* End the call after what was sent, with a last message if count > 0. @return as `send` */
     int (*finish)(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count,
                   const struct h2_status *status);

@@ -71,11 +71,6 @@ static int wire_send(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count
     return h2_call_send(h2_of(rpc), slices, count);
 }
 
-static bool wire_send_now(struct gsv_rpc *rpc, const uint8_t *data, size_t len)
-{
-    return h2_call_send_now(h2_of(rpc), data, len);
-}
-
 static int wire_finish(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count,
                        const struct h2_status *status)
 {
@@ -118,7 +113,6 @@ static const struct gsv_wire wire = {.read = wire_read,
                                      .limit = wire_limit,
                                      .dismiss = wire_dismiss,
                                      .send = wire_send,
-                                     .send_now = wire_send_now,
                                      .finish = wire_finish,
                                      .cut = wire_cut,
                                      .later = wire_later,

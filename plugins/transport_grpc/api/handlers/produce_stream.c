@@ -295,8 +295,7 @@ static void write_start(struct stream *stream)
                            ? item_of(list_first(&stream->open))->produce->id - 1
                            : stream->last_id;
     bool packed = pack_answers(stream, &arena, through, &count, &message);
-    bool sent = packed && count == stream->answered_count && gsv_rpc_send_now(rpc, &message);
-    if (!packed || (!sent && gsv_rpc_send(rpc, &message, 1) != STI_OK)) {
+    if (!packed || gsv_rpc_send(rpc, &message, 1) != STI_OK) {
         /* End the stream: the client must not count a request as answered whose result it never
          * gets. */
         net_arena_fini(&arena);
@@ -316,10 +315,6 @@ static void write_start(struct stream *stream)
     stream->answered_count -= (uint32_t)count;
     stream->writing_count = (uint32_t)count;
     stream->writing = true;
-    if (sent) {
-        written(stream);
-        read_start(stream);
-    }
 }
 
 void gsv_produce_stream_sent(struct gsv_rpc *rpc)
