@@ -3,19 +3,10 @@
 
 #include <sys/param.h>
 
-static bool credit_take(struct pace *pace)
-{
-    bool enough = pace->credit >= PACE_CREDIT;
-    pace->credit -= enough ? PACE_CREDIT : 0;
-    return enough;
-}
-
 bool pace_holds(struct pace *pace, uint64_t now_us, uint64_t bytes, bool in_flight)
 {
     if (now_us >= pace_pause_us(pace)) {
-        if (now_us >= pace->since_us + PACE_STALL_US || !credit_take(pace)) {
-            pace_reset(pace);
-        }
+        pace_reset(pace);
     } else if (pace->streak < PACE_STREAK_MIN + pace->penalty) {
         pace->streak += in_flight ? 1u : 0u;
     } else if (now_us < pace->since_us + PACE_US && pace->bytes + bytes < PACE_BYTES) {
@@ -23,7 +14,6 @@ bool pace_holds(struct pace *pace, uint64_t now_us, uint64_t bytes, bool in_flig
         return true;
     } else {
         pace->penalty = pace->penalty * 7 / 8;
-        pace->credit = MIN(pace->credit + 1, (uint32_t)PACE_CREDIT_MAX);
     }
     pace->since_us = now_us;
     pace->bytes = 0;
@@ -37,15 +27,13 @@ uint64_t pace_pause_us(const struct pace *pace)
 
 void pace_reset(struct pace *pace)
 {
-    pace->streak = pace->credit = 0;
+    pace->streak = 0;
 }
 
 void pace_missed(struct pace *pace)
 {
-    if (!credit_take(pace)) {
-        pace->penalty = MIN(4 * pace->penalty + PACE_STREAK_MIN, PACE_STREAK_MAX - PACE_STREAK_MIN);
-        pace_reset(pace);
-    }
+    pace->penalty = MIN(4 * pace->penalty + PACE_STREAK_MIN, PACE_STREAK_MAX - PACE_STREAK_MIN);
+    pace_reset(pace);
 }
 
 uint32_t pace_overlaps(uint32_t overlaps, int32_t replicas_synced, uint64_t round_trip_us)

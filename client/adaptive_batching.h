@@ -6,7 +6,6 @@
  * The first record after the interval releases the held ones, so no exact timer is needed. If no
  * such record comes, holding was a mistake: the stream has ended, or the application waits for its
  * reports. The producer then stops holding, and needs a longer stream before it tries again.
- * A sending thread that loses its CPU looks the same. So a long stream earns credit for short pauses.
  *
  * These functions only compute. The caller provides the time and the lock.
  */
@@ -21,9 +20,6 @@ enum {
     PACE_BYTES = 128 << 10, /* a request of this size is sent without a delay */
     PACE_STREAK_MIN = 16,
     PACE_STREAK_MAX = 4096,
-    PACE_CREDIT = 16, /* the intervals that pay for a pause, or for holding in vain */
-    PACE_CREDIT_MAX = 128,
-    PACE_STALL_US = 20000,    /* a longer pause always ends the stream */
     PACE_QUICK_SYNC_US = 750, /* the longest round trip that starts pace_overlaps */
     PACE_SLOW_SYNCS = 8,      /* this many longer ones in a row end it */
     PACE_PROMPT_US = 400,     /* the longest round trip of a prompt response */
@@ -38,7 +34,6 @@ struct pace {
     uint64_t bytes;    /* held since then */
     uint32_t streak;   /* batches without a pause that began while a request was in flight */
     uint32_t penalty;  /* the stream is steady at a streak of PACE_STREAK_MIN plus this */
-    uint32_t credit;   /* intervals of the steady stream that ended in time */
 };
 
 /* Count a record that begins a batch, or that arrives while others are held.
@@ -49,7 +44,7 @@ bool pace_holds(struct pace *pace, uint64_t now_us, uint64_t bytes, bool in_flig
 uint64_t pace_pause_us(const struct pace *pace);
 /* End the steady stream, because batches become full without being held. */
 void pace_reset(struct pace *pace);
-/* Records were held in vain. Without credit, that ends the steady stream. */
+/* Records were held in vain. That ends the steady stream. */
 void pace_missed(struct pace *pace);
 /* Return the new value of a partition's `overlaps` after a response. While it is not 0, the
  * partition holds nothing, and has two partial batches in flight. The second one then travels while

@@ -397,22 +397,8 @@ static void test_only_a_steady_stream_is_held(void **state)
     assert_int_equal(pace_stream(&pace, &now, PACE_STREAK_MIN, 1, 100, true), PACE_STREAK_MIN);
     assert_int_equal(pace_stream(&pace, &now, 1000, PACE_US / 10, 100, false), 100);
     assert_int_equal(pace_stream(&pace, &now, 1000, 1, PACE_BYTES / 4, true), 250);
-    assert_int_equal(pace_stream(&pace, &now, 1, PACE_STALL_US, 100, true), 1); /* after a pause */
+    assert_int_equal(pace_stream(&pace, &now, 1, 2 * PACE_US, 100, true), 1); /* after a pause */
     assert_int_equal(pace_stream(&pace, &now, 5, 1, 100, true), 5);
-}
-
-static void test_a_long_stream_stays_steady_through_a_few_stalls(void **state)
-{
-    struct pace pace = {0};
-    uint64_t now = 1000000;
-    (void)state;
-    (void)pace_stream(&pace, &now, 10000, PACE_US / 10, 100, true);
-    for (int i = 0; i <= PACE_CREDIT_MAX / (2 * PACE_CREDIT); i++) {
-        assert_int_equal(pace_stream(&pace, &now, 3, 1, 100, true), 0);
-        pace_missed(&pace);
-        assert_int_equal(pace_stream(&pace, &now, 1, 4 * PACE_US, 100, true), 1);
-    }
-    assert_int_equal(pace_stream(&pace, &now, 3, 1, 100, true), 3);
 }
 
 /* An application that waits for its reports sends nothing while its records are held. */
@@ -754,7 +740,6 @@ int main(void)
         cmocka_unit_test(test_timers_fire_in_order),
         cmocka_unit_test(test_backoff_grows_and_stays_in_bounds),
         cmocka_unit_test(test_only_a_steady_stream_is_held),
-        cmocka_unit_test(test_a_long_stream_stays_steady_through_a_few_stalls),
         cmocka_unit_test(test_holding_in_vain_becomes_rare),
         cmocka_unit_test(test_partial_batches_overlap_only_a_quick_sync),
         cmocka_unit_test(test_a_late_response_of_a_prompt_server_holds_no_batch),
