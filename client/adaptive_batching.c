@@ -44,14 +44,6 @@ uint32_t pace_overlaps(uint32_t overlaps, int32_t replicas_synced, uint64_t roun
     return round_trip_us <= PACE_QUICK_SYNC_US ? PACE_SLOW_SYNCS : MAX(overlaps, 1u) - 1;
 }
 
-uint32_t pace_promptness(uint32_t promptness, int32_t replicas_synced, uint64_t round_trip_us)
-{
-    if (replicas_synced <= 0 && round_trip_us <= PACE_PROMPT_US) {
-        return MIN(promptness + 1, 2u * PACE_PROMPT_MIN);
-    }
-    return MAX(promptness, 2u) - 2;
-}
-
 void pace_spin_update(struct pace_spin *spin, uint64_t now_us, uint64_t round_trip_us, bool wanted)
 {
     enum { PAUSE_FACTOR = 10, PAUSE_MAX_US = 1000000, FORGIVEN_US = 100 };

@@ -22,8 +22,6 @@ enum {
     PACE_STREAK_MAX = 4096,
     PACE_QUICK_SYNC_US = 750, /* the longest round trip that starts pace_overlaps */
     PACE_SLOW_SYNCS = 8,      /* this many longer ones in a row end it */
-    PACE_PROMPT_US = 400,     /* the longest round trip of a prompt response */
-    PACE_PROMPT_MIN = 64,     /* see pace_promptness */
     PACE_SPIN_US = 350,
     PACE_MISSED_US = 2000 /* a pause starts when failed spins add up to this time */
 };
@@ -51,11 +49,6 @@ void pace_missed(struct pace *pace);
  * the node syncs the first. With a slow disk that would add latency, because each batch waits for
  * two syncs. */
 uint32_t pace_overlaps(uint32_t overlaps, int32_t replicas_synced, uint64_t round_trip_us);
-/* Return the new value of a partition's `promptness` after a response. From PACE_PROMPT_MIN on, more
- * than two thirds of its responses come within PACE_PROMPT_US and without a sync. A later response
- * then means that a thread has lost its CPU, and the next batch does not wait for it. Behind a slow
- * server or network, that would only add requests. */
-uint32_t pace_promptness(uint32_t promptness, int32_t replicas_synced, uint64_t round_trip_us);
 
 /* Whether the poll thread spins for a partition (decision 0095). If the node is near and syncs
  * very quickly, waking threads takes longer than the sync. The partition then has only one partial

@@ -39,28 +39,6 @@ void cl_tag_post(struct sti_client *client, struct cl_tag *tag)
     (void)cl_batch_start(client->wake_call, NULL, 0, tag);
 }
 
-bool cl_batch_run(struct sti_client *client, grpc_call *call, const grpc_op *op, struct cl_tag *tag)
-{
-    void *cached = NULL;
-    int ok = 0;
-    grpc_completion_queue_thread_local_cache_init(client->queue);
-    if (cl_batch_start(call, op, 1, tag) != GRPC_CALL_OK) {
-        abort(); /* gRPC fails here only on API misuse */
-    }
-    if (grpc_completion_queue_thread_local_cache_flush(client->queue, &cached, &ok) == 0) {
-        return false;
-    }
-    struct cl_tag *first = cached;
-    if (first != tag) { /* gRPC has used this thread for another operation too */
-        TAG_TAKEN(first);
-        if (ok == 0) {
-            first->failed = true;
-        }
-        cl_tag_post(client, first);
-    }
-    return first == tag;
-}
-
 static void wake_complete(struct cl_tag *tag, bool ok)
 {
     (void)tag;
@@ -89,9 +67,7 @@ static void *poll_main(void *arg)
         if (event.type == GRPC_OP_COMPLETE) {
             struct cl_tag *tag = event.tag;
             TAG_TAKEN(tag);
-            bool ok = event.success != 0 && !tag->failed;
-            tag->failed = false;
-            tag->complete(tag, ok);
+            tag->complete(tag, event.success != 0);
         } else if (spins) {
             (void)sched_yield(); /* the node or the application may need this CPU */
         }

@@ -81,16 +81,11 @@ uint64_t cl_timers_fire(struct sti_client *client, uint64_t until_us);
 
 struct cl_tag {
     void (*complete)(struct cl_tag *tag, bool ok);
-    bool failed; /* the result of a completion that cl_batch_run has passed on */
 };
 
 /* Call grpc_call_start_batch, with the annotation that ThreadSanitizer needs to follow the tag. */
 grpc_call_error cl_batch_start(grpc_call *call, const grpc_op *ops, size_t count,
                                struct cl_tag *tag);
-/* Start one operation. If it ends at once, the poll thread is not woken and `tag` is not called.
- * @return true in that case; the operation may have failed */
-bool cl_batch_run(struct sti_client *client, grpc_call *call, const grpc_op *op,
-                  struct cl_tag *tag);
 /* Let the poll thread call a tag. */
 void cl_tag_post(struct sti_client *client, struct cl_tag *tag);
 /* Wake the poll thread, so that it checks the timers. */

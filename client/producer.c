@@ -415,20 +415,12 @@ static void linger_on_record(struct partition *part, uint64_t bytes)
 
 /* ---- choosing the next batch ----------------------------------------------------------------- */
 
-/* Return true if a server that usually responds promptly has not answered the newest batch in time. */
-static bool response_is_late(const struct partition *part)
-{
-    return part->promptness >= PACE_PROMPT_MIN && part->sent.tail != NULL &&
-           cl_now_us() > part->sent.tail->sent_us + PACE_PROMPT_US;
-}
-
 /* Return true if the open batch should be sent although it is not full. */
 static bool open_is_due(const struct partition *part)
 {
     uint32_t pending_max = part->overlaps > 0 && !part->spin.active ? 1 : 0;
     return part->topic->producer->flushing > 0 ||
-           (!list_is_linked(&part->linger_node) &&
-            (part->pending <= pending_max || response_is_late(part)));
+           (!list_is_linked(&part->linger_node) && part->pending <= pending_max);
 }
 
 bool producer_has_sendable(struct partition *part)
@@ -688,7 +680,7 @@ int sti_producer_send(struct sti_producer_topic *topic, const struct sti_produce
     struct partition *part = topic->parts[rc];
     bool quick = part->open != NULL && !window_is_full(producer, bytes) && !producer->closing &&
                  !producer->stopped && producer->flushing == 0 && open_accepts(part, bytes, limit);
-    if (quick && !is_holding(producer) && !response_is_late(part)) {
+    if (quick && !is_holding(producer)) {
         rc = record_append(part, record, bytes, err); /* keeps the lock: nothing becomes due */
         pthread_mutex_unlock(&producer->mu);
         return rc;

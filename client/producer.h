@@ -74,9 +74,8 @@ struct partition {
     struct batch_list queue, sent;
     /* The bytes of the pending batches. */
     struct produce_window in_flight;
-    uint32_t pending;    /* sent batches without a response */
-    uint32_t overlaps;   /* see pace_overlaps */
-    uint32_t promptness; /* see pace_promptness */
+    uint32_t pending;  /* sent batches without a response */
+    uint32_t overlaps; /* see pace_overlaps */
     struct pace_spin spin;
     bool offline;      /* the latest lookup found no leader */
     bool fills_blocks; /* its last batch needed most of a block, so the next one gets a block */

@@ -422,7 +422,6 @@ static void adapt_to_response(const struct batch *b, const Streamit__V1__Produce
     struct sti_producer *producer = part->topic->producer;
     uint64_t round_trip_us = now_us - b->sent_us;
     part->overlaps = pace_overlaps(part->overlaps, result->replicas_synced, round_trip_us);
-    part->promptness = pace_promptness(part->promptness, result->replicas_synced, round_trip_us);
     bool wanted = part->overlaps > 0 && part->open != NULL && producer->config.linger_ms == 0;
     pace_spin_update(&part->spin, now_us, round_trip_us, wanted);
     if (part->spin.active) {

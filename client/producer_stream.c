@@ -506,15 +506,6 @@ static void receive_start(struct pstream *s)
     }
 }
 
-/* Return true if this thread should end the send of a request, instead of waking the poll thread.
- * The next send then does not depend on that thread. A single record is left out: its application
- * may wait for the report, which comes sooner if the poll thread's CPU is awake. */
-static bool ends_send_here(const struct pstream *s, const struct request *req)
-{
-    return req->rows[0]->part->promptness >= PACE_PROMPT_MIN &&
-           (req->count > 1 || req->rows[0]->count > 1) && !cl_on_poll_thread(s->producer->client);
-}
-
 static void send_end(struct pstream *s)
 {
     s->out = NULL;
@@ -541,26 +532,18 @@ static bool stream_write(struct pstream *s)
         return true;
     }
     uint32_t timeout_ms = request_timeout_ms(req);
-    bool receives = receive_claim(s), here = ends_send_here(s, req), ended = false;
+    bool receives = receive_claim(s);
     pthread_mutex_unlock(&producer->mu);
     grpc_op op = {.op = GRPC_OP_SEND_MESSAGE};
     s->out = request_encode(s, req, answered, timeout_ms);
     op.data.send_message.send_message = s->out;
-    if (here) {
-        ended = cl_batch_run(producer->client, s->call, &op, &s->send_tag);
-    } else if (cl_batch_start(s->call, &op, 1, &s->send_tag) != GRPC_CALL_OK) {
+    if (cl_batch_start(s->call, &op, 1, &s->send_tag) != GRPC_CALL_OK) {
         abort(); /* gRPC fails here only on API misuse */
     }
     if (receives) {
         receive_start(s);
     }
     pthread_mutex_lock(&producer->mu);
-    if (ended && s->ready == NULL && !s->has_status) {
-        grpc_byte_buffer_destroy(s->out);
-        send_end(s);
-    } else if (ended) { /* other threads must not keep this one busy */
-        cl_tag_post(producer->client, &s->send_tag);
-    }
     return true;
 }
 

@@ -449,31 +449,6 @@ static void test_partial_batches_overlap_only_a_quick_sync(void **state)
     assert_int_equal(overlaps, 0);
 }
 
-/* Count 1,000 responses, of which every `slow_every`-th is slow.
- * @return true if a partial batch then leaves behind one that was sent at `sent_us` */
-static bool follows_at_once(int slow_every, int32_t replicas_synced, uint64_t sent_us)
-{
-    struct sti_producer producer = {0};
-    struct sti_producer_topic topic = {.producer = &producer};
-    struct batch open = {0}, sent = {.sent_us = sent_us};
-    struct partition part = {.topic = &topic, .open = &open, .sent = {&sent, &sent}, .pending = 1};
-    for (int i = 1; i <= 1000; i++) {
-        uint64_t round_trip_us = PACE_PROMPT_US + (i % slow_every == 0 ? 1u : 0u);
-        part.promptness = pace_promptness(part.promptness, replicas_synced, round_trip_us);
-    }
-    return producer_has_sendable(&part);
-}
-
-static void test_a_late_response_of_a_prompt_server_holds_no_batch(void **state)
-{
-    uint64_t late_us = cl_now_us() - PACE_PROMPT_US - 1;
-    (void)state;
-    assert_true(follows_at_once(5, 0, late_us));
-    assert_false(follows_at_once(5, 0, cl_due_us(3600000)));
-    assert_false(follows_at_once(3, 0, late_us));
-    assert_false(follows_at_once(5, 1, late_us));
-}
-
 static void test_a_spin_in_vain_starts_a_pause(void **state)
 {
     enum { SLOW_US = PACE_MISSED_US / 4 };
@@ -742,7 +717,6 @@ int main(void)
         cmocka_unit_test(test_only_a_steady_stream_is_held),
         cmocka_unit_test(test_holding_in_vain_becomes_rare),
         cmocka_unit_test(test_partial_batches_overlap_only_a_quick_sync),
-        cmocka_unit_test(test_a_late_response_of_a_prompt_server_holds_no_batch),
         cmocka_unit_test(test_a_spin_in_vain_starts_a_pause),
         cmocka_unit_test(test_a_backlog_waits_only_for_a_server_that_stores),
         cmocka_unit_test_setup_teardown(test_a_send_waits_until_a_report_or_a_close, backlog_setup,
