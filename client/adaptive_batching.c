@@ -43,18 +43,3 @@ uint32_t pace_overlaps(uint32_t overlaps, int32_t replicas_synced, uint64_t roun
     }
     return round_trip_us <= PACE_QUICK_SYNC_US ? PACE_SLOW_SYNCS : MAX(overlaps, 1u) - 1;
 }
-
-void pace_spin_update(struct pace_spin *spin, uint64_t now_us, uint64_t round_trip_us, bool wanted)
-{
-    enum { PAUSE_FACTOR = 10, PAUSE_MAX_US = 1000000, FORGIVEN_US = 100 };
-    if (spin->active && round_trip_us > PACE_SPIN_US) {
-        spin->missed_us += round_trip_us;
-    } else {
-        spin->missed_us -= MIN(spin->missed_us, (uint64_t)FORGIVEN_US);
-    }
-    if (spin->missed_us >= PACE_MISSED_US) {
-        spin->not_before_us = now_us + MIN(PAUSE_FACTOR * spin->missed_us, (uint64_t)PAUSE_MAX_US);
-        spin->missed_us = 0;
-    }
-    spin->active = wanted && now_us >= spin->not_before_us;
-}

@@ -22,8 +22,6 @@ enum {
     PACE_STREAK_MAX = 4096,
     PACE_QUICK_SYNC_US = 750, /* the longest round trip that starts pace_overlaps */
     PACE_SLOW_SYNCS = 8,      /* this many longer ones in a row end it */
-    PACE_SPIN_US = 350,
-    PACE_MISSED_US = 2000 /* a pause starts when failed spins add up to this time */
 };
 
 /* All zero at the start. */
@@ -49,20 +47,5 @@ void pace_missed(struct pace *pace);
  * the node syncs the first. With a slow disk that would add latency, because each batch waits for
  * two syncs. */
 uint32_t pace_overlaps(uint32_t overlaps, int32_t replicas_synced, uint64_t round_trip_us);
-
-/* Whether the poll thread spins for a partition (decision 0095). If the node is near and syncs
- * very quickly, waking threads takes longer than the sync. The partition then has only one partial
- * batch in flight, and the poll thread spins for up to PACE_SPIN_US instead of sleeping.
- * All zero at the start. */
-struct pace_spin {
-    uint64_t missed_us;     /* recent round trips that were too long for a spin */
-    uint64_t not_before_us; /* the end of the pause that they have caused */
-    bool active;
-};
-
-/* Update `active` after a response. A spin fails if the round trip exceeds PACE_SPIN_US. Failed spins
- * cause a pause of ten times their round trips, so a slower node or a busy CPU costs little.
- * @param wanted  the partition overlaps, and has records that leave now */
-void pace_spin_update(struct pace_spin *spin, uint64_t now_us, uint64_t round_trip_us, bool wanted);
 
 #endif /* STREAMIT_CLIENT_ADAPTIVE_BATCHING_H */

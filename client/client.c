@@ -1,7 +1,6 @@
 /* client.c -- the client object, its poll thread and its connections. */
 #include "internal.h"
 
-#include <sched.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
@@ -57,10 +56,8 @@ static void *poll_main(void *arg)
     struct sti_client *client = arg;
     polling = client;
     for (;;) {
-        uint64_t now = cl_now_us(), due = cl_timers_fire(client, now);
-        bool spins = now < client->spin_until_us;
-        grpc_event event = grpc_completion_queue_next(
-            client->queue, spins ? gpr_inf_past(GPR_CLOCK_MONOTONIC) : cl_deadline(due), NULL);
+        uint64_t due = cl_timers_fire(client, cl_now_us());
+        grpc_event event = grpc_completion_queue_next(client->queue, cl_deadline(due), NULL);
         if (event.type == GRPC_QUEUE_SHUTDOWN) {
             return NULL;
         }
@@ -68,8 +65,6 @@ static void *poll_main(void *arg)
             struct cl_tag *tag = event.tag;
             TAG_TAKEN(tag);
             tag->complete(tag, event.success != 0);
-        } else if (spins) {
-            (void)sched_yield(); /* the node or the application may need this CPU */
         }
         if (client->throttled.over_quota) {
             client->throttled.over_quota = false;

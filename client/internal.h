@@ -606,7 +606,6 @@ struct sti_client {
     pthread_t thread;
     bool thread_started;
     _Atomic bool forwarding_reported;
-    uint64_t spin_until_us;      /* the poll thread spins until then; no other thread uses it */
     struct cl_failure throttled; /* for on_throttled, if `over_quota`; only for the poll thread */
     pthread_mutex_t mu;          /* protects the lists */
     pthread_mutex_t call_mu;     /* protects channels and unary calls of gRPC; the innermost lock */

@@ -418,7 +418,7 @@ static void linger_on_record(struct partition *part, uint64_t bytes)
 /* Return true if the open batch should be sent although it is not full. */
 static bool open_is_due(const struct partition *part)
 {
-    uint32_t pending_max = part->overlaps > 0 && !part->spin.active ? 1 : 0;
+    uint32_t pending_max = part->overlaps > 0 ? 1 : 0;
     return part->topic->producer->flushing > 0 ||
            (!list_is_linked(&part->linger_node) && part->pending <= pending_max);
 }

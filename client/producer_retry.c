@@ -413,20 +413,14 @@ static void ignore_former_leader(const struct partition *part, struct cl_failure
     }
 }
 
-/* Decide how the records after a stored batch are sent, and how their response is awaited.
+/* Decide how the records after a stored batch are sent.
  * @thread poll thread */
 static void adapt_to_response(const struct batch *b, const Streamit__V1__ProduceResult *result,
                               uint64_t now_us)
 {
     struct partition *part = b->part;
-    struct sti_producer *producer = part->topic->producer;
     uint64_t round_trip_us = now_us - b->sent_us;
     part->overlaps = pace_overlaps(part->overlaps, result->replicas_synced, round_trip_us);
-    bool wanted = part->overlaps > 0 && part->open != NULL && producer->config.linger_ms == 0;
-    pace_spin_update(&part->spin, now_us, round_trip_us, wanted);
-    if (part->spin.active) {
-        producer->client->spin_until_us = now_us + PACE_SPIN_US;
-    }
 }
 
 void producer_on_result(struct batch *b, const Streamit__V1__ProduceResult *result,

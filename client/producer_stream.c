@@ -647,7 +647,6 @@ static void recv_complete(struct cl_tag *tag, bool ok)
     producer->busy++;
     if (good) {
         s->receiving = false;
-        producer->client->spin_until_us = 0;
         if (producer->outstanding == 1) {
             /* The application may wait for this report. An early WINDOW_UPDATE then helps, because
              * it wakes the server's CPU while the next request is built. */

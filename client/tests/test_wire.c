@@ -449,31 +449,6 @@ static void test_partial_batches_overlap_only_a_quick_sync(void **state)
     assert_int_equal(overlaps, 0);
 }
 
-static void test_a_spin_in_vain_starts_a_pause(void **state)
-{
-    enum { SLOW_US = PACE_MISSED_US / 4 };
-    struct sti_producer producer = {0};
-    struct sti_producer_topic topic = {.producer = &producer};
-    struct batch open = {0};
-    struct partition part = {.topic = &topic, .open = &open, .pending = 1, .overlaps = 1};
-    (void)state;
-    pace_spin_update(&part.spin, 0, PACE_SPIN_US, false);
-    assert_false(part.spin.active);
-    for (int i = 0; i < 100; i++) { /* a slow response now and then changes nothing */
-        pace_spin_update(&part.spin, 0, i % 10 == 0 ? SLOW_US : PACE_SPIN_US, true);
-        assert_true(part.spin.active);
-    }
-    assert_false(producer_has_sendable(&part));
-    for (int i = 0; i < 4; i++) {
-        pace_spin_update(&part.spin, 0, SLOW_US, true);
-    }
-    pace_spin_update(&part.spin, 10 * PACE_MISSED_US - 1, SLOW_US, true);
-    assert_false(part.spin.active);
-    assert_true(producer_has_sendable(&part));
-    pace_spin_update(&part.spin, 10 * PACE_MISSED_US, SLOW_US, true);
-    assert_true(part.spin.active);
-}
-
 static void test_a_backlog_waits_only_for_a_server_that_stores(void **state)
 {
     enum { MIB = 1 << 20, STALL_US = 50000 };
@@ -717,7 +692,6 @@ int main(void)
         cmocka_unit_test(test_only_a_steady_stream_is_held),
         cmocka_unit_test(test_holding_in_vain_becomes_rare),
         cmocka_unit_test(test_partial_batches_overlap_only_a_quick_sync),
-        cmocka_unit_test(test_a_spin_in_vain_starts_a_pause),
         cmocka_unit_test(test_a_backlog_waits_only_for_a_server_that_stores),
         cmocka_unit_test_setup_teardown(test_a_send_waits_until_a_report_or_a_close, backlog_setup,
                                         backlog_teardown),
