@@ -35,11 +35,3 @@ void pace_missed(struct pace *pace)
     pace->penalty = MIN(4 * pace->penalty + PACE_STREAK_MIN, PACE_STREAK_MAX - PACE_STREAK_MIN);
     pace_reset(pace);
 }
-
-uint32_t pace_overlaps(uint32_t overlaps, int32_t replicas_synced, uint64_t round_trip_us)
-{
-    if (replicas_synced <= 0) {
-        return 0;
-    }
-    return round_trip_us <= PACE_QUICK_SYNC_US ? PACE_SLOW_SYNCS : MAX(overlaps, 1u) - 1;
-}

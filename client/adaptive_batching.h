@@ -20,8 +20,6 @@ enum {
     PACE_BYTES = 128 << 10, /* a request of this size is sent without a delay */
     PACE_STREAK_MIN = 16,
     PACE_STREAK_MAX = 4096,
-    PACE_QUICK_SYNC_US = 750, /* the longest round trip that starts pace_overlaps */
-    PACE_SLOW_SYNCS = 8,      /* this many longer ones in a row end it */
 };
 
 /* All zero at the start. */
@@ -42,10 +40,5 @@ uint64_t pace_pause_us(const struct pace *pace);
 void pace_reset(struct pace *pace);
 /* Records were held in vain. That ends the steady stream. */
 void pace_missed(struct pace *pace);
-/* Return the new value of a partition's `overlaps` after a response. While it is not 0, the
- * partition holds nothing, and has two partial batches in flight. The second one then travels while
- * the node syncs the first. With a slow disk that would add latency, because each batch waits for
- * two syncs. */
-uint32_t pace_overlaps(uint32_t overlaps, int32_t replicas_synced, uint64_t round_trip_us);
 
 #endif /* STREAMIT_CLIENT_ADAPTIVE_BATCHING_H */

@@ -393,11 +393,7 @@ static void linger_on_record(struct partition *part, uint64_t bytes)
 {
     struct sti_producer *producer = part->topic->producer;
     bool begins = part->open->count == 1, waits = true;
-    if (producer->config.linger_ms == 0 && part->overlaps > 0 &&
-        !list_is_linked(&part->linger_node)) {
-        producer_kick(part);
-        return;
-    }
+
     if (producer->config.linger_ms == 0 && (begins || is_holding(producer))) {
         uint64_t now = begins ? part->open->first_us : cl_now_us();
         linger_check_pause(producer, now);
@@ -418,9 +414,11 @@ static void linger_on_record(struct partition *part, uint64_t bytes)
 /* Return true if the open batch should be sent although it is not full. */
 static bool open_is_due(const struct partition *part)
 {
-    uint32_t pending_max = part->overlaps > 0 ? 1 : 0;
-    return part->topic->producer->flushing > 0 ||
-           (!list_is_linked(&part->linger_node) && part->pending <= pending_max);
+    if (part->topic->producer->flushing > 0) {
+        return true;
+    }
+
+    return !list_is_linked(&part->linger_node) && part->pending == 0;
 }
 
 bool producer_has_sendable(struct partition *part)

@@ -75,7 +75,6 @@ struct partition {
     /* The bytes of the pending batches. */
     struct produce_window in_flight;
     uint32_t pending;  /* sent batches without a response */
-    uint32_t overlaps; /* see pace_overlaps */
     bool offline;      /* the latest lookup found no leader */
     bool fills_blocks; /* its last batch needed most of a block, so the next one gets a block */
     uint64_t load;     /* bytes without a report */

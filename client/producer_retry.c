@@ -413,16 +413,6 @@ static void ignore_former_leader(const struct partition *part, struct cl_failure
     }
 }
 
-/* Decide how the records after a stored batch are sent.
- * @thread poll thread */
-static void adapt_to_response(const struct batch *b, const Streamit__V1__ProduceResult *result,
-                              uint64_t now_us)
-{
-    struct partition *part = b->part;
-    uint64_t round_trip_us = now_us - b->sent_us;
-    part->overlaps = pace_overlaps(part->overlaps, result->replicas_synced, round_trip_us);
-}
-
 void producer_on_result(struct batch *b, const Streamit__V1__ProduceResult *result,
                         const struct cl_failure *lost)
 {
@@ -444,7 +434,6 @@ void producer_on_result(struct batch *b, const Streamit__V1__ProduceResult *resu
         part->failures = 0;
         part->stuck = false;
         part->stream->progress_us = cl_now_us();
-        adapt_to_response(b, result, part->stream->progress_us);
     }
 
     part->pending--;

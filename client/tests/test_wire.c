@@ -420,35 +420,6 @@ static void test_holding_in_vain_becomes_rare(void **state)
     assert_int_equal(pace.penalty, 0);
 }
 
-/* Return true if a partial batch leaves after this response, while `pending` are in flight. */
-static bool sends_partial(int32_t replicas_synced, uint64_t round_trip_us, uint32_t pending)
-{
-    struct sti_producer producer = {0};
-    struct sti_producer_topic topic = {.producer = &producer};
-    struct batch open = {0};
-    struct partition part = {.topic = &topic, .open = &open, .pending = pending};
-    part.overlaps = pace_overlaps(0, replicas_synced, round_trip_us);
-    return producer_has_sendable(&part);
-}
-
-static void test_partial_batches_overlap_only_a_quick_sync(void **state)
-{
-    (void)state;
-    assert_true(sends_partial(1, PACE_QUICK_SYNC_US, 1));
-    assert_false(sends_partial(1, PACE_QUICK_SYNC_US, 2));
-    assert_false(sends_partial(1, PACE_QUICK_SYNC_US + 1, 1));
-    assert_false(sends_partial(0, 100, 1));
-    assert_true(sends_partial(0, 100, 0));
-
-    uint32_t overlaps = pace_overlaps(0, 1, PACE_QUICK_SYNC_US);
-    assert_int_equal(pace_overlaps(overlaps, 0, 100), 0);
-    for (int i = 0; i < PACE_SLOW_SYNCS; i++) { /* a few slow syncs do not make a slow disk */
-        assert_true(overlaps > 0);
-        overlaps = pace_overlaps(overlaps, 1, PACE_QUICK_SYNC_US + 1);
-    }
-    assert_int_equal(overlaps, 0);
-}
-
 static void test_a_backlog_waits_only_for_a_server_that_stores(void **state)
 {
     enum { MIB = 1 << 20, STALL_US = 50000 };
@@ -691,7 +662,6 @@ int main(void)
         cmocka_unit_test(test_backoff_grows_and_stays_in_bounds),
         cmocka_unit_test(test_only_a_steady_stream_is_held),
         cmocka_unit_test(test_holding_in_vain_becomes_rare),
-        cmocka_unit_test(test_partial_batches_overlap_only_a_quick_sync),
         cmocka_unit_test(test_a_backlog_waits_only_for_a_server_that_stores),
         cmocka_unit_test_setup_teardown(test_a_send_waits_until_a_report_or_a_close, backlog_setup,
                                         backlog_teardown),
