@@ -181,12 +181,14 @@ def gate(sdk, work, write=False, rewrite=False):
     if write or rewrite:
         shutil.rmtree(own, ignore_errors=True)
         shutil.copytree(new.include, own / "include")
-        (own / "probe.abi").write_text(new.xml)
-    elif additions or not own.exists():
+        return None
+    if additions or not own.exists():
         return report(additions, ADDITION.format(version=new.name))
-    diff = subprocess.run(["abidiff", "--no-default-suppression", "--no-architecture", own / "probe.abi", new.probe],
+
+    baseline = next(old for old in baselines if old.version == new.version)
+    diff = subprocess.run(["abidiff", "--no-default-suppression", "--no-architecture", baseline.probe, new.probe],
                           capture_output=True, text=True, check=False)
-    return f"abidiff finds a difference from sdk/abi/{new.name}/probe.abi:\n{diff.stdout}{diff.stderr}" if diff.returncode != 0 else None
+    return f"abidiff finds a difference from sdk/abi/{new.name}:\n{diff.stdout}{diff.stderr}" if diff.returncode != 0 else None
 
 
 def main():

@@ -115,12 +115,10 @@ class Gate(harness.TestCase):
         self.assertIn(BREAKS[0][3], self.gate(sdk, write=True))
         self.assertFalse((sdk / "abi" / version).exists())
 
-    def test_abidiff_finds_a_break_that_was_also_made_in_the_frozen_headers(self):
-        header, old, new, _ = BREAKS[3]
+    def test_abidiff_finds_a_break_that_the_facts_miss(self):
         sdk = self.sdk_with(BREAKS[3])
-        for path in sdk.glob(f"abi/*/include/streamit/{header}"):
-            edit(path, old, new)
-        self.assertRegex(self.gate(sdk), "(?s)abidiff finds a difference.*timer_arm")
+        with mock.patch.object(abi, "compare", return_value=([], [])):
+            self.assertRegex(self.gate(sdk), "(?s)abidiff finds a difference.*timer_arm")
 
 
 CONFIG = """
