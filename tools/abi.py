@@ -30,7 +30,7 @@ BREAK = """These changes break plugins that were built for ABI {version}. Undo t
 constant instead; see sdk/abi/README.md."""
 ADDITION = """These additions are compatible, but need a new version:
   1. Raise STI_ABI_MINOR, and the minor of each interface that has grown.
-  2. Add a section for the version to sdk/ABI_HISTORY.md, and the new rows to sdk/tests/layout_*.h.
+  2. Add a section for the version to sdk/ABI_HISTORY.md.
   3. Run tools/abi.py --write. If ABI {version} is not released yet, keep the versions and run tools/abi.py --rewrite."""
 
 

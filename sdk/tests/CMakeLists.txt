@@ -1,4 +1,4 @@
-# What the public headers promise by themselves: the status list, the helpers, layouts, and that each stands alone.
+# What the public headers promise by themselves: the status list, the helpers, use from C++, and that each stands alone.
 foreach(name status slice plugin)
   streamit_unit_test(test_sdk_${name} test_${name}.c)
 endforeach()
@@ -30,11 +30,9 @@ foreach(language ${languages})
     list(APPEND alone "${CMAKE_CURRENT_BINARY_DIR}/${header}.${suffix}")
   endforeach()
   if(language STREQUAL CXX)
-    set(layout layout.cpp)
-  else()
-    set(layout layout.c)
+    list(APPEND alone cplusplus.cpp)
   endif()
-  add_library(sdk_headers_${suffix} OBJECT ${alone} ${layout})
+  add_library(sdk_headers_${suffix} OBJECT ${alone})
   target_link_libraries(sdk_headers_${suffix} PRIVATE streamit_sdk)
   target_compile_options(sdk_headers_${suffix} PRIVATE ${strict})
   set_target_properties(sdk_headers_${suffix} PROPERTIES C_STANDARD 11 C_EXTENSIONS OFF

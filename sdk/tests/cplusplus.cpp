@@ -1,10 +1,10 @@
-// layout.cpp -- the layouts as a C++17 compiler sees them, and the inline functions in use there:
+// cplusplus.cpp -- uses the structs and the inline functions of the SDK from C++17:
 // compiling it is the test.
 #include <type_traits>
 
-#include "layout_broker.h"
-#include "layout_core.h"
-#include "layout_interfaces.h"
+#include "streamit/broker.h"
+#include "streamit/plugin.h"
+#include "streamit/storage.h"
 
 // What crosses the ABI is plain data in C++ too.
 static_assert(std::is_trivial<sti_err>::value && std::is_standard_layout<sti_err>::value,
@@ -20,10 +20,10 @@ static_assert(std::is_trivial<sti_storage>::value && std::is_standard_layout<sti
 static_assert(std::is_trivial<sti_broker>::value && std::is_standard_layout<sti_broker>::value,
               "sti_broker");
 
-int layout_use(const sti_host *host, sti_fetch *fetch, sti_metric *metric,
+int use_inline(const sti_host *host, sti_fetch *fetch, sti_metric *metric,
                sti_histogram *histogram);
 
-int layout_use(const sti_host *host, sti_fetch *fetch, sti_metric *metric, sti_histogram *histogram)
+int use_inline(const sti_host *host, sti_fetch *fetch, sti_metric *metric, sti_histogram *histogram)
 {
     sti_err err;
     sti_err_clear(&err);
