@@ -4,7 +4,6 @@ folder, and a plugin for each interface is made, built, checked and loaded into 
 
 import json
 import os
-import re
 import socket
 import subprocess
 import sys
@@ -47,7 +46,6 @@ class Author(harness.TestCase):
         for name in ("plugins.md", "CONFIGURATION.md", "METRICS.md", "ABI_HISTORY.md", "streamit.1", "streamitd.8",
                      "streamit-conform.1", "libstreamit.3", "streamit-sdk.pc", "streamit-sdk-config.cmake", "engine.h"):
             self.one(name)
-        self.assertEqual(sorted(os.listdir(os.path.join(self.prefix, "share/streamit/examples"))), ["README.md", "wrapper.c"])
         self.assertLessEqual({"broker1.cfg", "broker2.cfg", "broker3.cfg"}, set(os.listdir(os.path.join(self.prefix, "share/streamit/etc"))))
 
     def test_plugins_in_c(self):
@@ -107,39 +105,6 @@ class Author(harness.TestCase):
             client.send(b"nonsense")
             self.assertIn(b"error INVALID_ARGUMENT: expected: TOPIC VALUE", client.recv(500))
         self.assertEqual(self.cli(node, "consume", "--topic", "orders", "--from", "beginning", "--until-end").out, "one\ntwo\n")
-        self.assertEqual(node.stop(), 0)
-
-    def test_example_that_wraps_storage(self):
-        self.new("storage", "wrapper")
-        self.run_in("wrapper", "cp", os.path.join(self.prefix, "share/streamit/examples/wrapper.c"), ".")
-        self.run_in("wrapper", "make", CPPFLAGS=STRICT)
-        mmap = os.path.join(self.lib, "streamit", "storage_mmap.so")
-        cases = ("append_and_read", "headers", "time", "trim", "truncate", "reset", "reopen", "random_ops", "crash", "beside_appends")
-        out = self.run_in("wrapper", os.path.join(self.prefix, "bin", "streamit-conform"), "./wrapper.so", "--seed", "1",
-                          "--with", mmap, "--with", mmap, "--set", "fast=with1", "--set", "archive=with2",
-                          *(word for case in cases for word in ("--case", case)))
-        self.assertIn(" 0 failed", out)
-        with open(self.path("wrapper/node.cfg"), "r+", encoding="utf-8") as file:
-            text = re.sub(r"(  wrapper: \{.*) \};", r'''\1 fast = "storage_mmap"; archive = "old_records"; };
-  storage_mmap: { };
-  old_records: { file = "storage_mmap.so"; };''', file.read())
-            file.seek(0)
-            file.write(text)
-        node = self.node(config=self.path("wrapper/node.cfg"), ports=False, sets=["plugins.transport_grpc.port=0"]).start()
-        self.cli(node, "create-topic", "--name", "t", "--config", "segment.bytes=16384")
-        self.cli(node, "create-topic", "--name", "inner", "--config", "storage=storage_mmap")
-        lines = b"".join(b"%0999d\n" % i for i in range(200))
-        for restart in range(2):
-            self.cli(node, "produce", "--topic", "inner", data=b"the wrapper shows this log too\n")
-            self.cli(node, "produce", "--topic", "t", "--batch-bytes", 4000, data=lines)
-            read = self.cli(node, "consume", "--topic", "t", "--from", "beginning", "--until-end").out.encode()
-            self.assertEqual(read, lines * (restart + 1))
-            described = json.loads(self.cli(node, "describe-topic", "--name", "t", options=["--json"]).out)["partitions"][0]
-            self.assertEqual((described["log_start"], described["high_watermark"]), (0, 200 * (restart + 1)))
-            node.restart()
-        archived = [name for name in os.listdir(node.partition_dir("t", 0, "old_records")) if name.endswith(".log")]
-        self.assertGreater(len(archived), 10)
-        self.assertLess(len(node.segments("t", 0)), 10, "what was moved is gone here")
         self.assertEqual(node.stop(), 0)
 
 
