@@ -26,7 +26,6 @@ import measure  # noqa: E402
 import page  # noqa: E402
 import peers  # noqa: E402
 import run  # noqa: E402
-import stalls  # noqa: E402
 import storage  # noqa: E402
 import table  # noqa: E402
 
@@ -133,22 +132,6 @@ class Storage(unittest.TestCase):
         self.assertTrue(again.endswith("\n" + other))
 
 
-class Stalls(unittest.TestCase):
-    TIMELINE = [{"time": f"2026-01-01T00:00:00.{ms:03d}000Z", "records": 200, "max_ms": worst}
-                for ms, worst in ((0, 0.3), (10, 25.0), (20, 15.0), (30, 4.0), (40, 0.2), (500, 5.0))]
-    TRACE = ("    50.000 ( 3.000 ms): streamitd/7 ftruncate(fd: 16</x/0.log>, length: 33448776) = 0\n"
-             "    12.000 (204.273 ms): streamitd/7 fdatasync(fd: 16)                         = 0\nsomething else\n")
-
-    def test_a_stall_is_one_line_with_the_calls_that_ran_meanwhile(self):
-        found = stalls.stalls(self.TIMELINE, 3)
-        zero = found[0][0] - 0.01
-        self.assertEqual([(round(a - zero, 3), round(b - zero, 3), *rest) for a, b, *rest in found],
-                         [(0.01, 0.045, 600, 25.0), (0.5, 0.515, 200, 5.0)])
-        lines = stalls.report(found, stalls.calls(self.TRACE, zero), zero).splitlines()
-        self.assertEqual([line.split() for line in lines[1:]],
-                         [["0.01", "35", "600", "25.0", "fdatasync", "204.3"], ["0.50", "15", "200", "5.0"]])
-
-
 class Limits(unittest.TestCase):
     def setUp(self):
         self.folder = tempfile.mkdtemp()
@@ -169,8 +152,6 @@ class Limits(unittest.TestCase):
 
     def test_files_are_written_and_none_stays(self):
         os.unlink(self.file)
-        for way in ("each", "journal"):
-            self.assertEqual(measure.raw("raw_syncs", self.folder, way, 3, 5000, 20)["records"], 20)
         self.assertEqual(measure.raw("raw_write", self.folder, 3 * MIB)["bytes"], 3 * MIB)
         self.assertEqual(measure.raw("raw_write", self.folder, 5 * MIB, 2 * MIB)["bytes"], 5 * MIB)
         self.assertEqual(measure.raw("raw_replicas", self.folder, 5 * MIB, "leader")["bytes"], 6 * MIB)
@@ -318,12 +299,6 @@ class Whole(unittest.TestCase):
             self.assertTrue(table.machine_lines(group.name, [first]) or "native" in skipped, group.name)
         self.assertEqual(os.listdir(self.folder), ["values.json"])
 
-    def test_stalls_are_shown(self):
-        out = measure.run([os.path.join(BENCH, "stalls.py"), measure.harness.BUILD, "--dir", self.folder, "--duration-s", "1", "--ms", "0"])
-        self.assertIn(b"calls of the node", out)
-        self.assertIn(b"\np50 ", out)
-        self.assertEqual((os.listdir(self.folder), self.left()), ([], []))
-
     def test_a_quick_round_of_the_storage_engine(self):
         with tempfile.TemporaryDirectory() as folder:
             one = storage.one_round(os.environ["STREAMIT_BUILD"], folder, (16, 16, 20), ())
@@ -358,4 +333,4 @@ class Whole(unittest.TestCase):
 if __name__ == "__main__":
     whole = "--round" in sys.argv
     sys.argv = [a for a in sys.argv if a != "--round"]
-    unittest.main(verbosity=2, defaultTest=["Whole"] if whole else ["Arithmetic", "Storage", "Stalls", "Limits", "Peers"])
+    unittest.main(verbosity=2, defaultTest=["Whole"] if whole else ["Arithmetic", "Storage", "Limits", "Peers"])
