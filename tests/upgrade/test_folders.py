@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""Every version opens the data folders of all versions before it, finds everything in them, and writes on.
+"""Every version opens the data folders of all releases before it, finds everything in them, and writes on.
 
     test_folders.py              check each archive in folders/
     test_folders.py --write      add the archives of this version: before its release, and never again
