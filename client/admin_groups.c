@@ -184,9 +184,16 @@ static void queue_fill(struct group_block *block, const Streamit__V1__DescribeGr
 static int64_t lag_of(const Streamit__V1__GroupOffset *p, int64_t committed)
 {
     int64_t first = MAX(committed, p->log_start);
-    int64_t next = p->queue == NULL ? first : MAX(first, p->queue->delivered_end);
-    int64_t unfinished = p->queue == NULL ? 0 : MIN(p->queue->unfinished, next - first);
-    return unfinished + MAX(p->end - next, 0);
+    if (p->queue == NULL) {
+        return MAX(p->end - first, 0);
+    }
+    if (p->queue->lag_known) {
+        return p->queue->lag;
+    }
+
+    /* A node of 0.3.0 does not send the lag of a queue, so estimate it. */
+    int64_t next = MAX(first, p->queue->delivered_end);
+    return MIN(p->queue->unfinished, next - first) + MAX(p->end - next, 0);
 }
 
 static int describe_parse(struct cl_request *req)

@@ -152,6 +152,25 @@ static void subscriptions_fill(struct broker *broker, const struct sti_request *
     }
 }
 
+/* The records of a partition that the group has yet to finish; -1 if that is not known. */
+static int64_t partition_lag(const struct grp_kind *kind, const struct grp_partition *p,
+                             const struct sti_group_row *described)
+{
+    if (described->end < 0) {
+        return -1;
+    }
+
+    int64_t first = MAX(described->offset, described->start);
+    if (first >= described->end) {
+        return 0;
+    }
+
+    if (kind->lag_records != NULL) {
+        return kind->lag_records(p, first, described->end);
+    }
+    return described->end - first;
+}
+
 static uint32_t rows_fill(const struct grp_offset_query *query, const struct grp_group *group,
                           struct sti_group_row *rows, const struct sti_group_row **pointers)
 {
@@ -190,6 +209,7 @@ static uint32_t rows_fill(const struct grp_offset_query *query, const struct grp
         if (kind->describe_offset != NULL) {
             kind->describe_offset(p, row);
         }
+        row->lag_records = partition_lag(kind, p, row);
         pointers[count++] = row;
     }
     return count;

@@ -368,6 +368,7 @@ static void lag_counts_unfinished_and_undelivered_records(void **state)
     const struct sti_group_row *row = o.out;
     assert_true(row->offset == 2 && row->delivered_end == 12 && row->end == 20);
     assert_true(row->unfinished == 6 && row->dead_waiting == 2 && row->dead == 7);
+    assert_int_equal(row->lag_records, 6 + 8);
     assert_null(row->metadata);
     queue_call_init(&o, STI_GROUP_OFFSETS, 0);
     o.rows[0].struct_size = offsetof(struct sti_group_row, delivered_end); /* an older transport */

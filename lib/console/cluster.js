@@ -243,10 +243,11 @@ async function describeSuspects(groups) {
 const GROUP_COLUMNS = ['Group', 'State:nowrap', 'Members:n wide', 'Lag:n', 'Behind:n'];
 const groupState = word => ({text: word, cls: word === 'stable' ? 'good' : word === 'empty' ? 'dim' : 'warn'});
 
-// The records that a group has yet to finish in a partition, as in client/admin_groups.c.
-function lagOf([, , offset, end, , , start, [delivered, unfinished] = [0, 0]]) {
-  const first = Math.max(offset, start), next = Math.max(first, delivered);
-  return offset < 0 || end < 0 ? null : Math.min(unfinished, next - first) + Math.max(0, end - next);
+// The records that a group has yet to finish in a partition. The broker counts those of a queue.
+function lagOf([, , offset, end, , , start, queue]) {
+  if (offset < 0 || end < 0) return null;
+  if (queue) return queue[3] >= 0 ? queue[3] : null;
+  return Math.max(0, end - Math.max(offset, start));
 }
 
 function groupRow({name, word, members, isQueue, lag}) {

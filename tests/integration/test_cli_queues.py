@@ -138,7 +138,7 @@ class Cluster(ClusterCase):
                 client.api.AlterGroup(pb.AlterGroupRequest(group="q", config=[{"key": LOCK, "value": f"{number}s"}]))
                 client.api.AlterGroup(pb.AlterGroupRequest(group="q", config=[{"key": LOCK, "reset": True}], validate_only=True))
                 group = harness.until("the coordinator has the setting", describe)
-                self.assertEqual(group.partitions[0].queue, pb.QueueProgress(delivered_end=6, unfinished=2, dead=1))
+                self.assertEqual(group.partitions[0].queue, pb.QueueProgress(delivered_end=6, unfinished=2, dead=1, lag=6, lag_known=True))
                 self.assertEqual([(row.group, row.type) for row in client.api.ListGroups(pb.ListGroupsRequest()).groups], [("q", pb.GROUP_QUEUE)])
 
 

@@ -15,13 +15,6 @@ static const char no_memory[] = "out of memory";
 
 /* ---- DescribeShareGroupOffsets --------------------------------------------------------------- */
 
-/* The records that are not finished, or not delivered yet; -1 if that is not known. */
-static int64_t lag_of(const struct sti_group_row *row)
-{
-    int64_t first = MAX(row->offset, row->start), next = MAX(row->delivered_end, first);
-    return row->end < 0 ? -1 : MIN(row->unfinished, next - first) + MAX(row->end - next, 0);
-}
-
 /* Copy all offsets of a group with at most `topic_count` topics.
  * @return false if memory has run out */
 static bool offsets_copy(struct kfk_request *request, const struct sti_group_info *group,
@@ -50,7 +43,7 @@ static bool offsets_copy(struct kfk_request *request, const struct sti_group_inf
             .partition_index = row->partition,
             .start_offset = row->offset,
             .leader_epoch = MAX(row->last_epoch, 0),
-            .lag = lag_of(row)};
+            .lag = sti_group_row_lag(row)};
     }
     return ok;
 }

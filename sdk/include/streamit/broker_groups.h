@@ -43,7 +43,16 @@ struct sti_group_row {
     int64_t unfinished;    /* the records before it that are not finished */
     int64_t dead_waiting;  /* those of them that wait for their dead letters */
     int64_t dead; /* the records that have ended as dead letters, or were dropped instead */
+    /* Since 0.22, in a description: the records in the log that the group has yet to finish; -1:
+     * not known. Without a committed offset, they are counted from `start`. */
+    int64_t lag_records;
 };
+
+/* Returns `lag_records` of a described partition, or -1 if the broker is older than that field. */
+static inline int64_t sti_group_row_lag(const struct sti_group_row *row)
+{
+    return row->struct_size > offsetof(struct sti_group_row, lag_records) ? row->lag_records : -1;
+}
 
 /* Where a group begins to read. Frozen. */
 struct sti_group_start {

@@ -568,6 +568,8 @@ static bool progress_out(struct gsv_rpc *rpc, const struct sti_group_row *row,
     out->queue->unfinished = row->unfinished;
     out->queue->dead_waiting = row->dead_waiting;
     out->queue->dead = row->dead;
+    out->queue->lag_known = sti_group_row_lag(row) >= 0;
+    out->queue->lag = sti_group_row_lag(row);
     return true;
 }
 
