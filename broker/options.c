@@ -1,23 +1,12 @@
 /* options.c -- the options of the broker, in the group `broker` of the configuration. */
 #include "broker/options.h"
 
+#include <stdio.h>
 #include <string.h>
 
 #include "lib/base/option_row.h"
 
 #define CONF struct brk_conf
-
-/* Rows for the node's defaults of topic settings. */
-#define DEFAULT_INT(setting, field, text, low, high, units, help)                                  \
-    OPTION_INT(CONF, #field, defaults.field, text, low, high, units,                               \
-               "Default of the topic setting " setting "."),
-#define DEFAULT_WORD(setting, field, text, words, help)                                            \
-    OPTION_ENUM(CONF, #field, defaults.field, text, words,                                         \
-                "Default of the topic setting " setting "."),
-#define DEFAULT_NAME(setting, field, text, help)                                                   \
-    OPTION_STRING(CONF, #field, defaults.field, text, 1, TOPIC_CONFIG_STORAGE_MAX,                 \
-                  "Default of the topic setting " setting ": the storage instance of new topics.", \
-                  .iface = STI_STORAGE_ID, .flags = STI_OPT_RELOADABLE),
 
 static const struct sti_option *const declared_options[] = {
     OPTION_STRING(struct brk_declared, "name", name, NULL, 0, 0, "Name of the topic.",
@@ -32,7 +21,7 @@ static const struct sti_option *const declared_options[] = {
                "Place of the group in the configuration."),
     NULL};
 
-const struct sti_option *const brk_options[] = {
+static const struct sti_option *const own_options[] = {
     OPTION_STRING(CONF, "assignment", groups.assignment, NULL, 1, TOPIC_CONFIG_STORAGE_MAX,
                   "Assignment instance that distributes partitions over the members of consumer "
                   "groups; needed only if several are configured.",
@@ -334,9 +323,62 @@ const struct sti_option *const brk_options[] = {
                100000, NULL,
                "Limit on the open transactions in one partition, whose replicas all keep them in "
                "memory; more get THROTTLED. The last eighth is for clients that have few."),
+};
 
-    TOPIC_CONFIG_ROWS(DEFAULT_INT, DEFAULT_WORD, DEFAULT_NAME, TOPIC_CONFIG_ROW_NONE,
-                      TOPIC_CONFIG_ROW_NONE, TOPIC_CONFIG_ROW_NONE) NULL};
+enum { OWN_OPTIONS = sizeof own_options / sizeof own_options[0], DEFAULT_HELP_SIZE = 160 };
+
+const struct sti_option *brk_options[OWN_OPTIONS + TOPIC_SETTINGS_MAX + 1];
+
+/* Make the option for the node's default of a topic setting. It points to `help`. */
+static struct sti_option default_option(const struct topic_setting *setting,
+                                        char help[DEFAULT_HELP_SIZE])
+{
+    struct sti_option option = {.struct_size = sizeof option,
+                                .type = STI_OPT_INT,
+                                .key = setting->option,
+                                .offset = offsetof(CONF, defaults) + setting->node_offset,
+                                .def = setting->def,
+                                .min = setting->min,
+                                .max = setting->max,
+                                .unit = setting->unit,
+                                .help = help};
+    const char *detail = "";
+
+    if (setting->type == SETTING_WORD) {
+        option.type = STI_OPT_ENUM;
+        option.choices = setting->words;
+    } else if (setting->type == SETTING_NAME) {
+        option.type = STI_OPT_STRING;
+        option.min = 1;
+        option.max = TOPIC_CONFIG_STORAGE_MAX;
+        option.iface = STI_STORAGE_ID;
+        option.flags = STI_OPT_RELOADABLE;
+        detail = ": the storage instance of new topics";
+    }
+
+    snprintf(help, DEFAULT_HELP_SIZE, "Default of the topic setting %.80s%s.", setting->key,
+             detail);
+    return option;
+}
+
+/* This runs before main, because the kernel reads a plugin's options before it calls the plugin. */
+__attribute__((constructor)) static void options_init(void)
+{
+    static struct sti_option defaults[TOPIC_SETTINGS_MAX];
+    static char helps[TOPIC_SETTINGS_MAX][DEFAULT_HELP_SIZE];
+    int count = 0;
+
+    for (int i = 0; i < OWN_OPTIONS; i++) {
+        brk_options[count++] = own_options[i];
+    }
+
+    for (int i = 0; i < topic_setting_count; i++) {
+        if (topic_settings[i].option != NULL) {
+            defaults[i] = default_option(&topic_settings[i], helps[i]);
+            brk_options[count++] = &defaults[i];
+        }
+    }
+}
 
 /* Returns the value of an option as text, possibly in `number`. NULL for a list or no value. */
 static const char *option_text(const struct brk_conf *conf, const struct sti_option *option,

@@ -23,7 +23,8 @@ struct brk_conf {
     struct brk_transactions_conf transactions;
 };
 
-extern const struct sti_option *const brk_options[];
+/* All options, terminated by NULL. They do not change once main has begun. */
+extern const struct sti_option *brk_options[];
 
 /* The function of struct sti_broker, which documents it. */
 int brk_describe_options(void *self, const struct sti_request *request,

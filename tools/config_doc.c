@@ -3,6 +3,7 @@
  *     config_doc markdown PLUGIN_DIR             print the document
  *     config_doc reference PLUGIN_DIR            print the configuration
  *     config_doc markdown PLUGIN_DIR --check F   if F differs, print the first such line and exit 1
+ *     config_doc keys                            print the topic settings for the completion script
  *
  * The output covers the options of the kernel, the broker, and every plugin in the folder, sorted
  * by file name. The same plugins always give the same output.
@@ -223,7 +224,7 @@ static void markdown_pools(FILE *out)
           out);
 }
 
-/* Print one topic setting, from a row of TOPIC_CONFIG_ROWS. */
+/* Print a setting whose value is an integer. */
 static void setting_int(FILE *out, const char *key, const char *def, int64_t min, int64_t max,
                         const char *unit, const char *help)
 {
@@ -244,6 +245,25 @@ static void setting_word(FILE *out, const char *key, const char *def, const char
     fprintf(out, "%s | %s |\n", words == NULL ? "an instance" : "", help);
 }
 
+static void markdown_setting(FILE *out, const struct topic_setting *setting)
+{
+    switch (setting->type) {
+    case SETTING_INT:
+        setting_int(out, setting->key, setting->def, setting->min, setting->max, setting->unit,
+                    setting->help);
+        break;
+    case SETTING_RATIO:
+        fprintf(out, "| `%s` | `%s` | 0 to 1 | %s |\n", setting->key, setting->def, setting->help);
+        break;
+    case SETTING_TEXT:
+        fprintf(out, "| `%s` | none | up to %" PRId64 " characters | %s |\n", setting->key,
+                setting->max, setting->help);
+        break;
+    default:
+        setting_word(out, setting->key, setting->def, setting->words, setting->help);
+    }
+}
+
 static void markdown_settings(FILE *out)
 {
     fputs(
@@ -256,32 +276,20 @@ static void markdown_settings(FILE *out)
         "this table. `streamit describe-topic` shows where a value comes from.\n\n"
         "| setting | default | range | meaning |\n| --- | --- | --- | --- |\n",
         out);
-#define INT(key, field, def, min, max, unit, help) setting_int(out, key, def, min, max, unit, help);
-#define WORD(key, field, def, words, help)         setting_word(out, key, def, words, help);
-#define NAME(key, field, def, help)                setting_word(out, key, def, NULL, help);
-#define UNUSED(key, words, def, help)              setting_word(out, key, def, words, help);
-#define TOPIC(key, field, def, min, max, words, unit, help)                                        \
-    (words) == NULL ? setting_int(out, key, def, min, max, unit, help)                             \
-                    : setting_word(out, key, def, words, help);
-#define RATIO(key, field, def, help)                                                               \
-    fprintf(out, "| `%s` | `%s` | 0 to 1 | %s |\n", key, def, help);
-    TOPIC_CONFIG_ROWS(INT, WORD, NAME, UNUSED, TOPIC, RATIO)
-#undef INT
-#undef WORD
-#undef NAME
-#undef UNUSED
-#undef TOPIC
-#undef RATIO
-#define ROW(key, kind, def, min, max, help)                                                        \
-    fprintf(out, "| `%s` | none | up to %d characters | %s |\n", key, max, help);
-    TOPIC_CONFIG_VALIDATOR_ROWS(ROW)
-#undef ROW
+    for (int i = 0; i < topic_setting_count; i++) {
+        if (topic_settings[i].group != SETTINGS_KAFKA) {
+            markdown_setting(out, &topic_settings[i]);
+        }
+    }
+
     fputs("\nThese settings exist because Kafka has them. `describe-topic` shows them only if they "
           "are set.\n\n| setting | meaning |\n| --- | --- |\n",
           out);
-#define ROW(key, kind, def, min, max, help) fprintf(out, "| `%s` | %s |\n", key, help);
-    TOPIC_CONFIG_KAFKA_ROWS(ROW)
-#undef ROW
+    for (int i = 0; i < topic_setting_count; i++) {
+        if (topic_settings[i].group == SETTINGS_KAFKA) {
+            fprintf(out, "| `%s` | %s |\n", topic_settings[i].key, topic_settings[i].help);
+        }
+    }
     fputc('\n', out);
 }
 
@@ -537,8 +545,26 @@ static int compare(const char *path, const char *text)
     return 1;
 }
 
+/* Print the keys that bash offers for a topic: those that it can have, and that have an effect. */
+static void print_completion_keys(void)
+{
+    for (int i = 0; i < topic_setting_count; i++) {
+        const struct topic_setting *setting = &topic_settings[i];
+        bool has_effect =
+            setting->type != SETTING_FIXED && strncmp(setting->help, "No effect", 9) != 0;
+        if (has_effect && setting->scope != SCOPE_CLUSTER_ONLY) {
+            printf("    %s=\n", setting->key);
+        }
+    }
+}
+
 int main(int argc, char **argv)
 {
+    if (argc == 2 && strcmp(argv[1], "keys") == 0) {
+        print_completion_keys();
+        return 0;
+    }
+
     bool check = argc == 5 && strcmp(argv[3], "--check") == 0;
     if ((argc != 3 && !check) ||
         (strcmp(argv[1], "markdown") != 0 && strcmp(argv[1], "reference") != 0)) {

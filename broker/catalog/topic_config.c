@@ -1,5 +1,4 @@
-/* topic_config.c -- checks, resolves and describes topic settings, using the table in the
- * header. */
+/* topic_config.c -- checks, resolves and describes topic settings. */
 #include "broker/catalog/topic_config.h"
 
 #include <stddef.h>
@@ -10,76 +9,17 @@
 
 #include "lib/base/suggest.h"
 
-const char *const topic_config_append_modes[] = {"any", "conditional", "mirror", NULL};
-const char *const topic_config_cleanup_policies[] = {"delete", "compact", "compact,delete",
-                                                     "delete,compact", NULL};
-const char *const topic_config_flush_policies[] = {"onroll", "interval", "commit", NULL};
-const char *const topic_config_timestamp_types[] = {"CreateTime", "LogAppendTime", NULL};
-const char *const topic_config_bools[] = {"false", "true", NULL};
-const char *const topic_config_codecs[] = {"producer", "uncompressed", "gzip", "snappy",
-                                           "lz4",      "zstd",         NULL};
-
 enum {
     SEGMENT_MS_MIN = 1000, /* the lowest segment.ms that retention or compaction can force */
     RATIO_ONE = 1000000,
     RATIO_TEXT_MAX = 32 /* the metadata stores a ratio as the client wrote it */
 };
 
-enum config_type {
-    TOPIC_CONFIG_INT,
-    TOPIC_CONFIG_WORD,
-    TOPIC_CONFIG_NAME,
-    TOPIC_CONFIG_FIXED,
-    TOPIC_CONFIG_RATIO,
-    TOPIC_CONFIG_BOOL,
-    TOPIC_CONFIG_TEXT,
-    TOPIC_CONFIG_REPLICAS
-};
-
-struct config_row {
-    const char *key;
-    enum config_type type;
-    size_t offset;            /* in struct topic_config, or NO_FIELD */
-    size_t node_offset;       /* in struct topic_config_defaults, or NO_OPTION */
-    const char *def;          /* the default; for a FIXED row, the only supported value */
-    int64_t min, max;         /* the range of an INT row */
-    const char *unit;         /* the unit of an INT row: see lib/base/units.h */
-    const char *const *words; /* the values of a WORD row */
-    const char *help;
-};
-
-#define NO_FIELD       SIZE_MAX
-#define NO_OPTION      SIZE_MAX
-#define AT(field)      offsetof(struct topic_config, field)
-#define NODE_AT(field) offsetof(struct topic_config_defaults, field)
-#define ROW_INT(key, field, def, min, max, unit, help)                                             \
-    {key, TOPIC_CONFIG_INT, AT(field), NODE_AT(field), def, min, max, unit, NULL, help},
-#define ROW_WORD(key, field, def, words, help)                                                     \
-    {key, TOPIC_CONFIG_WORD, AT(field), NODE_AT(field), def, 0, 0, NULL, words, help},
-#define ROW_NAME(key, field, def, help)                                                            \
-    {key, TOPIC_CONFIG_NAME, AT(field), NODE_AT(field), def, 0, 0, NULL, NULL, help},
-#define ROW_UNUSED(key, words, def, help)                                                          \
-    {key, TOPIC_CONFIG_WORD, NO_FIELD, NO_OPTION, def, 0, 0, NULL, words, help},
-#define ROW_NO_FIELD(key, kind, def, min, max, help)                                               \
-    {key, TOPIC_CONFIG_##kind, NO_FIELD, NO_OPTION, def, min, max, NULL, topic_config_bools, help},
-#define ROW_RATIO(key, field, def, help)                                                           \
-    {key, TOPIC_CONFIG_RATIO, AT(field), NO_OPTION, def, 0, 0, NULL, NULL, help},
-#define ROW_TOPIC(key, field, def, min, max, words, unit, help)                                    \
-    {key,       (words) == NULL ? TOPIC_CONFIG_INT : TOPIC_CONFIG_WORD,                            \
-     AT(field), NO_OPTION,                                                                         \
-     def,       min,                                                                               \
-     max,       unit,                                                                              \
-     words,     help},
-
-static const struct config_row rows[TOPIC_CONFIG_TOTAL] = {
-    TOPIC_CONFIG_ROWS(ROW_INT, ROW_WORD, ROW_NAME, ROW_UNUSED, ROW_TOPIC, ROW_RATIO)
-        TOPIC_CONFIG_KAFKA_ROWS(ROW_NO_FIELD) TOPIC_CONFIG_VALIDATOR_ROWS(ROW_NO_FIELD)};
-
-static const struct config_row *row_find(const char *key)
+const struct topic_setting *topic_setting_find(const char *key)
 {
-    for (int i = 0; i < TOPIC_CONFIG_TOTAL; i++) {
-        if (strcmp(rows[i].key, key) == 0) {
-            return &rows[i];
+    for (int i = 0; i < topic_setting_count; i++) {
+        if (strcmp(topic_settings[i].key, key) == 0) {
+            return &topic_settings[i];
         }
     }
     return NULL;
@@ -88,11 +28,11 @@ static const struct config_row *row_find(const char *key)
 int topic_config_check_key(const char *key, struct sti_err *err)
 {
     struct suggestion near = {.word = key};
-    if (row_find(key) != NULL) {
+    if (topic_setting_find(key) != NULL) {
         return STI_OK;
     }
-    for (int i = 0; err != NULL && i < TOPIC_CONFIG_TOTAL; i++) {
-        suggestion_try(&near, rows[i].key);
+    for (int i = 0; err != NULL && i < topic_setting_count; i++) {
+        suggestion_try(&near, topic_settings[i].key);
     }
     return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                        near.nearest == NULL
@@ -142,13 +82,13 @@ static bool is_text(const char *value, int64_t len_max)
     return value[len] == '\0' && (int64_t)len <= len_max;
 }
 
-static int check_word(const struct config_row *row, const char *value, struct sti_err *err)
+static int check_word(const struct topic_setting *setting, const char *value, struct sti_err *err)
 {
     char list[160];
-    if (word_index(row->words, value) < 0) {
-        words_list(row->words, list, sizeof list);
+    if (word_index(setting->words, value) < 0) {
+        words_list(setting->words, list, sizeof list);
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s: expected one of %s, found \"%.40s\"",
-                           row->key, list, value);
+                           setting->key, list, value);
     }
     return STI_OK;
 }
@@ -172,66 +112,19 @@ static bool is_replica_list(const char *value)
     return strlen(value) <= TOPIC_CONFIG_VALUE_MAX;
 }
 
-bool topic_config_is_cluster_wide(const char *key)
-{
-    return strcmp(key, TOPIC_CONFIG_FOLLOWER_RATE) == 0 ||
-           strcmp(key, TOPIC_CONFIG_LEADER_RATE) == 0 ||
-           strcmp(key, TOPIC_CONFIG_LOG_DIR_RATE) == 0;
-}
-
-bool topic_config_is_of_validator(const char *key)
-{
-    return strcmp(key, TOPIC_CONFIG_VALIDATOR) == 0 ||
-           strcmp(key, TOPIC_CONFIG_VALIDATOR_CONFIG) == 0;
-}
-
-bool topic_config_is_list(const char *key)
-{
-    const struct config_row *row = row_find(key);
-    return row != NULL &&
-           (row->type == TOPIC_CONFIG_REPLICAS || row->words == topic_config_cleanup_policies);
-}
-
-bool topic_config_is_throttle_list(const char *key)
-{
-    const struct config_row *row = row_find(key);
-    return row != NULL && row->type == TOPIC_CONFIG_REPLICAS;
-}
-
-static bool is_of_tiering(const struct config_row *row)
-{
-    return row->offset != NO_FIELD &&
-           (strncmp(row->key, "local.", 6) == 0 || strncmp(row->key, "remote.", 7) == 0);
-}
-
-bool topic_config_is_tiering(const char *key, const char *value)
-{
-    /* Earlier levels accept Kafka's defaults. */
-    return value != NULL && is_of_tiering(row_find(key)) && strcmp(value, "false") != 0 &&
-           strcmp(value, "-2") != 0;
-}
-
-bool topic_config_is_kafka_only(const char *key, const char *value)
-{
-    const struct config_row *row = row_find(key);
-    return value != NULL &&
-           (is_of_tiering(row) || (row->offset == NO_FIELD && (row >= &rows[TOPIC_CONFIG_COUNT] ||
-                                                               strcmp(value, row->def) != 0)));
-}
-
 void topic_config_respell(const char *key, char *value)
 {
-    const struct config_row *row = row_find(key);
+    const struct topic_setting *setting = topic_setting_find(key);
     int64_t number;
     if (strcmp(key, "retention.bytes") == 0 && units_parse(NULL, value, &number) && number < 0) {
         units_text(NULL, -1, value); /* in Kafka, every negative size means no limit */
-    } else if (row != NULL && row->type == TOPIC_CONFIG_RATIO) {
+    } else if (setting != NULL && setting->type == SETTING_RATIO) {
         char *end;
         double ratio = strtod(value, &end);
         if (end != value && *end == '\0' && ratio >= 0 && ratio <= 1) {
             snprintf(value, RATIO_TEXT_MAX, "%.6f", ratio);
         }
-    } else if (row != NULL && row->words == topic_config_bools) {
+    } else if (setting != NULL && setting->words == topic_config_bools) {
         for (const char *const *word = topic_config_bools; *word != NULL; word++) {
             if (strcasecmp(value, *word) == 0) {
                 memcpy(value, *word, strlen(*word));
@@ -247,48 +140,49 @@ int topic_config_check(const char *key, const char *value, struct sti_err *err)
     if (rc != STI_OK) {
         return rc;
     }
-    const struct config_row *row = row_find(key);
-    switch (row->type) {
-    case TOPIC_CONFIG_INT:
-        if (!units_parse(row->unit, value, &number) || number < row->min || number > row->max) {
+    const struct topic_setting *setting = topic_setting_find(key);
+    switch (setting->type) {
+    case SETTING_INT:
+        if (!units_parse(setting->unit, value, &number) || number < setting->min ||
+            number > setting->max) {
             char expected[UNITS_EXPECTED_MAX];
-            units_expected(row->unit, row->min, row->max, expected);
+            units_expected(setting->unit, setting->min, setting->max, expected);
             return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s: expected %s, found \"%.40s\"", key,
                                expected, value);
         }
         return STI_OK;
-    case TOPIC_CONFIG_RATIO:
+    case SETTING_RATIO:
         return strlen(value) <= RATIO_TEXT_MAX && parse_ratio(value, &number)
                    ? STI_OK
                    : sti_err_set(err, STI_E_INVALID_ARGUMENT,
                                  "%s: expected a number from 0 to 1, found \"%.40s\"", key, value);
-    case TOPIC_CONFIG_NAME:
+    case SETTING_NAME:
         if (value[0] == '\0' || !is_text(value, TOPIC_CONFIG_STORAGE_MAX)) {
             return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                                "%s: expected the name of an instance, found \"%.80s\"", key, value);
         }
         return STI_OK;
-    case TOPIC_CONFIG_TEXT:
-        return is_text(value, row->max)
+    case SETTING_TEXT:
+        return is_text(value, setting->max)
                    ? STI_OK
                    : sti_err_set(err, STI_E_INVALID_ARGUMENT,
                                  "%s: expected at most %lld printable ASCII characters", key,
-                                 (long long)row->max);
-    case TOPIC_CONFIG_REPLICAS:
+                                 (long long)setting->max);
+    case SETTING_REPLICAS:
         return is_replica_list(value)
                    ? STI_OK
                    : sti_err_set(
                          err, STI_E_INVALID_ARGUMENT,
                          "%s: expected * or a short list of PARTITION:NODE, found \"%.40s\"", key,
                          value);
-    case TOPIC_CONFIG_FIXED:
-        return strcmp(value, row->def) == 0
+    case SETTING_FIXED:
+        return strcmp(value, setting->def) == 0
                    ? STI_OK
                    : sti_err_set(err, STI_E_UNSUPPORTED,
                                  "%s=%.40s is not supported by this version; use %s=%s", key, value,
-                                 key, row->def);
+                                 key, setting->def);
     default:
-        return check_word(row, value, err);
+        return check_word(setting, value, err);
     }
 }
 
@@ -328,9 +222,10 @@ int topic_config_check_combination(const struct cat_setting *given, uint32_t cou
 
 const char *topic_config_stored(const char *key, const char *value, char number[UNITS_TEXT_MAX])
 {
-    const struct config_row *row = row_find(key);
+    const struct topic_setting *setting = topic_setting_find(key);
     int64_t parsed;
-    if (value == NULL || row->type != TOPIC_CONFIG_INT || !units_parse(row->unit, value, &parsed)) {
+    if (value == NULL || setting->type != SETTING_INT ||
+        !units_parse(setting->unit, value, &parsed)) {
         return value;
     }
     units_text(NULL, parsed, number);
@@ -338,31 +233,31 @@ const char *topic_config_stored(const char *key, const char *value, char number[
 }
 
 /* The table's default of an integer setting; "auto" yields 0. */
-static int64_t default_number(const struct config_row *row)
+static int64_t default_number(const struct topic_setting *setting)
 {
     int64_t value;
-    (void)units_parse(row->unit, row->def, &value);
+    (void)units_parse(setting->unit, setting->def, &value);
     return value;
 }
 
 /* Set one value of `out` to the node's option, or to the table's default if there is no option. */
-static void copy_node_default(const struct config_row *row, const struct topic_config_defaults *d,
-                              struct topic_config *out)
+static void copy_node_default(const struct topic_setting *setting,
+                              const struct topic_config_defaults *d, struct topic_config *out)
 {
-    const void *from = (const char *)d + row->node_offset;
-    void *to = (char *)out + row->offset;
-    if (row->type == TOPIC_CONFIG_RATIO) {
-        (void)parse_ratio(row->def, to);
-    } else if (row->node_offset == NO_OPTION) {
-        *(int64_t *)to =
-            row->words == NULL ? default_number(row) : word_index(row->words, row->def);
-    } else if (row->type == TOPIC_CONFIG_INT) {
+    const void *from = (const char *)d + setting->node_offset;
+    void *to = (char *)out + setting->offset;
+    if (setting->type == SETTING_RATIO) {
+        (void)parse_ratio(setting->def, to);
+    } else if (setting->option == NULL) {
+        *(int64_t *)to = setting->words == NULL ? default_number(setting)
+                                                : word_index(setting->words, setting->def);
+    } else if (setting->type == SETTING_INT) {
         memcpy(to, from, sizeof(int64_t));
-    } else if (row->type == TOPIC_CONFIG_WORD) {
+    } else if (setting->type == SETTING_WORD) {
         int32_t word;
         memcpy(&word, from, sizeof word);
         *(int64_t *)to = word;
-    } else if (row->type == TOPIC_CONFIG_NAME) {
+    } else if (setting->type == SETTING_NAME) {
         snprintf(out->storage, sizeof out->storage, "%s", d->storage);
     }
 }
@@ -377,7 +272,7 @@ static void apply_flush_limits(const struct cat_topic *topic, struct topic_confi
     } else if (ms < INT64_MAX && values->flush_policy != STI_FLUSH_COMMIT) {
         bool has_interval = values->flush_policy == STI_FLUSH_INTERVAL;
         int64_t longest =
-            has_interval ? values->flush_interval_ms : row_find("flush.interval.ms")->max;
+            has_interval ? values->flush_interval_ms : topic_setting_find("flush.interval.ms")->max;
         values->flush_policy = STI_FLUSH_INTERVAL;
         values->flush_interval_ms = MIN(ms, longest);
     }
@@ -388,21 +283,21 @@ static void values_as_set(const struct topic_config_defaults *d, const struct ca
                           struct topic_config *out)
 {
     memset(out, 0, sizeof *out);
-    for (int i = 0; i < TOPIC_CONFIG_COUNT; i++) {
-        if (rows[i].offset == NO_FIELD) {
+    for (int i = 0; i < topic_setting_count; i++) {
+        if (!topic_settings[i].has_field) {
             continue;
         }
-        const char *value = cat_setting(topic, rows[i].key, NULL);
-        void *at = (char *)out + rows[i].offset;
+        const char *value = cat_setting(topic, topic_settings[i].key, NULL);
+        void *at = (char *)out + topic_settings[i].offset;
         if (value == NULL) {
-            copy_node_default(&rows[i], d, out);
-        } else if (rows[i].type == TOPIC_CONFIG_INT) {
-            (void)units_parse(rows[i].unit, value, at);
-        } else if (rows[i].type == TOPIC_CONFIG_RATIO) {
+            copy_node_default(&topic_settings[i], d, out);
+        } else if (topic_settings[i].type == SETTING_INT) {
+            (void)units_parse(topic_settings[i].unit, value, at);
+        } else if (topic_settings[i].type == SETTING_RATIO) {
             (void)parse_ratio(value, at);
-        } else if (rows[i].type == TOPIC_CONFIG_WORD) {
-            *(int64_t *)at = word_index(rows[i].words, value);
-        } else if (rows[i].type == TOPIC_CONFIG_NAME) {
+        } else if (topic_settings[i].type == SETTING_WORD) {
+            *(int64_t *)at = word_index(topic_settings[i].words, value);
+        } else if (topic_settings[i].type == SETTING_NAME) {
             snprintf(out->storage, sizeof out->storage, "%s", value);
         }
     }
@@ -444,24 +339,25 @@ void topic_config_for_storage(const struct topic_config *values, struct sti_stor
                                          .index_interval_bytes = values->index_interval_bytes};
 }
 
-/* Write the effective value of a row as text. */
-static void value_text(const struct config_row *row, const struct topic_config_defaults *defaults,
-                       const struct cat_topic *topic, char *text, size_t max)
+/* Write the effective value of a setting as text. */
+static void value_text(const struct topic_setting *setting,
+                       const struct topic_config_defaults *defaults, const struct cat_topic *topic,
+                       char *text, size_t max)
 {
     struct topic_config values;
-    if (row->offset == NO_FIELD) {
-        const char *stored = cat_setting(topic, row->key, NULL);
-        snprintf(text, max, "%s", stored != NULL ? stored : row->def);
+    if (!setting->has_field) {
+        const char *stored = cat_setting(topic, setting->key, NULL);
+        snprintf(text, max, "%s", stored != NULL ? stored : setting->def);
         return;
     }
     topic_config_of(defaults, topic, &values);
-    const void *at = (const char *)&values + row->offset;
-    if (row->type == TOPIC_CONFIG_INT) {
+    const void *at = (const char *)&values + setting->offset;
+    if (setting->type == SETTING_INT) {
         snprintf(text, max, "%lld", (long long)*(const int64_t *)at);
-    } else if (row->type == TOPIC_CONFIG_RATIO) {
+    } else if (setting->type == SETTING_RATIO) {
         snprintf(text, max, "%.7g", (double)*(const int64_t *)at / RATIO_ONE);
-    } else if (row->type == TOPIC_CONFIG_WORD) {
-        snprintf(text, max, "%s", row->words[*(const int64_t *)at]);
+    } else if (setting->type == SETTING_WORD) {
+        snprintf(text, max, "%s", setting->words[*(const int64_t *)at]);
     } else {
         snprintf(text, max, "%s", values.storage);
     }
@@ -470,46 +366,47 @@ static void value_text(const struct config_row *row, const struct topic_config_d
 void topic_config_text(const char *key, const struct topic_config_defaults *defaults,
                        const struct cat_topic *topic, char *text, size_t max)
 {
-    value_text(row_find(key), defaults, topic, text, max);
+    value_text(topic_setting_find(key), defaults, topic, text, max);
 }
 
 void topic_config_fallbacks(int i, const struct topic_config_defaults *defaults,
                             const struct cat_topic *topic, char *of_table, char *of_node,
                             size_t max)
 {
-    const struct config_row *row = &rows[i];
+    const struct topic_setting *setting = &topic_settings[i];
     const struct cat_topic plain = {.replication = topic->replication};
     char number[UNITS_TEXT_MAX];
-    value_text(row, defaults, &plain, of_node, max);
+    value_text(setting, defaults, &plain, of_node, max);
     snprintf(of_table, max, "%s",
-             row->node_offset == NO_OPTION ? of_node
-                                           : topic_config_stored(row->key, row->def, number));
+             setting->option == NULL ? of_node
+                                     : topic_config_stored(setting->key, setting->def, number));
 }
 
 /* True if the node's option differs from the table's default. */
-static bool node_differs(const struct config_row *row, const struct topic_config_defaults *defaults)
+static bool node_differs(const struct topic_setting *setting,
+                         const struct topic_config_defaults *defaults)
 {
     struct topic_config values;
-    if (row->node_offset == NO_OPTION) {
+    if (setting->option == NULL) {
         return false;
     }
     memset(&values, 0, sizeof values);
-    copy_node_default(row, defaults, &values);
-    const int64_t *number = (const void *)((const char *)&values + row->offset);
-    switch (row->type) {
-    case TOPIC_CONFIG_INT:
-        return *number != default_number(row);
-    case TOPIC_CONFIG_WORD:
-        return strcmp(row->words[*number], row->def) != 0;
-    case TOPIC_CONFIG_NAME:
-        return strcmp(values.storage, row->def) != 0;
+    copy_node_default(setting, defaults, &values);
+    const int64_t *number = (const void *)((const char *)&values + setting->offset);
+    switch (setting->type) {
+    case SETTING_INT:
+        return *number != default_number(setting);
+    case SETTING_WORD:
+        return strcmp(setting->words[*number], setting->def) != 0;
+    case SETTING_NAME:
+        return strcmp(values.storage, setting->def) != 0;
     default:
         return false;
     }
 }
 
 /* The help for a setting that has been set. It says so if the value has no effect on this topic. */
-static const char *help_as_set(const struct config_row *row,
+static const char *help_as_set(const struct topic_setting *setting,
                                const struct topic_config_defaults *defaults,
                                const struct cat_topic *topic)
 {
@@ -535,32 +432,32 @@ static const char *help_as_set(const struct config_row *row,
                     "No effect. The cluster's default exceeds the number of replicas, which "
                     "applies instead."}};
     for (size_t i = 0; i < sizeof reasons / sizeof reasons[0]; i++) {
-        if (reasons[i].overridden && strcmp(reasons[i].key, row->key) == 0) {
+        if (reasons[i].overridden && strcmp(reasons[i].key, setting->key) == 0) {
             return reasons[i].help;
         }
     }
-    return row->help;
+    return setting->help;
 }
 
 void topic_config_describe(int i, const struct topic_config_defaults *defaults,
                            const struct cat_topic *topic, char *value, size_t value_max,
                            struct sti_topic_config *out)
 {
-    bool own = false, shared = cat_setting(topic, rows[i].key, &own) != NULL && !own;
-    value_text(&rows[i], defaults, topic, value, value_max);
-    *out =
-        (struct sti_topic_config){.struct_size = sizeof *out,
-                                  .source = own                                ? STI_CONFIG_TOPIC
-                                            : shared                           ? STI_CONFIG_CLUSTER
-                                            : node_differs(&rows[i], defaults) ? STI_CONFIG_NODE
-                                                                               : STI_CONFIG_DEFAULT,
-                                  .key = rows[i].key,
-                                  .value = value,
-                                  .help = rows[i].help};
+    bool own = false, shared = cat_setting(topic, topic_settings[i].key, &own) != NULL && !own;
+    value_text(&topic_settings[i], defaults, topic, value, value_max);
+    *out = (struct sti_topic_config){.struct_size = sizeof *out,
+                                     .source = own      ? STI_CONFIG_TOPIC
+                                               : shared ? STI_CONFIG_CLUSTER
+                                               : node_differs(&topic_settings[i], defaults)
+                                                   ? STI_CONFIG_NODE
+                                                   : STI_CONFIG_DEFAULT,
+                                     .key = topic_settings[i].key,
+                                     .value = value,
+                                     .help = topic_settings[i].help};
     if (out->source != STI_CONFIG_DEFAULT) {
-        out->help = help_as_set(&rows[i], defaults, topic);
+        out->help = help_as_set(&topic_settings[i], defaults, topic);
     }
-    if (rows[i].offset == NO_FIELD && (own || shared)) { /* it may be longer than `value` */
-        out->value = cat_setting(topic, rows[i].key, NULL);
+    if (!topic_settings[i].has_field && (own || shared)) { /* it may be longer than `value` */
+        out->value = cat_setting(topic, topic_settings[i].key, NULL);
     }
 }

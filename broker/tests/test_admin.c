@@ -222,7 +222,14 @@ static void visit_whole(void *arg, const struct sti_topic_info *topic)
 {
     unsigned *own = arg;
     assert_string_equal(topic->name, "b");
-    assert_int_equal(topic->config_count, TOPIC_CONFIG_COUNT - 1); /* one is the cluster's */
+
+    uint32_t shown = 0;
+    for (int i = 0; i < topic_setting_count; i++) {
+        shown += topic_settings[i].group == SETTINGS_COMMON &&
+                 topic_settings[i].scope != SCOPE_CLUSTER_ONLY;
+    }
+    assert_int_equal(topic->config_count, shown);
+
     for (uint32_t i = 0; i < topic->config_count; i++) {
         *own += topic->config[i]->source == STI_CONFIG_TOPIC ? 1u : 0u;
         assert_true(i == 0 || strcmp(topic->config[i - 1]->key, topic->config[i]->key) < 0);

@@ -138,7 +138,7 @@ enum { ROWS = sizeof rows / sizeof rows[0] };
 static int setting_index(const struct topic_config_defaults *defaults, const char *key)
 {
     struct cat_topic none = {.setting_count = 0};
-    for (int i = 0; i < TOPIC_CONFIG_COUNT; i++) {
+    for (int i = 0; i < topic_setting_count; i++) {
         struct sti_topic_config out;
         char value[96];
         topic_config_describe(i, defaults, &none, value, sizeof value, &out);
@@ -188,7 +188,7 @@ static void test_source(void **state)
     conf.defaults.flush_policy = STI_FLUSH_COMMIT;
     conf.defaults.storage = "other";
     int node = 0;
-    for (int i = 0; i < TOPIC_CONFIG_COUNT; i++) {
+    for (int i = 0; i < topic_setting_count; i++) {
         struct sti_topic_config out;
         char value[96];
         topic_config_describe(i, &conf.defaults, &none, value, sizeof value, &out);
@@ -221,10 +221,10 @@ static void test_every_setting_is_covered(void **state)
     struct cat_topic none = {.setting_count = 0};
     (void)state;
     fix_conf_defaults(&conf);
-    for (int i = 0; i < TOPIC_CONFIG_COUNT; i++) {
+    for (int i = 0; i < topic_setting_count; i++) {
         struct sti_topic_config out;
         char value[96];
-        bool found = false;
+        bool found = topic_settings[i].group != SETTINGS_COMMON;
         topic_config_describe(i, &conf.defaults, &none, value, sizeof value, &out);
         for (int r = 0; r < ROWS; r++) {
             found = found || strcmp(rows[r].key, out.key) == 0;
@@ -327,9 +327,13 @@ static void test_flush_limits(void **state)
 static void test_kafka_defaults_are_accepted(void **state)
 {
     (void)state;
-#define ROW(key, kind, def, ...) assert_int_equal(topic_config_check(key, def, NULL), STI_OK);
-    TOPIC_CONFIG_KAFKA_ROWS(ROW)
-#undef ROW
+    for (int i = 0; i < topic_setting_count; i++) {
+        const struct topic_setting *setting = &topic_settings[i];
+        if (setting->group == SETTINGS_KAFKA) {
+            assert_int_equal(topic_config_check(setting->key, setting->def, NULL), STI_OK);
+        }
+    }
+
     assert_int_equal(topic_config_check("max.decompressed.message.bytes", "1", NULL),
                      STI_E_UNSUPPORTED);
     assert_int_equal(topic_config_check("leader.replication.throttled.replicas", "0:1,1:", NULL),

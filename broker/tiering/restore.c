@@ -12,7 +12,7 @@
 #include "broker/tiering/internal.h"
 #include "broker/topics/topics.h"
 
-enum { SETTINGS_MAX = TOPIC_CONFIG_TOTAL, LIST_SIZE = 16 * CAT_FOLDER_SIZE };
+enum { SETTINGS_MAX = TOPIC_SETTINGS_MAX, LIST_SIZE = 16 * CAT_FOLDER_SIZE };
 
 struct tier_restore {
     struct brk_restoration creation; /* must be first */

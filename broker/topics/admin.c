@@ -111,7 +111,8 @@ static bool alters_validator(struct sti_topic_change *call)
     }
 
     for (uint32_t i = 0; i < call->config_count; i++) {
-        if (topic_config_is_of_validator(call->config[i]->key)) {
+        const struct topic_setting *setting = topic_setting_find(call->config[i]->key);
+        if (setting != NULL && setting->group == SETTINGS_VALIDATOR) {
             return true;
         }
     }

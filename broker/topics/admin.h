@@ -37,8 +37,8 @@ static inline int brk_topic_blame(struct sti_topic_change *call, enum sti_topic_
 struct brk_settings {
     uint32_t count, base_count;
     struct cat_setting
-        bases[TOPIC_CONFIG_TOTAL]; /* the old values of lists that are extended or reduced */
-    struct cat_setting rows[TOPIC_CONFIG_TOTAL + 2]; /* a creation may add two */
+        bases[TOPIC_SETTINGS_MAX]; /* the old values of lists that are extended or reduced */
+    struct cat_setting rows[TOPIC_SETTINGS_MAX + 2]; /* a creation may add two */
     char texts[][TOPIC_CONFIG_VALUE_MAX + 1];        /* the values of the rows */
 };
 

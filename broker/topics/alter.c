@@ -285,7 +285,8 @@ static bool only_throttles(const struct sti_topic_change *call)
 {
     bool only = call->partitions == -1 && call->config_count > 0;
     for (uint32_t i = 0; only && i < call->config_count; i++) {
-        only = topic_config_is_throttle_list(call->config[i]->key);
+        const struct topic_setting *setting = topic_setting_find(call->config[i]->key);
+        only = setting != NULL && setting->type == SETTING_REPLICAS;
     }
     return only;
 }

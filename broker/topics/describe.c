@@ -75,9 +75,9 @@ struct description {
     struct sti_partition_info *partitions;
     const struct sti_partition_info **partition_rows;
     int32_t *isr; /* the ISRs of all partitions, one after another */
-    struct sti_topic_config config[TOPIC_CONFIG_TOTAL];
-    const struct sti_topic_config *config_rows[TOPIC_CONFIG_TOTAL];
-    char values[TOPIC_CONFIG_TOTAL][BRK_VALUE_SIZE];
+    struct sti_topic_config config[TOPIC_SETTINGS_MAX];
+    const struct sti_topic_config *config_rows[TOPIC_SETTINGS_MAX];
+    char values[TOPIC_SETTINGS_MAX][BRK_VALUE_SIZE];
 };
 
 /* Fill in the offsets and status of the local replica. `part` is NULL if there is none.
@@ -168,15 +168,16 @@ static int description_fill(struct broker *broker, const struct cat_topic *topic
     }
     partitions_fill(broker, topic, d);
     uint32_t shown = 0;
-    for (int i = 0; i < TOPIC_CONFIG_TOTAL; i++) {
+    for (int i = 0; i < topic_setting_count; i++) {
         topic_config_describe(i, broker->defaults, topic, d->values[i], BRK_VALUE_SIZE,
                               &d->config[i]);
         if (strcmp(d->config[i].key, "max.message.bytes") == 0 &&
             strtoull(d->values[i], NULL, 10) > brk_replicable_bytes_max(broker)) {
             d->config[i].help = "No effect. message_bytes_max of the peer plugin is lower.";
         }
-        bool matters = i < TOPIC_CONFIG_COUNT || d->config[i].source != STI_CONFIG_DEFAULT;
-        if (matters && (count == 0 || !topic_config_is_cluster_wide(d->config[i].key))) {
+        bool matters =
+            topic_settings[i].group == SETTINGS_COMMON || d->config[i].source != STI_CONFIG_DEFAULT;
+        if (matters && (count == 0 || topic_settings[i].scope != SCOPE_CLUSTER_ONLY)) {
             d->config_rows[shown++] = &d->config[i];
         }
     }

@@ -23,19 +23,6 @@ static int given_twice(const char *key, struct sti_err *err)
     return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%.80s is given twice", key);
 }
 
-static bool is_for_one_topic(const struct sti_config_entry *entry)
-{
-    if (topic_config_is_of_validator(entry->key)) {
-        return entry->value[0] != '\0';
-    }
-    if (strcmp(entry->key, TOPIC_CONFIG_APPEND_MODE) == 0) {
-        return strcmp(entry->value, "any") != 0;
-    }
-    return strcmp(entry->value, "true") == 0 &&
-           (strcmp(entry->key, CAT_TIERED) == 0 || strcmp(entry->key, CAT_COPY_DISABLE) == 0 ||
-            strcmp(entry->key, CAT_DELETE_ON_DISABLE) == 0);
-}
-
 int brk_topic_settings_check(const struct sti_topic_change *call, bool alter, struct sti_err *err)
 {
     for (uint32_t i = 0; i < call->config_count; i++) {
@@ -49,20 +36,22 @@ int brk_topic_settings_check(const struct sti_topic_change *call, bool alter, st
             return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%.80s: a value is missing",
                                entry->key);
         }
-        if ((call->flags & STI_TOPIC_DEFAULTS) == 0 && topic_config_is_cluster_wide(entry->key)) {
+
+        const struct topic_setting *setting = topic_setting_find(entry->key);
+        bool for_all_topics = (call->flags & STI_TOPIC_DEFAULTS) != 0;
+        bool is_default = entry->value == NULL || strcmp(entry->value, setting->def) == 0;
+        if (!for_all_topics && setting->scope == SCOPE_CLUSTER_ONLY) {
             return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                                "%s cannot be set for a single topic: set it for the whole cluster, "
                                "as a default of all topics",
                                entry->key);
         }
-        if ((call->flags & STI_TOPIC_DEFAULTS) != 0 && entry->value != NULL &&
-            is_for_one_topic(entry)) {
+        if (for_all_topics && setting->scope == SCOPE_TOPIC_ONLY && !is_default) {
             return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                                "%s cannot be a default of all topics: set it for a single topic",
                                entry->key);
         }
-        if (strcmp(entry->key, "storage") == 0 &&
-            ((call->flags & STI_TOPIC_DEFAULTS) != 0 || entry->value == NULL)) {
+        if (strcmp(entry->key, "storage") == 0 && (for_all_topics || entry->value == NULL)) {
             return sti_err_set(err, STI_E_UNSUPPORTED,
                                "storage cannot be reset, or set for all topics: name an instance "
                                "for one topic");
@@ -147,7 +136,8 @@ static int value_rewrite(const struct broker *broker, const struct cat_topic *to
                          const struct sti_config_entry *entry, int operation, char *out,
                          struct sti_err *err)
 {
-    if (topic_config_is_list(entry->key)) {
+    const struct topic_setting *setting = topic_setting_find(entry->key); /* not checked yet */
+    if (setting != NULL && setting->is_list) {
         list_rewrite(broker, topic, entry, operation, out);
         return STI_OK;
     }
@@ -159,7 +149,9 @@ static int value_rewrite(const struct broker *broker, const struct cat_topic *to
                                ? "the value is too long"
                                : "cannot append or subtract, because it is not a list");
     }
-    size_t sign = value[0] == '+' && !topic_config_is_of_validator(entry->key);
+
+    bool is_text = setting != NULL && setting->type == SETTING_TEXT;
+    size_t sign = value[0] == '+' && !is_text;
     memcpy(out, value + sign, len - sign);
     topic_config_respell(entry->key, out);
     return STI_OK;
@@ -170,18 +162,16 @@ static int value_rewrite(const struct broker *broker, const struct cat_topic *to
 static bool changes_nothing(const struct broker *broker, const struct cat_topic *topic,
                             const struct sti_config_entry *entry)
 {
+    const struct topic_setting *setting = topic_setting_find(entry->key);
     if (entry->value == NULL) {
-        return topic_config_check_key(entry->key, NULL) != STI_OK;
+        return setting == NULL;
     }
-    if (strcmp(entry->key, TOPIC_CONFIG_APPEND_MODE) == 0) {
-        return strcmp(entry->value, "any") == 0 && cat_setting(topic, entry->key, NULL) == NULL;
+
+    if (setting != NULL && setting->skips_default) {
+        return strcmp(entry->value, setting->def) == 0 &&
+               cat_setting(topic, entry->key, NULL) == NULL;
     }
-    if (topic_config_is_of_validator(entry->key)) {
-        return entry->value[0] == '\0' && cat_setting(topic, entry->key, NULL) == NULL;
-    }
-    if (strcmp(entry->key, TOPIC_CONFIG_DEAD_LETTERS) == 0) {
-        return strcmp(entry->value, "false") == 0 && cat_setting(topic, entry->key, NULL) == NULL;
-    }
+
     const char *storage = cat_setting(topic, "storage", NULL);
     return strcmp(entry->key, "storage") == 0 &&
            strcmp(entry->value, storage != NULL ? storage : broker->defaults->storage) == 0;
@@ -197,14 +187,14 @@ static int settings_rewrite(const struct broker *broker, const struct cat_image 
                             const struct sti_topic_change *call, bool alter,
                             struct brk_settings *out, struct sti_err *err)
 {
-    struct sti_config_entry entries[TOPIC_CONFIG_TOTAL];
-    const struct sti_config_entry *config[TOPIC_CONFIG_TOTAL];
+    struct sti_config_entry entries[TOPIC_SETTINGS_MAX];
+    const struct sti_config_entry *config[TOPIC_SETTINGS_MAX];
     const struct cat_topic draft = {.replication = alter ? CAT_REPLICATION_MAX : call->replication,
                                     .defaults = image->defaults};
     const struct cat_topic *found = alter ? cat_find(image, call->name) : NULL;
     const struct cat_topic *topic = found != NULL ? found : &draft;
     const uint8_t *operations = alter ? call->operations : NULL;
-    if (call->config_count > 2 * TOPIC_CONFIG_TOTAL) {
+    if (call->config_count > 2 * (uint32_t)topic_setting_count) {
         return too_many(err);
     }
     for (uint32_t i = 0; i < call->config_count; i++) {
@@ -212,7 +202,7 @@ static int settings_rewrite(const struct broker *broker, const struct cat_image 
         if (alter && changes_nothing(broker, topic, &entry)) {
             continue;
         }
-        if (out->count == TOPIC_CONFIG_TOTAL) {
+        if (out->count == (uint32_t)topic_setting_count) {
             return too_many(err);
         }
         /* Check this first, because a list takes long to rewrite. */
@@ -249,30 +239,27 @@ static int settings_rewrite(const struct broker *broker, const struct cat_image 
 static int cluster_check(const struct broker *broker, const struct cat_image *image,
                          const struct cat_setting *row, const char *given, struct sti_err *err)
 {
+    if (row->value == NULL) {
+        return STI_OK;
+    }
+
     uint64_t limit = brk_replicable_bytes_max(broker);
-    if (row->value != NULL && strcmp(row->key, "max.message.bytes") == 0 &&
-        strtoull(row->value, NULL, 10) > limit) {
+    if (strcmp(row->key, "max.message.bytes") == 0 && strtoull(row->value, NULL, 10) > limit) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "max.message.bytes = %.40s: only batches of up to %llu bytes can be "
                            "replicated; first raise message_bytes_max of the peer plugin on "
                            "all nodes",
                            given, (unsigned long long)limit);
     }
-    int rc = STI_OK;
-    if (row->value != NULL && strcmp(row->key, CAT_COPY_DISABLE) == 0 &&
-        strcmp(row->value, "true") == 0) {
-        rc = cat_level_require(image, CAT_LEVEL_KEPT_OBJECTS, "stopped uploads", err);
-    } else if (row->value != NULL && strcmp(row->key, TOPIC_CONFIG_APPEND_MODE) == 0) {
-        rc = cat_level_require(image, CAT_LEVEL_CONDITIONS, "conditional appends", err);
-    } else if (row->value != NULL && topic_config_is_of_validator(row->key)) {
-        rc = cat_level_require(image, CAT_LEVEL_VALIDATORS, "validators", err);
-    } else if (row->value != NULL && strcmp(row->key, TOPIC_CONFIG_DEAD_LETTERS) == 0) {
-        rc = cat_level_require(image, CAT_LEVEL_QUEUES, "dead letters", err);
-    } else if (topic_config_is_tiering(row->key, row->value)) {
-        rc = cat_level_require(image, CAT_LEVEL_TIERING, "tiered topics", err);
-    } else if (topic_config_is_kafka_only(row->key, row->value)) {
-        rc = cat_level_require(image, CAT_LEVEL_KAFKA_SETTINGS, "Kafka-only settings", err);
+
+    const struct topic_setting *setting = topic_setting_find(row->key);
+    bool is_off = setting->off != NULL && strcmp(row->value, setting->off) == 0;
+    const struct topic_feature *feature = is_off ? setting->off_needs : setting->needs;
+    if (feature == NULL) {
+        return STI_OK;
     }
+
+    int rc = cat_level_require(image, feature->level, feature->name, err);
     return rc == STI_OK ? rc : sti_err_wrap(err, rc, "%s=%.40s", row->key, given);
 }
 
@@ -299,7 +286,7 @@ int brk_topic_settings_prepare(struct broker *broker, const struct cat_image *im
                                struct sti_topic_change *call, bool alter, const char *caller,
                                struct brk_settings **out, struct sti_err *err)
 {
-    size_t texts = MIN(call->config_count, (size_t)TOPIC_CONFIG_TOTAL);
+    size_t texts = MIN(call->config_count, (size_t)topic_setting_count);
     struct brk_settings *settings = calloc(1, sizeof *settings + texts * TEXT_SIZE);
     *out = settings;
     if (settings == NULL) {
@@ -340,7 +327,7 @@ void brk_topic_settings_visit(const struct broker *broker, const struct cat_topi
 {
     const struct cat_topic shared = {.replication = topic->replication,
                                      .defaults = topic->defaults};
-    for (int i = 0; i < TOPIC_CONFIG_TOTAL; i++) {
+    for (int i = 0; i < topic_setting_count; i++) {
         char value[BRK_VALUE_SIZE], of_table[BRK_VALUE_SIZE], of_node[BRK_VALUE_SIZE];
         struct sti_topic_config config;
         topic_config_describe(i, broker->defaults, topic, value, BRK_VALUE_SIZE, &config);
@@ -353,7 +340,7 @@ void brk_topic_settings_visit(const struct broker *broker, const struct cat_topi
         if (topic->name[0] == '\0' && config.source == STI_CONFIG_CLUSTER) {
             config.value = config.values[STI_CONFIG_CLUSTER];
         }
-        if (topic->name[0] == '\0' || !topic_config_is_cluster_wide(config.key)) {
+        if (topic->name[0] == '\0' || topic_settings[i].scope != SCOPE_CLUSTER_ONLY) {
             visit(arg, &config);
         }
     }

@@ -174,9 +174,10 @@ class OneNode(harness.TestCase):
         self.assertEqual(wire.values("t"), kept | {key: pair[1] for key, pair in changed.items()})
         rows = wire.describe("t")
         self.assertEqual((rows["flush.policy"]["value"], rows["flush.interval.ms"]["value"]), ("interval", "500"))
-        self.assertEqual({key for key, row in rows.items() if row["read_only"]},
-                         {"storage", "flush.policy", "flush.interval.ms", "producer.id.expiration.ms", "producers.per.partition.max",
-                          "remote.upload.ms", "append.mode", "validator", "validator.config"})
+        of_kafka = harness.read(os.path.join(harness.ROOT, "plugins/transport_kafka/api/config_names.c")).decode()
+        own = {key for key in rows if f'{{"{key}",' not in of_kafka}
+        self.assertLessEqual({"storage", "flush.policy", "append.mode", "validator"}, own)
+        self.assertEqual({key for key, row in rows.items() if row["read_only"]}, own)
 
         self.assertEqual(wire.replace("t", wire.values("t", source=None)), 0)  # a tool sends back all that it has read
         self.assertEqual(wire.replace("t", {"retention.ms": "5"}), 0)
