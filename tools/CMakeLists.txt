@@ -7,6 +7,7 @@ endif()
 add_executable(config_doc config_doc.c)
 target_link_libraries(config_doc PRIVATE streamit_flags streamit_kernel streamit_broker)
 target_include_directories(config_doc PRIVATE "${PROJECT_SOURCE_DIR}")
+target_compile_definitions(config_doc PRIVATE SOURCE_DIR="${PROJECT_SOURCE_DIR}")
 set_target_properties(config_doc PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${CMAKE_BINARY_DIR}/tools")
 
 set(config_md "${PROJECT_SOURCE_DIR}/docs/reference/CONFIGURATION.md")

@@ -6,14 +6,18 @@
  *     config_doc keys                            print the topic settings for the completion script
  *
  * The output covers the options of the kernel, the broker, and every plugin in the folder, sorted
- * by file name. The same plugins always give the same output.
+ * by file name. The document has two parts, for operators and internal. No list says where an
+ * option belongs: see is_internal.
  */
+#include <ctype.h>
 #include <dirent.h>
+#include <glob.h>
 #include <inttypes.h>
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "broker/broker_plugin.h"
 #include "broker/catalog/group_config.h"
@@ -26,6 +30,8 @@
 struct doc {
     FILE *out;
     bool reference;
+    bool internal; /* the part with the internal options is being written */
+    char *guides;  /* the text of all operator_files */
 };
 
 static bool is_bounded(const struct sti_option *opt)
@@ -43,7 +49,130 @@ static const char *type_word(const struct sti_option *opt)
     return opt->type <= STI_OPT_TABLE ? words[opt->type] : "";
 }
 
+/* ---- internal options ---------------------------------------------------------------------- */
+
+/* The guides, examples and remedies that tell an operator what to set. */
+static const char operator_files[] =
+    SOURCE_DIR "/{README.md,cli/advice.c,deploy/*/*.{cfg,yaml,yml},docs/guides/*.md,"
+               "docs/reference/{DURABILITY,KAFKA_*,METRICS,OPERATIONS}.md,"
+               "etc/{broker*,controller*,quotas,standalone}.cfg}";
+
+static bool file_append(FILE *out, const char *path)
+{
+    FILE *file = fopen(path, "r");
+    if (file == NULL) {
+        return false;
+    }
+
+    for (int c; (c = fgetc(file)) != EOF;) {
+        fputc(c, out);
+    }
+    return fclose(file) == 0;
+}
+
+/* Returns the text of all operator_files, which the caller frees; NULL if they cannot be read. */
+static char *guides_read(void)
+{
+    char *text = NULL;
+    size_t size = 0;
+    FILE *out = open_memstream(&text, &size);
+    if (out == NULL) {
+        return NULL;
+    }
+
+    glob_t paths = {0};
+    bool ok = glob(operator_files, GLOB_BRACE, NULL, &paths) == 0;
+    for (size_t i = 0; ok && i < paths.gl_pathc; i++) {
+        ok = file_append(out, paths.gl_pathv[i]);
+    }
+    globfree(&paths);
+
+    if (fclose(out) != 0 || !ok) {
+        free(text);
+        return NULL;
+    }
+    return text;
+}
+
+static bool is_name_char(char c)
+{
+    return isalnum((unsigned char)c) || c == '_';
+}
+
+static bool has_word(const char *text, const char *word)
+{
+    for (const char *at = strstr(text, word); at != NULL; at = strstr(at + 1, word)) {
+        bool begins = at == text || !is_name_char(at[-1]);
+        if (begins && !is_name_char(at[strlen(word)])) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* An internal option is a number with a default that no guide, example or remedy names. The sizes
+ * of pools and the defaults of topic settings are explained by the document itself. */
+static bool is_internal(const struct doc *doc, const struct sti_option *opt)
+{
+    if (opt->type != STI_OPT_INT || opt->def == NULL) {
+        return false;
+    }
+
+    for (int i = 0; i < MEMORY_POOLS; i++) {
+        if (has_word(pool_sizes[i].option, opt->key)) {
+            return false;
+        }
+    }
+    for (int i = 0; i < topic_setting_count; i++) {
+        if (topic_settings[i].option != NULL && strcmp(topic_settings[i].option, opt->key) == 0) {
+            return false;
+        }
+    }
+
+    return !has_word(doc->guides, opt->key);
+}
+
 /* ---- markdown ------------------------------------------------------------------------------ */
+
+enum { PROSE_WIDTH = 120 };
+
+/* The length of the first word of a text. Code and the text of a link count as one word. */
+static int word_len(const char *text)
+{
+    bool enclosed = false;
+    int len = 0;
+    for (; text[len] != '\0' && text[len] != '\n'; len++) {
+        if (text[len] == ' ' && !enclosed) {
+            break;
+        }
+        if (strchr("`[]", text[len]) != NULL) {
+            enclosed = !enclosed;
+        }
+    }
+    return len;
+}
+
+/* Print a text from the start of a line, and wrap its long lines. */
+static void prose(FILE *out, const char *text)
+{
+    int column = 0, indent = 0;
+    for (const char *at = text; *at != '\0'; at++) {
+        if (column == 0) {
+            indent = strncmp(at, "- ", 2) == 0 ? 2 : 0;
+        }
+
+        if (*at == ' ' && column + 1 + word_len(at + 1) > PROSE_WIDTH) {
+            fprintf(out, "\n%*s", indent, "");
+            column = indent;
+            continue;
+        }
+
+        int len = MAX(word_len(at), 1);
+        fprintf(out, "%.*s", len, at);
+        column = *at == '\n' ? 0 : column + len;
+        at += len - 1;
+    }
+}
 
 /* Print a table cell, escaping vertical bars. */
 static void cell(FILE *out, const char *text)
@@ -127,41 +256,70 @@ static void markdown_row(FILE *out, const struct sti_option *opt)
     fprintf(out, "%s |\n", (opt->flags & STI_OPT_SECRET) != 0 ? " Never printed." : "");
 }
 
-static void markdown_table(FILE *out, const struct sti_option *const *table)
+static const char table_head[] = "| option | type | default | range | changes with | meaning |\n"
+                                 "| --- | --- | --- | --- | --- | --- |\n";
+
+/* Print a table for each option of `table` that is a list of groups. */
+static void markdown_groups(FILE *out, const struct sti_option *const *table)
 {
-    fputs("| option | type | default | range | changes with | meaning |\n"
-          "| --- | --- | --- | --- | --- | --- |\n",
-          out);
     for (size_t i = 0; table[i] != NULL; i++) {
-        markdown_row(out, table[i]);
-    }
-    fputc('\n', out);
-    for (size_t i = 0; table[i] != NULL; i++) {
-        if (table[i]->type == STI_OPT_TABLE) {
-            fprintf(out, "Options of each group in `%s`:\n\n", table[i]->key);
-            markdown_table(out, table[i]->nested);
+        if (table[i]->type != STI_OPT_TABLE) {
+            continue;
         }
+
+        fprintf(out, "Options of each group in `%s`:\n\n%s", table[i]->key, table_head);
+        for (size_t j = 0; table[i]->nested[j] != NULL; j++) {
+            markdown_row(out, table[i]->nested[j]);
+        }
+        fputc('\n', out);
+        markdown_groups(out, table[i]->nested);
     }
 }
 
-static void markdown_section(FILE *out, const char *title, const char *text,
+/* Print those options of a section that belong to the current part of the document. */
+static void markdown_section(const struct doc *doc, const char *title, const char *text,
                              const struct sti_option *const *table)
 {
-    fprintf(out, "## %s\n\n%s\n\n", title, text);
-    if (table == NULL || table[0] == NULL) {
-        fputs("No options.\n\n", out);
-    } else {
-        markdown_table(out, table);
+    FILE *out = doc->out;
+    size_t total = 0, shown = 0;
+    for (; table != NULL && table[total] != NULL; total++) {
+        shown += is_internal(doc, table[total]) == doc->internal;
+    }
+
+    if (!doc->internal) {
+        fprintf(out, "## %s\n\n%s\n\n", title, text);
+        if (shown == 0) {
+            fputs(total == 0 ? "No options.\n\n" : "Only internal options.\n\n", out);
+        }
+    } else if (shown > 0) {
+        fprintf(out, "### In %s\n\n", title);
+    }
+    if (shown == 0) {
+        return;
+    }
+
+    fputs(table_head, out);
+    for (size_t i = 0; i < total; i++) {
+        if (is_internal(doc, table[i]) == doc->internal) {
+            markdown_row(out, table[i]);
+        }
+    }
+    fputc('\n', out);
+
+    if (!doc->internal) {
+        markdown_groups(out, table);
     }
 }
 
 static void markdown_head(FILE *out)
 {
-    fputs(
+    prose(
+        out,
         "# Configuration\n\n"
         "Every option of a node, and every [setting of a topic](#settings-of-a-topic). "
-        "`etc/reference.cfg` has all options with their\ndefaults, `etc/standalone.cfg` is an "
-        "example to start from. This page is generated from the code.\n\n"
+        "`etc/reference.cfg` has all options with their defaults, `etc/standalone.cfg` is an "
+        "example to start from. This page is generated from the code. It begins with what an "
+        "operator sets, and ends with [internal options](#internal-may-change).\n\n"
         "    node: { data_dir = \"data\"; };\n"
         "    broker: { retention_ms = \"3d\"; };                 # for topics without a value of "
         "their own\n"
@@ -170,43 +328,41 @@ static void markdown_head(FILE *out)
         "      second: { file = \"transport_grpc.so\"; port = 0; };\n"
         "    };\n\n"
         "- **Command line**: `streamitd --set PATH=VALUE` overrides an option, for example "
-        "`--set broker.retention_ms=3d`. Separate the\n  strings of a list by commas.\n"
+        "`--set broker.retention_ms=3d`. Separate the strings of a list by commas.\n"
         "- **Units**: durations take `us`, `ms`, `s`, `m`, `h` and `d`, sizes `k`, `M`, `G` and "
-        "`T` (powers of 1,024). In the file, a value with a\n  unit needs quotes: `\"30s\"`. A "
+        "`T` (powers of 1,024). In the file, a value with a unit needs quotes: `\"30s\"`. A "
         "number without a unit is in the unit at the end of the option's name (`_ms`), or in "
         "bytes.\n"
         "- **Changes**: edit the file, and run `streamit reload` or send SIGHUP. The column "
         "\"changes with\" says what happens. \"reload\": the "
-        "option\n  takes effect. \"new instance\": the reload [replaces the "
+        "option takes effect. \"new instance\": the reload [replaces the "
         "instance](../guides/swapping-plugins.md). \"restart\": it waits for a restart.\n"
         "- **Secrets**: any string, number, boolean or word, also with `--set`, and any string of "
         "a list can be `\"file:PATH\"` or "
-        "`\"env:NAME\"`. The node then uses the content of that file\n"
-        "  (at most 64 KiB; one trailing newline is removed) or environment variable. A relative "
-        "path starts at the working directory. SIGHUP reads\n"
-        "  the file again. Errors in the configuration show the reference instead of a string. A "
-        "name or an address can still appear in the log\n"
-        "  where it is used; options marked \"Never printed\" cannot.\n"
+        "`\"env:NAME\"`. The node then uses the content of that file "
+        "(at most 64 KiB; one trailing newline is removed) or environment variable. A relative "
+        "path starts at the working directory. SIGHUP reads "
+        "the file again. Errors in the configuration show the reference instead of a string. A "
+        "name or an address can still appear in the log "
+        "where it is used; options marked \"Never printed\" cannot.\n"
         "- **Mistakes**: an unknown option is an error. `streamitd --config FILE --check` checks a "
         "file.\n"
         "- **Syntax**: that of libconfig. `@include \"other.cfg\"` on its own line includes "
         "another file, relative to this one.\n"
         "- **Plugins**: each group in `plugins` is an instance. Its option `file` names the "
-        "plugin to load (default: `<instance>.so`), as an\n  absolute path or a name in "
+        "plugin to load (default: `<instance>.so`), as an absolute path or a name in "
         "`node.plugin_dir`. Only root, the user who runs the node, or the owner of `streamitd` may "
-        "own the file and\n  its folders, and only the owner may have write permission.\n\n",
-        out);
+        "own the file and its folders, and only the owner may have write permission.\n\n");
 }
 
 static void markdown_pools(FILE *out)
 {
-    fputs("## Memory pools\n\n"
-          "While its option is -1, a pool gets a part of `node.memory_bytes_max`. "
-          "Any other value applies as it is.\n"
-          "One client may hold `node.client_share_percent` of each pool, except those for "
-          "compaction, the object store and the newest batches.\n\n"
-          "| memory for | option | part |\n| --- | --- | --- |\n",
-          out);
+    prose(out, "## Memory pools\n\n"
+               "While its option is -1, a pool gets a part of `node.memory_bytes_max`. "
+               "Any other value applies as it is. "
+               "One client may hold `node.client_share_percent` of each pool, except those for "
+               "compaction, the object store and the newest batches.\n\n"
+               "| memory for | option | part |\n| --- | --- | --- |\n");
     for (const struct pool_size *pool = pool_sizes; pool < pool_sizes + MEMORY_POOLS; pool++) {
         fprintf(out, "| %s | `%s` | %" PRIu32 " %%%s", pool->what, pool->option, pool->percent,
                 pool->divided_by != NULL ? ", divided" : "");
@@ -216,12 +372,12 @@ static void markdown_pools(FILE *out)
         }
         fputs(" |\n", out);
     }
-    fputs("\n\"Divided\" means equal parts for all gRPC and Kafka listeners, or for all metrics "
-          "plugins. An instance keeps its size when a reload\n"
+    prose(out,
+          "\n\"Divided\" means equal parts for all gRPC and Kafka listeners, or for all metrics "
+          "plugins. An instance keeps its size when a reload "
           "adds another one. Not in a pool are topics in memory, the page cache, buffers for "
-          "decompression and replication, and the fixed\n"
-          "memory of partitions and connections.\n\n",
-          out);
+          "decompression and replication, and the fixed "
+          "memory of partitions and connections.\n\n");
 }
 
 /* Print a setting whose value is an integer. */
@@ -266,16 +422,16 @@ static void markdown_setting(FILE *out, const struct topic_setting *setting)
 
 static void markdown_settings(FILE *out)
 {
-    fputs(
+    prose(
+        out,
         "## Settings of a topic\n\n"
         "Set them with `streamit create-topic` or `alter-topic --config KEY=VALUE`, or in `topics` "
-        "of the configuration file. They can be\nchanged at any time; a change of `storage` "
+        "of the configuration file. They can be changed at any time; a change of `storage` "
         "moves the topic. The names are Kafka's where Kafka has them.\n\n"
         "If a topic does not set a value, the default for all topics applies (`alter-topic "
-        "--defaults`), then the option in `broker` with\nthe same name and underscores, then "
+        "--defaults`), then the option in `broker` with the same name and underscores, then "
         "this table. `streamit describe-topic` shows where a value comes from.\n\n"
-        "| setting | default | range | meaning |\n| --- | --- | --- | --- |\n",
-        out);
+        "| setting | default | range | meaning |\n| --- | --- | --- | --- |\n");
     for (int i = 0; i < topic_setting_count; i++) {
         if (topic_settings[i].group != SETTINGS_KAFKA) {
             markdown_setting(out, &topic_settings[i]);
@@ -295,14 +451,18 @@ static void markdown_settings(FILE *out)
 
 static void markdown_group_settings(FILE *out)
 {
-    fprintf(out,
-            "## Settings of a group\n\n"
-            "They apply to queue groups. Set them with `streamit alter-group --name GROUP --config "
-            "KEY=VALUE`, also before the group exists.\n"
-            "They stay when the group is deleted. A cluster can have settings for %d groups, and a "
-            "client that may not alter the cluster for %d.\n\n"
-            "| setting | default | range | meaning |\n| --- | --- | --- | --- |\n",
-            CAT_GROUPS_MAX, CAT_GROUPS_PER_OWNER_MAX);
+    char text[1024];
+    snprintf(
+        text, sizeof text,
+        "## Settings of a group\n\n"
+        "They apply to queue groups. Set them with `streamit alter-group --name GROUP --config "
+        "KEY=VALUE`, also before the group exists. "
+        "They stay when the group is deleted. A cluster can have settings for %d groups, and a "
+        "client that may not alter the cluster for %d.\n\n"
+        "| setting | default | range | meaning |\n| --- | --- | --- | --- |\n",
+        CAT_GROUPS_MAX, CAT_GROUPS_PER_OWNER_MAX);
+    prose(out, text);
+
     for (int i = 0; i < GROUP_SETTING_COUNT; i++) {
         const struct group_setting *row = &group_settings[i];
         if (row->forms == NULL) {
@@ -414,7 +574,7 @@ static void section(struct doc *doc, const char *name, const char *text,
         return;
     }
     snprintf(title, sizeof title, "`%s%s`", is_plugin ? "plugins." : "", name);
-    markdown_section(doc->out, title, text, table);
+    markdown_section(doc, title, text, table);
 }
 
 /* False for the plugins that are comments in the reference, so that a node can start with it. */
@@ -490,6 +650,20 @@ static int plugin_sections(struct doc *doc, const char *dir)
     return rc;
 }
 
+static int markdown_internal(struct doc *doc, const char *dir)
+{
+    prose(doc->out,
+          "## Internal, may change\n\n"
+          "These options tune the implementation, and no guide needs them. Keep their defaults "
+          "unless a message of the node names one. A later release may change or retire them.\n\n");
+
+    doc->internal = true;
+    fixed_word = "restart";
+    section(doc, "node", "", krn_node_options, false);
+    section(doc, "broker", "", sti_broker_plugin.options, false);
+    return plugin_sections(doc, dir);
+}
+
 static int generate(struct doc *doc, const char *dir)
 {
     if (doc->reference) {
@@ -516,6 +690,8 @@ static int generate(struct doc *doc, const char *dir)
     int rc = plugin_sections(doc, dir);
     if (doc->reference) {
         fputs("};\n", doc->out);
+    } else if (rc == 0) {
+        rc = markdown_internal(doc, dir);
     }
     return rc;
 }
@@ -540,7 +716,8 @@ static int compare(const char *path, const char *text)
         return 0;
     }
     fprintf(stderr,
-            "%s:%u: differs from the option tables (run: ninja -C build docs), expected: %.*s\n",
+            "%s:%u: differs from the option tables or the guides (run: ninja -C build docs), "
+            "expected: %.*s\n",
             path, line, (int)strcspn(at, "\n"), at);
     return 1;
 }
@@ -578,7 +755,15 @@ int main(int argc, char **argv)
         perror("config_doc");
         return 1;
     }
-    int rc = generate(&doc, argv[2]);
+
+    int rc = 1;
+    doc.guides = guides_read();
+    if (doc.guides == NULL) {
+        fprintf(stderr, "config_doc: cannot read %s\n", operator_files);
+    } else {
+        rc = generate(&doc, argv[2]);
+    }
+    free(doc.guides);
     (void)fclose(doc.out);
     size_t used = strlen(text);
     while (used > 1 && text[used - 1] == '\n' && text[used - 2] == '\n') {

@@ -5,6 +5,7 @@
 """
 
 import contextlib
+import glob
 import http.client
 import json
 import os
@@ -27,6 +28,16 @@ from group_member import Caller  # noqa: E402
 
 DOC = os.path.join(harness.ROOT, "docs", "reference", "METRICS.md")
 BEGIN, END = "<!-- table of metrics: begin -->\n", "<!-- table of metrics: end -->\n"
+# A metric that none of these files names, nor the text of DOC, is listed as internal.
+OPERATOR_FILES = ("README.md", "cli/advice.c", "deploy/grafana/dashboards/*.json", "deploy/prometheus/*.yml",
+                  "docs/guides/*.md", "docs/reference/*.md", "lib/console/*.c", "lib/console/*.js")
+INTERNAL = """
+## Internal, may change
+
+These metrics show how the implementation works. No guide, alert, dashboard or console page uses them, and a later
+release may change them.
+
+"""
 SERIES = re.compile(r"^([a-zA-Z_:][a-zA-Z0-9_:]*)(?:\{(.*)\})? (\S+)$")
 LABEL = re.compile(r'([a-zA-Z_][a-zA-Z0-9_]*)="((?:[^"\\]|\\.)*)"')
 
@@ -63,6 +74,24 @@ def table(found):
     return "".join(lines)
 
 
+def watched_names():
+    """The metrics that operators are told to watch."""
+    names = set()
+    for pattern in OPERATOR_FILES:
+        for path in glob.glob(os.path.join(glob.escape(harness.ROOT), pattern)):
+            text = harness.read(path).decode().partition(BEGIN)[0]
+            names.update(re.findall(r"\bstreamit_\w+", text))
+    return names | {re.sub(r"_(bucket|sum|count)$", "", name) for name in names}
+
+
+def tables(found):
+    """The metrics for operators, which include the standard ones of a process, and then the internal ones."""
+    watched = watched_names()
+    internal = {name: found[name] for name in found if name.startswith("streamit_") and name not in watched}
+    public = {name: found[name] for name in found if name not in internal}
+    return table(public) + INTERNAL + table(internal)
+
+
 class Case(harness.TestCase):
     def config(self, extra):
         """The standalone configuration with one more group of plugins, or other lines."""
@@ -96,7 +125,7 @@ class Doc(Case):
         with open(DOC, encoding="utf-8") as file:
             listed = file.read().partition(BEGIN)[2].partition(END)[0]
         self.maxDiff = None
-        self.assertEqual(table(live_families(self)), listed,
+        self.assertEqual(tables(live_families(self)), listed,
                          "docs/reference/METRICS.md: build, then run tests/integration/test_metrics.py --write")
 
     def test_names_follow_the_conventions(self):
@@ -110,7 +139,7 @@ class Doc(Case):
     def test_what_the_guides_name_exists(self):
         """A metric that the documents tell an operator to watch is one of the list."""
         with open(DOC, encoding="utf-8") as file:
-            listed = set(re.findall(r"^\| `(\w+)` \|", file.read().partition(BEGIN)[2], re.M))
+            listed = set(re.findall(r"^\| `(\w+)` \|", file.read().partition("### On a node without partitions")[2], re.M))
         listed |= {f"{name}_{part}" for name in listed for part in ("sum", "count", "bucket")}
         for path in ("reference/METRICS.md", "reference/OPERATIONS.md", "reference/DURABILITY.md", "guides/operators.md"):
             with open(os.path.join(harness.ROOT, "docs", path), encoding="utf-8") as file:
@@ -366,8 +395,9 @@ def write():
                 text = file.read()
             head, _, rest = text.partition(BEGIN)
             tail = rest.partition(END)[2]
+            listed = tables(live_families(self))  # this reads DOC
             with open(DOC, "w", encoding="utf-8") as file:
-                file.write(head + BEGIN + table(live_families(self)) + END + tail)
+                file.write(head + BEGIN + listed + END + tail)
 
     sys.exit(0 if unittest.TextTestRunner().run(Writer()).wasSuccessful() else 1)
 
