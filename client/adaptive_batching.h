@@ -1,7 +1,7 @@
 /* adaptive_batching.h -- adaptive batching: decides when a producer without linger_ms holds partial batches.
  *
  * A request costs a node far more than a record, and a node that responds faster only gets more
- * requests. So a steady stream of records is sent once per PACE_US (decision 0082).
+ * requests. So a steady stream of records is sent once per PACE_US (decisions/client.md#batching).
  *
  * The first record after the interval releases the held ones, so no exact timer is needed. If no
  * such record comes, holding was a mistake: the stream has ended, or the application waits for its

@@ -9,7 +9,7 @@
  * plus a second counts as failing, and the call is cancelled timeout_ms later.
  *
  * A partition that fails is retried without limit, and the application gets its error every
- * timeout_ms. Only the errors of should_stop end the retries (decision 0064).
+ * timeout_ms. Only the errors of should_stop end the retries (decisions/client.md#failures).
  */
 #include "consumer.h"
 

@@ -1,4 +1,4 @@
-/* huge_pages.h -- memory for large batches, in huge pages (decision 0094).
+/* huge_pages.h -- memory for large batches, in huge pages (decisions/client.md#backlog).
  *
  * A new megabyte of small pages costs 256 page faults, which is several times as much as filling it.
  * So two blocks share one huge page. Without transparent huge pages they are ordinary memory.

@@ -514,7 +514,7 @@ uint64_t producer_backlog_due_us(const struct partition *part, uint64_t batch_by
 
 /* Wait before the next batch of a partition if the application is faster than the server. A longer
  * queue would only take new memory, which costs more than all other work of a send. The rest of the
- * window remains for a server or a partition that stalls (decision 0094).
+ * window remains for a server or a partition that stalls (decisions/client.md#backlog).
  * @locks producer->mu held, released meanwhile */
 static void backlog_wait(struct partition *part, uint64_t batch_bytes)
 {

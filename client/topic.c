@@ -14,7 +14,7 @@
  * that is created again has another id and starts without them.
  *
  * Cluster identity. The first lookup tells the cluster id, and every later call carries it. Nodes
- * of other clusters refuse these calls (decision 0064).
+ * of other clusters refuse these calls (decisions/client.md#failures).
  */
 #include "internal.h"
 

@@ -87,7 +87,7 @@ endif()
 set(STREAMIT_LEFT_OUT "")
 set(left_out "")
 
-# Older versions of C-Raft lose data in clusters (decision 0035).
+# Older versions of C-Raft lose data in clusters (decisions/metadata.md#raft).
 streamit_find(RAFT raft>=0.22.1)
 streamit_optional(metadata_raft "A single node works. For a cluster, use the container image or the archive (docs/guides/deploy.md).")
 

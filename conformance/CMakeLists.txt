@@ -1,5 +1,5 @@
 # streamit-conform. The suites include headers of the SDK and link libstreamit-batch; host.c alone links the kernel
-# (docs/internals/decisions/0007).
+# (docs/internals/decisions/plugins.md#conformance).
 add_library(streamit_conform_suites STATIC storage/suite.c storage/support.c storage/calls.c storage/batches.c
   storage/log_rules.c storage/partition_rules.c storage/random_runs.c storage/crash.c storage/faults.c storage/threads.c
   metrics/metrics_suite.c peer/peer_suite.c peer/support.c peer/calls.c peer/failures.c peer/limits.c metadata/metadata_suite.c metadata/fsm.c

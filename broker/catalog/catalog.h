@@ -16,33 +16,33 @@
 struct ProtobufCMessage;
 struct Streamit__Internal__RemoteRow;
 
-/* Feature levels (decision 0055). A release raises CAT_LEVEL when it writes a command, a file or a
+/* Feature levels (decisions/metadata.md#feature-levels). A release raises CAT_LEVEL when it writes a command, a file or a
  * peer call that the previous release cannot read. It uses the new format only after the cluster
  * has finalized that level (cat_level_finalized). The `version` of a command is the level that it
  * needs; every node refuses the command until that level is finalized. */
 enum {
-    CAT_LEVEL_COMPARE_LOGS = 3,    /* rules for data folders that may be copies (decision 0063) */
-    CAT_LEVEL_SPREAD_FAILOVER = 3, /* elections even out the leaders of a topic (decision 0068) */
+    CAT_LEVEL_COMPARE_LOGS = 3,    /* rules for data folders that may be copies */
+    CAT_LEVEL_SPREAD_FAILOVER = 3, /* elections even out the leaders of a topic */
     CAT_LEVEL_TOPIC_OWNERS = 3,    /* a topic stores the client that created it */
     CAT_LEVEL_TOPIC_LIMITS = 3,    /* commands that add partitions carry their limits */
     CAT_LEVEL_SPLIT_GROUPS = 3,    /* members of KIP-848, and zero bytes in offset metadata */
     CAT_LEVEL_CLASSIC_GROUPS = 3,  /* groups whose members compute the assignment */
-    CAT_LEVEL_PRODUCER_KEY = 3,    /* producer IDs have owners (decision 0071) */
+    CAT_LEVEL_PRODUCER_KEY = 3,    /* producer IDs have owners */
     CAT_LEVEL_KAFKA_SETTINGS = 3,  /* the topic settings that only Kafka's tools need */
-    CAT_LEVEL_KAFKA_ACCESS = 3,    /* SCRAM verifiers, more operations, quotas (decision 0079) */
+    CAT_LEVEL_KAFKA_ACCESS = 3,    /* SCRAM verifiers, more operations, quotas */
     CAT_LEVEL_TRANSACTIONS = 3,    /* markers, and the topic of their coordinators */
     CAT_LEVEL_FENCED_JOINS = 3,    /* new partitions do not keep a fenced node from registering */
-    CAT_LEVEL_TIERING = 4,         /* remote logs in an object store (decision 0103) */
-    CAT_LEVEL_STORAGE_MOVES = 4,   /* the storage of a topic can be altered (decision 0105) */
+    CAT_LEVEL_TIERING = 4,         /* remote logs in an object store */
+    CAT_LEVEL_STORAGE_MOVES = 4,   /* the storage of a topic can be altered */
     CAT_LEVEL_VOLATILE_MOVES = 5,  /* coordinators store that a partition has moved to memory */
-    CAT_LEVEL_KAFKA_RULES = 5,     /* rules with Kafka's meaning, or a subject (decision 0079) */
-    CAT_LEVEL_CONDITIONS = 5,      /* conditional appends, and append.mode (decision 0112) */
-    CAT_LEVEL_VALIDATORS = 5,      /* the topic setting validator (decision 0115) */
-    CAT_LEVEL_FOLLOWER_READS = 5,  /* followers serve consumers (decision 0114) */
+    CAT_LEVEL_KAFKA_RULES = 5,     /* rules with Kafka's meaning, or a subject */
+    CAT_LEVEL_CONDITIONS = 5,      /* conditional appends, and append.mode */
+    CAT_LEVEL_VALIDATORS = 5,      /* the topic setting validator */
+    CAT_LEVEL_FOLLOWER_READS = 5,  /* followers serve consumers */
     CAT_LEVEL_KEPT_OBJECTS = 5,    /* manifests are set aside, and uploads can be stopped */
     CAT_LEVEL_FOUR_QUOTAS = 5,     /* stored quotas of time and of topic changes */
-    CAT_LEVEL_SHARED_JOURNAL = 5,  /* partitions share the sync of a journal (decision 0110) */
-    CAT_LEVEL_QUEUES = 5,          /* queue groups, and the settings of groups (decision 0116) */
+    CAT_LEVEL_SHARED_JOURNAL = 5,  /* partitions share the sync of a journal */
+    CAT_LEVEL_QUEUES = 5,          /* queue groups, and the settings of groups */
     CAT_LEVEL = 5                  /* the highest level that this release supports */
 };
 

@@ -1,5 +1,5 @@
-/* impairment.c -- which nodes cannot do their work, and whether others can take over (decision
- * 0067).
+/* impairment.c -- which nodes cannot do their work, and whether others can take over
+ * (decisions/replication.md#gray-failures).
  *
  * The controller judges every node, and lists the impaired ones in its pings. So each node can name
  * the cause to an operator. The verdicts are not part of the cluster state, and safety does not

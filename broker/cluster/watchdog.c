@@ -1,4 +1,4 @@
-/* watchdog.c -- reacts when this node runs but cannot do its work (decision 0067).
+/* watchdog.c -- reacts when this node runs but cannot do its work (decisions/replication.md#gray-failures).
  *
  * If the disk of a replicated partition hangs, the node is stalled. It says so in its answers to
  * pings, so that the controller fences it. It refuses requests for such partitions, unless the

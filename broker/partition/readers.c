@@ -4,7 +4,7 @@
  * BRK_FETCH_CHECKS_MAX readers. If there are more, they move to the list `unchecked`, and come back
  * in turns of that size.
  *
- * A follower serves the consumers of its rack (decision 0114). It never judges a position: whatever
+ * A follower serves the consumers of its rack (decisions/replication.md#follower-reads). It never judges a position: whatever
  * it cannot serve gets NOT_LEADER, and the leader then reports a wrong offset or a divergence.
  */
 #include "broker/partition/internal.h"

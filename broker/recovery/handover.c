@@ -1,4 +1,4 @@
-/* handover.c -- hands over the partitions of a leader whose followers do not fetch (decision 0067).
+/* handover.c -- hands over the partitions of a leader whose followers do not fetch (decisions/replication.md#gray-failures).
  *
  * The ISR is too small to acknowledge records. Enough other replicas
  * are up, but none of them fetches, so they probably cannot reach this node. The leader then hands

@@ -1,4 +1,4 @@
-/* hung_disk.c -- finds partitions whose disk hangs although their node runs (decision 0067).
+/* hung_disk.c -- finds partitions whose disk hangs although their node runs (decisions/replication.md#gray-failures).
  *
  * An append has not ended, or a sync that acknowledgements wait for has not advanced.
  * An append that waits for a thread does not count while other partitions make progress: its owner

@@ -7,7 +7,7 @@
  *
  * C-Raft 0.22.1 has ten bugs that lose data or stop a cluster. io.c, message.c and fsm.c prevent
  * the messages and timings that trigger them: search for "Guard", and see
- * docs/internals/decisions/0035-raft.md. The library also has rules that it does not check:
+ * docs/internals/decisions/metadata.md#raft. The library also has rules that it does not check:
  *
  *   - append and send never fail. Callbacks of append run later, in order; that of send at once.
  *   - mra_io_run_callbacks must run after every call into the library.

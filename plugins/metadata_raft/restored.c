@@ -1,7 +1,7 @@
 /* restored.c -- keeps a member that was restored from a copy from harming the others.
  *
  * Such a member has forgotten votes and entries. With a node that was down, it could form a
- * majority that lacks committed entries. So it regains its rights in steps (decision 0062):
+ * majority that lacks committed entries. So it regains its rights in steps (decisions/metadata.md#restored-voters):
  *
  *   MRA_ASKING   It ignores all Raft messages, and collects the term and the end of the log of
  *                other voters from their hellos. It needs enough that every majority of the past

@@ -22,7 +22,7 @@
  * partitions that grow evenly get their first sync together, and would write all their data at once.
  *
  * A log without readers (STI_APPEND_NO_READERS) drops a closed segment from the page cache once it
- * is synced, so that the next writes reuse its pages (decision 0085). The active segment stays
+ * is synced, so that the next writes reuse its pages (decisions/replication.md#speed). The active segment stays
  * cached, because recovery and a new leader read it.
  *
  * With `commit`, the job may run in the journal instead (journal.h). The synced end is then ahead of

@@ -1,4 +1,4 @@
-/* journal.h -- one sync for the small appends of many partitions (decision 0110).
+/* journal.h -- one sync for the small appends of many partitions (decisions/storage.md#shared-journal).
  *
  * While many partitions with the policy `commit` sync at once, their sync jobs go to the journal.
  * It copies the new bytes of their active segments into one frame, and syncs only that. When it is

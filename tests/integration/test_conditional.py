@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""Conditional appends with gRPC, libstreamit and Kafka's protocol (decision 0112)."""
+"""Conditional appends with gRPC, libstreamit and Kafka's protocol (decisions/transactions.md#conditional-appends)."""
 
 import os
 import subprocess

@@ -181,6 +181,14 @@ class Links(unittest.TestCase):
         self.assertGreater(len(named), 50)
         self.assertEqual(sorted(row for row in named if not os.path.exists(os.path.join(ROOT, row[1]))), [])
 
+    def test_each_cited_decision_exists(self):
+        cited = {(name, page, anchor) for name in sources(".md", ".c", ".h", ".py", ".txt", ".cmake", ".proto")
+                 for page, anchor in re.findall(r"(decisions/[\w-]+\.md)#([\w-]+)", read(name))}
+        self.assertGreater(len(cited), 20)
+
+        for name, page, anchor in sorted(cited):
+            self.assertIn(anchor, self.anchors(os.path.join(ROOT, "docs/internals", page)), f"{name} cites {page}")
+
     def test_each_page_is_in_an_index(self):
         indexes = ("docs/README.md", "docs/internals/decisions/README.md")
         listed = {os.path.normpath(os.path.join(os.path.dirname(index), link)) for index in indexes

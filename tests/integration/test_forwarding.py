@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""Any node answers any call: forwarding, records by key, retries of plain records, and Consume (decision 0099)."""
+"""Any node answers any call: forwarding, records by key, retries of plain records, and Consume (decisions/requests.md#forwarding)."""
 
 import os
 import queue

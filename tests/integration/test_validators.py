@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""Validators on one node: settings, reloads, both wires, validator_json and validator_schema_id (decision 0115)."""
+"""Validators on one node: settings, reloads, both wires, validator_json and validator_schema_id (decisions/plugins.md#validators)."""
 
 import base64
 import os

@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""streamit-mirror from StreamIt to StreamIt (decision 0112)."""
+"""streamit-mirror from StreamIt to StreamIt (decisions/kafka.md#the-mirror)."""
 
 import os
 import signal

@@ -7,7 +7,7 @@
  *     row: group, topic (each with a 16-bit length), records (64 bits), milliseconds (64 bits)
  *
  * The label `coordinator` keeps the series apart while two brokers report a group that has moved.
- * A broker of an older version refuses the call, and its groups are missing (decision 0100).
+ * A broker of an older version refuses the call, and its groups are missing (decisions/operations.md#cluster-lag).
  */
 #include <stdio.h>
 #include <stdlib.h>

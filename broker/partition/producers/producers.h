@@ -21,7 +21,7 @@ struct brk_refusals {
 
 /* ---- producer_id.c --------------------------------------------------------------------------- */
 
-/* The layout of producer IDs (decision 0071).
+/* The layout of producer IDs (decisions/transactions.md#producer-ids).
  *
  * The cluster counts serial numbers (cluster/producer_ids.c). An ID is one of these:
  *

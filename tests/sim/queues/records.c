@@ -475,7 +475,7 @@ bool qu_history_check(struct sim *sim, enum tx_log log, const struct tx_record *
         return !deleted;
     }
     if (is_lost(sim, log, is)) {
-        return false; /* an unclean election has brought it back: see decision 0116 */
+        return false; /* an unclean election has brought it back: see decisions/groups.md#queues */
     }
     if (!deleted || sim->reached[SIM_DELETION_REPORTS] == 0) {
         FAIL(sim, log, is->offset, "of epoch %d is finished, but %s", (int)is->leader_epoch,
