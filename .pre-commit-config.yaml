@@ -13,7 +13,7 @@ repos:
         language: system
         pass_filenames: false
       - id: tidy
-        name: banned calls, file lengths, READMEs
+        name: banned calls, file comments, READMEs
         entry: /usr/bin/python3 tools/check_tidy.py
         language: system
         pass_filenames: false

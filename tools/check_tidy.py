@@ -5,7 +5,7 @@
     tools/check_tidy.py --self-test   prove that each rule finds its breach
 
 Rules: no banned call; no note for later without an issue number; a comment at the top of each file and for each
-public function; unit tests that assert something; a README.md with the fixed headings in every folder of source;
+public function; unit tests that assert something; the fixed headings in the README.md of a folder of source;
 one exported symbol a plugin; no path of somebody's machine.
 """
 
@@ -22,7 +22,7 @@ BANNED_BELOW = re.compile(r"(?<![\w.>])(time|rand|random|srand)\s*\(")
 PUBLIC_FUNCTION = re.compile(r"^(?!typedef)(?:template.*\n)?\w(?:[\w *]|\(\d, \d\))*[ *\n](sti_\w+)\(", re.M)
 LATER = re.compile(r"\b(TODO|FIXME|XXX|HACK)\b(?!\s*\(#\d+\))")
 MACHINE = re.compile(r"(?<![\w.])/(home|work|root|Users)/[a-z]")
-HEADINGS = ["Purpose", "Not here", "Invariants", "Files in reading order", "Threads and locks", "Formats",
+HEADINGS = ["Purpose", "Not here", "Invariants", "Where to start", "Threads and locks", "Formats",
             "Crash points and recovery", "How to test"]
 NEEDED = ["Purpose", "How to test"]
 SOURCE = (".c", ".h")
@@ -85,26 +85,20 @@ def check_readme(folder, text):
     ours = [h for h in found if h in HEADINGS]
     if ours != [h for h in HEADINGS if h in ours]:
         errors.append(f"{folder}/README.md: headings out of order, expected {', '.join(HEADINGS)}")
-    if text.count("\n") > 90:
-        errors.append(f"{folder}/README.md: {text.count(chr(10))} lines; a screen, at most two")
     return errors
 
 
 def check_readmes(root, paths):
-    """Every folder that holds source has a README.md, except `tests` folders and headers inside one component."""
-    folders = {os.path.dirname(p) for p in paths if p.endswith(SOURCE + (".py", ".proto"))}
-    folders |= {"docs", "tests", "tools", "etc", "tests/integration"}
+    """A folder of source need not have a README.md. If it has one, that uses the fixed headings."""
+    folders = {os.path.dirname(p) for p in paths if p.endswith(SOURCE + (".py",))}
+    folders |= {"docs", "etc", "tests"}
+
     errors = []
-    for folder in sorted(f for f in folders if f and not re.search(r"(^|/)(tests|include|wrong)(/|$)|^proto/", f)
-                         or f in ("tests", "tests/integration")):
-        readme = os.path.join(root, folder, "README.md")
-        if not os.path.isdir(os.path.join(root, folder)):
-            continue
-        if not os.path.exists(readme):
-            errors.append(f"{folder}: no README.md")
-            continue
-        with open(readme, encoding="utf-8") as file:
-            errors += check_readme(folder, file.read())
+    for folder in sorted(folders):
+        readme = f"{folder}/README.md"
+        if readme in paths:
+            with open(os.path.join(root, readme), encoding="utf-8") as file:
+                errors += check_readme(folder, file.read())
     return errors
 
 

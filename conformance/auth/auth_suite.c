@@ -1,4 +1,8 @@
-/* auth_suite.c -- the suite of streamit.auth. It keeps the plugin's entries as the broker would. */
+/* auth_suite.c -- the suite of streamit.auth. It keeps the plugin's entries as the broker would.
+ *
+ * Every plugin is tested with wrong credentials. STI_AUTH_MANAGED adds users, tokens and rules, and
+ * STI_AUTH_SCRAM a SCRAM client. tests/security checks which right a request needs.
+ */
 #include "streamit/auth.h"
 
 #include <pthread.h>

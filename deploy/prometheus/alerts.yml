@@ -1,6 +1,7 @@
 # Alerts for Prometheus. docs/reference/OPERATIONS.md says what to do about each. None fires during a rolling restart, if each node is back within
 # 3 minutes, and all of them within 15. If one Prometheus watches several clusters, give the targets of each a label `cluster`.
 # Prometheus serves the page of runbook_url if it is started with --web.user-assets=FOLDER, and OPERATIONS.md is in that folder.
+# Each alert has two tests in tests/deploy/alerts.yml.
 groups:
   - name: streamit
     rules:
