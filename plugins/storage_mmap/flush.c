@@ -730,6 +730,10 @@ struct smm_waiter *smm_flush_detach(struct sti_storage_partition *part)
     (void)smm_job_cancel(part->tick_job);
     abandon_job(part, &part->tick_job);
     abandon_job(part, &part->sync_job);
+    if (part->spare.job != NULL) {
+        (void)smm_job_cancel(part->spare.job);
+        abandon_job(part, &part->spare.job);
+    }
     if (part->verify_job != NULL) {
         abandon_job(part, &part->verify_job);
     }

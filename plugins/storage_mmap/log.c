@@ -406,6 +406,7 @@ static int write_run(struct sti_storage_partition *part, const struct sti_storag
         !run->fresh) {
         smm_segment_pad(part, seg, run->file->log_fd, run->len);
     }
+    smm_spare_count(part, run->len);
     return STI_OK;
 }
 

@@ -472,6 +472,7 @@ static int close_partition(struct sti_storage_partition *part, bool keep, struct
     smm_scrub_remove(part);
     pthread_mutex_lock(&part->write_mu);
     struct smm_waiter *waiters = smm_flush_detach(part);
+    smm_spare_end(part);
     bool untouched =
         part->written_end == 0 && part->recovered_bytes == 0 && !smm_segment_active(part)->exists;
     if (!keep) {

@@ -119,8 +119,7 @@ static int load_segments(struct sti_storage_partition *part, int dir_fd, bool *s
             rc = add_segment(part, dir_fd, entry->d_name, base_offset, err);
         }
         if (strncmp(entry->d_name, STI_FILE_SPARE, strlen(STI_FILE_SPARE)) == 0) {
-            /* Versions up to 0.3 leave these after a crash. They hold only reserved space. */
-            (void)unlinkat(dir_fd, entry->d_name, 0);
+            smm_spare_unlink(dir_fd);
         }
         if (sti_log_name_parse(entry->d_name, SMM_JOURNAL_SUFFIX, &base_offset) &&
             unlinkat(dir_fd, entry->d_name, 0) != 0 && part->store->journal->size > 0) {

@@ -167,6 +167,7 @@ int smm_segment_create(struct sti_storage_partition *part, struct smm_segment *s
     int log_fd = -1, index_fd = -1, time_fd = -1;
     int dir_fd = smm_part_dir(part);
     int rc = dir_fd < 0 ? errno : STI_FAULT("segment.create");
+    uint32_t spare = rc == 0 ? smm_spare_take(part, dir_fd, seg->base_offset) : 0;
     if (rc == 0) {
         sti_log_name(name, seg->base_offset, ".log");
         log_fd = openat(dir_fd, name, O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0640);
@@ -190,13 +191,13 @@ int smm_segment_create(struct sti_storage_partition *part, struct smm_segment *s
     smm_fd_close(dir_fd);
     if (rc != 0) {
         smm_fd_close(log_fd);
-        if (rc != EEXIST && log_fd >= 0) {
+        if (rc != EEXIST && (log_fd >= 0 || spare > 0)) {
             (void)smm_segment_unlink(part, seg->base_offset);
         }
         return sti_err_set(err, sti_errno_status(rc), "%s: create segment %020" PRId64 ": %s",
                            part->name, seg->base_offset, strerror(rc));
     }
-    seg->reserved_end = 0;
+    seg->reserved_end = spare;
     pthread_mutex_lock(&part->mu);
     seg->exists = true;
     part->dir_dirty = true;
@@ -246,7 +247,7 @@ int smm_segment_reserve(struct sti_storage_partition *part, struct smm_segment *
         seg->padded_end = seg->busy_from = seg->write_size;
     }
     uint64_t step = MAX(seg->write_size, (uint32_t)RESERVE_MIN);
-    step = smm_space_step(part->store, MIN(step, (uint64_t)step_max));
+    step = smm_space_step(part->store, MAX(MIN(step, (uint64_t)step_max), part->spare.step));
     uint64_t want = MAX(end, MIN(end + step, seg->size_max));
     int rc = STI_FAULT("segment.reserve");
     for (int attempt = 0; rc == 0 && attempt < 2; attempt++) {
@@ -265,6 +266,11 @@ int smm_segment_reserve(struct sti_storage_partition *part, struct smm_segment *
         }
         if (attempt == 1 || (errno != ENOSPC && errno != EFBIG)) {
             rc = errno;
+        }
+        if (part->spare.step > 0) { /* the failed call may have taken all free space */
+            smm_spare_drop(part);
+            seg->reserved_end =
+                smm_segment_shrink(fd, seg->write_size) ? seg->write_size : seg->reserved_end;
         }
         want = end;
     }

@@ -33,8 +33,7 @@ uint64_t smm_space_step(const struct smm_store *store, uint64_t step)
     return MIN(step, limit);
 }
 
-/* Free the reserved space of the active segment. @locks part->write_mu held */
-static void unreserve_active(struct sti_storage_partition *part)
+void smm_space_unreserve(struct sti_storage_partition *part)
 {
     STI_ASSERT_LOCKED(&part->write_mu);
     struct smm_segment *seg = smm_segment_active(part); /* write_mu keeps it alive */
@@ -61,7 +60,8 @@ static void unreserve_if_idle(struct sti_storage_partition *part, uint64_t now_u
         seg != NULL && seg->file != NULL && atomic_load(&seg->file->used_us) + IDLE_US > now_us;
     pthread_mutex_unlock(&part->mu);
     if (seg != NULL && !busy) {
-        unreserve_active(part);
+        smm_space_unreserve(part);
+        smm_spare_drop(part);
     }
     pthread_mutex_unlock(&part->write_mu);
 }

@@ -114,6 +114,7 @@ struct smm_store {
     _Atomic uint64_t free_bytes;    /* the last result of smm_space; UINT64_MAX: none */
     _Atomic uint64_t unreserved_us; /* last release of idle reservations; 0: never */
     _Atomic uint64_t behind_us;     /* the earliest time for the next write-behind */
+    _Atomic uint32_t fast_count;    /* fast partitions: see spare.c */
 
     bool separate; /* the option `folder` is set */
     bool missing;  /* the instance has started without its disk; dir_fd stays -1 */
@@ -249,6 +250,15 @@ struct smm_waiter {
     int64_t until;
 };
 
+/* The write rate of a partition, and the files for its next segment (spare.c). */
+struct smm_spare {
+    struct smm_job *job;              /* @locks mu; NULL until it is first needed */
+    uint64_t until_us;                /* @locks mu; the partition is fast until then */
+    uint64_t sample_us, sample_bytes; /* @locks write_mu; the current measurement of the rate */
+    uint32_t step;          /* bytes to reserve at once; 0: not fast. Written under both locks */
+    _Atomic uint32_t bytes; /* reserved in the spare log; 0: there are no spare files */
+};
+
 struct sti_storage_partition {
     struct smm_store *store;
     struct sti_storage_partition *table_next;
@@ -289,10 +299,12 @@ struct sti_storage_partition {
 
     /* Verification of a position that a reader found corrupted (verify.c). @locks mu */
     struct smm_job *verify_job; /* NULL until it is first needed */
-    bool closing;               /* no verification may start */
+    bool closing;               /* no verification may start, and no spare job */
     int64_t verify_base;
     uint64_t verify_serial, verify_us; /* verify_us: start of the last verification */
     uint32_t verify_pos;
+
+    struct smm_spare spare;
 
     /* The writer's state. @locks write_mu */
     int64_t first_ms;               /* first append to the active segment; -1: unknown, 0: empty */
@@ -540,7 +552,7 @@ struct smm_segment *smm_segment_active(const struct sti_storage_partition *part)
  * and otherwise the modification time of the log file. */
 int64_t smm_segment_newest(const struct sti_storage_partition *part, int64_t base_offset,
                            int64_t max_timestamp);
-/* Create and open the files of a segment. An empty log file that a crash
+/* Create and open the files of a segment, or use the spare files. An empty log file that a crash
  * left is reused; one with data is an error. A failure leaves no files behind.
  * @return STI_OK, STI_E_DISK_FULL, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY, STI_E_IO
  * @locks part->write_mu held */
@@ -564,7 +576,7 @@ void smm_segment_record_batch(struct smm_segment *seg, uint32_t pos,
 int smm_segment_verify(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
                        int fd, struct sti_err *err);
 /* Reserve disk space for `len` more bytes, and some extra. The extra grows with the segment, so
- * that a small partition reserves little.
+ * that a small partition reserves little. A fast partition reserves the rest of the segment.
  * @return 0 or an errno; after ENOSPC the log is unchanged
  * @locks part->write_mu held */
 int smm_segment_reserve(struct sti_storage_partition *part, struct smm_segment *seg, int fd,
@@ -784,6 +796,25 @@ DIR *smm_dir_list(int dir_fd, const char *name);
 /* ---- space.c */
 /* Limit the size `step` of a reservation to a fraction of the free disk space. */
 uint64_t smm_space_step(const struct smm_store *store, uint64_t step);
+/* Free the reserved space of the active segment. @locks part->write_mu held */
+void smm_space_unreserve(struct sti_storage_partition *part);
+
+/* ---- spare.c */
+/* Count an append of `len` bytes, and start the job if the partition is fast.
+ * @locks part->write_mu held */
+void smm_spare_count(struct sti_storage_partition *part, uint64_t len);
+/* Rename the spare files to those of the segment `base_offset`, unless its log exists.
+ * @return the bytes that are reserved in the log; 0 if it was not renamed
+ * @locks part->write_mu held */
+uint32_t smm_spare_take(struct sti_storage_partition *part, int dir_fd, int64_t base_offset);
+/* Delete the spare files, if the job has finished them. @locks part->write_mu held */
+void smm_spare_drop(struct sti_storage_partition *part);
+/* Like smm_spare_drop, and the partition is no longer fast.
+ * @thread the job, or a close that has ended it
+ * @locks part->write_mu held */
+void smm_spare_end(struct sti_storage_partition *part);
+/* Delete any spare files in a partition's folder. */
+void smm_spare_unlink(int dir_fd);
 
 /* ---- corruption.c */
 /* Record, store, log and report a corrupted range of an open partition.

@@ -64,7 +64,7 @@ AT_BOOT = ("recover.", "metadata.tail.", "metadata.open.", "store.", "identity."
 STOPPING = ("partition.close.",)
 SETS = ["broker.retention_check_interval_ms=10", "plugins.metadata_local.snapshot_log_commands=4",
         "plugins.storage_mmap.idle_close_ms=10", "plugins.storage_mmap.max_open_files=8",
-        "plugins.storage_mmap.reserve_bytes_max=8192",  # less than a segment, so that each one reserves several times
+        "plugins.storage_mmap.reserve_bytes_max=8192",  # less than a segment, so that spare segments are used
         "plugins.storage_mmap.journal_min_partitions=0",
         "plugins.storage_mmap.scrub_delay_ms=1", "plugins.storage_mmap.scrub_interval_ms=20"]
 COMMON = {"segment.bytes": "16384", "index.interval.bytes": "64", "flush.interval.ms": "5", "retention.ms": "-1"}

@@ -1,4 +1,5 @@
-/* test_space.c -- tests the report of free space, the release of reserved space, and padding.
+/* test_space.c -- tests the report of free space, the release of reserved space, spare segments
+ * and padding.
  *
  * The linker wraps fstatvfs, so that a test can set its result.
  */
@@ -299,31 +300,112 @@ static void test_trims_when_nothing_can_be_written(void **state)
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
 
-static void test_spare_files_of_an_older_version_are_deleted(void **state)
+/* ---- spare segments ------------------------------------------------------------------------ */
+
+enum { BIG = 100000 }; /* the payload of a batch; 20 of them fill a segment of 2 MiB */
+
+static bool has_spare(const char *topic)
 {
-    static const char *const names[] = {STI_FILE_SPARE ".log.tmp", STI_FILE_SPARE ".index.tmp",
-                                        STI_FILE_SPARE ".timeindex.tmp"};
-    char paths[3][512];
+    char path[512];
+    fx_path(&fx, topic, STI_FILE_SPARE ".log.tmp", path, sizeof path);
+    return access(path, F_OK) == 0;
+}
+
+/* Wait until the spare job has run, and its timer is cancelled. */
+static void finish_spare_job(struct sti_storage_partition *part)
+{
+    pthread_mutex_lock(&part->mu);
+    struct smm_job *job = part->spare.job;
+    while (job != NULL && atomic_load(&job->state) != SMM_JOB_IDLE && !smm_job_cancel(job)) {
+        pthread_cond_wait(&part->changed, &part->mu);
+    }
+    pthread_mutex_unlock(&part->mu);
+}
+
+/* A partition that has written more than half a segment at once. */
+static struct sti_storage_partition *fast_partition(const char *topic)
+{
     struct sti_storage_partition *part;
-    struct sti_storage_state opened = {.struct_size = sizeof opened};
+    struct sti_storage_state state = {.struct_size = sizeof state};
+    fx.settings.segment_bytes = 2 << 20;
+    assert_int_equal(fx_open(&fx, topic, STI_STORAGE_CREATE, &part, &state), STI_OK);
+    assert_int_equal(fx_append(&fx, part, 0, 1, BIG, 1000, 11), STI_OK);
+    finish_spare_job(part);
+    return part;
+}
+
+static int no_reservation(const char *point)
+{
+    return strcmp(point, "segment.reserve") == 0 ? EIO : 0;
+}
+
+static void test_a_roll_takes_the_spare(void **state)
+{
     (void)state;
-
-    assert_int_equal(fx_open(&fx, "t", STI_STORAGE_CREATE, &part, &opened), STI_OK);
-    assert_int_equal(fx_append(&fx, part, 0, 1, 100, 1000, 11), STI_OK);
+    struct fx_read read;
+    struct sti_storage_state opened = {.struct_size = sizeof opened};
+    struct sti_storage_partition *part = fast_partition("t"), *copy;
+    assert_true(has_spare("t"));
     fx_copy_folder(&fx, "t", "killed");
-    assert_int_equal(fx.api->close(part, NULL), STI_OK);
-
-    for (size_t i = 0; i < 3; i++) {
-        fx_path(&fx, "killed", names[i], paths[i], sizeof paths[i]);
-        assert_int_equal(mknod(paths[i], S_IFREG | 0640, 0), 0);
-    }
-
-    assert_int_equal(fx_open(&fx, "killed", 0, &part, &opened), STI_OK);
+    assert_int_equal(fx_open(&fx, "killed", 0, &copy, &opened), STI_OK);
     assert_int_equal(opened.written_end, 11);
-    for (size_t i = 0; i < 3; i++) {
-        assert_int_equal(access(paths[i], F_OK), -1);
-    }
+    assert_false(has_spare("killed"));
+    assert_int_equal(fx.api->close(copy, NULL), STI_OK);
+    assert_int_equal(fx_append(&fx, part, 11, 1, BIG, 1000, 9), STI_OK);
+    sti_fault_set_hook(no_reservation);
+    int rc = fx_append(&fx, part, 20, 1, BIG, 1000, 20);
+    sti_fault_set_hook(NULL);
+    assert_int_equal(rc, STI_OK);
+    assert_int_equal(fx_read(&fx, part, 20, 40, 1 << 24, STI_READ_MEMORY, &read), STI_OK);
+    assert_int_equal(fx_read_check(&read, 20), 40);
+    fx_read_release(&read);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
+    assert_false(has_spare("t"));
+}
+
+static void test_a_spare_that_is_not_empty_is_dropped(void **state)
+{
+    (void)state;
+    char path[512];
+    struct fx_read read;
+    struct sti_storage_partition *part = fast_partition("t");
+    fx_path(&fx, "t", STI_FILE_SPARE ".log.tmp", path, sizeof path);
+    assert_int_equal(truncate(path, 100), 0);
+    assert_int_equal(fx_append(&fx, part, 11, 1, BIG, 1000, 9), STI_OK);
+    assert_int_equal(fx_append(&fx, part, 20, 1, BIG, 1000, 20), STI_OK);
+    assert_int_equal(fx_read(&fx, part, 20, 40, 1 << 24, STI_READ_MEMORY, &read), STI_OK);
+    assert_int_equal(fx_read_check(&read, 20), 40);
+    fx_read_release(&read);
+    assert_int_equal(fx.api->close(part, NULL), STI_OK);
+}
+
+static void test_few_partitions_have_a_spare_and_only_while_fast(void **state)
+{
+    (void)state;
+    struct sti_storage_partition *parts[9];
+    for (int i = 0; i < 9; i++) {
+        const char topic[] = {(char)('a' + i), '\0'};
+        parts[i] = fast_partition(topic);
+        assert_int_equal(has_spare(topic), i < 8);
+    }
+    pthread_mutex_lock(&parts[0]->mu);
+    parts[0]->spare.until_us = 0; /* its time is over */
+    smm_job_post(parts[0]->spare.job, &parts[0]->store->turns);
+    pthread_mutex_unlock(&parts[0]->mu);
+    finish_spare_job(parts[0]);
+    assert_false(has_spare("a"));
+    assert_true(reserved("a") < 65536);
+    assert_int_equal(parts[0]->store->fast_count, 7);
+    for (int i = 0; i < 9; i++) {
+        assert_int_equal(fx.api->discard(parts[i], NULL), STI_OK);
+    }
+    told.on = true; /* a disk with little free space has no spares */
+    told.total = told.free = UINT64_C(100) << 20;
+    (void)space();
+    parts[0] = fast_partition("small");
+    assert_false(has_spare("small"));
+    assert_int_equal(parts[0]->store->fast_count, 0);
+    assert_int_equal(fx.api->discard(parts[0], NULL), STI_OK);
 }
 
 /* ---- padding ------------------------------------------------------------------------------- */
@@ -390,7 +472,9 @@ int main(void)
         cmocka_unit_test_setup_teardown(test_opens_when_nothing_can_be_written, setup, teardown),
         cmocka_unit_test_setup_teardown(test_trims_when_nothing_can_be_written, setup, teardown),
         cmocka_unit_test_setup_teardown(test_discard_syncs_nothing, setup, teardown),
-        cmocka_unit_test_setup_teardown(test_spare_files_of_an_older_version_are_deleted, setup,
+        cmocka_unit_test_setup_teardown(test_a_roll_takes_the_spare, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_a_spare_that_is_not_empty_is_dropped, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_few_partitions_have_a_spare_and_only_while_fast, setup,
                                         teardown),
         cmocka_unit_test_setup_teardown(test_padding_is_no_loss_and_hides_none, setup, teardown),
     };
