@@ -17,7 +17,7 @@ add_custom_target(docs
   COMMAND config_doc reference "${STREAMIT_PLUGIN_DIR}" > "${reference_cfg}"
   COMMAND config_doc keys > topic-keys.txt
   COMMAND sed -i -e "/^    [a-z0-9.]*=$/d" -e "/^_streamit_topic_settings=/r topic-keys.txt"
-          "${PROJECT_SOURCE_DIR}/cli/completions/streamit"
+          "${PROJECT_SOURCE_DIR}/programs/cli/completions/streamit"
   VERBATIM)
 get_property(plugin_targets GLOBAL PROPERTY STREAMIT_PLUGINS)
 add_dependencies(docs ${plugin_targets})

@@ -35,16 +35,16 @@ LAYERS = {
     "lib/limits": {"sdk/include", "lib/base", "lib/limits"},
     "lib": {"sdk/include", "lib/base", "lib/limits", "lib"},
     "kernel": {"sdk/include", "lib/base", "lib/limits", "lib", "kernel"},
-    "conformance": {"sdk/include", "lib/base", "lib/limits", "lib", "kernel", "conformance"},
+    "programs/conformance": {"sdk/include", "lib/base", "lib/limits", "lib", "kernel", "programs/conformance"},
     "broker": {"sdk/include", "lib/base", "lib/limits", "broker", "proto/internal"},
     "plugins/*": {"sdk/include", "lib/base", "lib/limits", "lib", "proto", "plugins/*"},
-    "daemon": {"sdk/include", "lib/base", "kernel", "broker", "daemon"},
+    "programs/daemon": {"sdk/include", "lib/base", "kernel", "broker", "programs/daemon"},
     "client": {"sdk/include", "lib/base", "proto", "client"},
-    "cli": {"sdk/include", "lib/base", "lib", "kernel", "proto", "client", "cli"},
-    "mirror": {"sdk/include", "lib/base", "client", "cli", "mirror"},
-    "bench": {"sdk/include", "lib/base", "proto", "client", "cli", "bench"},
+    "programs/cli": {"sdk/include", "lib/base", "lib", "kernel", "proto", "client", "programs/cli"},
+    "programs/mirror": {"sdk/include", "lib/base", "client", "programs/cli", "programs/mirror"},
+    "bench": {"sdk/include", "lib/base", "proto", "client", "programs/cli", "bench"},
     "tools": {"sdk/include", "lib/base", "lib/limits", "kernel", "broker", "tools"},
-    "tests": {"sdk/include", "sdk", "lib/base", "lib/limits", "lib", "kernel", "broker", "proto", "proto/internal", "client", "mirror", "tests"},
+    "tests": {"sdk/include", "sdk", "lib/base", "lib/limits", "lib", "kernel", "broker", "proto", "proto/internal", "client", "programs/mirror", "tests"},
 }
 
 # The order of the folders inside a layer. A folder may include itself and the folders before it. Files that lie
@@ -87,12 +87,12 @@ EXCEPTIONS = {
 # Libraries whose types must not appear outside the folders named.
 LIBRARIES = [
     (re.compile(r"^libconfig\.h"), ("kernel", "tools", "tests")),
-    (re.compile(r"^apr[_a-z]*\.h|^apr-1"), ("lib/base", "lib/limits", "lib", "kernel", "plugins/*", "client", "cli", "daemon", "tests")),
+    (re.compile(r"^apr[_a-z]*\.h|^apr-1"), ("lib/base", "lib/limits", "lib", "kernel", "plugins/*", "client", "programs/cli", "programs/daemon", "tests")),
     (re.compile(r"^grpc/"), ("plugins/*", "client", "bench", "tests")),  # bench: a bare server, as a limit
-    (re.compile(r"^microhttpd\.h"), ("plugins/*", "mirror")),
+    (re.compile(r"^microhttpd\.h"), ("plugins/*", "programs/mirror")),
     (re.compile(r"^cjose/"), ("plugins/*",)),
     (re.compile(r"^curl/"), ("lib", "plugins/*", "bench")),
-    (re.compile(r"^librdkafka/"), ("mirror", "bench", "tests")),
+    (re.compile(r"^librdkafka/"), ("programs/mirror", "bench", "tests")),
     (re.compile(r"^expat\.h"), ("plugins/*", "bench")),
     (re.compile(r"^nghttp2/"), ("lib",)),
     (re.compile(r"^pcre2\.h"), ("broker",)),
@@ -137,6 +137,8 @@ def layer_of(path):
         return "sdk/include", None
     if path.startswith(("lib/base/", "lib/limits/")):
         return "/".join(parts[:2]), None
+    if parts[0] == "programs" and len(parts) > 2:
+        return "/".join(parts[:2]), None
     if path.startswith("proto/streamit/internal/"):
         return "proto/internal", None
     return (parts[0], None) if parts[0] in LAYERS else (None, None)
@@ -173,7 +175,7 @@ def check_include(root, path, kind, name):
         if layer == "sdk/include" and name not in C_STANDARD:
             return f"sdk/include uses C standard headers and itself only, not <{name}>"
         first = name.split("/")[0]
-        if kind == '"' and (first in LAYERS or first == "plugins") and "/" in name:
+        if kind == '"' and (first in LAYERS or first in ("plugins", "programs")) and "/" in name:
             target = name
         else:
             for pattern, allowed in LIBRARIES:
@@ -252,7 +254,7 @@ def self_test():
         "broker/requests/alias.c": "struct brk_partition *old;\nint refs = old->log->refs;\n",
         "broker/common/whole.c": '#include "broker/b.h"\n',
     }
-    good = {"conformance/host.c": '#include "kernel/k.h"\n',
+    good = {"programs/conformance/host.c": '#include "kernel/k.h"\n',
             "broker/requests/down.c": '#include "broker/topics/down.h"\n',
             "broker/topics/sub/own.c": '#include "broker/topics/internal.h"\nint refs = part->log->refs;\n',
             "broker/commands.c": '#include "streamit/internal/cluster.pb-c.h"\n',

@@ -50,7 +50,7 @@ def check_c(path, text):
     code = strip_comments(text)
     for match in BANNED.finditer(code):
         errors.append(f"{path}:{line_of(code, match.start())}: {match.group(1)} is banned")
-    if path.startswith(("plugins/", "broker/", "sdk/", "lib/", "conformance/")) and "/tests/" not in path:
+    if path.startswith(("plugins/", "broker/", "sdk/", "lib/", "programs/conformance/")) and "/tests/" not in path:
         for match in BANNED_BELOW.finditer(code):
             errors.append(f"{path}:{line_of(code, match.start())}: {match.group(1)}(): take time and randomness from the host")
     if not text.lstrip().startswith("/*"):

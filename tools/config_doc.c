@@ -53,7 +53,7 @@ static const char *type_word(const struct sti_option *opt)
 
 /* The guides, examples and remedies that tell an operator what to set. */
 static const char operator_files[] =
-    SOURCE_DIR "/{README.md,cli/advice.c,deploy/*/*.{cfg,yaml,yml},docs/guides/*.md,"
+    SOURCE_DIR "/{README.md,programs/cli/advice.c,deploy/*/*.{cfg,yaml,yml},docs/guides/*.md,"
                "docs/reference/{DURABILITY,KAFKA_*,METRICS,OPERATIONS}.md,"
                "etc/{broker*,controller*,quotas,standalone}.cfg}";
 

@@ -94,7 +94,7 @@ tidy()
 
 shell()
 {
-    { files '*.sh' && echo .ci/run cli/streamit-certificates; } | xargs shellcheck
+    { files '*.sh' && echo .ci/run programs/cli/streamit-certificates; } | xargs shellcheck
 }
 
 spelling()
@@ -117,7 +117,7 @@ self_contained()
 }
 
 if [ "$target" = analyze ]; then
-    check "static analyzer" tidy '' '(^|/)tests/|^(bench|conformance)/' # the sanitizers watch these
+    check "static analyzer" tidy '' '(^|/)tests/|^(bench|programs/conformance)/' # the sanitizers watch these
 else
     check "clang-format" format
     check "layers, self test" /usr/bin/python3 tools/check_layers.py --self-test

@@ -27,7 +27,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#include "../../cli/histogram.h"
+#include "../../programs/cli/histogram.h"
 #include "../raw.h"
 
 enum { SIZE = 1024, PAGE = 4096, BUFFER = 8 << 20, ACK = 16, COUNT_MAX = 10000000 };

@@ -16,8 +16,8 @@
 #include <pthread.h>
 #include <stdbool.h>
 
-#include "../../cli/histogram.h"
-#include "../../cli/load_generator.h"
+#include "../../programs/cli/histogram.h"
+#include "../../programs/cli/load_generator.h"
 #include "../raw.h"
 
 enum { COUNT_MAX = 1000000000, SIZE_LIMIT = 1 << 19, POLL_MS = 100, AT_ONCE = 1024 };

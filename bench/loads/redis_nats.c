@@ -11,8 +11,8 @@
  * which a record was scheduled, so a stalled server does not slow the load down. Records that are
  * scheduled during the warm-up are sent in addition to RECORDS, and are not measured.
  *
- * Values, schedule and histograms (H) are the same as in `streamit bench`: see cli/load_generator.h and
- * cli/histogram.h. `ack_us` is the time from schedule to ack, and `late_us` from schedule to send.
+ * Values, schedule and histograms (H) are the same as in `streamit bench`: see programs/cli/load_generator.h and
+ * programs/cli/histogram.h. `ack_us` is the time from schedule to ack, and `late_us` from schedule to send.
  * Without a RATE, a record is scheduled when it is sent. `seconds` ends at the last ack.
  *
  * Both servers acknowledge the records of a connection in order, so the acks are only counted. The
@@ -28,8 +28,8 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "../../cli/histogram.h"
-#include "../../cli/load_generator.h"
+#include "../../programs/cli/histogram.h"
+#include "../../programs/cli/load_generator.h"
 #include "../raw.h"
 
 enum {

@@ -18,7 +18,7 @@
  */
 #include <math.h>
 
-#include "../../cli/histogram.h"
+#include "../../programs/cli/histogram.h"
 #include "../raw.h"
 #include "streamit/transactions.h"
 

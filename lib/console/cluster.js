@@ -214,7 +214,7 @@ async function loadTransactions() {
   return {found: sum(answers, answer => answer.found), rows: answers.flatMap(answer => answer.rows).sort((x, y) => y[0] - x[0])};
 }
 
-// Show why groups fall behind, in the words of cli/lag.c. `groups` are answers to the query `group`.
+// Show why groups fall behind, in the words of programs/cli/lag.c. `groups` are answers to the query `group`.
 async function showCauses(box, groups) {
   const open = groups.some(group => group.waits?.length) ? (await loadTransactions().catch(() => ({rows: []}))).rows : [];
   const ofWait = ({ahead, producer, ms, topic, partition, offset, partitions}) => {

@@ -22,7 +22,7 @@ NAME = re.compile(r"[a-z0-9_]+(\.[a-z0-9_]+)+")
 def in_source():
     """{point: places} of everything that a node is built from."""
     found, odd = collections.defaultdict(list), []
-    for folder in ("kernel", "broker", "daemon", "lib", "plugins", "sdk"):
+    for folder in ("kernel", "broker", "programs/daemon", "lib", "plugins", "sdk"):
         for here, _, names in os.walk(os.path.join(ROOT, folder)):
             if "tests" in here.split(os.sep):
                 continue

@@ -123,7 +123,7 @@ class Single(Case):
 
     def test_a_mounted_file_with_mutual_tls_is_used_and_healthy(self):
         folder = self.path("tls")
-        subprocess.run([os.path.join(harness.ROOT, "cli/streamit-certificates"), "--dir", folder, "node", "1=localhost"], check=True, capture_output=True)
+        subprocess.run([os.path.join(harness.ROOT, "programs/cli/streamit-certificates"), "--dir", folder, "node", "1=localhost"], check=True, capture_output=True)
         tls = '''tls = "require"; tls_client_certificate = "require";
                  tls_certificate = "/tls/node-1.pem"; tls_key = "/tls/node-1.key"; tls_ca = "/tls/ca.pem";'''
         with open(f"{folder}/own.cfg", "w", encoding="utf-8") as file:

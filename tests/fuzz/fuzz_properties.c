@@ -2,7 +2,7 @@
 #include <string.h>
 
 #include "fuzz.h"
-#include "mirror/properties.h"
+#include "programs/mirror/properties.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
 {

@@ -361,7 +361,7 @@ class Manual(Edge):
     def complete(self, line, server=NOBODY):
         """What bash would offer at the end of a line."""
         script = f"""
-source {shlex.quote(os.path.join(harness.ROOT, "cli", "completions", "streamit"))}
+source {shlex.quote(os.path.join(harness.ROOT, "programs", "cli", "completions", "streamit"))}
 COMP_LINE={shlex.quote(line)}
 read -ra COMP_WORDS <<<"${{COMP_LINE//=/ = }}"  # as bash breaks words
 [[ $COMP_LINE == *" " ]] && COMP_WORDS+=("")

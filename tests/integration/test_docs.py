@@ -9,7 +9,7 @@ import subprocess
 import unittest
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
-FOLDERS = ("broker", "client", "conformance", "kernel", "lib", "plugins", "sdk", "tests")
+FOLDERS = ("broker", "client", "kernel", "lib", "plugins", "programs", "sdk", "tests")
 DOCUMENT = os.path.join(ROOT, "docs", "reference", "DURABILITY.md")
 NAMED = re.compile(r"`(test_\w+\.(?:py|c)): ([\w.]+)`")
 NO_TEST = ("the same", "not offered yet")
@@ -112,7 +112,7 @@ def pages():
 
 def sources(*suffixes):
     """The files of the project with these suffixes, also outside of a clone. Frozen copies of headers are left out."""
-    tops = (*FOLDERS, ".github", "bench", "cli", "cmake", "daemon", "deploy", "docs", "etc", "proto", "tools")
+    tops = (*FOLDERS, ".github", "bench", "cmake", "deploy", "docs", "etc", "proto", "tools")
     paths = [os.path.join(ROOT, name) for name in os.listdir(ROOT)]
     paths += [os.path.join(folder, name) for top in tops for folder, _, names in os.walk(os.path.join(ROOT, top)) for name in names]
     names = (os.path.relpath(path, ROOT) for path in paths if path.endswith(suffixes))

@@ -29,7 +29,7 @@ from group_member import Caller  # noqa: E402
 DOC = os.path.join(harness.ROOT, "docs", "reference", "METRICS.md")
 BEGIN, END = "<!-- table of metrics: begin -->\n", "<!-- table of metrics: end -->\n"
 # A metric that none of these files names, nor the text of DOC, is listed as internal.
-OPERATOR_FILES = ("README.md", "cli/advice.c", "deploy/grafana/dashboards/*.json", "deploy/prometheus/*.yml",
+OPERATOR_FILES = ("README.md", "programs/cli/advice.c", "deploy/grafana/dashboards/*.json", "deploy/prometheus/*.yml",
                   "docs/guides/*.md", "docs/reference/*.md", "lib/console/*.c", "lib/console/*.js")
 INTERNAL = """
 ## Internal, may change

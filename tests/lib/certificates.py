@@ -16,7 +16,7 @@ import tempfile
 
 import harness
 
-SCRIPT = os.path.join(harness.ROOT, "cli", "streamit-certificates")
+SCRIPT = os.path.join(harness.ROOT, "programs", "cli", "streamit-certificates")
 HOSTS = "localhost"
 DAY_S = 86400
 

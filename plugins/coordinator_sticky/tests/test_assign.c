@@ -1,5 +1,5 @@
 /* test_assign.c -- each topic is spread over the members. The suite of the interface
- * (conformance/assignment) checks the totals and the number of moves. */
+ * (programs/conformance/assignment) checks the totals and the number of moves. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>

@@ -17,12 +17,12 @@
 #include <stdlib.h>
 #include <sys/param.h>
 
-#include "cli/cli.h"
 #include "lib/base/buffer.h"
 #include "lib/base/hash.h"
 #include "lib/base/hash_table.h"
 #include "lib/base/list.h"
 #include "lib/base/timespec.h"
+#include "programs/cli/cli.h"
 #include "streamit/appender.h"
 
 enum { BATCH_RECORDS_MAX = 4096 };

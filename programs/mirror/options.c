@@ -73,7 +73,7 @@ static const struct option known[] = {
     {NULL, 0, NULL, 0},
 };
 
-/* cli/credentials.c calls this too. Here it does not return. */
+/* programs/cli/credentials.c calls this too. Here it does not return. */
 int cli_usage(const struct cli *cli, const char *fmt, ...)
 {
     char text[256];

@@ -69,7 +69,7 @@ if(TARGET transport_grpc_core)
 endif()
 
 # sdk_install checks the templates without sanitizers. The peer suite also stops one node while another one still uses the plugin.
-streamit_module(template_peer ../sdk/template/peer.c)
+streamit_module(template_peer ../../sdk/template/peer.c)
 target_link_libraries(template_peer PRIVATE streamit_sdk)
 set_target_properties(template_peer PROPERTIES PREFIX "" LIBRARY_OUTPUT_DIRECTORY "${CMAKE_CURRENT_BINARY_DIR}")
 streamit_test(conformance_template_peer LABELS conformance slow COMMAND streamit-conform "$<TARGET_FILE:template_peer>"
